@@ -2,7 +2,8 @@
 
 `flockmq_agent` and `flockmq_broker` were called `agent` and `broker` in releases 0.1.0 and 0.2.0, and `flockmq.agent`
 and `flockmq.broker` in 0.3.0 and 0.4.0. An alias is the same module object as its target, so `agent.device`,
-`flockmq.agent.device` and `flockmq_agent.device` are identical. A program's own `agent.py` or `broker/` takes precedence.
+`flockmq.agent.device` and `flockmq_agent.device` are identical. A program's own `agent.py` or `broker/` takes
+precedence.
 
 flockmq itself uses only the current names. Type checkers cannot follow these aliases, so `flockmq/agent/` has stubs for
 the modules that users' sensors and features import.

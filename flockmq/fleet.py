@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from numpy.typing import ArrayLike
 
-    from flockmq.member import Member
+    from flockmq.member import FleetClient
     from flockmq_agent.core.program_api.messages import Message, QoS
     from flockmq_agent.inference.offload.fleet_models import Answered
     from flockmq_agent.world.changes import Change, ChangeKind
@@ -90,7 +90,7 @@ class Fleet:
     device: str
     """This program's own id in the mesh."""
 
-    def __init__(self, thread: LoopThread, member: Member) -> None:
+    def __init__(self, thread: LoopThread, member: FleetClient) -> None:
         self.device = member.node.device
         self._thread = thread
         self._member = member
@@ -209,7 +209,7 @@ class BlockingStream(Generic[T_co]):
             return None
 
 
-def _close(thread: LoopThread, member: Member) -> None:
+def _close(thread: LoopThread, member: FleetClient) -> None:
     if (
         thread.is_current
         # The fleet was garbage-collected in the loop's own thread, which cannot join itself.

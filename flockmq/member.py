@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import orjson
 
 from flockmq.node import Node
-from flockmq_agent.cli.connection.device_client import ConnectionEnded, DeviceClient
+from flockmq_agent.cli.connection.device_client import ConnectionEndedError, DeviceClient
 from flockmq_agent.cli.connection.fleet_tls import FleetTls
 from flockmq_agent.contract.errors import ConfigError, NoDevice
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
 from flockmq_agent.contract.text.typed_values import expanded
-from flockmq_agent.core.config.addresses import AddressInvalid, parse_address
+from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.world.changes import WorldChanges
 from flockmq_agent.world.reducer import World
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from flockmq_broker.base.values.payload import Payload
     from flockmq_broker.node import node as broker_node
 
-__all__ = ["Member", "join"]
+__all__ = ["FleetClient", "join"]
 
 logger = logging.getLogger(__name__)
 
@@ -60,7 +60,7 @@ RETRY_S: Final = 0.2
 """Delay before retrying a device that has not answered and may still be starting."""
 
 
-class Member:
+class FleetClient:
     """A program's node and its view of the fleet.
 
     Args:
@@ -80,17 +80,22 @@ class Member:
         self._changes = WorldChanges(self.world, inner.subscribe)
         self._here = LocalDevice(inner, site)
         inner.subscribe(self._apply_batch)
-        inner.keep_no_copies()
+        inner.disable_replicas()
 
     @cached_property
     def _models(self) -> SharedModels:
         """The models that devices share."""
         from flockmq_agent.inference.offload.fleet_models import SharedModels  # noqa: PLC0415 - the same
         from flockmq_agent.inference.offload.published_models import PublishedModels  # noqa: PLC0415 - the same
-        from flockmq_agent.inference.offload.runner import Runner  # noqa: PLC0415 - the same
-        from flockmq_agent.inference.offload.scheduling.remote_workers import Helpers, Penalties  # noqa: PLC0415 - numpy: 12 MB
+        from flockmq_agent.inference.offload.runner import JobRunner  # noqa: PLC0415 - the same
+        from flockmq_agent.inference.offload.scheduling.remote_workers import (  # noqa: PLC0415 - numpy: 12 MB
+            RemoteWorkerSelector,
+            SelectionPenalties,
+        )
 
-        runner = Runner(self._here, self.calls, self.world, Helpers(Penalties()), [])
+        runner = JobRunner(
+            self._here, self.calls, self.world, RemoteWorkerSelector(SelectionPenalties()), []
+        )
         return SharedModels(PublishedModels(self._here), runner)
 
     def learn(self, report: dict[str, Any]) -> None:
@@ -151,7 +156,7 @@ class Member:
 
 async def join(
     address: str, *, name: str, identity: str | Path | None, plain: bool, timeout_s: float
-) -> Member:
+) -> FleetClient:
     """Link to the device at an address, and return once its view of the fleet has been copied.
 
     Raises:
@@ -161,7 +166,7 @@ async def join(
     trust = None if identity is None else Trust(expanded(identity), system_moment)
     try:
         host, port = parse_address(address, 1883 if trust is None else 8883, tls=trust is not None)
-    except AddressInvalid as error:
+    except AddressError as error:
         raise ConfigError(f"{error}; for example, write 192.0.2.7") from None
     own = name or (f"program-{os.urandom(4).hex()}" if trust is None else trust.identity.name)
     deadline_s = time.monotonic() + timeout_s
@@ -177,7 +182,7 @@ async def join(
         tls_port=0,
         plain_listen=plain,
     )
-    member = Member(node, site)
+    member = FleetClient(node, site)
     try:
         await node.start()
         await _wait_for(cast("broker_node.Node", node), neighbour, deadline_s)
@@ -230,7 +235,7 @@ async def _fetch_world_report(
                 await client.subscribe(WORLD_TOPIC)
                 report: dict[str, Any] = orjson.loads((await anext(client)).payload)
                 return report
-        except (ConnectionEnded, TimeoutError) as error:
+        except (ConnectionEndedError, TimeoutError) as error:
             if time.monotonic() + RETRY_S > deadline_s:
                 why = str(error) or "the program that listens there is not a flockmq device"
                 raise NoDevice(f"no device answers on {host}:{port}: {why}") from None

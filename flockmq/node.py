@@ -22,7 +22,7 @@ from flockmq_agent.core.program_api.arguments import (
 )
 from flockmq_agent.core.program_api.link_watch import LinkWatch
 from flockmq_agent.core.program_api.messages import Will
-from flockmq_agent.core.program_api.streams import Streams
+from flockmq_agent.core.program_api.streams import MessageStreams
 from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.base.runtime.startable import Startable, warn_not_started
 from flockmq_broker.base.runtime.tasks import start_task
@@ -33,8 +33,8 @@ from flockmq_broker.mqtt.topic_filters import first_level
 from flockmq_broker.node import node as broker_node
 from flockmq_broker.server.clients.sessions.trie import LINKS
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.services.credentials import Credentials
-from flockmq_broker.services.device_identity import identity_of
+from flockmq_broker.services.credentials import CredentialUpdater
+from flockmq_broker.services.device_identity import load_device_identity
 from flockmq_broker.services.rpc.calls import Calls
 from flockmq_broker.storage.store.commits import Durability
 from flockmq_broker.storage.store.state_store import Store
@@ -153,7 +153,7 @@ class Node(_Base, Startable):
                 )
         tls = None
         if identity is not None:
-            tls = identity_of(name, Path(identity).expanduser(), tls_host, tls_port)
+            tls = load_device_identity(name, Path(identity).expanduser(), tls_host, tls_port)
         self._temporary = _temporary_folder() if state is None else None
         folder = Path(self._temporary.name if self._temporary else state or "").expanduser()
         store = Store(folder)
@@ -169,18 +169,18 @@ class Node(_Base, Startable):
                 durability=Durability.PROCESS if state is None else self._DURABILITY,
                 seed=self._SEED,
             )
-            self._credentials: Credentials | None = None
+            self._credentials: CredentialUpdater | None = None
             if tls is not None:
                 node.border.site = site or tls.trust.certificate.site
                 own = node.border.site or "home"
-                self._credentials = Credentials(node, tls.trust, own, tls.seals)
+                self._credentials = CredentialUpdater(node, tls.trust, own, tls.seals)
         except BaseException:
             store.close()  # the program may try again
             raise
         self._starting = asyncio.Lock()
         self._is_started = False
         self._renewal: asyncio.Task[None] | None = None
-        self._streams = Streams(node)
+        self._streams = MessageStreams(node)
         self._link_watch = LinkWatch(node)
         own_site = node.border.site or site or "home"
         node.show_current(partial(_minimal_world_report, name, own_site))

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Final
 from sim.disk import Disk
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.events import Gap, ProtocolViolation, Undelivered
+    from flockmq_broker.mesh.events import Gap, ProtocolViolation, UndeliveredMessage
     from flockmq_broker.mesh.state_machine import Mesh
     from sim.path import Path
-    from sim.watcher import Death
+    from sim.watcher import CrashKind
 
 __all__ = ["NEVER_NS", "Device"]
 
@@ -35,13 +35,13 @@ class Device:
         """The time for which a turn is already scheduled."""
         self.wall_skew_ms = 0
         self.synchronised = True
-        self.crash: Death | None = None
+        self.crash: CrashKind | None = None
         """How the device will crash in its next turn: after the commit, and before events are delivered."""
         self.crash_before_commit = False
         """With `crash`: crash earlier, after frames were sent and before the commit."""
         self.received: list[Received] = []
         self.gaps: list[Gap] = []
-        self.undelivered: list[Undelivered] = []
+        self.undelivered: list[UndeliveredMessage] = []
         self.violations: list[ProtocolViolation] = []
 
     @property

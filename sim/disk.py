@@ -9,13 +9,13 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.events import Changes, Restored
+from flockmq_broker.mesh.events import MeshChanges, RestoredState
 from flockmq_broker.mesh.limits import INCARNATION_STEP
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.clock import ClockOffset
     from flockmq_broker.mesh.events import OwnBundle
-    from flockmq_broker.mesh.retained.retained_map import Entry, Proof
+    from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
     from flockmq_broker.mesh.wire.bundle import Position
 
 __all__ = ["Disk"]
@@ -30,8 +30,8 @@ class _Content:
     heard: dict[str, tuple[int, int]] = field(default_factory=dict)
     own: dict[tuple[int, Position], OwnBundle] = field(default_factory=dict)
     passed: dict[tuple[str, int], Position] = field(default_factory=dict)
-    retained: dict[str, Entry] = field(default_factory=dict)
-    large: dict[str, Entry] = field(default_factory=dict)
+    retained: dict[str, RetainedEntry] = field(default_factory=dict)
+    large: dict[str, RetainedEntry] = field(default_factory=dict)
     proofs: dict[str, Proof] = field(default_factory=dict)
     wills: list[int] = field(default_factory=list)
 
@@ -47,7 +47,7 @@ class _Content:
             wills=list(self.wills),
         )
 
-    def apply(self, changes: Changes) -> None:
+    def apply(self, changes: MeshChanges) -> None:
         if changes.incarnation is not None:
             self.incarnation = changes.incarnation
         if changes.clock_bound is not None:
@@ -87,16 +87,16 @@ class Disk:
         """Whether commits fail. Their changes are kept in memory, and stored with the next commit that succeeds."""
         self._first_boot = True
         self._content = _Content(first_incarnation - INCARNATION_STEP)
-        self._unstored = Changes()
-        self._unsynced: list[Changes] = []
+        self._unstored = MeshChanges()
+        self._unsynced: list[MeshChanges] = []
         self._synced = self._content.copy()
 
-    def commit(self, changes: Changes) -> None:
+    def commit(self, changes: MeshChanges) -> None:
         """Store the changes of a turn, with those that could not be stored before."""
         self._unstored.merge(changes)
         if self.full:
             return
-        changes, self._unstored = self._unstored, Changes()
+        changes, self._unstored = self._unstored, MeshChanges()
         self._content.apply(changes)
         self._unsynced.append(changes)
 
@@ -115,19 +115,19 @@ class Disk:
         """Make the disk look like that of a device that has been in the fleet for longer than tombstones are kept."""
         self._content.known_since = self._synced.known_since = 0
 
-    def boot(self) -> Restored:
+    def boot(self) -> RestoredState:
         """Start a new incarnation, and return the stored state.
 
         On a full disk each boot takes the same incarnation, which is the worst case of what the store does.
         """
-        self._unstored = Changes()
+        self._unstored = MeshChanges()
         first, self._first_boot = self._first_boot, self._first_boot and self.full
         content = self._content
         content.incarnation += 0 if self.full else INCARNATION_STEP
         self._synced = content.copy()
         self._unsynced.clear()
         own = [content.own[key] for key in sorted(content.own)]
-        return Restored(
+        return RestoredState(
             content.incarnation + self.full,
             content.bound,
             content.known_since,

@@ -11,21 +11,21 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.wire.bundle import decode_body, decode_header
 from flockmq_broker.mesh.wire.pieces import PIECES_TOPIC, join, read_piece
-from sim.watcher import Death, Watcher
+from sim.watcher import CrashKind, Watcher
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.events import Changes, Deliver
+    from flockmq_broker.mesh.events import DeliveryEvent, MeshChanges
     from flockmq_broker.mesh.wire.bundle import Message, Position
     from flockmq_broker.mesh.wire.pieces import Piece
 
-__all__ = ["Ledger", "Published"]
+__all__ = ["Ledger", "PublishedMessage"]
 
 SERIAL_BYTES_MAX: Final = 20
 """Length of the payload prefix that is searched for the serial number. Payloads are up to 200,000 bytes long."""
 
 
 @dataclass(slots=True)
-class Published:
+class PublishedMessage:
     """A message that a device has accepted for publishing."""
 
     serial: int
@@ -57,14 +57,14 @@ class Ledger(Watcher):
     """All messages of a simulation, by serial number."""
 
     def __init__(self) -> None:
-        self.messages: list[Published] = []
-        self._deletions: dict[tuple[str, str, int], Published] = {}
+        self.messages: list[PublishedMessage] = []
+        self._deletions: dict[tuple[str, str, int], PublishedMessage] = {}
         """By origin, topic and stamp; with stamp 0 the newest deletion of the topic."""
-        self._unsynced: dict[str, list[Published]] = {}
+        self._unsynced: dict[str, list[PublishedMessage]] = {}
         self._begun: dict[tuple[str, int], list[tuple[Piece, Position]]] = {}
         """By origin and lane: the pieces of a large message that are stored so far, with their positions."""
-        self._event: Deliver | None = None
-        self._event_records: list[Published | None] = []
+        self._event: DeliveryEvent | None = None
+        self._event_records: list[PublishedMessage | None] = []
 
     @property
     def next_serial(self) -> int:
@@ -76,7 +76,7 @@ class Ledger(Watcher):
         text = b"%d " % self.next_serial
         return text.ljust(size_bytes, b".")
 
-    def find(self, origin: str, message: Message) -> Published | None:
+    def find(self, origin: str, message: Message) -> PublishedMessage | None:
         """Return the record of a received message, or None if it was never published."""
         if not message.payload:
             held = self._deletions.get((origin, message.topic, 0))
@@ -87,21 +87,21 @@ class Ledger(Watcher):
         record = self.messages[int(serial) - 1]
         return record if (record.origin, record.topic) == (origin, message.topic) else None
 
-    def find_all(self, event: Deliver) -> list[Published | None]:
+    def find_all(self, event: DeliveryEvent) -> list[PublishedMessage | None]:
         """Return the records of an event's messages. They are looked up once, since all checkers ask for them."""
         if event is not self._event:
             self._event = event
             self._event_records = [self.find(event.origin, row) for row in event.messages]
         return self._event_records
 
-    def published(self, now_ns: int, message: Published) -> None:
+    def published(self, now_ns: int, message: PublishedMessage) -> None:
         """Record a published message."""
         self.messages.append(message)
         if message.deletes:
             for stamp in (0, message.clock):
                 self._deletions[message.origin, message.topic, stamp] = message
 
-    def committed(self, now_ns: int, device: str, changes: Changes) -> None:
+    def committed(self, now_ns: int, device: str, changes: MeshChanges) -> None:
         """Mark stored messages as acknowledged, and record deletions whose stamps were corrected."""
         for topic, entry in changes.retained.items():
             if entry is None or entry.payload or entry.origin != device:
@@ -137,11 +137,11 @@ class Ledger(Watcher):
         """Treat a boot as a checkpoint, because it syncs the disk."""
         self._unsynced.pop(device, None)
 
-    def died(self, now_ns: int, device: str, how: Death) -> None:
+    def died(self, now_ns: int, device: str, how: CrashKind) -> None:
         """Mark the messages that were lost with the disk."""
-        if how is Death.POWER:
+        if how is CrashKind.POWER:
             for message in self._unsynced.pop(device, []):
                 message.forgotten = True
-        elif how is Death.DISK:
+        elif how is CrashKind.DISK:
             for message in self.messages:
                 message.forgotten |= message.origin == device

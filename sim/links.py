@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.state_machine import Mesh
     from sim.device import Device
-    from sim.path import Conditions
+    from sim.path import PathConditions
 
 __all__ = ["Edge", "Links"]
 
@@ -50,7 +50,7 @@ class Links(VirtualTime, abc.ABC):
         devices: dict[str, Device],
         edges: Iterable[Edge],
         seed: int,
-        conditions: Conditions,
+        conditions: PathConditions,
         grain_ms: float,
     ) -> None:
         super().__init__(EVENTS_MAX + EVENTS_PER_DEVICE_MAX * len(devices))

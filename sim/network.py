@@ -8,15 +8,21 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_broker.mesh.events import CloseLink, Deliver, Gap, ProtocolViolation, Undelivered
+from flockmq_broker.mesh.events import (
+    CloseLink,
+    DeliveryEvent,
+    Gap,
+    ProtocolViolation,
+    UndeliveredMessage,
+)
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.state_machine import Mesh
 from sim.device import NEVER_NS, Device
 from sim.disk import Disk
 from sim.links import Links
-from sim.path import Conditions
+from sim.path import PathConditions
 from sim.randomness import stream
-from sim.watcher import Death, Watcher
+from sim.watcher import CrashKind, Watcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -68,7 +74,7 @@ class Network(Links):
         clocks: Mapping[str, tuple[int, bool]] | None = None,
     ) -> None:
         least_ms, mean_ms = latency_ms
-        conditions = Conditions(
+        conditions = PathConditions(
             least_ms, mean_ms - least_ms, loss=loss, reorder=0.5 if reorder else 0.0
         )
         devices = {name: Device(name) for name in names}
@@ -122,17 +128,22 @@ class Network(Links):
             device.mesh.set_wall_clock(self.wall_ms(device), self.now_ns, synchronised=synchronised)
 
     def kill(
-        self, name: str, *, disk_lost: bool = False, how: Death | None = None, silent: bool = False
+        self,
+        name: str,
+        *,
+        disk_lost: bool = False,
+        how: CrashKind | None = None,
+        silent: bool = False,
     ) -> None:
         """Stop a device. Neighbours notice unless it is `silent`."""
         device = self.devices[name]
-        how = how or (Death.DISK if disk_lost else Death.KILLED)
+        how = how or (CrashKind.DISK if disk_lost else CrashKind.KILLED)
         for watcher in self.watchers:
             watcher.dying(name)
         device.mesh, device.crash, device.crash_before_commit = None, None, False
-        if how is Death.DISK:
+        if how is CrashKind.DISK:
             device.disk = Disk(self.random.randrange(1, 1 << 24))
-        elif how is Death.POWER:
+        elif how is CrashKind.POWER:
             device.disk.cut_power()
         self.note(f"{how} {name}")
         for watcher in self.watchers:
@@ -194,18 +205,18 @@ class Network(Links):
             for watcher in self.watchers:
                 watcher.committed(self.now_ns, device.name, changes)
 
-    def _crash_before_delivery(self, device: Device, how: Death) -> None:
+    def _crash_before_delivery(self, device: Device, how: CrashKind) -> None:
         """Crash after the commit and before events are delivered, which is the worst moment."""
         while device.running.events:
             event = device.running.events.popleft()
-            if isinstance(event, Deliver):
+            if isinstance(event, DeliveryEvent):
                 for watcher in self.watchers:
                     watcher.undelivered(device.name, event)
         self.kill(device.name, how=how)
 
     def _event(self, device: Device, event: object) -> None:
         match event:
-            case Deliver(origin, _, messages, rebuild, _):
+            case DeliveryEvent(origin, _, messages, rebuild, _):
                 if self.recording:
                     device.received += [
                         (origin, m.clock, m.topic, m.payload, rebuild) for m in messages
@@ -218,7 +229,7 @@ class Network(Links):
                 for watcher in self.watchers:
                     watcher.lost(self.now_ns, device.name, event)
                 self.note(f"gap {device.name} {event}")
-            case Undelivered():
+            case UndeliveredMessage():
                 device.undelivered.append(event)
                 self.note(f"undelivered {device.name} {event}")
             case ProtocolViolation():

@@ -14,14 +14,14 @@ from itertools import count
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.topics.topic_names import topic_matcher
-from sim.sites import Backbone, Clock, Member, Site, version_of
+from sim.sites import Backbone, Clock, SimulatedGateway, Site, version_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from flockmq_agent.fleet.sites.gateway.outbox import Message
+    from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
 
-__all__ = ["SITES", "Owner"]
+__all__ = ["SITES", "SitesFaultRun"]
 
 SITES: Final = ("east", "north", "south")
 FAULTS_MS: Final = 60_000
@@ -34,7 +34,7 @@ JOINED_MS: Final = 3_000
 TOPICS: Final = 6
 
 
-class Owner:
+class SitesFaultRun:
     """Injects random faults into three sites with two gateways each, and checks the result.
 
     Args:
@@ -62,7 +62,7 @@ class Owner:
         for name, site in self.sites.items():
             site.hears = self._check_received
             for number in (1, 2):
-                Member(site, f"{name}-{number}", self.broker)
+                SimulatedGateway(site, f"{name}-{number}", self.broker)
             others = [f"flock/v1/{each}/#" for each in SITES if each != name]
             site.want(f"{name}-3", *others)
             site.want(f"{name}-4", others[0])
@@ -119,10 +119,10 @@ class Owner:
             getattr(member, how)()
             self.clock.after(self._random.uniform(100, 20_000), partial(self._start, member))
 
-    def _start(self, member: Member) -> None:
+    def _start(self, member: SimulatedGateway) -> None:
         if not member.is_alive and member.site.members[member.name] is member:
             self._note(f"{member.name} starts again")
-            Member(member.site, member.name, self.broker)
+            SimulatedGateway(member.site, member.name, self.broker)
 
     def _cut(self, site: Site) -> None:
         member = self._random.choice([*site.members.values()])
@@ -169,7 +169,7 @@ class Owner:
 
     # Invariants.
 
-    def _check_received(self, device: str, message: Message) -> None:
+    def _check_received(self, device: str, message: SiteMessage) -> None:
         kind, number = message.topic.split("/")[3], 0
         if kind == "sensor":
             heard = self._heard.setdefault(device, set())
@@ -205,14 +205,14 @@ class Owner:
 
 
 _ACTIONS: Final = (
-    *(Owner._publish,) * 12,
-    *(Owner._change_interests,) * 3,
-    *(Owner._end_gateway,) * 2,
-    Owner._cut,
-    Owner._pause,
-    Owner._save,
-    Owner._end_broker,
-    Owner._split_or_join,
+    *(SitesFaultRun._publish,) * 12,
+    *(SitesFaultRun._change_interests,) * 3,
+    *(SitesFaultRun._end_gateway,) * 2,
+    SitesFaultRun._cut,
+    SitesFaultRun._pause,
+    SitesFaultRun._save,
+    SitesFaultRun._end_broker,
+    SitesFaultRun._split_or_join,
 )
 
 

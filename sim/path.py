@@ -18,14 +18,14 @@ from flockmq_broker.mesh.limits import MS
 if TYPE_CHECKING:
     from random import Random
 
-__all__ = ["Conditions", "Path"]
+__all__ = ["Path", "PathConditions"]
 
 CAPACITY_BYTES: Final = 1 << 20
 """Capacity of a healthy path, estimated as two Linux socket buffers at their default maximum."""
 
 
 @dataclass(slots=True)
-class Conditions:
+class PathConditions:
     """The latency, capacity and faults of a path.
 
     Latency is a minimum plus an exponential part with the mean given here.
@@ -62,7 +62,9 @@ class Path:
         "up",
     )
 
-    def __init__(self, source: str, target: str, conditions: Conditions, random: Random) -> None:
+    def __init__(
+        self, source: str, target: str, conditions: PathConditions, random: Random
+    ) -> None:
         self.source = source
         self.target = target
         self.conditions = conditions

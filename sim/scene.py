@@ -13,7 +13,7 @@ from sim.network import Network
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from sim.faults.plants import Plant
+    from sim.faults.plants import PlantedBug
     from sim.links import Edge
 
 __all__ = ["WARM_UP_MS", "Scenario", "Scene"]
@@ -26,7 +26,7 @@ class Scenario(Protocol):
     """A module in `sim/scenarios/`."""
 
     RULE: str
-    BUG: Plant
+    BUG: PlantedBug
 
     def run(self, scene: Scene) -> None:
         """Run the scenario."""

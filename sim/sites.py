@@ -1,4 +1,4 @@
-"""Simulates sites connected by a backbone broker: real gateways (`agent/flockmq_agent/fleet/sites/gateway/protocol.py`) on a simplified mesh.
+"""Simulates sites connected by a backbone broker: real gateways (`gateway/protocol.py`) on a simplified mesh.
 
 Time is virtual. Within a site, a message takes MESH_MS, and retained values are the same everywhere. A broken path to
 the broker is noticed after SILENT_MS, as with the pings of a real connection.
@@ -14,26 +14,26 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
-from flockmq_agent.fleet.sites.gateway.outbox import Message
+from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
 from flockmq_agent.fleet.sites.gateway.protocol import (
-    Claim,
     Command,
+    DeviceDelivery,
     Gateway,
-    Hand,
     Publish,
+    PublishClaim,
     Subscribe,
     Synchronise,
     Unsubscribe,
 )
-from flockmq_agent.fleet.sites.gateway.state_cache import Latest
-from flockmq_agent.fleet.sites.messages import Summary, Wanted
+from flockmq_agent.fleet.sites.gateway.state_cache import LastValueCache
+from flockmq_agent.fleet.sites.messages import SiteSummary, SubscriptionInterest
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.topics.topic_names import topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-__all__ = ["BROKER_MS", "Backbone", "Clock", "Member", "Site", "Timing", "version_of"]
+__all__ = ["BROKER_MS", "Backbone", "Clock", "SimulatedGateway", "Site", "Timing", "version_of"]
 
 BROKER_MS: Final = 30
 """One-way delay to the broker."""
@@ -105,15 +105,15 @@ class Backbone:
         self.is_up = True
         self.retained: dict[str, bytes] = {}
         self.received_bytes = 0
-        self._members: dict[Member, None] = {}
-        self._filters: dict[str, dict[tuple[str, Member], Callable[[str], object]]] = {}
+        self._members: dict[SimulatedGateway, None] = {}
+        self._filters: dict[str, dict[tuple[str, SimulatedGateway], Callable[[str], object]]] = {}
         """The subscriptions, indexed by the site level of their filter, which may be `+`."""
 
-    def connect(self, member: Member) -> None:
+    def connect(self, member: SimulatedGateway) -> None:
         """Start a session."""
         self._members[member] = None
 
-    def disconnect(self, member: Member) -> None:
+    def disconnect(self, member: SimulatedGateway) -> None:
         """End a session."""
         if member in self._members:
             del self._members[member]
@@ -138,7 +138,7 @@ class Backbone:
         for member in members:
             member.lose_connection()
 
-    def subscribe(self, member: Member, filters: list[str]) -> None:
+    def subscribe(self, member: SimulatedGateway, filters: list[str]) -> None:
         """Add subscriptions, and send the retained values."""
         if member not in self._members:
             return
@@ -148,14 +148,14 @@ class Backbone:
             start = each.partition("+")[0].partition("#")[0]
             for topic, payload in self.retained.items():
                 if topic.startswith(start) and matches(topic):
-                    self._send(member, Message(topic, payload))
+                    self._send(member, SiteMessage(topic, payload))
 
-    def unsubscribe(self, member: Member, filters: list[str]) -> None:
+    def unsubscribe(self, member: SimulatedGateway, filters: list[str]) -> None:
         """Remove subscriptions."""
         for each in filters:
             self._filters.get(each.split("/")[2], {}).pop((each, member), None)
 
-    def publish(self, member: Member, message: Message, *, retained: bool) -> None:
+    def publish(self, member: SimulatedGateway, message: SiteMessage, *, retained: bool) -> None:
         """Forward a message to all matching subscribers, and retain it if requested."""
         if member not in self._members:
             return
@@ -165,7 +165,7 @@ class Backbone:
             self.retained[topic] = message.payload
         elif retained:
             self.retained.pop(topic, None)
-        receivers: dict[Member, None] = {}
+        receivers: dict[SimulatedGateway, None] = {}
         for site in (topic.split("/")[2], "+"):
             for (_, other), matches in self._filters.get(site, {}).items():
                 if matches(topic):
@@ -173,7 +173,7 @@ class Backbone:
         for other in receivers:
             self._send(other, message)
 
-    def _send(self, member: Member, message: Message) -> None:
+    def _send(self, member: SimulatedGateway, message: SiteMessage) -> None:
         self.clock.after(self.delay_ms, lambda: member.on_backbone(message))
 
 
@@ -189,16 +189,16 @@ class Site:
         """The write time of each retained value."""
         self.obstacles: dict[str, bytes] = {}
         """The newest event of each obstacle by topic, including obstacles that have disappeared."""
-        self.wishes: dict[str, Wanted] = {}
+        self.wishes: dict[str, SubscriptionInterest] = {}
         self.received: dict[str, dict[str, bytes]] = {}
         """By device: the values that it has received from remote sites."""
-        self.latest: dict[str, Latest] = {}
+        self.latest: dict[str, LastValueCache] = {}
         """By device: the filter that drops outdated messages from remote sites."""
-        self.members: dict[str, Member] = {}
+        self.members: dict[str, SimulatedGateway] = {}
         self.away: set[str] = set()
         """Devices on the other side of a partition."""
         self.revoked: set[str] = set()
-        self.hears: Callable[[str, Message], None] = lambda _, __: None
+        self.hears: Callable[[str, SiteMessage], None] = lambda _, __: None
         """Called with a device and each new message that the device receives from a remote site."""
 
     def split(self, *devices: str) -> Site:
@@ -248,8 +248,8 @@ class Site:
 
     def want(self, device: str, *filters: str) -> None:
         """Replace a device's subscription interests, and drop its received state that no longer matches."""
-        before = self.wishes.get(device, Wanted((), "0"))
-        self.wishes[device] = Wanted(filters, f"{int(before.since) + 1}")
+        before = self.wishes.get(device, SubscriptionInterest((), "0"))
+        self.wishes[device] = SubscriptionInterest(filters, f"{int(before.since) + 1}")
         if device in self.latest:
             self.latest[device].keep_only(list(filters))
             matchers = [topic_matcher(each) for each in filters]
@@ -258,7 +258,7 @@ class Site:
                 del received[topic]
 
 
-class Member:
+class SimulatedGateway:
     """A gateway, with its connection and its view of the mesh (`SiteView`).
 
     Args:
@@ -298,25 +298,25 @@ class Member:
 
     # The `SiteView` that the gateway reads.
 
-    def current(self, topic_filter: str) -> list[Message]:
+    def current(self, topic_filter: str) -> list[SiteMessage]:
         """See `SiteView`."""
         clocks, matches = self.site.clocks, topic_matcher(topic_filter)
         return [
-            Message(topic, payload, clocks.get(topic, 0))
+            SiteMessage(topic, payload, clocks.get(topic, 0))
             for topic, payload in (*self.site.state.items(), *self.site.obstacles.items())
             if matches(topic)
         ]
 
-    def wanted(self) -> dict[str, Wanted]:
+    def wanted(self) -> dict[str, SubscriptionInterest]:
         """See `SiteView`."""
         return self.site.wishes
 
-    def summary(self) -> Summary:
+    def summary(self) -> SiteSummary:
         """See `SiteView`."""
         away = tuple(sorted(self.site.away))
         devices = {"up": len(self.site.members), "lost": len(away)} if away else {}
         at_ms = self._clock.now_ns // MS
-        return Summary(by=self.name, at_ms=at_ms, devices=devices, missing=away)
+        return SiteSummary(by=self.name, at_ms=at_ms, devices=devices, missing=away)
 
     def knows(self, device: str) -> bool:
         """See `SiteView`."""
@@ -406,7 +406,7 @@ class Member:
             self._act()
             self._clock.after(self.tick_ms, self._tick)
 
-    def on_backbone(self, message: Message) -> None:
+    def on_backbone(self, message: SiteMessage) -> None:
         """Handle a message from the broker."""
         if self._waits(partial(self.on_backbone, message)) or self._is_behind():
             return
@@ -437,9 +437,9 @@ class Member:
     def _do_one(self, command: Command) -> None:
         broker, after = self._broker, self._clock.after
         match command:
-            case Claim(payload):
+            case PublishClaim(payload):
                 self._claim(payload)
-            case Hand(device, messages):
+            case DeviceDelivery(device, messages):
                 self._hand(device, messages)
             case _ if not self.has_path:
                 pass
@@ -459,12 +459,12 @@ class Member:
         for other in self.site.members.values():
             self._clock.after(MESH_MS, partial(other.on_claim, self.name, payload))
 
-    def _hand(self, device: str, messages: list[Message]) -> None:
+    def _hand(self, device: str, messages: list[SiteMessage]) -> None:
         """Deliver messages to a subscribing device, and call `_handed` when it has confirmed them."""
         arrived = device not in self.site.away
         if arrived:
             received = self.site.received.setdefault(device, {})
-            latest = self.site.latest.setdefault(device, Latest())
+            latest = self.site.latest.setdefault(device, LastValueCache())
             for message in messages:
                 if latest.put(message, self._clock.now_ns):
                     received[message.topic] = message.payload
@@ -473,7 +473,7 @@ class Member:
 
     def _handed(self, device: str, *, arrived: bool = True) -> None:
         if self.is_alive and not self._waits(partial(self._handed, device, arrived=arrived)):
-            self.gateway.asking.handed(device, self._clock.now_ns, arrived=arrived)
+            self.gateway.importer.on_delivery_result(device, self._clock.now_ns, arrived=arrived)
             self._act()
 
     def _synchronised(self) -> None:
@@ -489,5 +489,5 @@ def version_of(event: bytes) -> int:
     return int(msgspec.json.decode(event).get("version", 0))
 
 
-def _wire_bytes(message: Message) -> int:
+def _wire_bytes(message: SiteMessage) -> int:
     return len(message.topic) + len(message.payload) + PACKET_BYTES

@@ -6,13 +6,13 @@ from enum import StrEnum
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.events import Changes, Deliver, Gap
-    from sim.ledger import Published
+    from flockmq_broker.mesh.events import DeliveryEvent, Gap, MeshChanges
+    from sim.ledger import PublishedMessage
 
-__all__ = ["Death", "Watcher"]
+__all__ = ["CrashKind", "Watcher"]
 
 
-class Death(StrEnum):
+class CrashKind(StrEnum):
     """How a device crashed."""
 
     KILLED = "killed"
@@ -26,19 +26,19 @@ class Death(StrEnum):
 class Watcher:
     """Receives everything that happens. Each method does nothing by default."""
 
-    def published(self, now_ns: int, message: Published) -> None:
+    def published(self, now_ns: int, message: PublishedMessage) -> None:
         """A device accepted a message, which is not stored yet."""
 
-    def committed(self, now_ns: int, device: str, changes: Changes) -> None:
+    def committed(self, now_ns: int, device: str, changes: MeshChanges) -> None:
         """A device stored the changes of a turn."""
 
     def checkpointed(self, device: str) -> None:
         """A device synced its disk, so its commits so far survive a power cut."""
 
-    def delivered(self, now_ns: int, device: str, event: Deliver) -> None:
+    def delivered(self, now_ns: int, device: str, event: DeliveryEvent) -> None:
         """A device delivered messages to its subscribers."""
 
-    def undelivered(self, device: str, event: Deliver) -> None:
+    def undelivered(self, device: str, event: DeliveryEvent) -> None:
         """A device crashed after it had stored these messages as passed, and before it delivered them."""
 
     def lost(self, now_ns: int, device: str, gap: Gap) -> None:
@@ -47,7 +47,7 @@ class Watcher:
     def dying(self, device: str) -> None:
         """A device is about to stop."""
 
-    def died(self, now_ns: int, device: str, how: Death) -> None:
+    def died(self, now_ns: int, device: str, how: CrashKind) -> None:
         """A device has stopped."""
 
     def booted(self, now_ns: int, device: str) -> None:

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from flockmq_broker.bridge.hubs.session import FRAME, HubSession, announcement
-from flockmq_broker.mesh.retained.retained_map import Entry, RetainedMap
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import (
     Header,
@@ -251,7 +251,7 @@ def keys() -> dict[str, str]:
 def hashed() -> dict[str, Any]:
     """Return examples of each hash: its input and the result."""
     retained = RetainedMap()
-    retained.merge("a/b", Entry(9, CLOCK, "j-1-1", b"on", 1))
+    retained.merge("a/b", RetainedEntry(9, CLOCK, "j-1-1", b"on", 1))
     return {
         "topic": ["a/b", text_hash("a/b")],
         "digest_entry": [

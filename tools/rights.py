@@ -1,4 +1,4 @@
-"""Writes the table of rights in docs/security.md from `broker/flockmq_broker/security/acl/rights.py`: `python -m tools.rights`."""
+"""Writes the table of rights in docs/security.md from `acl/rights.py`: `python -m tools.rights`."""
 
 from __future__ import annotations
 

@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import Config, load
-from flockmq_agent.core.interfaces.images import pictures_of
+from flockmq_agent.core.interfaces.images import images_of
 from flockmq_agent.core.parts.local_device import LocalDevice
-from flockmq_agent.core.parts.supervisor import Home, Parts
+from flockmq_agent.core.parts.supervisor import PartContext, PartSupervisor
 from flockmq_agent.core.program_api.arguments import check_text
 from flockmq_agent.fleet.network.node_factory import (
     identity_from,
@@ -50,12 +50,12 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.sensor import Sensor
     from flockmq_agent.core.program_api.link_watch import LinkWatch
     from flockmq_agent.core.program_api.messages import MessageStream, QoS
-    from flockmq_agent.core.program_api.streams import Streams
-    from flockmq_agent.fleet.status.part import DeviceReports
+    from flockmq_agent.core.program_api.streams import MessageStreams
+    from flockmq_agent.fleet.status.part import StatusPart
     from flockmq_agent.inference.learning.learner import Learner
-    from flockmq_agent.inference.learning.part import DeviceLearning
+    from flockmq_agent.inference.learning.part import LearningPart
     from flockmq_agent.inference.offload.fleet_models import Answered
-    from flockmq_agent.inference.part import DeviceInference
+    from flockmq_agent.inference.part import InferencePart
     from flockmq_agent.world.changes import ChangeKind, ChangeStream, WorldChanges
     from flockmq_broker.base.values.payload import Payload
 
@@ -63,7 +63,7 @@ __all__ = ["Device"]
 
 logger = get_logger(__name__)
 
-ForPrograms = TypeVar("ForPrograms", bound="Streams | LinkWatch | WorldChanges")
+ForPrograms = TypeVar("ForPrograms", bound="MessageStreams | LinkWatch | WorldChanges")
 
 
 class _PartSpec(NamedTuple):
@@ -71,36 +71,55 @@ class _PartSpec(NamedTuple):
 
     name: str
     import_path: str
-    """`module:Class`. The module is imported only if the part is needed: numpy alone takes 12 MB."""
-    is_needed: Callable[[Home], object] = lambda _: True
+    """`package:Class`, for the class in that package's `part.py`. It is imported only if the part is needed: numpy
+    alone takes 12 MB."""
+    is_needed: Callable[[PartContext], object] = lambda _: True
 
 
-def _uses_offloading(home: Home) -> bool:
-    return home.config.share is not None or home.config.ask is not None
+def _uses_offloading(context: PartContext) -> bool:
+    return context.config.share is not None or context.config.ask is not None
 
 
-# fmt: off
 PARTS: Final = (
-    _PartSpec("network", "fleet.network:DeviceNetwork"),
-    _PartSpec("periodic", "fleet.telemetry:PeriodicPublisher"),
-    _PartSpec("reports", "fleet.status:DeviceReports"),
-    _PartSpec("former home assistant", "actions.home_assistant.topics:FormerTopics"),
-    _PartSpec("home assistant", "actions.home_assistant:HomeAssistant", lambda home: home.config.home_assistant),
-    _PartSpec("observer", "fleet.observer:Observing", lambda home: home.observer is not None),
-    _PartSpec("history", "fleet.history:DeviceHistory", lambda home: home.config.history or home.config.http),
-    _PartSpec("settings", "fleet.settings:DeviceSettings"),
-    _PartSpec("inference", "inference:DeviceInference", lambda home: home.config.model or _shares(home)),
-    _PartSpec("learning", "inference.learning:DeviceLearning"),
-    _PartSpec("sites", "fleet.sites:DeviceSites"),
-    _PartSpec("rules", "actions.rules:DeviceRules", lambda home: home.config.rule),
-    _PartSpec("hourly", "fleet.hourly_counts:HourlyCounts", lambda home: home.config.hourly),
-    _PartSpec("pictures", "sensors.images:DevicePictures", lambda home: pictures_of(home.sensors)),
-    _PartSpec("http", "http:DeviceHttp", lambda home: home.config.http),
-    _PartSpec("open inference", "http.kserve:DeviceOpenInference", lambda home: home.config.http and _shares(home)),
-    _PartSpec("sensors", "sensors:DeviceSensors", lambda home: home.sensors),
+    _PartSpec("network", "fleet.network:NetworkPart"),
+    _PartSpec("periodic", "fleet.telemetry:TelemetryPart"),
+    _PartSpec("reports", "fleet.status:StatusPart"),
+    _PartSpec("former home assistant", "actions.home_assistant.topics:StaleTopicCleaner"),
+    _PartSpec(
+        "home assistant",
+        "actions.home_assistant:HomeAssistantPart",
+        lambda context: context.config.home_assistant,
+    ),
+    _PartSpec(
+        "observer", "fleet.observer:ObserverPart", lambda context: context.observer is not None
+    ),
+    _PartSpec(
+        "history",
+        "fleet.history:HistoryPart",
+        lambda context: context.config.history or context.config.http,
+    ),
+    _PartSpec("settings", "fleet.settings:SettingsPart"),
+    _PartSpec(
+        "inference",
+        "inference:InferencePart",
+        lambda context: context.config.model or _uses_offloading(context),
+    ),
+    _PartSpec("learning", "inference.learning:LearningPart"),
+    _PartSpec("sites", "fleet.sites:SitesPart"),
+    _PartSpec("rules", "actions.rules:RulesPart", lambda context: context.config.rule),
+    _PartSpec(
+        "hourly", "fleet.hourly_counts:HourlyCountsPart", lambda context: context.config.hourly
+    ),
+    _PartSpec("pictures", "sensors.images:ImagesPart", lambda context: images_of(context.sensors)),
+    _PartSpec("http", "http:HttpPart", lambda context: context.config.http),
+    _PartSpec(
+        "open inference",
+        "http.kserve:KServePart",
+        lambda context: context.config.http and _uses_offloading(context),
+    ),
+    _PartSpec("sensors", "sensors:SensorsPart", lambda context: context.sensors),
 )
 """All parts in start order. A part may use the parts above it."""
-# fmt: on
 
 
 class Device(Startable):
@@ -157,14 +176,16 @@ class Device(Startable):
         config, tls = self._config, identity_from(self._config)
         self.node = node = make_node(config, store, tls, users_from(config))
         self._close_on_stop: list[Callable[[], None]] = []
-        self._parts = parts = Parts(self.world)
+        self._parts = parts = PartSupervisor(self.world)
         here, calls = LocalDevice(node, config.site), Calls(node, config.site)
-        self._home = Home(config, node, self.world, here, calls, tls, sensors, observer, parts)
+        self._context = PartContext(
+            config, node, self.world, here, calls, tls, sensors, observer, parts
+        )
         for name, import_path, is_needed in PARTS:
-            if is_needed(self._home):
+            if is_needed(self._context):
                 folder, _, kind = import_path.partition(":")
                 part = getattr(import_module(f"flockmq_agent.{folder}.part"), kind)
-                parts.add(name, part(self._home))
+                parts.add(name, part(self._context))
         node.subscribe(parts.deliver)
         node.show_current(self._current_values)
 
@@ -199,7 +220,7 @@ class Device(Startable):
         for close in self._close_on_stop:
             close()
         await self._parts.stop()
-        await self._home.calls.close()
+        await self._context.calls.close()
         try:
             await self.node.committed()
         except StoreFailed as error:
@@ -209,7 +230,7 @@ class Device(Startable):
 
     def stop_sensors(self) -> None:
         """Stop the sensors only."""
-        if self._home.sensors:
+        if self._context.sensors:
             self._parts.cancel("sensors")
 
     def clock(self) -> int:
@@ -222,7 +243,7 @@ class Device(Startable):
 
     def report(self) -> dict[str, Any]:
         """Return the report that `flockmq status` shows."""
-        reports: DeviceReports = self._parts.get("reports")
+        reports: StatusPart = self._parts.get("reports")
         return reports.collect()
 
     async def publish(
@@ -335,10 +356,10 @@ class Device(Startable):
     # Objects that only Python programs use are created lazily, which saves `flockmq run` 0.2 MB.
 
     @cached_property
-    def _streams(self) -> Streams:
-        from flockmq_agent.core.program_api.streams import Streams  # noqa: PLC0415 - see above
+    def _streams(self) -> MessageStreams:
+        from flockmq_agent.core.program_api.streams import MessageStreams  # noqa: PLC0415 - see above
 
-        return self._close_with_device(Streams(self.node))
+        return self._close_with_device(MessageStreams(self.node))
 
     @cached_property
     def _link_watch(self) -> LinkWatch:
@@ -360,13 +381,13 @@ class Device(Startable):
         return resource
 
     @property
-    def _inference(self) -> DeviceInference | None:
-        inference: DeviceInference | None = self._parts.get("inference")
+    def _inference(self) -> InferencePart | None:
+        inference: InferencePart | None = self._parts.get("inference")
         return inference
 
     @property
     def _learner(self) -> Learner | None:
-        learning: DeviceLearning = self._parts.get("learning")
+        learning: LearningPart = self._parts.get("learning")
         return learning.learner
 
     def _current_values(self, topic_filter: str) -> list[tuple[str, bytes, int]]:

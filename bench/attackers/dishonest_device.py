@@ -21,10 +21,10 @@ from bench.attackers.script_runner import ProcessorLimit
 from bench.common.node_role import NodeRole
 from bench.common.obstacle_updates import FORGED, SITE, updates
 from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.mesh.events import MeshFull
+from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import Message, encode_body, lane_of
-from flockmq_broker.mesh.wire.frame import NO_EXPIRY, FrameInvalid
+from flockmq_broker.mesh.wire.frame import NO_EXPIRY, InvalidFrameError
 from flockmq_broker.mesh.wire.packing import unpack
 from flockmq_broker.mesh.wire.tags import with_tag
 from flockmq_broker.topics.contract import place
@@ -101,7 +101,7 @@ class DishonestDevice(NodeRole):
         """Publish without the checks of the node, which refuses what no device would accept."""
         for topic, payload in messages:
             qos, retained, _, priority, lifetime_ms, rank = place(topic, payload, 0, retained=False)
-            with contextlib.suppress(MeshFull):
+            with contextlib.suppress(MeshFullError):
                 self.node._mesh.publish(
                     topic, payload, time.monotonic_ns(), qos=qos, retained=retained,
                     priority=priority, lifetime_ms=lifetime_ms, rank=rank,
@@ -123,7 +123,7 @@ class DishonestDevice(NodeRole):
                         header, head, body, _, _ = frame.decode_bundle(bundle)
                         if header.origin != self.node.device and body:
                             self._bundles.append((header, head, body))
-            except FrameInvalid:
+            except InvalidFrameError:
                 pass
             receive(name, pipe, data)
 

@@ -34,11 +34,13 @@ def make_identities(directory: Path) -> None:
     for fleet in ("city", "other"):
         Authority.create(directory / f"ca-{fleet}", fleet, now_ms)
     with Authority.at(directory / "ca-other", now_ms) as authority:
-        authority.equip(identity_of(directory, "spy"), "spy", Role.DEVICE, now_ms)
+        authority.create_identity_folder(identity_of(directory, "spy"), "spy", Role.DEVICE, now_ms)
     with Authority.at(directory / "ca-city", now_ms) as authority:
 
         def join(name: str, role: Role, at_ms: int, days: float = LIFE_DAYS) -> None:
-            authority.equip(identity_of(directory, name), name, role, at_ms, days=days)
+            authority.create_identity_folder(
+                identity_of(directory, name), name, role, at_ms, days=days
+            )
 
         join("gone", Role.DEVICE, now_ms)
         join("old", Role.DEVICE, now_ms - _LONG_AGO_MS, days=1)

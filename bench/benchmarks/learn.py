@@ -29,7 +29,7 @@ from flockmq_agent.contract.payloads.lesson import LabelMean, Lesson
 from flockmq_agent.inference.learning.examples import StoredLesson
 from flockmq_agent.inference.learning.label_space import VALUES_MAX, LabelSpace
 from flockmq_agent.inference.learning.local_lessons import OwnLesson, OwnLessons
-from flockmq_agent.inference.learning.votes import MAKER, OWN, Votes
+from flockmq_agent.inference.learning.votes import MAKER, OWN, LabelVotes
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -183,7 +183,7 @@ def _cases(
 
 def _accuracy(fleet: Fleet, lessons: Sequence[Means], own: Means | None) -> Accuracy:
     """Test the newcomer's watch."""
-    votes = Votes()
+    votes = LabelVotes()
     votes.teach(MAKER, fleet.space.means)
     votes.teach(OWN, own or {})
     for number, lesson in enumerate(lessons):

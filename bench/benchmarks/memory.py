@@ -22,7 +22,7 @@ from bench.common.processes import BenchFailed, Processes, free_port
 from bench.common.result import BenchResult
 from bench.models.tflite_file import dense
 from flockmq_agent.apps.demo.measure.procfs import family
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
 
@@ -118,7 +118,7 @@ async def _measure_device(processes: Processes, config: str, settle_s: float) ->
 
 def _pack_model(folder: Path) -> None:
     described = VersionDescription(
-        "occupancy", "1", "a benchmark", Rollout(), 0.0, 1.0, 1, tolerance=None
+        "occupancy", "1", "a benchmark", RolloutPolicy(), 0.0, 1.0, 1, tolerance=None
     )
     write_package(folder, *pack(described, [("network.tflite", dense(4, 1, 1))]))
 

@@ -29,7 +29,7 @@ from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, Observation
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
 from flockmq_agent.inference.engine.tensors.outputs import published_outputs
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.inference.models.rollout.error_comparison import ErrorComparison
 from flockmq_agent.world.snapshot import Heard
@@ -126,7 +126,7 @@ def _errors(junction: str, traces: dict[str, list[JunctionReading]]) -> Errors:
 
 def _rolled_back_s(before: list[float], after: list[float], start: int) -> int | None:
     """Return after how many seconds the new version was recognised as worse; None if it was kept."""
-    compared = ErrorComparison(Rollout().error_factor_max)
+    compared = ErrorComparison(RolloutPolicy().error_factor_max)
     # Both versions must have run for a horizon before their forecasts can be compared.
     for at in range(start + HORIZON_S, start + WINDOW_S):
         compared.add(at, HORIZON_S, after[at], before[at])

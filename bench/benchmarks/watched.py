@@ -1,4 +1,4 @@
-"""`watched`: measures what open pages (`agent/flockmq_agent/http/page`) cost a device, and how smoothly a browser shows them.
+"""`watched`: measures what open pages (`http/page`) cost a device, and how smoothly a browser shows them.
 
 The device is started as `flockmq run` does. Its neighbour is this process, which publishes for 99 devices: heartbeat,
 reading, inference, resources and an obstacle of each, every second. The processor time is read from outside, in turns

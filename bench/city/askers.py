@@ -7,8 +7,8 @@ from typing import Final
 
 from bench.city.junction import reading_at
 from bench.city.layout import reading_topic
-from flockmq_agent.fleet.sites.messages import Wanted
-from sim.sites import Backbone, Clock, Member, Site
+from flockmq_agent.fleet.sites.messages import SubscriptionInterest
+from sim.sites import Backbone, Clock, SimulatedGateway, Site
 
 __all__ = ["sent_bytes"]
 
@@ -22,14 +22,14 @@ def sent_bytes(askers: int, seconds: int) -> int:
     clock = Clock(1)
     broker = Backbone(clock)
     asked = Site(clock, "asked")
-    gateways = [Member(asked, name, broker) for name in ("a-1", "a-2")]
+    gateways = [SimulatedGateway(asked, name, broker) for name in ("a-1", "a-2")]
     for number in range(DEVICES):
         asked.state[f"flock/v1/asked/status/a-{number}"] = b'{"state":"up"}'
         clock.after(clock.random.uniform(0, 1_000), partial(_tell, asked, number, 0))
     for number in range(askers):
         site = Site(clock, f"asker-{number}")
-        Member(site, f"b-{number}", broker)
-        wanted = Wanted(("flock/v1/asked/sensor/#", "flock/v1/asked/status/#"), "1")
+        SimulatedGateway(site, f"b-{number}", broker)
+        wanted = SubscriptionInterest(("flock/v1/asked/sensor/#", "flock/v1/asked/status/#"), "1")
         wait_ms = clock.random.uniform(0, START_MS)
         clock.after(wait_ms, partial(site.wishes.__setitem__, "screen", wanted))
     clock.run(1_000 * seconds)

@@ -15,17 +15,17 @@ from bench.city.junction import Junction, publish, reading_at
 from bench.city.layout import Layout, links_between, reading_topic
 from bench.city.mesh_site import BYTES_S_MAX, MeshMember, NetworkTime, serve
 from bench.city.network import CityNetwork
-from flockmq_agent.fleet.sites.messages import Wanted
+from flockmq_agent.fleet.sites.messages import SubscriptionInterest
 from flockmq_agent.fleet.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.topics.topic_names import wanted_topic
-from sim.sites import Backbone, Member, Site
+from sim.sites import Backbone, SimulatedGateway, Site
 from sim.watcher import Watcher
 
 if TYPE_CHECKING:
     from bench.city.layout import Place
-    from flockmq_agent.fleet.sites.gateway.outbox import Message
-    from flockmq_broker.mesh.events import Deliver, Undelivered
+    from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
+    from flockmq_broker.mesh.events import DeliveryEvent, UndeliveredMessage
 
 __all__ = ["City", "CityPlan", "Traffic"]
 
@@ -104,7 +104,7 @@ class City(Watcher):
                         self.network, site, each, devices, broker, self._heard
                     )
                 else:
-                    Member(site, each, broker, bytes_s_max=BYTES_S_MAX)
+                    SimulatedGateway(site, each, broker, bytes_s_max=BYTES_S_MAX)
             if self._plan.forecasts:
                 self._ask(site)
 
@@ -117,7 +117,7 @@ class City(Watcher):
                 continue
             device = layout.device(place)
             filters = tuple(self._reading_topic(each) for each in others)
-            wanted = Wanted(filters, "1")
+            wanted = SubscriptionInterest(filters, "1")
             if site.name in self.full:
                 self.asking.add(device)
                 topic = wanted_topic(site=site.name, device=device)
@@ -146,7 +146,7 @@ class City(Watcher):
 
     # What happens in the meshes.
 
-    def delivered(self, now_ns: int, device: str, event: Deliver) -> None:
+    def delivered(self, now_ns: int, device: str, event: DeliveryEvent) -> None:
         """See `Watcher`."""
         member = self._members.get(device)
         if member is not None:
@@ -165,13 +165,13 @@ class City(Watcher):
                     passed_ns = now_ns - self._published_ns[topic, message.payload]
                     self.near_ms.append(passed_ns / MS)
 
-    def _heard(self, device: str, messages: list[Message]) -> None:
+    def _heard(self, device: str, messages: list[SiteMessage]) -> None:
         """Take note of readings of other sites that a device got."""
         assert device in self.asking
         now_ns = self.network.now_ns
         self.far_ms += [(now_ns - self._published_ns[each[:2]]) / MS for each in messages]
 
-    def _undelivered(self, device: str, event: Undelivered) -> None:
+    def _undelivered(self, device: str, event: UndeliveredMessage) -> None:
         raise RuntimeError(f"{device}: {event}")
 
     # Figures.

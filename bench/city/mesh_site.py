@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bench.city.junction import publish
-from flockmq_agent.fleet.sites.gateway.outbox import Message
-from flockmq_agent.fleet.sites.messages import Summary, Wanted, decode_wanted
+from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
+from flockmq_agent.fleet.sites.messages import SiteSummary, SubscriptionInterest, decode_interest
 from flockmq_agent.fleet.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
 from flockmq_broker.base.multipart import divide
 from flockmq_broker.bridge.election.claim_topics import ClaimTopics
@@ -23,13 +23,13 @@ from flockmq_broker.services.rpc.direct import encode_message
 from flockmq_broker.topics.contract import parse
 from flockmq_broker.topics.topic_names import call_topic, reply_topic, topic_matcher, wanted_topic
 from sim.randomness import stream
-from sim.sites import Member
+from sim.sites import SimulatedGateway
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from bench.city.network import CityNetwork
-    from flockmq_broker.mesh.events import Deliver
+    from flockmq_broker.mesh.events import DeliveryEvent
     from sim.sites import Backbone, Site
 
 __all__ = ["BYTES_S_MAX", "MeshMember", "NetworkTime", "serve"]
@@ -60,7 +60,7 @@ class NetworkTime:
         self._network.after(ms, lambda _: action())
 
 
-class MeshMember(Member):
+class MeshMember(SimulatedGateway):
     """A gateway on a device of a simulated mesh.
 
     Args:
@@ -79,7 +79,7 @@ class MeshMember(Member):
         name: str,
         devices: list[str],
         broker: Backbone,
-        heard: Callable[[str, list[Message]], None],
+        heard: Callable[[str, list[SiteMessage]], None],
     ) -> None:
         self._network = network
         self._devices = devices
@@ -91,26 +91,28 @@ class MeshMember(Member):
 
     # What the gateway reads.
 
-    def current(self, topic_filter: str) -> list[Message]:
+    def current(self, topic_filter: str) -> list[SiteMessage]:
         """See `SiteView`."""
         matches = topic_matcher(topic_filter)
         held = self._network.devices[self.name].running.retained.items()
-        return [Message(topic, each.payload, each.clock) for topic, each in held if matches(topic)]
+        return [
+            SiteMessage(topic, each.payload, each.clock) for topic, each in held if matches(topic)
+        ]
 
-    def wanted(self) -> dict[str, Wanted]:
+    def wanted(self) -> dict[str, SubscriptionInterest]:
         """See `SiteView`."""
         found = {}
         for topic, payload, _ in self.current(f"{self._wanted_prefix}+"):
-            wanted = decode_wanted(payload) if payload else None
+            wanted = decode_interest(payload) if payload else None
             if wanted is not None:
                 found[topic.removeprefix(self._wanted_prefix)] = wanted
         return found
 
-    def summary(self) -> Summary:
+    def summary(self) -> SiteSummary:
         """See `SiteView`."""
         up = len(self._devices)
         at_ms = self._network.now_ns // MS
-        return Summary(
+        return SiteSummary(
             by=self.name, at_ms=at_ms, devices={"up": up}, models={"forecaster": {"2": up}}
         )
 
@@ -125,7 +127,7 @@ class MeshMember(Member):
 
     # The mesh.
 
-    def on_deliver(self, event: Deliver) -> None:
+    def on_deliver(self, event: DeliveryEvent) -> None:
         """Take in what the mesh delivers to this device."""
         if event.rebuild:
             return
@@ -145,10 +147,10 @@ class MeshMember(Member):
     def _claim(self, payload: bytes) -> None:
         publish(self._network, self.name, [(self._claims.own, payload)])
 
-    def _hand(self, device: str, messages: list[Message]) -> None:
+    def _hand(self, device: str, messages: list[SiteMessage]) -> None:
         body = msgspec.msgpack.encode(messages)
         call = f"15107a-{next(self._calls):x}"
-        answers = not all(message.may_get_lost for message in messages)
+        answers = not all(message.is_best_effort for message in messages)
         service = SERVICE if answers else READINGS_SERVICE
         if device == self.name:
             self._network.after(0, lambda _: self._served(device, messages))
@@ -164,14 +166,14 @@ class MeshMember(Member):
         if not answers and device != self.name:
             self._network.after(0, lambda _: self._handed(device))
 
-    def _served(self, device: str, messages: list[Message]) -> None:
+    def _served(self, device: str, messages: list[SiteMessage]) -> None:
         self._heard(device, messages)
         self._handed(device)
 
-    def _hear_direct(self, device: str, _: str, messages: list[Message]) -> None:
+    def _hear_direct(self, device: str, _: str, messages: list[SiteMessage]) -> None:
         self._heard(device, messages)
 
-    def _serve_direct(self, device: str, call: str, messages: list[Message]) -> None:
+    def _serve_direct(self, device: str, call: str, messages: list[SiteMessage]) -> None:
         self._heard(device, messages)
         self._pass(device, self.name, encode_message("", call, b""))
         delay_ms = self._network.path(device, self.name).delay_ns() / MS
@@ -186,10 +188,10 @@ class MeshMember(Member):
 
 def serve(
     network: CityNetwork, site: str, device: str, topic: str, payload: bytes
-) -> list[Message]:
+) -> list[SiteMessage]:
     """Return the messages in a gateway's call on the device that gets it, and answer it if the service does."""
     names = parse(topic)
     if names["service"] == SERVICE:
         answer = reply_topic(site=site, to=names["from"], sender=device, call=names["id"])
         publish(network, device, [(answer, divide(b"")[0])])
-    return msgspec.msgpack.decode(payload[HEAD:], type=list[Message])
+    return msgspec.msgpack.decode(payload[HEAD:], type=list[SiteMessage])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_broker.mesh.events import Undelivered
+from flockmq_broker.mesh.events import UndeliveredMessage
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.frame import is_telemetry
 from flockmq_broker.security.signing.bundle_tags import MAC
@@ -77,7 +77,7 @@ class CityNetwork(Network):
         self._held: dict[str, list[tuple[Path, int, bytes]]] = {}
         """By device: frames that wait, as in `TelemetryFrames`."""
         self._passed_ns: dict[str, int] = {}
-        self.on_undelivered: Callable[[str, Undelivered], None] = lambda *_: None
+        self.on_undelivered: Callable[[str, UndeliveredMessage], None] = lambda *_: None
         tags: Any = _Tags()
         super().__init__(
             *args, grain_ms=GRAIN_MS, recording=False, make_authenticator=lambda _: tags, **options
@@ -116,5 +116,5 @@ class CityNetwork(Network):
 
     def _event(self, device: Device, event: object) -> None:
         super()._event(device, event)
-        if isinstance(event, Undelivered):
+        if isinstance(event, UndeliveredMessage):
             self.on_undelivered(device.name, event)

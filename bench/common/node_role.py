@@ -8,7 +8,7 @@ from typing import Any
 
 from bench.common.role import BenchRole
 from flockmq_broker.node.node import Node
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.security.trust import TlsAt, Trust
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services.credentials import system_moment
@@ -35,7 +35,7 @@ class NodeRole(BenchRole):
         tls = None
         if identity is not None:
             self.trust = Trust(Path(identity), system_moment)
-            seals = self.trust.seals(Strength(tags)) if tags is not None else None
+            seals = self.trust.seals(TagStrength(tags)) if tags is not None else None
             tls = TlsAt(self.trust, "127.0.0.1", 0, seals)
         self.node = Node(
             device,

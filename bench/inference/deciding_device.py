@@ -20,7 +20,7 @@ from flockmq_agent.contract.messages import JunctionReading
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.loop import Decision, Filled, InferenceLoop
+from flockmq_agent.inference.loop import Decision, InferenceLoop, InputAge
 from flockmq_agent.inference.models.content import sha256_of
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.world.reducer import World
@@ -111,9 +111,9 @@ class DecidingDevice(NodeRole):
         self._features.note(observation, self._world.snapshot())
         self._loop.submit_nowait(observation)
 
-    def _fill(self, observation: Observation, into: FloatArray) -> Filled:
+    def _fill(self, observation: Observation, into: FloatArray) -> InputAge:
         self._features.fill(into)
-        return Filled(observation.captured_ns, self._features.state_age_ns())
+        return InputAge(observation.captured_ns, self._features.state_age_ns())
 
     def _record(self, decision: Decision[Observation]) -> None:
         self._decisions_ms.append(decision.latency_ns / 1e6)

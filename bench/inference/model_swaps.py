@@ -16,8 +16,8 @@ from bench.models.tflite_file import convolutions
 from flockmq_agent.inference.engine.failover_client import FailoverClient, ModelFile
 from flockmq_agent.inference.engine.limits import LoopLimits
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.loop import Decision, Filled, InferenceLoop
-from flockmq_agent.inference.models.manifest import Rollout, manifest_from_draft
+from flockmq_agent.inference.loop import Decision, InferenceLoop, InputAge
+from flockmq_agent.inference.models.manifest import RolloutPolicy, manifest_from_draft
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
 from flockmq_agent.inference.models.rollout.trial import run_trial
 from flockmq_broker.security.identity.limits import DAY_MS
@@ -72,9 +72,9 @@ class _Decider:
         """Return the number of all readings without a decision."""
         return self.lost + self._loop.statistics().superseded
 
-    def _fill(self, reading: int, into: FloatArray) -> Filled:
+    def _fill(self, reading: int, into: FloatArray) -> InputAge:
         into[...] = 0.5
-        return Filled(reading, 0)
+        return InputAge(reading, 0)
 
     def _record(self, decision: Decision[int]) -> None:
         self._latencies_ms.append(decision.latency_ns / 1e6)
@@ -120,7 +120,7 @@ async def measure_swaps(result: BenchResult, windows: int, seconds: float) -> No
 def _version(seed: int) -> tuple[Manifest, dict[Kind, ModelFile]]:
     data = convolutions(10 + seed)
     described = VersionDescription(
-        "classes", str(seed), "a benchmark", Rollout(), 0.0, 1.0, 1, None
+        "classes", str(seed), "a benchmark", RolloutPolicy(), 0.0, 1.0, 1, None
     )
     draft, contents = pack(described, [("network", data)])
     manifest = manifest_from_draft(

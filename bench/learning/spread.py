@@ -24,7 +24,11 @@ from flockmq_agent.core.config.device_config import (
     NeighbourConfig,
 )
 from flockmq_agent.device import Device
-from flockmq_agent.inference.models.manifest import Rollout, encode_manifest, manifest_from_draft
+from flockmq_agent.inference.models.manifest import (
+    RolloutPolicy,
+    encode_manifest,
+    manifest_from_draft,
+)
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
 from flockmq_broker.base.runtime.wall_clock import wall_ms
@@ -61,7 +65,7 @@ async def seconds_until_all_know(devices: int, lessons: int) -> list[float]:
 
 def packed(folder: Path) -> bytes:
     """Pack a model that gives features, and return its manifest."""
-    described = VersionDescription(MODEL, "1", "a benchmark", Rollout(), 0.0, 1.0, 1, None)
+    described = VersionDescription(MODEL, "1", "a benchmark", RolloutPolicy(), 0.0, 1.0, 1, None)
     draft, contents = pack(described, [("motion.onnx", random_dense(INPUTS, FEATURES, 1))])
     write_package(folder / "models" / "motion-1", draft, contents)
     now_ms = wall_ms()

@@ -8,7 +8,7 @@ from bench.models.model_device import MODEL, SITE
 from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of
 from flockmq_agent.inference.models.manifest import (
     Draft,
-    Rollout,
+    RolloutPolicy,
     encode_manifest,
     manifest_from_draft,
 )
@@ -44,7 +44,7 @@ def make_versions(
 
 def _make(folder: Path, version: str, data: bytes) -> SignableVersion:
     described = VersionDescription(
-        MODEL, version, "a benchmark", Rollout(), 0.0, 1.0, SAMPLE_SEED, tolerance=None
+        MODEL, version, "a benchmark", RolloutPolicy(), 0.0, 1.0, SAMPLE_SEED, tolerance=None
     )
     draft, contents = pack(described, [("network.tflite", data)])
     write_package(folder / f"{MODEL}-{version}", draft, contents)

@@ -15,7 +15,7 @@ from bench.common.obstacle_updates import OBSERVER
 from bench.systems.publisher_and_reducer import BATCH, WINDOW, PublisherRole, ReducerRole
 from bench.systems.row import Row
 from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -101,7 +101,7 @@ async def start_row(
     ) -> RoleProcess:
         if security != PLAIN:
             settings = settings | {"identity": str(identity_of(fleet, name))}
-        if security in list(Strength):
+        if security in list(TagStrength):
             settings = settings | {"tags": security}
         return await processes.start_role(
             f"flockmq-{name}",

@@ -13,7 +13,11 @@ from bench.common.figures import percentile, ratio
 from bench.common.tcp_proxy import TcpProxy
 from bench.models.tflite_file import dense
 from bench.together.sharing_device import SITE
-from flockmq_agent.inference.models.manifest import Rollout, encode_manifest, manifest_from_draft
+from flockmq_agent.inference.models.manifest import (
+    RolloutPolicy,
+    encode_manifest,
+    manifest_from_draft,
+)
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
@@ -79,7 +83,7 @@ class Fleet:
 
 def _dense(processes: Processes) -> tuple[Draft, str]:
     """Create a model with an input of 12 KB. Return its description, and the folder that it is in."""
-    described = VersionDescription(NAME, "1", "a benchmark", Rollout(), 0.0, 1.0, 1, None)
+    described = VersionDescription(NAME, "1", "a benchmark", RolloutPolicy(), 0.0, 1.0, 1, None)
     draft, contents = pack(described, [("network", dense(REQUEST_VALUES, ANSWER_VALUES, 1))])
     folder = processes.directory("models")
     write_package(folder / NAME, draft, contents)

@@ -29,9 +29,9 @@ from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.core.interfaces.features import InputOrigin
 from flockmq_agent.device import Device
 from flockmq_agent.inference.engine.results import InferenceResult
-from flockmq_agent.inference.offload.runner import Job
-from flockmq_agent.inference.offload.serving.served_model import Refusal
-from flockmq_agent.inference.offload.wire.tensors import Form, Packed, pack
+from flockmq_agent.inference.offload.runner import InferenceJob
+from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
+from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo, pack
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.topics import contract, topic_names
 
@@ -40,8 +40,8 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.models.manifest import Manifest
-    from flockmq_agent.inference.offload.runner import Result
-    from flockmq_agent.inference.offload.scheduling.remote_workers import Helper
+    from flockmq_agent.inference.offload.runner import JobResult
+    from flockmq_agent.inference.offload.scheduling.remote_workers import RemoteWorker
     from flockmq_agent.world.snapshot import Snapshot
     from flockmq_broker.topics.delivered import Delivered
 
@@ -156,7 +156,7 @@ class SharingDevice(BenchRole):
         """
         manifest = self._manifest()
         assert manifest is not None, "call offered() first"
-        form = Form.of(manifest.inputs[0])
+        form = WireTensorInfo.of(manifest.inputs[0])
         bodies = [pack(values, form) for values in self._inputs.take(count, form.shape)]
         wanted = (manifest.variants[0].content.sha256,)
         took_ms: list[float] = []
@@ -168,11 +168,11 @@ class SharingDevice(BenchRole):
             begun_s = time.monotonic()
             if begun_s > end_s:
                 return
-            packed = Packed(form, bodies[number])
-            job = Job(packed, begun_s + within_ms / 1000, begun_s, wanted)
+            packed = PackedTensor(form, bodies[number])
+            job = InferenceJob(packed, begun_s + within_ms / 1000, begun_s, wanted)
             try:
-                result = await self._together.runner.run_elsewhere(job)
-            except Refusal as refusal:
+                result = await self._together.runner.run_remotely(job)
+            except JobRefusedError as refusal:
                 by[refusal.failure] += 1
                 return
             took_ms.append((time.monotonic() - begun_s) * 1000)
@@ -275,9 +275,11 @@ class SharingDevice(BenchRole):
         runner = self._together.runner
         ask = runner.ask
 
-        async def recorded(helper: Helper, job: Job, *, alone: bool = True) -> Result:
-            self._sent.append((time.monotonic(), helper.device))
-            return await ask(helper, job, alone=alone)
+        async def recorded(
+            worker: RemoteWorker, job: InferenceJob, *, alone: bool = True
+        ) -> JobResult:
+            self._sent.append((time.monotonic(), worker.device))
+            return await ask(worker, job, alone=alone)
 
         runner.ask = recorded  # type: ignore[method-assign]  # measured here
 
@@ -285,7 +287,7 @@ class SharingDevice(BenchRole):
         """Note how long each inference of a model takes, and make its answers late or wrong."""
         infer = served._infer
 
-        async def watched(packed: Packed) -> tuple[Any, InferenceResult]:
+        async def watched(packed: PackedTensor) -> tuple[Any, InferenceResult]:
             filled, result = await infer(packed)
             self._invoked_ms.append(result.invoke_ns / 1e6)
             if slow_s:

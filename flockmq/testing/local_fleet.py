@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.program_api.messages import Will
     from flockmq_agent.device import Device
     from flockmq_broker.node import node as broker_node
-    from flockmq_broker.node.statistics import Progress
+    from flockmq_broker.node.statistics import NodeProgress
 
 __all__ = ["LocalFleet"]
 
@@ -186,7 +186,7 @@ class LocalFleet(Startable):
         state = self._state(name)
         left = state.with_suffix(".left")
         self._network.remove(name)
-        _copy_at_one_moment(state, left)
+        _copy_consistently(state, left)
         tasks, member.tasks, member.running = member.tasks, [], None
         await _cancel(tasks)
         await running.stop()
@@ -357,7 +357,7 @@ def _groups(pairs: Iterable[tuple[str, str]]) -> list[set[str]]:
     return groups
 
 
-def _has_all(own: Progress, other: Progress, earlier: Progress | None) -> bool:
+def _has_all(own: NodeProgress, other: NodeProgress, earlier: NodeProgress | None) -> bool:
     """Return whether a device has another device's retained values, and the messages that the other had `earlier`."""
     return own.retained == other.retained and all(
         own.positions.get(stream, START) >= position
@@ -372,7 +372,7 @@ async def _cancel(tasks: list[asyncio.Task[None]]) -> None:
     await asyncio.gather(*others, return_exceptions=True)
 
 
-def _copy_at_one_moment(folder: Path, to: Path) -> None:
+def _copy_consistently(folder: Path, to: Path) -> None:
     """Copy a folder consistently, retrying if one of the device's threads changed it meanwhile.
 
     The copy blocks the event loop, so the device starts no further writes.

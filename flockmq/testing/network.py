@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from flockmq_broker.node.node import Node
-    from flockmq_broker.server.links.padding import Rhythm
+    from flockmq_broker.server.links.padding import ConstantRatePacer
 
 __all__ = ["LATENCY_S", "Network"]
 
@@ -98,7 +98,7 @@ class _End:
             self.hang_up()
             asyncio.get_running_loop().call_soon(self._links.link_detached, self._peer, self)
 
-    def keep_rhythm(self, rhythm: Rhythm) -> bool:
+    def use_constant_rate(self, rhythm: ConstantRatePacer) -> bool:
         """Return False: these links never use constant-rate padding."""
         del rhythm
         return False

@@ -19,14 +19,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sim.checkers.checker import Checker
-from sim.watcher import Death
+from sim.watcher import CrashKind
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.events import Deliver
-    from sim.checkers.evictions import Evictions
+    from flockmq_broker.mesh.events import DeliveryEvent
+    from sim.checkers.evictions import EvictionWatcher
     from sim.ledger import Ledger
 
-__all__ = ["Delivery", "ReceivedMessages"]
+__all__ = ["DeliveryChecker", "ReceivedMessages"]
 
 
 class ReceivedMessages:
@@ -51,12 +51,12 @@ class ReceivedMessages:
         """Serial numbers stored as passed in the turn in which the device crashed."""
 
 
-class Delivery(Checker):
+class DeliveryChecker(Checker):
     """Checks at-most-once delivery."""
 
     guarantee = "nothing is delivered twice"
 
-    def __init__(self, ledger: Ledger, evictions: Evictions) -> None:
+    def __init__(self, ledger: Ledger, evictions: EvictionWatcher) -> None:
         super().__init__()
         self._ledger = ledger
         self._evictions = evictions
@@ -78,16 +78,16 @@ class Delivery(Checker):
         """Mark the deliveries so far as surviving a power cut."""
         self.received[device].uncertain.clear()
 
-    def died(self, now_ns: int, device: str, how: Death) -> None:
+    def died(self, now_ns: int, device: str, how: CrashKind) -> None:
         """Forget what the device has lost, since it may be delivered again."""
-        if how is Death.DISK:
+        if how is CrashKind.DISK:
             del self.received[device]
-        elif how is Death.POWER:
+        elif how is CrashKind.POWER:
             received = self.received[device]
             received.news.difference_update(received.uncertain)
             received.known.difference_update(received.uncertain)
 
-    def delivered(self, now_ns: int, device: str, event: Deliver) -> None:
+    def delivered(self, now_ns: int, device: str, event: DeliveryEvent) -> None:
         """Compare each message with earlier deliveries."""
         received = self.received[device]
         for row, message in zip(event.messages, self._ledger.find_all(event), strict=True):
@@ -113,7 +113,7 @@ class Delivery(Checker):
             received.known.add(serial)
             received.this_boot.setdefault(serial, now_ns)
 
-    def undelivered(self, device: str, event: Deliver) -> None:
+    def undelivered(self, device: str, event: DeliveryEvent) -> None:
         """Record messages that were stored as passed but not delivered."""
         for message in self._ledger.find_all(event):
             if message is not None:

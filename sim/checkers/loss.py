@@ -21,12 +21,12 @@ from sim.checkers.checker import Checker
 from sim.reach import connected_devices
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.events import Deliver, Gap
-    from sim.checkers.delivery import Delivery
-    from sim.ledger import Ledger, Published
+    from flockmq_broker.mesh.events import DeliveryEvent, Gap
+    from sim.checkers.delivery import DeliveryChecker
+    from sim.ledger import Ledger, PublishedMessage
     from sim.network import Network
 
-__all__ = ["Loss"]
+__all__ = ["LossChecker"]
 
 SETTLED_NS: Final = 5_000_000_000
 """GAP_TIMEOUT_MS of the mesh: the minimum time for which a gap is repaired."""
@@ -37,13 +37,13 @@ NEWCOMER_NS: Final = 4_000_000_000
 to that device, not a loss."""
 
 
-class Loss(Checker):
+class LossChecker(Checker):
     """Checks at-least-once delivery."""
 
     guarantee = "nothing acknowledged is lost"
 
     def __init__(
-        self, ledger: Ledger, delivery: Delivery, network: Network, *, tight: bool
+        self, ledger: Ledger, delivery: DeliveryChecker, network: Network, *, tight: bool
     ) -> None:
         super().__init__()
         self._ledger = ledger
@@ -51,7 +51,7 @@ class Loss(Checker):
         self._network = network
         self._gaps: dict[str, dict[tuple[str, int], list[Gap]]] = {}
         """By device, then by stream."""
-        self._published: dict[str, list[Published]] = {}
+        self._published: dict[str, list[PublishedMessage]] = {}
         """By publisher: all its messages, in order."""
         self._tight = tight
         self._reaches: dict[str, list[str]] = {}
@@ -60,11 +60,11 @@ class Loss(Checker):
         self._spread: set[int] = set()
         """Serial numbers received by a device other than the publisher."""
 
-    def published(self, now_ns: int, message: Published) -> None:
+    def published(self, now_ns: int, message: PublishedMessage) -> None:
         """Record a message under its publisher."""
         self._published.setdefault(message.origin, []).append(message)
 
-    def delivered(self, now_ns: int, device: str, event: Deliver) -> None:
+    def delivered(self, now_ns: int, device: str, event: DeliveryEvent) -> None:
         """Record which messages have left their publisher."""
         if device != event.origin:
             for message in self._ledger.find_all(event):
@@ -104,7 +104,7 @@ class Loss(Checker):
             return reach
         return [other for edge in network.up if device in edge for other in edge]
 
-    def missing(self, core: list[str]) -> list[tuple[str, Published]]:
+    def missing(self, core: list[str]) -> list[tuple[str, PublishedMessage]]:
         """Return (device, message) for each message that a core device lacks although another one holds it."""
         required = {message.serial: message for message in self._required(self._network.now_ns)}
         lacking: dict[int, list[str]] = {}
@@ -120,8 +120,8 @@ class Loss(Checker):
         ]
 
     def still_missing(
-        self, rows: list[tuple[str, Published]], core: list[str]
-    ) -> list[tuple[str, Published]]:
+        self, rows: list[tuple[str, PublishedMessage]], core: list[str]
+    ) -> list[tuple[str, PublishedMessage]]:
         """Return which of these messages are still missing and still held."""
         now_ns = self._network.now_ns
         held: dict[int, bool] = {}
@@ -158,7 +158,7 @@ class Loss(Checker):
                     text = f"{_described(message)} was skipped without a reported gap"
                     self.violated(now_ns, name, text)
 
-    def _required(self, now_ns: int) -> list[Published]:
+    def _required(self, now_ns: int) -> list[PublishedMessage]:
         return [
             message
             for message in self._ledger.messages
@@ -168,7 +168,7 @@ class Loss(Checker):
             and not message.expired(now_ns)
         ]
 
-    def _lacks(self, name: str, message: Published) -> bool:
+    def _lacks(self, name: str, message: PublishedMessage) -> bool:
         received = self._delivery.received[name]
         return (
             message.serial not in received.known
@@ -179,7 +179,7 @@ class Loss(Checker):
             and not (message.forgotten and self._skipped_by_new_incarnation(name, message))
         )
 
-    def _is_history(self, name: str, message: Published) -> bool:
+    def _is_history(self, name: str, message: PublishedMessage) -> bool:
         """Return whether a message is history to a device that joined shortly before it was published."""
         mesh = self._network.devices[name].mesh
         if mesh is None or message.at_ns > self._delivery.received[name].born_ns + NEWCOMER_NS:
@@ -187,7 +187,7 @@ class Loss(Checker):
         lane, position = message.places[-1]
         return mesh._state.log.floors.get((message.origin, lane), (0, 0)) >= position
 
-    def _skipped_by_new_incarnation(self, name: str, message: Published) -> bool:
+    def _skipped_by_new_incarnation(self, name: str, message: PublishedMessage) -> bool:
         """Return whether the device has passed to a later incarnation, whose publisher had forgotten the message."""
         mesh = self._network.devices[name].mesh
         if mesh is None:
@@ -196,7 +196,7 @@ class Loss(Checker):
         stream = mesh._state.kept.get((message.origin, lane))
         return stream is not None and stream.position[0] > incarnation
 
-    def _reported(self, name: str, message: Published) -> bool:
+    def _reported(self, name: str, message: PublishedMessage) -> bool:
         """Return whether the device reported the message in a gap."""
         gaps = self._gaps.get(name, {})
         return any(
@@ -205,7 +205,7 @@ class Loss(Checker):
             for gap in gaps.get((message.origin, lane), [])
         )
 
-    def _received_later(self, name: str, message: Published) -> bool:
+    def _received_later(self, name: str, message: PublishedMessage) -> bool:
         """Return whether the device received a later message of the same publisher and lane."""
         known = self._delivery.received[name].known
         return any(
@@ -218,7 +218,7 @@ class Loss(Checker):
         )
 
     def _holder(
-        self, message: Published, among: list[str], upto_ns: int | None = None
+        self, message: PublishedMessage, among: list[str], upto_ns: int | None = None
     ) -> str | None:
         """Return a device that received the message by `upto_ns` and still holds it, or None."""
         for name in among:
@@ -238,12 +238,12 @@ class Loss(Checker):
         return None
 
 
-def _covers(gap: Gap, message: Published) -> bool:
+def _covers(gap: Gap, message: PublishedMessage) -> bool:
     return gap.origin == message.origin and any(
         lane == gap.lane and gap.after < position <= gap.upto for lane, position in message.places
     )
 
 
-def _described(message: Published) -> str:
+def _described(message: PublishedMessage) -> str:
     at_ms = message.at_ns // 1_000_000
     return f"{message.serial} of {message.origin} (at {at_ms} ms, {message.places})"

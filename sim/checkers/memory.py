@@ -13,10 +13,10 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state_machine import Mesh
     from sim.network import Network
 
-__all__ = ["Memory"]
+__all__ = ["MemoryChecker"]
 
 
-class Memory(Checker):
+class MemoryChecker(Checker):
     """Checks memory limits."""
 
     guarantee = "memory stays within its limits"

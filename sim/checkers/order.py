@@ -9,16 +9,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sim.checkers.checker import Checker
-from sim.watcher import Death
+from sim.watcher import CrashKind
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.events import Deliver
+    from flockmq_broker.mesh.events import DeliveryEvent
     from sim.ledger import Ledger
 
-__all__ = ["Order"]
+__all__ = ["OrderChecker"]
 
 
-class Order(Checker):
+class OrderChecker(Checker):
     """Checks the order per publisher and lane."""
 
     guarantee = "order per publisher and lane"
@@ -34,12 +34,12 @@ class Order(Checker):
         self._newest[device] = {}
         self._last.setdefault(device, {})
 
-    def died(self, now_ns: int, device: str, how: Death) -> None:
+    def died(self, now_ns: int, device: str, how: CrashKind) -> None:
         """Allow messages to be delivered again, in order."""
-        if how is not Death.KILLED:
+        if how is not CrashKind.KILLED:
             self._last[device] = {}
 
-    def delivered(self, now_ns: int, device: str, event: Deliver) -> None:
+    def delivered(self, now_ns: int, device: str, event: DeliveryEvent) -> None:
         """Compare each message with the one before it."""
         if event.rebuild:
             return

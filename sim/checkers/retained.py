@@ -9,33 +9,33 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sim.checkers.checker import Checker
-from sim.watcher import Death
+from sim.watcher import CrashKind
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.events import Changes, Deliver
-    from flockmq_broker.mesh.retained.retained_map import Entry
-    from sim.checkers.evictions import Evictions
-    from sim.ledger import Published
+    from flockmq_broker.mesh.events import DeliveryEvent, MeshChanges
+    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+    from sim.checkers.evictions import EvictionWatcher
+    from sim.ledger import PublishedMessage
     from sim.network import Network
 
-__all__ = ["Retained"]
+__all__ = ["RetainedChecker"]
 
 Version = tuple[int, int, str]
 
 
-class Retained(Checker):
+class RetainedChecker(Checker):
     """Checks the retained map."""
 
     guarantee = "retained values and deletions converge"
 
-    def __init__(self, network: Network, evictions: Evictions) -> None:
+    def __init__(self, network: Network, evictions: EvictionWatcher) -> None:
         super().__init__()
         self._network = network
         self._evictions = evictions
         self._seen: dict[str, dict[str, Version]] = {}
-        self._expected: dict[str, Entry] = {}
+        self._expected: dict[str, RetainedEntry] = {}
 
-    def published(self, now_ns: int, message: Published) -> None:
+    def published(self, now_ns: int, message: PublishedMessage) -> None:
         """Check that a new value replaced the old one, whatever the clocks show."""
         if message.retained:
             held = self._network.devices[message.origin].running.retained.get(message.topic)
@@ -47,18 +47,18 @@ class Retained(Checker):
         """Start tracking a device."""
         self._seen.setdefault(device, {})
 
-    def died(self, now_ns: int, device: str, how: Death) -> None:
+    def died(self, now_ns: int, device: str, how: CrashKind) -> None:
         """Forget the versions seen by a device that lost stored state."""
-        if how is not Death.KILLED:
+        if how is not CrashKind.KILLED:
             self._seen[device] = {}
 
-    def committed(self, now_ns: int, device: str, changes: Changes) -> None:
+    def committed(self, now_ns: int, device: str, changes: MeshChanges) -> None:
         """Forget the versions of evicted entries."""
         for topic, entry in changes.retained.items():
             if entry is None:
                 self._seen[device].pop(topic, None)
 
-    def delivered(self, now_ns: int, device: str, event: Deliver) -> None:
+    def delivered(self, now_ns: int, device: str, event: DeliveryEvent) -> None:
         """Check that each delivered value is newer than the one before it."""
         seen = self._seen[device]
         for row in event.messages:
@@ -86,7 +86,7 @@ class Retained(Checker):
         first, *others = [self._values(name) for name in core]
         return [name for name, held in zip(core[1:], others, strict=True) if held != first]
 
-    def _values(self, device: str) -> dict[str, Entry]:
+    def _values(self, device: str) -> dict[str, RetainedEntry]:
         """Return the entries of a device, without tombstones."""
         retained = self._network.devices[device].running.retained
         return {topic: entry for topic, entry in retained.items() if entry.payload}

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 from sim.watcher import Watcher
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.events import Deliver
-    from sim.checkers.delivery import Delivery
+    from flockmq_broker.mesh.events import DeliveryEvent
+    from sim.checkers.delivery import DeliveryChecker
     from sim.ledger import Ledger
 
 __all__ = ["StableLatency"]
@@ -23,12 +23,12 @@ QUANTILES: Final = (0.0, 0.5, 0.95, 0.99, 1.0)
 class StableLatency(Watcher):
     """Measures the stable latency. It must be notified before `DeliveryChecker`, to see which messages are new."""
 
-    def __init__(self, ledger: Ledger, delivery: Delivery) -> None:
+    def __init__(self, ledger: Ledger, delivery: DeliveryChecker) -> None:
         self._ledger = ledger
         self._delivery = delivery
         self._last_ns: dict[int, int] = {}
 
-    def delivered(self, now_ns: int, device: str, event: Deliver) -> None:
+    def delivered(self, now_ns: int, device: str, event: DeliveryEvent) -> None:
         """Record when a device first received a message."""
         known = self._delivery.received[device].known
         for message in self._ledger.find_all(event):

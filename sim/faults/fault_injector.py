@@ -9,9 +9,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_broker.mesh.limits import MS
-from sim.path import Conditions
+from sim.path import PathConditions
 from sim.randomness import stream
-from sim.watcher import Death
+from sim.watcher import CrashKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -130,7 +130,7 @@ class FaultInjector:
         for edge in network.edges:
             hub = random.random() < mix.hubs
             for source, target in (edge, edge[::-1]):
-                conditions = Conditions(
+                conditions = PathConditions(
                     mix.latency_min_ms * random.random(), mix.latency_more_ms * random.random()
                 )
                 if mix.capacity_bytes:
@@ -223,11 +223,11 @@ class FaultInjector:
         draw, moment = random.random(), random.random()
         mid_turn, crash_before_commit = moment < mix.mid_turn, moment < mix.mid_turn / 2
         how = (
-            Death.DISK
+            CrashKind.DISK
             if draw < mix.disk
-            else Death.POWER
+            else CrashKind.POWER
             if draw < mix.disk + mix.power
-            else Death.KILLED
+            else CrashKind.KILLED
         )
         down_ms = random.uniform(0.1, 1) * mix.down_ms
         device = network.devices[name]
@@ -236,7 +236,7 @@ class FaultInjector:
         if mid_turn:
             device.crash, device.crash_before_commit = how, crash_before_commit
         else:
-            network.kill(name, how=how, silent=how is Death.POWER)
+            network.kill(name, how=how, silent=how is CrashKind.POWER)
         self._log(
             f"{name} crashes ({how}{', in the middle of a turn' if mid_turn else ''}) for {down_ms:.0f} ms"
         )

@@ -10,28 +10,28 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_broker.mesh.peer import outbox
 from flockmq_broker.mesh.peer.control_handler import ControlHandler
-from flockmq_broker.mesh.repair.gap_search import Search
-from flockmq_broker.mesh.repair.repair import Repair
-from flockmq_broker.mesh.repair.vector import Vector
+from flockmq_broker.mesh.repair.gap_search import GapSearch
+from flockmq_broker.mesh.repair.repair import GapRepair
+from flockmq_broker.mesh.repair.vector import VersionVector
 from flockmq_broker.mesh.retained import reconcile
 from flockmq_broker.mesh.retained.retained_map import RetainedMap
 from flockmq_broker.mesh.spread import log
-from flockmq_broker.mesh.spread.intake import Intake
-from flockmq_broker.mesh.spread.streams import KeptStream, SequenceWindow
+from flockmq_broker.mesh.spread.intake import BundleIntake
+from flockmq_broker.mesh.spread.streams import ReliableStream, SequenceWindow
 from flockmq_broker.mesh.spread.unicast import Unicast
 from flockmq_broker.mesh.state_machine import Mesh
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from flockmq_broker.mesh.events import Changes
-    from flockmq_broker.mesh.retained.retained_map import Entry
-    from flockmq_broker.mesh.spread.log import Stored
+    from flockmq_broker.mesh.events import MeshChanges
+    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+    from flockmq_broker.mesh.spread.log import EncodedBundle
 
-__all__ = ["PLANTS", "Plant", "planted"]
+__all__ = ["PLANTS", "PlantedBug", "planted"]
 
 
-class Plant(NamedTuple):
+class PlantedBug(NamedTuple):
     """A bug that can be injected."""
 
     description: str
@@ -48,7 +48,9 @@ class Plant(NamedTuple):
 
 
 def _history_as_news(original: Any) -> Any:
-    def bug(self: Intake, stored: Stored, now_ns: int, *, rebuild: bool = False) -> None:
+    def bug(
+        self: BundleIntake, stored: EncodedBundle, now_ns: int, *, rebuild: bool = False
+    ) -> None:
         del rebuild
         original(self, stored, now_ns)
 
@@ -56,7 +58,7 @@ def _history_as_news(original: Any) -> Any:
 
 
 def _no_tombstones(original: Any) -> Any:
-    def bug(self: RetainedMap, topic: str, entry: Entry) -> bool:
+    def bug(self: RetainedMap, topic: str, entry: RetainedEntry) -> bool:
         taken: bool = original(self, topic, entry)
         if taken and not entry.payload:
             self.drop(topic)
@@ -66,7 +68,7 @@ def _no_tombstones(original: Any) -> Any:
 
 
 def _last_arrival_wins(original: Any) -> Any:
-    def bug(self: RetainedMap, topic: str, entry: Entry) -> bool:
+    def bug(self: RetainedMap, topic: str, entry: RetainedEntry) -> bool:
         present = self.get(topic)
         if present is not None and entry[:3] < present[:3]:
             self.drop(topic)
@@ -76,8 +78,8 @@ def _last_arrival_wins(original: Any) -> Any:
 
 
 def _positions_not_stored(original: Any) -> Any:
-    def bug(self: Mesh) -> Changes | None:
-        changes: Changes | None = original(self)
+    def bug(self: Mesh) -> MeshChanges | None:
+        changes: MeshChanges | None = original(self)
         if changes is not None:
             changes.passed = {}
         return changes
@@ -86,8 +88,8 @@ def _positions_not_stored(original: Any) -> Any:
 
 
 def _own_bundles_deleted(original: Any) -> Any:
-    def bug(self: Mesh) -> Changes | None:
-        changes: Changes | None = original(self)
+    def bug(self: Mesh) -> MeshChanges | None:
+        changes: MeshChanges | None = original(self)
         if changes is not None:
             changes.own_held |= {own.lane: own.position for own in changes.own}
         return changes
@@ -96,15 +98,15 @@ def _own_bundles_deleted(original: Any) -> Any:
 
 
 def _out_of_order(original: Any) -> Any:
-    def bug(self: KeptStream) -> list[Stored]:
-        passed: list[Stored] = original(self)
+    def bug(self: ReliableStream) -> list[EncodedBundle]:
+        passed: list[EncodedBundle] = original(self)
         return passed + [self._take(position) for position in sorted(self.waiting)]
 
     return bug
 
 
 def _raises(original: Any) -> Any:
-    def bug(self: Repair, *arguments: Any, **options: Any) -> Any:
+    def bug(self: GapRepair, *arguments: Any, **options: Any) -> Any:
         if len(self._streams) > 20:
             raise KeyError("unknown stream")
         return original(self, *arguments, **options)
@@ -125,75 +127,75 @@ def _value(value: int) -> Callable[[Any], int]:
 
 
 PLANTS: Final = {
-    "history-as-news": Plant(
+    "history-as-news": PlantedBug(
         "history fetched after a boot is delivered as news",
-        "restart", Intake, "deliver_bundle", _history_as_news,
+        "restart", BundleIntake, "deliver_bundle", _history_as_news,
     ),
-    "positions-not-stored": Plant(
+    "positions-not-stored": PlantedBug(
         "positions are not stored, so messages are delivered again after a boot",
         "restart", Mesh, "take_changes", _positions_not_stored,
     ),
-    "own-bundles-deleted": Plant(
+    "own-bundles-deleted": PlantedBug(
         "own bundles are deleted from the disk before a neighbour has them",
         "restart,partition", Mesh, "take_changes", _own_bundles_deleted, 200.0, seed=3,
     ),
-    "no-digests": Plant(
+    "no-digests": PlantedBug(
         "digests are never sent, so bundles that a link lost are never requested",
-        "partition", Vector, "digests", _always_returns(list), seed=3,
+        "partition", VersionVector, "digests", _always_returns(list), seed=3,
     ),
-    "requests-ignored": Plant(
+    "requests-ignored": PlantedBug(
         "bundles that a neighbour requests are not sent",
         "partition,hub", ControlHandler, "_on_bundle_request", _always_returns(_nothing),
     ),
-    "gap-given-up-early": Plant(
+    "gap-given-up-early": PlantedBug(
         "a gap is given up although a neighbour can fill it",
-        "hub", Search, "holders", _always_returns(list),
+        "hub", GapSearch, "holders", _always_returns(list),
     ),
-    "no-requests": Plant(
+    "no-requests": PlantedBug(
         "missing bundles are never requested",
-        "partition", Repair, "_request", _always_returns(_nothing),
+        "partition", GapRepair, "_request", _always_returns(_nothing),
     ),
-    "out-of-order": Plant(
+    "out-of-order": PlantedBug(
         "bundles behind a gap are delivered before it is filled",
-        "hub", KeptStream, "advance", _out_of_order,
+        "hub", ReliableStream, "advance", _out_of_order,
     ),
-    "incarnation-reused": Plant(
+    "incarnation-reused": PlantedBug(
         "a device that lost its disk uses an incarnation that neighbours know",
         "restart", ControlHandler, "_raise_incarnation", _always_returns(_nothing), seed=11,
     ),
-    "corrected-as-news": Plant(
+    "corrected-as-news": PlantedBug(
         "a value whose stamp was corrected is delivered again",
         "clock", reconcile, "_has_same_content", _always_returns(bool), seed=10,
     ),
-    "no-tombstones": Plant(
+    "no-tombstones": PlantedBug(
         "a deletion leaves no tombstone, so an older value returns",
         "partition,latency", RetainedMap, "merge", _no_tombstones,
     ),
-    "last-arrival-wins": Plant(
+    "last-arrival-wins": PlantedBug(
         "the value that arrives last is retained, not the newest",
         "latency", RetainedMap, "merge", _last_arrival_wins,
     ),
-    "unbounded-queue": Plant(
+    "unbounded-queue": PlantedBug(
         "the queue to a neighbour that does not read has no limit",
         "tight,clog,burst", outbox, "OUTBOX_BUNDLES_MAX", _value(1 << 30),
     ),
-    "unbounded-log": Plant(
+    "unbounded-log": PlantedBug(
         "the log never evicts a bundle",
         "tight,burst", log, "LOG_BUNDLES_MAX", _value(1 << 30),
     ),
-    "unicast-duplicates": Plant(
+    "unicast-duplicates": PlantedBug(
         "duplicates of a unicast bundle are delivered",
         "hub", Unicast, "_numbers_seen", _always_returns(SequenceWindow), seed=1,
     ),
-    "exception": Plant(
+    "exception": PlantedBug(
         "a digest raises an exception",
-        "latency", Repair, "on_digest_rows", _raises,
+        "latency", GapRepair, "on_digest_rows", _raises,
     ),
 }  # fmt: skip
 
 
 @contextmanager
-def planted(plant: Plant | None) -> Iterator[None]:
+def planted(plant: PlantedBug | None) -> Iterator[None]:
     """Inject a bug within the context; do nothing if `plant` is None."""
     with ExitStack() as stack:
         if plant is not None:

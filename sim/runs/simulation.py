@@ -12,12 +12,12 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_broker.mesh.limits import MS
-from sim.checkers.delivery import Delivery
-from sim.checkers.evictions import Evictions
-from sim.checkers.loss import Loss
-from sim.checkers.memory import Memory
-from sim.checkers.order import Order
-from sim.checkers.retained import Retained
+from sim.checkers.delivery import DeliveryChecker
+from sim.checkers.evictions import EvictionWatcher
+from sim.checkers.loss import LossChecker
+from sim.checkers.memory import MemoryChecker
+from sim.checkers.order import OrderChecker
+from sim.checkers.retained import RetainedChecker
 from sim.checkers.stable_latency import StableLatency
 from sim.decoding import shared_decoding
 from sim.faults.fault_injector import FaultInjector, draw_clock
@@ -28,7 +28,7 @@ from sim.graphs import names, random_graph
 from sim.ledger import Ledger
 from sim.network import Network
 from sim.randomness import stream
-from sim.runs.sometimes import Sometimes
+from sim.runs.event_coverage import CoverageWatcher
 from sim.runs.workload import Workload
 
 if TYPE_CHECKING:
@@ -128,14 +128,14 @@ class Simulation:
         )
         network = self.network
         ledger = self.ledger = Ledger()
-        self.sometimes = Sometimes()
-        evictions = Evictions(network)
-        delivery = Delivery(ledger, evictions)
+        self.sometimes = CoverageWatcher()
+        evictions = EvictionWatcher(network)
+        delivery = DeliveryChecker(ledger, evictions)
         self.stable = StableLatency(ledger, delivery)
-        order = Order(ledger)
-        self.loss = Loss(ledger, delivery, network, tight=mix.tight)
-        self.retained = Retained(network, evictions)
-        self.memory = Memory(network)
+        order = OrderChecker(ledger)
+        self.loss = LossChecker(ledger, delivery, network, tight=mix.tight)
+        self.retained = RetainedChecker(network, evictions)
+        self.memory = MemoryChecker(network)
         self.checkers: list[Checker] = [delivery, self.loss, order, self.retained, self.memory]
         self.sometimes.watch(network)
         network.watchers += [ledger, evictions, self.stable, *self.checkers, self.sometimes]

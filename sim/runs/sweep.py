@@ -9,8 +9,8 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
+from sim.runs.event_coverage import never_happened
 from sim.runs.simulation import simulate
-from sim.runs.sometimes import never_happened
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -1,15 +1,15 @@
 """Publishes a random workload: reliable and best-effort, retained or not, with or without a lifetime, of all sizes.
 
-The workload has its own random stream. A publish that the mesh refuses (`MeshFull`) is counted and not repeated.
+The workload has its own random stream. A publish that the mesh refuses (`MeshFullError`) is counted and not repeated.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_broker.mesh.events import MeshFull
+from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.limits import MS
-from sim.ledger import Published
+from sim.ledger import PublishedMessage
 from sim.randomness import stream
 
 if TYPE_CHECKING:
@@ -83,10 +83,10 @@ class Workload:
             rank = present.rank
         try:
             clock = mesh.publish(topic, payload, network.now_ns, **options)
-        except MeshFull:
+        except MeshFullError:
             self.refused += 1
             return False
-        message = Published(
+        message = PublishedMessage(
             ledger.next_serial,
             name,
             network.now_ns,

@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING, Any
 
 from flockmq_broker.mesh.limits import BEHIND_BYTES
 from flockmq_broker.mesh.peer.outbox import Outbox
-from sim.faults.plants import Plant
-from sim.path import Conditions
+from sim.faults.plants import PlantedBug
+from sim.path import PathConditions
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.spread.log import Stored
+    from flockmq_broker.mesh.spread.log import EncodedBundle
     from sim.scene import Scene
 
 RULE = "a bundle is kept or fresh, and a queued fresh one is replaced only by one that covers it"
 
 
 def _replace_anything(original: Any) -> Any:
-    def bug(self: Outbox, stored: Stored) -> bool:
+    def bug(self: Outbox, stored: EncodedBundle) -> bool:
         slot = self._fresh.get(stored.header.stream)
         if slot is not None:
             slot[0] = stored
@@ -33,7 +33,7 @@ def _replace_anything(original: Any) -> Any:
     return bug
 
 
-BUG = Plant(
+BUG = PlantedBug(
     "a fresh bundle replaces any other of its lane", "", Outbox, "_conflate", _replace_anything
 )
 
@@ -42,7 +42,7 @@ def run(scene: Scene) -> None:
     """Run the scenario."""
     network = scene.network("ab", [("a", "b")])
     path = network.path("a", "b")
-    path.conditions = Conditions(capacity_bytes=1)
+    path.conditions = PathConditions(capacity_bytes=1)
     network.clog("a", "b", network.now_ns + 1_000_000_000)
     for _ in range(2):  # one on the path, and one behind it
         network.publish("a", "fill", bytes(BEHIND_BYTES), qos=1)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq_broker.mesh.spread.log import Stored
+from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY
-from sim.faults.plants import Plant
+from sim.faults.plants import PlantedBug
 
 if TYPE_CHECKING:
     from sim.scene import Scene
@@ -15,14 +15,14 @@ RULE = "lifetime travels as remaining milliseconds; an expired kept bundle close
 
 
 def _ageless(_: Any) -> Any:
-    def bug(self: Stored, now_ns: int) -> int:
+    def bug(self: EncodedBundle, now_ns: int) -> int:
         del now_ns
         return self.header.lifetime_ms or NO_EXPIRY
 
     return bug
 
 
-BUG = Plant("the age of a bundle is ignored", "", Stored, "remaining_ms", _ageless)
+BUG = PlantedBug("the age of a bundle is ignored", "", EncodedBundle, "remaining_ms", _ageless)
 
 
 def run(scene: Scene) -> None:

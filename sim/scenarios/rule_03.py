@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq_broker.mesh.retained.retained_map import Entry, RetainedMap
-from sim.faults.plants import Plant
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
+from sim.faults.plants import PlantedBug
 
 if TYPE_CHECKING:
     from sim.scene import Scene
@@ -14,13 +14,13 @@ RULE = "the retained map orders by (rank, clock, origin)"
 
 
 def _rankless(original: Any) -> Any:
-    def bug(self: RetainedMap, topic: str, entry: Entry) -> bool:
+    def bug(self: RetainedMap, topic: str, entry: RetainedEntry) -> bool:
         return bool(original(self, topic, entry._replace(rank=0)))
 
     return bug
 
 
-BUG = Plant("the rank is ignored", "", RetainedMap, "merge", _rankless)
+BUG = PlantedBug("the rank is ignored", "", RetainedMap, "merge", _rankless)
 
 
 def run(scene: Scene) -> None:

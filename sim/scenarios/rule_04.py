@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq_broker.mesh.spread.intake import Intake
-from sim.faults.plants import Plant
+from flockmq_broker.mesh.spread.intake import BundleIntake
+from sim.faults.plants import PlantedBug
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Message
@@ -15,14 +15,14 @@ RULE = "a superseded message completes its place in the stream and is not delive
 
 
 def _always(original: Any) -> Any:
-    def bug(self: Intake, origin: str, message: Message, **options: Any) -> bool:
+    def bug(self: BundleIntake, origin: str, message: Message, **options: Any) -> bool:
         original(self, origin, message, **options)
         return True
 
     return bug
 
 
-BUG = Plant("superseded values are delivered", "", Intake, "retain", _always)
+BUG = PlantedBug("superseded values are delivered", "", BundleIntake, "retain", _always)
 
 
 def run(scene: Scene) -> None:

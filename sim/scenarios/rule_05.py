@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 from flockmq_broker.mesh.peer.control_handler import ControlHandler
 from sim.disk import Disk
-from sim.faults.plants import Plant
-from sim.watcher import Death
+from sim.faults.plants import PlantedBug
+from sim.watcher import CrashKind
 
 if TYPE_CHECKING:
     from sim.scene import Scene
@@ -19,7 +19,9 @@ def _nothing(_: Any) -> Any:
     return lambda *_arguments: None
 
 
-BUG = Plant("the incarnation is not raised", "", ControlHandler, "_raise_incarnation", _nothing)
+BUG = PlantedBug(
+    "the incarnation is not raised", "", ControlHandler, "_raise_incarnation", _nothing
+)
 
 
 def run(scene: Scene) -> None:
@@ -28,7 +30,7 @@ def run(scene: Scene) -> None:
     network.publish("a", "t", b"old", qos=1)
     network.run(500)
     before = network.devices["a"].running.incarnation
-    network.kill("a", how=Death.DISK)
+    network.kill("a", how=CrashKind.DISK)
     network.devices["a"].disk = Disk(1)
     network.boot("a")
     network.publish("a", "t", b"unsent", qos=1)

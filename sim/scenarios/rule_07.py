@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.spread.tree import Tree
-from sim.faults.plants import Plant
+from flockmq_broker.mesh.spread.tree import BroadcastTrees
+from sim.faults.plants import PlantedBug
 
 if TYPE_CHECKING:
     from sim.network import Network
@@ -23,7 +23,7 @@ def _nothing(_: Any) -> Any:
     return lambda *_arguments: None
 
 
-BUG = Plant("announcements are ignored", "", Tree, "on_announcement", _nothing)
+BUG = PlantedBug("announcements are ignored", "", BroadcastTrees, "on_announcement", _nothing)
 
 
 def run(scene: Scene) -> None:

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq_broker.mesh.events import MeshFull
+from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.peer.outbox import Credit
-from sim.faults.plants import Plant
-from sim.path import Conditions
+from sim.faults.plants import PlantedBug
+from sim.path import PathConditions
 
 if TYPE_CHECKING:
     from sim.network import Network
@@ -25,7 +25,7 @@ def _never(_: Any) -> Any:
     return lambda *_arguments: False
 
 
-BUG = Plant("credit is never granted again", "", Credit, "should_grant", _never)
+BUG = PlantedBug("credit is never granted again", "", Credit, "should_grant", _never)
 
 LARGE = bytes(50_000)
 RING = [("a", "b"), ("b", "c"), ("c", "d"), ("a", "d")]
@@ -36,7 +36,7 @@ def run(scene: Scene) -> None:
     network = scene.network("abcd", RING)
     for edge in RING:
         for source, target in (edge, edge[::-1]):
-            network.path(source, target).conditions = Conditions(capacity_bytes=60_000)
+            network.path(source, target).conditions = PathConditions(capacity_bytes=60_000)
     for number in range(40):
         for name in "abcd":
             _publish(network, name, "bulk", LARGE, priority=4)
@@ -65,7 +65,7 @@ def _publish(network: Network, name: str, topic: str, payload: bytes, priority: 
     for _ in range(500):
         try:
             network.publish(name, topic, payload, qos=1, priority=priority)
-        except MeshFull:
+        except MeshFullError:
             network.run(20)
         else:
             return

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from flockmq_broker.mesh.spread.unicast import Unicast
-from sim.faults.plants import Plant
+from sim.faults.plants import PlantedBug
 
 if TYPE_CHECKING:
     from sim.network import Network
@@ -21,7 +21,9 @@ def _ignore(_: Any) -> Any:
     return lambda *_arguments: None
 
 
-BUG = Plant("nothing is repeated, and deadlines are ignored", "", Unicast, "resend_due", _ignore)
+BUG = PlantedBug(
+    "nothing is repeated, and deadlines are ignored", "", Unicast, "resend_due", _ignore
+)
 
 EDGES = [("a", "b"), ("b", "c"), ("c", "d"), ("d", "e"), ("b", "x"), ("x", "d")]
 

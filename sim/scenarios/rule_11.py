@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.retained import horizon
-from flockmq_broker.mesh.retained.horizon import Horizon
-from sim.faults.plants import Plant, planted
+from flockmq_broker.mesh.retained.horizon import TombstoneHorizon
+from sim.faults.plants import PlantedBug, planted
 
 if TYPE_CHECKING:
     from sim.scene import Scene
@@ -26,20 +26,20 @@ STEP = 1_000 << LOGICAL_BITS
 
 
 def _floorless(original: Any) -> Any:
-    def bug(self: Horizon, clock: int, now_ns: int) -> int:
+    def bug(self: TombstoneHorizon, clock: int, now_ns: int) -> int:
         original(self, clock, now_ns)
         return 0
 
     return bug
 
 
-BUG = Plant("the floor is ignored", "", Horizon, "floor", _floorless)
+BUG = PlantedBug("the floor is ignored", "", TombstoneHorizon, "floor", _floorless)
 
 
 def run(scene: Scene) -> None:
     """Run the scenario."""
-    forget = Plant("", "", horizon, "TOMBSTONE_MS", lambda _: FORGET_MS)
-    step = Plant("", "", horizon, "_HOUR", lambda _: STEP)
+    forget = PlantedBug("", "", horizon, "TOMBSTONE_MS", lambda _: FORGET_MS)
+    step = PlantedBug("", "", horizon, "_HOUR", lambda _: STEP)
     with planted(forget), planted(step):
         _run(scene)
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq_broker.mesh.events import MeshFull
+from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.retained.retained_map import RetainedMap
-from sim.faults.plants import Plant
+from sim.faults.plants import PlantedBug
 from sim.faults.tight import SMALL, tightened
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ def _always(_: Any) -> Any:
     return lambda *_arguments: True
 
 
-BUG = Plant("the limits are ignored", "", RetainedMap, "has_room", _always)
+BUG = PlantedBug("the limits are ignored", "", RetainedMap, "has_room", _always)
 
 
 def run(scene: Scene) -> None:
@@ -47,6 +47,6 @@ def run(scene: Scene) -> None:
 def _publish(network: Network, name: str, number: int) -> bool:
     try:
         network.publish(name, f"r/{name}/{number}", b"v", qos=1, retained=True)
-    except MeshFull:
+    except MeshFullError:
         return False
     return True

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from flockmq_broker.bridge.hubs.session import HubSession
 from flockmq_broker.mesh.limits import MS
-from sim.faults.plants import Plant
+from sim.faults.plants import PlantedBug
 from sim.randomness import stream
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ def _accept_all(_: Any) -> Any:
     return bug
 
 
-BUG = Plant("frame numbers are ignored", "", HubSession, "_on_frame", _accept_all)
+BUG = PlantedBug("frame numbers are ignored", "", HubSession, "_on_frame", _accept_all)
 
 
 class _End:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_broker.mesh.clock import HybridClock, wall_ms_of
 from flockmq_broker.mesh.limits import MS
-from sim.faults.plants import Plant
+from sim.faults.plants import PlantedBug
 from sim.network import WALL_MS
 from sim.randomness import stream
 
@@ -47,7 +47,7 @@ def _follows_all(original: Any) -> Any:
     return bug
 
 
-BUG = Plant("every clock follows later ones", "", HybridClock, "adopt", _follows_all)
+BUG = PlantedBug("every clock follows later ones", "", HybridClock, "adopt", _follows_all)
 
 
 def run(scene: Scene) -> None:

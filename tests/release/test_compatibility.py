@@ -181,7 +181,7 @@ def test_authority_and_identities_of_the_release_still_work(folders):
     with Authority.at(folders / "ca", MADE_MS) as authority:
         assert authority.fleet == "town"
         assert [each.name for each in authority.members(MADE_MS)] == ["desk", "lot-1"]
-        authority.equip(folders / "lot-2", "lot-2", Role.DEVICE, MADE_MS)
+        authority.create_identity_folder(folders / "lot-2", "lot-2", Role.DEVICE, MADE_MS)
         authority.revoke("lot-2", MADE_MS)
         revoked = authority.revocation_list(MADE_MS)
     for name, role in (("lot-1", Role.DEVICE), ("desk", Role.OPERATOR)):

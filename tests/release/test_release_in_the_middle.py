@@ -7,7 +7,7 @@ import paho.mqtt.client as mqtt
 import pytest
 
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.server.links.padding import Rhythm
+from flockmq_broker.server.links.padding import ConstantRatePacer
 from tests.broker.node.fleet import Listener, established, start
 from tests.support.releases import COMMITS, environment, old_broker
 from tests.support.waiting import DEADLINE_S, until
@@ -147,7 +147,7 @@ def test_release_skips_the_padding_of_steady_links(release, tmp_path):
     async def story(old):
         client, lost = Client(old.port), []
         a, b = [await start(name, tmp_path) for name in "ab"]
-        a.links.rhythm = Rhythm(200)
+        a.links.rhythm = ConstantRatePacer(200)
         received = Listener(b)
         for node in (a, b):
             node.watch_links(lambda peer, up: up or lost.append(peer))

@@ -1,4 +1,4 @@
-"""Starts the templates of inference workers (agent/flockmq_agent/inference/engine/worker/fork_server/main.py) and the roles of benchmarks
+"""Starts the fork servers of inference workers (`fork_server/main.py`) and the roles of benchmarks
 (bench/common/role.py) in a fraction of the processor time.
 
 A process that has imported what they need forks one whenever a test starts it, or a role starts workers. It ends with
@@ -128,7 +128,7 @@ class Templates:
 
 
 def run_site_customisation():
-    """Run what a test makes Python do at its start; see `on_every_start` in tests/agent/inference/engine/processes.py."""
+    """Run what a test makes Python do at its start; see `on_every_start` in engine/processes.py."""
     for folder in os.environ["PYTHONPATH"].split(os.pathsep):
         path = Path(folder) / "sitecustomize.py"
         if path.exists():

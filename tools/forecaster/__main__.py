@@ -13,7 +13,7 @@ import torch
 
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.cutting.stages import StagePlan, cut
-from flockmq_agent.inference.models.manifest import Needs, Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy, StageRequirements
 from flockmq_agent.inference.models.packages.package import read_package, write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
 from tools.forecaster.building import build_int8
@@ -46,7 +46,11 @@ RECIPES = {
 SHIPPED = ("forecaster-1", "forecaster-2", "forecaster-small-1")
 IN_STAGES = "forecaster-2"
 CUTS = ("layer1", "layer4")
-STAGES = (StagePlan("see", Needs(sensor=True)), StagePlan("encode"), StagePlan("forecast"))
+STAGES = (
+    StagePlan("see", StageRequirements(sensor=True)),
+    StagePlan("encode"),
+    StagePlan("forecast"),
+)
 """For a camera, a gateway and a traffic light: 11,136 and 384 bytes cross."""
 TASK = "vehicles standing per approach in 30 s"
 
@@ -94,7 +98,7 @@ def _ship(name: str, packed: bytes) -> None:
     """Leaves a version where those that ship are."""
     model, version = name.rsplit("-", 1)
     described = VersionDescription(
-        model, version, TASK, Rollout(), low=0.0, high=1.0, seed=1, tolerance=None
+        model, version, TASK, RolloutPolicy(), low=0.0, high=1.0, seed=1, tolerance=None
     )
     draft, contents = pack(described, [(name, packed)])
     stages = {}

@@ -1,1 +1,1 @@
-"""Applications built on a device: the road traffic scenario, and the demo that runs it. No other package imports them."""
+"""Applications built on a device: the road traffic scenario, and the demo that runs it."""

@@ -10,16 +10,16 @@ import typer
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.text.typed_values import expanded
-from flockmq_agent.core.config.addresses import Address, AddressInvalid, parse_address
+from flockmq_agent.core.config.addresses import Address, AddressError, parse_address
 
 __all__ = [
     "LOOPBACK",
     "TLS_PORT",
-    "Device",
-    "EarlierDevice",
+    "ExpectOption",
     "Host",
     "IdentityFolder",
     "Json",
+    "LegacyDeviceOption",
     "PasswordFile",
     "Port",
     "UserName",
@@ -96,7 +96,7 @@ PasswordFile = Annotated[
 
 Json = Annotated[bool, typer.Option("--json", help="Print one JSON object.")]
 
-Device = Annotated[
+ExpectOption = Annotated[
     str | None,
     typer.Option(
         "--expect",
@@ -104,7 +104,7 @@ Device = Annotated[
         help="The device that must answer; any other is rejected. Requires --identity.",
     ),
 ]
-EarlierDevice = Annotated[str | None, typer.Option("--device", hidden=True)]
+LegacyDeviceOption = Annotated[str | None, typer.Option("--device", hidden=True)]
 """Hidden alias of --expect, its name in release 0.3.0. In `setting set`, --device names the device that gets the value.
 """
 
@@ -117,7 +117,7 @@ def address_of(host: str, port: int | None, identity: Path | None) -> Address:
     """
     try:
         address = parse_address(host, tls=identity is not None, port_behind_ipv6=False)
-    except AddressInvalid as error:
+    except AddressError as error:
         raise ConfigError(f"--host: {error}; for example, write 192.0.2.7") from None
     if port and address.port not in {0, port}:
         raise ConfigError(
@@ -139,7 +139,7 @@ def host_of(option: str, text: str, port: int | None = None) -> str:
     """
     try:
         address = parse_address(text, port_behind_ipv6=False)
-    except AddressInvalid as error:
+    except AddressError as error:
         raise ConfigError(f"{option}: {error}; for example, write 192.0.2.7") from None
     if port is not None and address.port not in {0, port}:
         raise ConfigError(

@@ -15,7 +15,7 @@ import sys
 
 from flockmq_agent.contract.errors import AgentError
 from flockmq_agent.contract.text.typed_values import expanded
-from flockmq_agent.inference.engine.worker.fork_server.bootstrap import fork_template
+from flockmq_agent.inference.engine.worker.fork_server.bootstrap import start_early_fork_server
 from flockmq_broker.base.errors import FlockmqError
 
 __all__ = ["main"]
@@ -62,7 +62,7 @@ def _run_command(arguments: list[str]) -> None:
 def _run(config: str) -> None:
     """Run a device until it is stopped."""
     path = expanded(config)
-    fork_template(path)
+    start_early_fork_server(path)
     from flockmq_agent.cli.commands.device.serve import run_device  # noqa: PLC0415 - after the fork
 
     run_device(path)

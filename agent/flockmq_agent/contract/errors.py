@@ -40,7 +40,7 @@ class ModelUnusable(AgentError):
     """A model's file or a version of it is invalid."""
 
 
-class SettingUnusable(AgentError):
+class SettingError(AgentError):
     """A setting has an invalid name or value, or somebody else has changed it."""
 
 
@@ -56,9 +56,9 @@ class NotTaught(AgentError):
     """A device cannot learn or forget a label now. The message gives the reason."""
 
 
-class NotAccepted(AgentError):
+class NotAcceptedError(AgentError):
     """A broker refused a message or a subscription. The error text gives the broker's reason."""
 
 
-class RecordingUnusable(AgentError):
+class RecordingError(AgentError):
     """A file of recorded messages cannot be read or written."""

@@ -52,7 +52,7 @@ from flockmq_broker.topics.contract import COUNTER_MAX, REFUTATION_BITS, TTL_MS_
 
 __all__ = [
     "CLASSES",
-    "OF_A_DEVICE",
+    "DEVICE_OWNED_CLASSES",
     "Alert",
     "Count",
     "Heartbeat",
@@ -293,7 +293,7 @@ Reading = JunctionReading
 
 
 class MessageClass(NamedTuple):
-    """How the agent decodes and stores one class of topics. `flockmq_broker/topics/contract.py` defines how the class is transported."""
+    """How the agent decodes and stores one class of topics. `topics/contract.py` defines its transport."""
 
     payload: type[Payload]
     field: str
@@ -301,17 +301,17 @@ class MessageClass(NamedTuple):
     held: Literal["kept", "fresh", "expiring"]
     """How the world stores a value. `kept` (reliable): part of the digest until replaced. `fresh` (best-effort): only
     the newest value, and not part of the digest. `expiring`: until the value expires."""
-    room_kib: int
+    quota_kib: int
     """Memory quota for one device's messages of this class (`world/writer_quotas.py`). All quotas add up to 16 MiB."""
-    is_free: bool = False
+    is_free_form: bool = False
     """Whether the payload has arbitrary fields, so that a decoded value can be much larger than its payload."""
-    by_programs: bool = False
+    is_user_written: bool = False
     """Whether users' programs may publish this class. Other classes are written only by flockmq."""
     path: str = ""
     """The form of a value path after the class name (`values/paths.py`); empty if the class has no paths."""
     is_regular: bool = False
     """Whether values are published periodically, so that silence is meaningful."""
-    goes_with_device: bool = False
+    deleted_with_device: bool = False
     """Whether a topic is deleted when its device is removed or no longer uses the topic's name."""
 
 
@@ -320,30 +320,32 @@ _NAMED: Final = "DEVICE/NAME/FIELD"
 CLASSES: Final[Mapping[str, MessageClass]] = {
     # 256 readings, a dozen of them windows of 64 KB
     "sensor": MessageClass(JunctionReading, "all_readings", "fresh", 6144,
-                           is_free=True, by_programs=True, path=_NAMED, is_regular=True),
+                           is_free_form=True, is_user_written=True, path=_NAMED, is_regular=True),
     # 16 results of 4,096 values
     "inference": MessageClass(Inference, "inferences", "fresh", 3072,
-                              is_free=True, by_programs=True, path=_NAMED, is_regular=True),
+                              is_free_form=True, is_user_written=True, path=_NAMED, is_regular=True),
     "link": MessageClass(Link, "links", "fresh", 192, path=_NAMED),
-    "model-status": MessageClass(ModelStatus, "model_status", "kept", 192, path=_NAMED, goes_with_device=True),
-    "hourly": MessageClass(Hourly, "hourly", "kept", 256, path=_NAMED, goes_with_device=True),
+    "model-status": MessageClass(ModelStatus, "model_status", "kept", 192, path=_NAMED, deleted_with_device=True),
+    "hourly": MessageClass(Hourly, "hourly", "kept", 256, path=_NAMED, deleted_with_device=True),
     # A device may report 300 others as lost.
     "status": MessageClass(Status, "status", "kept", 768, path="DEVICE/FIELD"),
     "resources": MessageClass(Resources, "resources", "fresh", 192, path="DEVICE/FIELD", is_regular=True),
-    "count": MessageClass(Count, "counts", "kept", 512, by_programs=True, path="NAME"),
+    "count": MessageClass(Count, "counts", "kept", 512, is_user_written=True, path="NAME"),
     "heartbeat": MessageClass(Heartbeat, "", "fresh", 192),
     # The 512 obstacles that a device reports at most
-    "obstacle": MessageClass(Obstacle, "obstacles", "expiring", 1280, by_programs=True),
-    "task": MessageClass(TaskSet, "tasks", "kept", 768, is_free=True, by_programs=True),
+    "obstacle": MessageClass(Obstacle, "obstacles", "expiring", 1280, is_user_written=True),
+    "task": MessageClass(TaskSet, "tasks", "kept", 768, is_free_form=True, is_user_written=True),
     # Ten of the largest manifests
     "model": MessageClass(SignedModel, "models", "kept", 768),
     # 700 values, since one device may evaluate the rules for all devices
     "alert": MessageClass(Alert, "alerts", "kept", 1536),
-    "lesson": MessageClass(Lesson, "lessons", "kept", 512, goes_with_device=True),
+    "lesson": MessageClass(Lesson, "lessons", "kept", 512, deleted_with_device=True),
 }
 """The topic classes with typed payloads, by name. The comments say what each quota is sized for."""
 # fmt: on
-OF_A_DEVICE: Final = tuple(name for name, row in CLASSES.items() if row.goes_with_device)
+DEVICE_OWNED_CLASSES: Final = tuple(
+    name for name, row in CLASSES.items() if row.deleted_with_device
+)
 _UNBOUNDED_INTEGER_CLASSES: Final = frozenset({"inference", "alert"})
 """Topic classes that may contain unbounded integers. Readings are not listed, as their long integers are rounded."""
 _DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789", b"0" * 9)
@@ -379,7 +381,7 @@ def decode(class_name: str, payload: bytes) -> Payload:
             message = read(payload)
         except msgspec.ValidationError as error:
             # Re-raise here: passing the exception to a helper that raises it would keep all values in memory.
-            if not CLASSES[class_name].by_programs or "`int`, got `float`" not in str(error):
+            if not CLASSES[class_name].is_user_written or "`int`, got `float`" not in str(error):
                 raise
             message = _read_whole_numbers(class_name, payload)
     except UnicodeDecodeError:
@@ -395,7 +397,7 @@ def decode(class_name: str, payload: bytes) -> Payload:
         raise PayloadInvalid(f"{class_name}: {reason}") from None
     except RecursionError:
         raise PayloadInvalid(f"{class_name}: nested too deep; send a flat object") from None
-    at_ms = getattr(message, "at_ms", None) if CLASSES[class_name].by_programs else None
+    at_ms = getattr(message, "at_ms", None) if CLASSES[class_name].is_user_written else None
     if at_ms is not None and is_in_seconds(at_ms):
         raise PayloadInvalid(f"{class_name}: at_ms is in seconds; send milliseconds since 1970")
     if class_name in _UNBOUNDED_INTEGER_CLASSES and b"0" * 19 in payload.translate(_DIGITS_TO_ZERO):

@@ -18,7 +18,7 @@ from flockmq_agent.core.interfaces.http_limits import (
     LARGE_BODIES_BYTES_MAX,
 )
 
-__all__ = ["Bodies", "body_of"]
+__all__ = ["BodyReader", "body_of"]
 
 BODY: Final = web.RequestKey("flockmq-body", bytes)
 
@@ -29,7 +29,7 @@ def body_of(request: web.Request) -> bytes:
     return body
 
 
-class Bodies:
+class BodyReader:
     """Reads the request bodies of one server, and tracks the budget for large ones."""
 
     def __init__(self) -> None:

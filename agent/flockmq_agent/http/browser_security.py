@@ -1,10 +1,10 @@
 """Browser security: defences against cross-site requests (CSRF), DNS rebinding and script injection (XSS).
 
 A foreign page can make a browser send requests to a device on the same machine or network. Such requests are refused on
-the basis of `Origin` and `Sec-Fetch-Site`. With DNS rebinding, the foreign page's host name resolves to the device, so
-the browser treats both as one site. The `Host` header then holds the foreign name, and the request is refused too. IP
-addresses are always accepted, because they cannot be rebound. Of these headers, programs other than browsers send only
-`Host`.
+the basis of `BundleBuilder` and `Sec-Fetch-Site`. With DNS rebinding, the foreign page's host name resolves to the
+device, so the browser treats both as one site. The `Host` header then holds the foreign name, and the request is
+refused too. IP addresses are always accepted, because they cannot be rebound. Of these headers, programs other than
+browsers send only `Host`.
 
 Source: the Fetch standard for request headers; OWASP's HTTP Headers Cheat Sheet for response headers.
 """
@@ -18,14 +18,14 @@ from typing import TYPE_CHECKING, Final
 
 from aiohttp import hdrs, web
 
-from flockmq_agent.core.config.addresses import AddressInvalid, parse_address
+from flockmq_agent.core.config.addresses import AddressError, parse_address
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["ANSWER_HEADERS", "BrowserRules", "add_headers"]
+__all__ = ["RESPONSE_HEADERS", "BrowserRules", "add_headers"]
 
-ANSWER_HEADERS: Final = {
+RESPONSE_HEADERS: Final = {
     "Content-Security-Policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; "
         "base-uri 'none'; form-action 'self'; frame-ancestors 'none'"
@@ -39,7 +39,7 @@ ANSWER_HEADERS: Final = {
 
 def add_headers(response: web.StreamResponse) -> None:
     """Add the headers that every response has."""
-    response.headers.update(ANSWER_HEADERS)
+    response.headers.update(RESPONSE_HEADERS)
     response.headers.setdefault(hdrs.CACHE_CONTROL, "no-store")
 
 
@@ -90,7 +90,7 @@ def _name_in(host: str) -> str | None:
     """Return the name in a Host header: empty for an IP address, None if invalid. Cached, as headers repeat."""
     try:
         name = parse_address(host).host
-    except AddressInvalid:
+    except AddressError:
         return None
     try:
         ipaddress.ip_address(name)

@@ -1,4 +1,4 @@
-"""The identity and rights of an HTTP client, which are the same as over MQTT (`flockmq_broker/security/acl/rights.py`)."""
+"""The identity and rights of an HTTP client, which are the same as over MQTT (`acl/rights.py`)."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ from flockmq_agent.core.interfaces.http_limits import (
     STALLED_S,
     UNREAD_S,
 )
-from flockmq_agent.http.browser_security import ANSWER_HEADERS, add_headers
+from flockmq_agent.http.browser_security import RESPONSE_HEADERS, add_headers
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.server.transport.deadlines import Deadline
 
@@ -37,7 +37,7 @@ logger = get_logger(__name__)
 _FULL: Final = "".join(
     [
         "HTTP/1.1 503 Service Unavailable\r\n",
-        *(f"{name}: {value}\r\n" for name, value in ANSWER_HEADERS.items()),
+        *(f"{name}: {value}\r\n" for name, value in RESPONSE_HEADERS.items()),
         "Retry-After: 1\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
     ]
 ).encode()

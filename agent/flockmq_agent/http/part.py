@@ -9,54 +9,56 @@ from typing import TYPE_CHECKING, Any
 
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.http.health import HealthCheck
-from flockmq_agent.http.metrics.endpoint import Metrics
+from flockmq_agent.http.metrics.endpoint import MetricsCollector
 from flockmq_agent.http.page.images import PictureRoutes
-from flockmq_agent.http.page.routes import Page
+from flockmq_agent.http.page.routes import LivePage
 from flockmq_agent.http.server import HttpServer
 from flockmq_agent.http.sites import SiteRoutes
 
 if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
-    from flockmq_agent.core.parts.supervisor import Home
-    from flockmq_agent.fleet.history.part import DeviceHistory
-    from flockmq_agent.fleet.sites.part import DeviceSites
-    from flockmq_agent.fleet.status.part import DeviceReports
-    from flockmq_agent.inference.learning.part import DeviceLearning
+    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.fleet.history.part import HistoryPart
+    from flockmq_agent.fleet.sites.part import SitesPart
+    from flockmq_agent.fleet.status.part import StatusPart
+    from flockmq_agent.inference.learning.part import LearningPart
     from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
     from flockmq_broker.security.trust import Trust
 
-__all__ = ["DeviceHttp"]
+__all__ = ["HttpPart"]
 
 
-class DeviceHttp(Part):
+class HttpPart(Part):
     """The HTTP server of a device with `[http]`."""
 
-    def __init__(self, home: Home) -> None:
-        config, node, world = home.config, home.node, home.world
+    def __init__(self, context: PartContext) -> None:
+        config, node, world = context.config, context.node, context.world
         assert config.http is not None, "there is [http]"
-        reports: DeviceReports = home.parts.get("reports")
-        history: DeviceHistory = home.parts.get("history")
-        sites: DeviceSites = home.parts.get("sites")
+        reports: StatusPart = context.parts.get("reports")
+        history: HistoryPart = context.parts.get("history")
+        sites: SitesPart = context.parts.get("sites")
         health = HealthCheck(config.device, lambda: reports.known.now)
-        self.page = Page(
+        self.page = LivePage(
             node,
             world,
             history.journal,
             history.recorder,
-            home.parts.drills(),
-            _operator(config, home.tls.trust if home.tls is not None else None),
+            context.parts.drills(),
+            _operator(config, context.tls.trust if context.tls is not None else None),
             sites,
             learns=config.learn is not None,
         )
         routes = [
             health.add_to,
-            Metrics(node, world, reports.collect, health.collect).add_to,
+            MetricsCollector(node, world, reports.collect, health.collect).add_to,
             self.page.add_to,
-            PictureRoutes(node, config.site, home.parts.get("pictures"), config.http.names).add_to,
-            SiteRoutes(sites.summaries, home.here.now_ms).add_to,
-            home.parts.routes,
+            PictureRoutes(
+                node, config.site, context.parts.get("pictures"), config.http.names
+            ).add_to,
+            SiteRoutes(sites.summaries, context.here.now_ms).add_to,
+            context.parts.routes,
         ]
-        learning: DeviceLearning = home.parts.get("learning")
+        learning: LearningPart = context.parts.get("learning")
         if learning.learner is not None:
             from flockmq_agent.http.page.labels import LabelRoutes  # noqa: PLC0415 - few devices need it
 

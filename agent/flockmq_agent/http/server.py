@@ -19,7 +19,7 @@ from flockmq_agent.core.config.addresses import Address, is_loopback
 from flockmq_agent.core.interfaces.http_limits import CHECK_S, STOP_S
 from flockmq_agent.core.interfaces.http_routes import HttpRoutes
 from flockmq_agent.core.reports.fields import HttpStatus
-from flockmq_agent.http.bodies import Bodies
+from flockmq_agent.http.bodies import BodyReader
 from flockmq_agent.http.browser_security import BrowserRules, add_headers
 from flockmq_agent.http.client import CLIENT, HttpClient, name_and_password
 from flockmq_agent.http.connections import HttpConnection, HttpConnections
@@ -27,7 +27,7 @@ from flockmq_agent.http.port_opener import PortOpener
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.mqtt.client_packets import REFUSED_UNAVAILABLE
-from flockmq_broker.server.admission.logins import ConnectRefused
+from flockmq_broker.server.admission.logins import ClientRefusedError
 from flockmq_broker.server.admission.tls_listener import TlsListener
 from flockmq_broker.server.transport.sockets import listen_on
 
@@ -75,7 +75,7 @@ class HttpServer:
             assert self._admission.trust is not None, "device.toml was checked"
             self._tls = self._admission.trust.server_for_browsers()
         self._browser_rules = BrowserRules(node.device, config.host, config.names)
-        self._bodies = Bodies()
+        self._bodies = BodyReader()
         app = web.Application(middlewares=[self._handle])
         app.on_response_prepare.append(_on_response)
         self._routes = HttpRoutes(app)
@@ -210,14 +210,14 @@ class HttpServer:
             raise web.HTTPBadRequest  # the client has disconnected
         try:
             admitted = await self._admission.admit(name, password, connection.transport)
-        except ConnectRefused as refusal:
+        except ClientRefusedError as refusal:
             raise self._refusal(refusal) from None
         connection.credentials = credentials
         secured = self._admission.trust is not None
         connection.client = HttpClient(admitted, self._node.device, secured)
         return connection.client
 
-    def _refusal(self, refusal: ConnectRefused) -> web.HTTPException:
+    def _refusal(self, refusal: ClientRefusedError) -> web.HTTPException:
         if refusal.code == REFUSED_UNAVAILABLE:
             return web.HTTPTooManyRequests(
                 text="passwords cannot be checked now; try again later\n",

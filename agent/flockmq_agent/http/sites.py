@@ -24,10 +24,10 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
-    from flockmq_agent.fleet.sites.messages import Summary
+    from flockmq_agent.fleet.sites.messages import SiteSummary
     from flockmq_agent.http.metrics.families import Families
 
-    Read = Callable[[], Awaitable[Mapping[str, Summary]]]
+    Read = Callable[[], Awaitable[Mapping[str, SiteSummary]]]
 
 __all__ = ["SiteRoutes"]
 
@@ -35,7 +35,7 @@ __all__ = ["SiteRoutes"]
 class _SitesCollector(Collector):
     """Collects metrics from site summaries."""
 
-    def __init__(self, sites: Mapping[str, Summary], now_ms: int) -> None:
+    def __init__(self, sites: Mapping[str, SiteSummary], now_ms: int) -> None:
         self._sites = sites
         self._now_ms = now_ms
 

@@ -29,11 +29,11 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo, Provenance
 
 __all__ = [
-    "ByName",
     "Decision",
-    "Filled",
     "InferenceLoop",
+    "InputAge",
     "LoopStatistics",
+    "NamedInputAdapter",
     "StateTooOld",
     "TooLate",
 ]
@@ -53,7 +53,7 @@ class StateTooOld(InputRefused):
     """The state of other devices was older than allowed."""
 
 
-class Filled(NamedTuple):
+class InputAge(NamedTuple):
     """The age of the data in a model input.
 
     `captured_ns` is the capture time of the reading, on the loop's clock. `state_age_ns` is the age of the state of
@@ -107,24 +107,24 @@ class LoopStatistics:
     last_failure: str
 
 
-class Infers(Protocol):
+class LoopClient(Protocol):
     """The subset of InferenceClient that the loop uses."""
 
     async def infer_filled(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
         """See InferenceClient.infer_filled."""
 
 
-class InfersNamed(Protocol):
+class NamedInputClient(Protocol):
     """The subset of InferenceClient that `NamedInputAdapter` uses."""
 
     async def infer_named(self, fill: Callable[[dict[str, Any]], M]) -> tuple[M, InferenceResult]:
         """See InferenceClient.infer_named."""
 
 
-class ByName(Infers):
+class NamedInputAdapter(LoopClient):
     """Adapts a client so that the loop's `fill` gets an empty dictionary of named inputs instead of an array."""
 
-    def __init__(self, client: InfersNamed) -> None:
+    def __init__(self, client: NamedInputClient) -> None:
         self._client = client
 
     async def infer_filled(self, fill: Callable[[Any], M]) -> tuple[M, InferenceResult]:
@@ -141,8 +141,8 @@ class InferenceLoop(Generic[R]):
 
     def __init__(
         self,
-        client: Infers,
-        fill: Callable[[R, Any], Filled],
+        client: LoopClient,
+        fill: Callable[[R, Any], InputAge],
         on_decision: Callable[[Decision[R]], None],
         *,
         limits: LoopLimits | None = None,
@@ -251,7 +251,7 @@ class InferenceLoop(Generic[R]):
         self._failures = 0 if isinstance(problem, InputIncomplete) else self._failures + 1
         self._last_failure = failure
 
-    def _fill_newest(self, into: Any) -> tuple[R, Filled]:
+    def _fill_newest(self, into: Any) -> tuple[R, InputAge]:
         """Fill the input from the newest reading and the current world.
 
         After a failover to another worker, this method is called again. It then reuses the reading unless a newer

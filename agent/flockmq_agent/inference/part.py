@@ -13,7 +13,13 @@ import msgspec
 from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.contract.limits import RUNTIME_CHARACTERS_MAX
 from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
-from flockmq_agent.core.parts.base import Batch, Note, Observed, OffersChanged, Part
+from flockmq_agent.core.parts.base import (
+    BatchEvent,
+    NoteEvent,
+    ObservationEvent,
+    OffersChangedEvent,
+    Part,
+)
 from flockmq_agent.core.reports.process_usage import rss_mb
 from flockmq_agent.core.signed_documents.device_documents import DeviceDocuments
 from flockmq_agent.core.signed_documents.kinds import MODEL
@@ -23,7 +29,7 @@ from flockmq_agent.inference.local.pipeline import OwnModel
 from flockmq_agent.inference.models.errors import TransferError
 from flockmq_agent.inference.models.manager import DeviceModels
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
-from flockmq_agent.inference.models.rollout.acceptance import KINDS, Acceptance
+from flockmq_agent.inference.models.rollout.acceptance import KINDS, ManifestValidator
 from flockmq_agent.inference.models.transfer.content_store import ContentStore
 from flockmq_broker.security.identity.member import Moment
 from flockmq_broker.topics import topic_names
@@ -35,39 +41,39 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.config.tables.models import LearnConfig
     from flockmq_agent.core.interfaces.sensor import Observation
-    from flockmq_agent.core.parts.base import Current, Listeners, Runs
-    from flockmq_agent.core.parts.supervisor import Home
-    from flockmq_agent.core.problems.finding import Found
+    from flockmq_agent.core.parts.base import CurrentValues, Listeners, PartTasks
+    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.learning.learner import Learner
-    from flockmq_agent.inference.offload.service import SharedInference
+    from flockmq_agent.inference.offload.service import OffloadManager
     from flockmq_agent.world.reducer import World
 
-__all__ = ["DeviceInference"]
+__all__ = ["InferencePart"]
 
 OFFERS_S: Final = 1.0
 """Interval at which the device checks whether the set of models that it offers to other devices has changed."""
 
 
-class DeviceInference(Part):
+class InferencePart(Part):
     """The inference of a device with `[model]`, `[share]` or `[ask]`.
 
     Raises:
         AgentError: The configured features or models cannot be used.
     """
 
-    def __init__(self, home: Home) -> None:
-        self._config = config = home.config
-        self._here = here = home.here
-        self._tls = tls = home.tls
-        self._tell = tell = home.parts.tell
-        world = home.world
+    def __init__(self, context: PartContext) -> None:
+        self._config = config = context.config
+        self._here = here = context.here
+        self._tls = tls = context.tls
+        self._tell = emit = context.parts.emit
+        world = context.world
         self._trust = tls.seals.models if tls is not None and tls.seals is not None else None
         self._documents = DeviceDocuments(
-            MODEL, here, world, self._trust, Path(config.state), lambda text: tell(Note(text))
+            MODEL, here, world, self._trust, Path(config.state), lambda text: emit(NoteEvent(text))
         )
-        self.rivals = self._documents.rivals
+        self.conflicts = self._documents.conflicts
         packages = PackageFolder(config.model.directory if config.model is not None else None)
-        self.calls = home.calls
+        self.calls = context.calls
         self.models = DeviceModels(
             here,
             self.calls,
@@ -76,14 +82,14 @@ class DeviceInference(Part):
             packages,
             self._documents,
             self._rules,
-            tell,
+            emit,
         )
         self._own_model: OwnModel | None = None
         if config.model is not None:
-            self._own_model = OwnModel(here, config.model, world, self.models, tell)
+            self._own_model = OwnModel(here, config.model, world, self.models, emit)
         self.elsewhere = self._own_model.elsewhere if self._own_model is not None else ()
         """Topics of readings at other sites that the device's model uses."""
-        self.shared_inference: SharedInference | None = None
+        self.shared_inference: OffloadManager | None = None
         if config.share is not None or config.ask is not None:
             self.shared_inference = self._share(config, world)
 
@@ -96,15 +102,15 @@ class DeviceInference(Part):
         own = self._own_model
         return {
             "model": lambda message, _: self.models.on_manifest(message.topic),
-            "outdone": lambda message, _: self.rivals.take(message.topic, message.payload),
-            Observed: lambda observed: self.observe(observed.observation),
-            **({Batch: own.hear} if own is not None and own.paths else {}),
+            "outdone": lambda message, _: self.conflicts.take(message.topic, message.payload),
+            ObservationEvent: lambda observed: self.observe(observed.observation),
+            **({BatchEvent: own.hear} if own is not None and own.paths else {}),
         }
 
     async def start(self) -> None:
-        self.rivals.start()
+        self.conflicts.start()
 
-    def runs(self) -> Runs:
+    def runs(self) -> PartTasks:
         runs: dict[str, Callable[[], Awaitable[None]]] = {}
         if self._own_model is not None:
             runs["own model"] = self._own_model.run
@@ -130,7 +136,7 @@ class DeviceInference(Part):
             report["together"] = self.shared_inference.report()
             report["shares"] = self.shared_inference.shares
 
-    def problems(self) -> list[Found]:
+    def problems(self) -> list[ProblemFinding]:
         return self._documents.problems(self.models.expiring())
 
     def resources(self, resources: Resources) -> Resources:
@@ -147,7 +153,7 @@ class DeviceInference(Part):
     def names(self) -> Mapping[str, Collection[str]]:
         return {"model-status": self.models.status_names}
 
-    def current(self, topic_filter: str) -> Current:
+    def current(self, topic_filter: str) -> CurrentValues:
         if topic_filter == VERSIONS_TOPIC:
             yield VERSIONS_TOPIC, msgspec.json.encode(self._documents.history.tried()), 1
 
@@ -158,23 +164,23 @@ class DeviceInference(Part):
             await asyncio.sleep(OFFERS_S)
             if (offered := self.shared_inference.offered()) != before:
                 before = offered
-                self._tell(OffersChanged())
+                self._tell(OffersChangedEvent())
 
     def observe(self, observation: Observation) -> None:
         """Pass an observation to the device's own model."""
         if self._own_model is not None:
             self._own_model.observe(observation)
 
-    def _share(self, config: Config, world: World) -> SharedInference:
-        from flockmq_agent.inference.offload.service import SharedInference  # noqa: PLC0415 - only devices that share need it
+    def _share(self, config: Config, world: World) -> OffloadManager:
+        from flockmq_agent.inference.offload.service import OffloadManager  # noqa: PLC0415 - only devices that share need it
 
         own = self._own_model.follower if self._own_model is not None else None
-        shared = SharedInference(config, self._here, self.calls, world, self.models, own)
+        shared = OffloadManager(config, self._here, self.calls, world, self.models, own)
         if config.ask is not None and self._own_model is not None:
-            self._own_model.ask_others(shared, config.ask)
+            self._own_model.enable_offloading(shared, config.ask)
         return shared
 
-    def _rules(self, model: str, stage: str) -> Acceptance:
+    def _rules(self, model: str, stage: str) -> ManifestValidator:
         """Return the acceptance rules for the manifests of a model or of one of its stages."""
         own, share = self._config.model, self._config.share
         unsigned = own is not None and own.unsigned
@@ -184,7 +190,7 @@ class DeviceInference(Part):
         topic = topic_names.model_topic(site=self._config.site, name=model)
         # 32-bit systems have no ONNX Runtime. A version that cannot run must not count as failed.
         kinds = KINDS if is_installed() else (Kind.TFLITE,)
-        return Acceptance(
+        return ManifestValidator(
             topic,
             self._trust,
             self._documents.history,

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
-from flockmq_agent.contract.text.names import number_of
+from flockmq_agent.contract.text.names import short_hash
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.base.files.secret_file import write_file
 from flockmq_broker.base.logs import get_logger
@@ -54,7 +54,7 @@ class RegularReadings:
 
     def __init__(self, folder: Path, settings: str, watches: Mapping[str, SilenceWatch]) -> None:
         self._path = folder / FILE
-        self._settings = number_of(settings)
+        self._settings = short_hash(settings)
         self._watches = watches
         self._written: set[tuple[str, str]] = set()
         with suppress(OSError, ValueError):

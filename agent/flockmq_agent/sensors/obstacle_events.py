@@ -95,7 +95,7 @@ class ObstacleTracker:
         known = self._reported[obstacle]
         self._reported[obstacle] = known._replace(present=True, due_ns=self._clock())
 
-    def take_back(self, obstacle: str) -> None:
+    def revert(self, obstacle: str) -> None:
         """Undo an obstacle's last event, which was invalid; other devices still have the previous one."""
         invalid = self._reported.pop(obstacle)
         before = invalid.before

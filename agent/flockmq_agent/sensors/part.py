@@ -21,55 +21,59 @@ from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX, SENSOR_STATE_
 from flockmq_agent.contract.messages import Obstacle, PayloadInvalid, decode
 from flockmq_agent.contract.payloads.alert import Alert
 from flockmq_agent.core.interfaces.sensor import UNNAMED, WORKING_STATES
-from flockmq_agent.core.parts.base import Part, Silent
+from flockmq_agent.core.parts.base import Part, SilentReadingsEvent
 from flockmq_agent.sensors.capabilities.offloading import AsksOthers
-from flockmq_agent.sensors.capabilities.sparse_fields import ForgetsFields
+from flockmq_agent.sensors.capabilities.sparse_fields import DynamicFieldSensor
 from flockmq_agent.sensors.expected_readings import RegularReadings
-from flockmq_agent.sensors.mqtt.client_messages import ClientMessages, HearsClients
+from flockmq_agent.sensors.mqtt.client_messages import ClientMessages, ClientSubscriber
 from flockmq_agent.sensors.publisher import PublishingSensor
-from flockmq_broker.services.kept_readings import KeptReadings
+from flockmq_broker.services.kept_readings import ReadingsLog
 from flockmq_broker.topics import contract
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.messages import Resources
-    from flockmq_agent.core.parts.base import Listeners, Runs
-    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.core.parts.base import Listeners, PartTasks
+    from flockmq_agent.core.parts.supervisor import PartContext
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["DeviceSensors"]
+__all__ = ["SensorsPart"]
 
 SILENCE_CHECK_S: Final = 5.0
 """Interval between `SilentReadingsEvent`s; equal to the interval at which sensor states are published."""
 
 
-class DeviceSensors(Part):
+class SensorsPart(Part):
     """The sensors of one device."""
 
-    def __init__(self, home: Home) -> None:
-        self._device = home.config.device
-        self._parts = home.parts
+    def __init__(self, context: PartContext) -> None:
+        self._device = context.config.device
+        self._parts = context.parts
         self._sensors = {
             name: PublishingSensor(
-                home, name, partial(self._in_sight_of_others, name), self._owner_of
+                context, name, partial(self._in_sight_of_others, name), self._owner_of
             )
-            for name in home.sensors
+            for name in context.sensors
         }
-        self._forgetting = [s for s in home.sensors.values() if isinstance(s, ForgetsFields)]
+        self._forgetting = [
+            s for s in context.sensors.values() if isinstance(s, DynamicFieldSensor)
+        ]
         self._owners: dict[str, str] = {}
         """By reading name: the sensor that owns it, to resolve clashes between sensors whose names share a prefix."""
         watches = {name: each.runner.silence for name, each in self._sensors.items()}
-        self._regular = RegularReadings(Path(home.config.state), repr(home.config.sensors), watches)
+        self._regular = RegularReadings(
+            Path(context.config.state), repr(context.config.sensors), watches
+        )
         subscribers = [
             (each.sensor, each.runner.reject)
             for each in self._sensors.values()
-            if isinstance(each.sensor, HearsClients)
+            if isinstance(each.sensor, ClientSubscriber)
         ]
-        self._messages = ClientMessages(home.node, subscribers) if subscribers else None
-        if keep_s := max((each.keep_s for each in home.config.sensors), default=0):
-            KeptReadings(home.node, home.calls, keep_s)
-        inference = home.parts.get("inference")
+        self._messages = ClientMessages(context.node, subscribers) if subscribers else None
+        if keep_s := max((each.keep_s for each in context.config.sensors), default=0):
+            ReadingsLog(context.node, context.calls, keep_s)
+        inference = context.parts.get("inference")
         if inference is not None and inference.shared_inference is not None:
-            for sensor in home.sensors.values():
+            for sensor in context.sensors.values():
                 if isinstance(sensor, AsksOthers):
                     sensor.use(inference.shared_inference.models)
 
@@ -77,9 +81,9 @@ class DeviceSensors(Part):
         alerts = {"alert": self._keep_field} if self._forgetting else {}
         return {"obstacle": self._resume, **alerts}
 
-    def runs(self) -> Runs:
+    def runs(self) -> PartTasks:
         runs = {f"sensor {name}".rstrip(): each.runner.run for name, each in self._sensors.items()}
-        if self._parts.is_heard(Silent):
+        if self._parts.has_listeners(SilentReadingsEvent):
             runs["silent readings"] = self._emit_silent
         return runs | {"regular readings": self._regular.run}
 
@@ -101,7 +105,7 @@ class DeviceSensors(Part):
                 watch = each.runner.silence
                 is_fine = each.runner.state in {*WORKING_STATES, "ended"}
                 silent_names.update(watch.silent(time.monotonic()) if is_fine else watch.known())
-            self._parts.tell(Silent(sorted(silent_names)))
+            self._parts.emit(SilentReadingsEvent(sorted(silent_names)))
             await asyncio.sleep(SILENCE_CHECK_S)
 
     def _in_sight_of_others(self, name: str) -> int:

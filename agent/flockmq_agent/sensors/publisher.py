@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_agent.contract.messages import PayloadInvalid, encode, encode_reading
 from flockmq_agent.contract.text.names import ID_CHARACTERS_MAX, shortened
 from flockmq_agent.core.interfaces.sensor import SENSOR_NAME
-from flockmq_agent.core.parts.base import Counted, Observed, ObstaclePublished
+from flockmq_agent.core.parts.base import CountEvent, ObservationEvent, ObstaclePublishedEvent
 from flockmq_agent.fleet.telemetry.counters import OBSTACLES_COUNT
 from flockmq_agent.sensors.obstacle_events import ObstacleTracker
 from flockmq_agent.sensors.runner import SensorRunner
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.messages import Obstacle
     from flockmq_agent.core.interfaces.sensor import Observation
     from flockmq_agent.core.parts.local_device import LocalDevice
-    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.core.parts.supervisor import PartContext
 
 __all__ = ["ObservationPublisher", "PublishingSensor"]
 
@@ -48,22 +48,27 @@ class PublishingSensor:
     """
 
     def __init__(
-        self, home: Home, name: str, others: Callable[[], int], owner_of: Callable[[str, str], str]
+        self,
+        context: PartContext,
+        name: str,
+        others: Callable[[], int],
+        owner_of: Callable[[str, str], str],
     ) -> None:
-        self.sensor = sensor = home.sensors[name]
-        self._home = home
+        self.sensor = sensor = context.sensors[name]
+        self._context = context
         self._name = name
         shares_prefix = any(
-            other.startswith(f"{name}-") or name.startswith(f"{other}-") for other in home.sensors
+            other.startswith(f"{name}-") or name.startswith(f"{other}-")
+            for other in context.sensors
         )
         self._owner_of = owner_of if shares_prefix else None
-        here = home.here
+        here = context.here
         label = f"{here.device} {name}".rstrip()
         self.runner = SensorRunner(label, sensor, self._take, has_name=bool(name))
         self.obstacles = ObstacleTracker(
             sensor.ttl_ms, lambda: here.node.incarnation, others=others
         )
-        keep_s = next((each.keep_s for each in home.config.sensors if each.name == name), 0)
+        keep_s = next((each.keep_s for each in context.config.sensors if each.name == name), 0)
         self._observations = ObservationPublisher(
             here, self.obstacles, self.runner.reject, name, keep_s
         )
@@ -86,15 +91,15 @@ class PublishingSensor:
         published = self._observations.publish(observation)
         if observation.reading is not None and self.runner.readings_rejected == rejected:
             self.runner.silence.hear(str(observation.name), time.monotonic())
-        appeared, parts = obstacles.appeared - appeared, self._home.parts
+        appeared, parts = obstacles.appeared - appeared, self._context.parts
         if appeared or observation.counts:
             seen = ((OBSTACLES_COUNT, appeared),) if appeared else ()
-            parts.tell(Counted((*seen, *observation.counts)))
-        parts.tell(Observed(observation))
-        if published and parts.is_heard(ObstaclePublished):
-            await self._home.node.committed()
+            parts.emit(CountEvent((*seen, *observation.counts)))
+        parts.emit(ObservationEvent(observation))
+        if published and parts.has_listeners(ObstaclePublishedEvent):
+            await self._context.node.committed()
             for key, published_ns in published:
-                parts.tell(ObstaclePublished(key, published_ns))
+                parts.emit(ObstaclePublishedEvent(key, published_ns))
 
 
 class ObservationPublisher:
@@ -189,7 +194,7 @@ class ObservationPublisher:
                 here.node.publish_nowait(topic, encode(event))
             except PayloadInvalid as error:
                 self._reject("obstacle", _not_finite(event) or str(error))
-                self._obstacles.take_back(obstacle)
+                self._obstacles.revert(obstacle)
             except Refused as error:
                 self._reject("obstacle", str(error))
                 self._obstacles.retry(obstacle)

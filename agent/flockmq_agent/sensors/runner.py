@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.sensor import Observation, Sensor
 
-__all__ = ["LoopShare", "SensorRunner", "SilenceWatch"]
+__all__ = ["SensorRunner", "SensorThrottle", "SilenceWatch"]
 
 logger = get_logger(__name__)
 
@@ -85,7 +85,7 @@ class SensorRunner:
         self._sensor = sensor
         self._take = take
         self._has_name = has_name
-        self._loop_share = LoopShare(device)
+        self._loop_share = SensorThrottle(device)
         self.silence = SilenceWatch()
         self._state = ""
         self._heard = False
@@ -239,7 +239,7 @@ def _checked(report: SensorReport) -> SensorReport:
     return SensorReport(**texts, counters=numbers)
 
 
-class LoopShare:
+class SensorThrottle:
     """Throttles a sensor that blocks the event loop, so that the rest of the device gets its share.
 
     Without this, a device whose sensor calls `time.sleep` serves no client, and not even Ctrl-C ends it. The sensor is

@@ -25,7 +25,7 @@ import msgspec
 from flockmq_agent.contract.limits import FRESH_TOPICS_MAX, KEPT_TOPICS_MAX, OBSTACLES_MAX
 from flockmq_agent.contract.messages import (
     CLASSES,
-    OF_A_DEVICE,
+    DEVICE_OWNED_CLASSES,
     Alert,
     Count,
     Heartbeat,
@@ -50,10 +50,10 @@ from flockmq_agent.world.crdt.orset import OrSet
 from flockmq_agent.world.crdt.registers import Register
 from flockmq_agent.world.liveness import Liveness
 from flockmq_agent.world.outcomes import Applied, Invalid, Outcome, Statistics
-from flockmq_agent.world.replicas import counter_of, task_set_of, with_room_for_a_replica
+from flockmq_agent.world.replicas import counter_of, prune_context, task_set_of
 from flockmq_agent.world.snapshot import Heard, Seen, Snapshot
-from flockmq_agent.world.view import Readings, View
-from flockmq_agent.world.writer_quotas import ROOMS, Room, Writers
+from flockmq_agent.world.view import ReadingViews, View
+from flockmq_agent.world.writer_quotas import CLASS_QUOTAS, ClassQuota, WriterQuotas
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.limits import CACHED_CHARACTERS_MAX
 from flockmq_broker.topics.contract import TABLE, classify, parse
@@ -114,7 +114,7 @@ class World:
         self._fresh: NewestMap[Payload] = NewestMap(FRESH_TOPICS_MAX)
         self._obstacles: NewestMap[Payload] = NewestMap(OBSTACLES_MAX)
         self._bounded = self._kept, self._fresh, self._obstacles
-        self._writers = Writers()
+        self._writers = WriterQuotas()
         self._counters: JoinMap[PnCounter] = JoinMap()
         self._task_sets: JoinMap[OrSet] = JoinMap()
         self._newest_ns: int | None = None
@@ -123,7 +123,7 @@ class World:
         self._outcomes: dict[str, dict[Outcome, int]] = {}
         self._routes: dict[str, _TopicRoute] = {}
         self._last_invalid: dict[str, Invalid] = {}
-        self._readings = Readings()
+        self._readings = ReadingViews()
         self._views: dict[str, View[Any, Any]] = {
             name: View() for name, row in CLASSES.items() if row.field
         }
@@ -164,7 +164,7 @@ class World:
         expired = [entry.weight[0] for entry in entries if _expiry(entry.register) <= at_clock]
         return self.expire_until(max(expired, default=0))
 
-    def hear_elsewhere(self, topic: str, payload: bytes, now_ns: int) -> None:
+    def apply_remote_reading(self, topic: str, payload: bytes, now_ns: int) -> None:
         """Apply a reading from a remote site, under a device id such as `north/j-6-1`.
 
         The reading is not part of the digest. No other messages of remote sites enter this world.
@@ -181,7 +181,7 @@ class World:
         )
         device = f"{ids['site']}/{ids['device']}"
         self._readings.put((device, ids["name"]), value, payload, now_ns, 0)
-        if self._writers.hold(topic, device, "sensor", ROOMS["sensor"].cost(payload)):
+        if self._writers.hold(topic, device, "sensor", CLASS_QUOTAS["sensor"].cost(payload)):
             for excess in self._writers.excess(device, "sensor", lambda _: (0, 0)):
                 self._writers.release((excess,))
                 self._readings.remove((device, parse(excess)["name"]))
@@ -224,18 +224,18 @@ class World:
     def task_set(self, task: str) -> OrSet:
         """Return the task set `task`, joined over all devices; writers add to it and remove from it."""
         joined = self._task_sets.get(task) or OrSet()
-        return with_room_for_a_replica(joined, self._task_sets.replicas(task))
+        return prune_context(joined, self._task_sets.replicas(task))
 
     def remove_device(self, device: str) -> None:
         """Hide everything that a device has published itself, until it publishes again."""
         self._views["status"].set(device, None)
         _remove_keys(self._views["link"], (device,))
-        self.remove_statements((device,))
+        self.remove_influence((device,))
         self._remove_device(device)
 
-    def remove_statements(self, devices: Container[str]) -> None:
+    def remove_influence(self, devices: Container[str]) -> None:
         """Hide these devices' values that influence others, such as lessons, model statuses and obstacles."""
-        for name in (*OF_A_DEVICE, "obstacle"):
+        for name in (*DEVICE_OWNED_CLASSES, "obstacle"):
             _remove_keys(self._views[name], devices)
 
     def forget_deleted(self, topic: str) -> None:
@@ -310,7 +310,7 @@ class World:
             pool = None
         counts = self._outcomes.setdefault(name, {})
         handler = self._apply_obstacle if pool is self._obstacles else self._apply
-        key, quota = _key(ids) if pool is not None else "", ROOMS.get(name, Room(0))
+        key, quota = _key(ids) if pool is not None else "", CLASS_QUOTAS.get(name, ClassQuota(0))
         route = _TopicRoute(
             name, ids, key, pool, counts, handler, quota.small_bytes, quota.small_cost
         )
@@ -367,7 +367,7 @@ class World:
 
     def _charge_quota(self, route: _TopicRoute, message: Applied, pool: NewestMap[Payload]) -> None:
         """Charge a message to its device's memory quota, and evict that device's oldest values if it is exceeded."""
-        route.cost = ROOMS[route.name].cost(message.payload)
+        route.cost = CLASS_QUOTAS[route.name].cost(message.payload)
         origin, writers = message.origin, self._writers
         if writers.hold(message.topic, origin, route.name, route.cost):
             excess = writers.excess(

@@ -12,10 +12,10 @@ from flockmq_agent.world.crdt.orset import OrSet
 
 __all__ = [
     "counter_of",
+    "prune_context",
     "replica_name",
     "task_set_of",
     "to_count",
-    "with_room_for_a_replica",
 ]
 
 
@@ -56,7 +56,7 @@ def task_set_of(message: TaskSet) -> OrSet:
     )
 
 
-def with_room_for_a_replica(tasks: OrSet, published: Iterable[OrSet]) -> OrSet:
+def prune_context(tasks: OrSet, published: Iterable[OrSet]) -> OrSet:
     """Return the set with its context pruned so that one more replica fits into its message.
 
     Replica names are dropped only if there are too many, earliest incarnations first. A device's latest replica stays,

@@ -17,9 +17,9 @@ from flockmq_agent.contract.messages import (
     SensorReading,
     read_fields,
 )
-from flockmq_broker.base.eviction import Regulars, crowd_of
+from flockmq_broker.base.eviction import EvictionPolicy, describe_common_prefix
 
-__all__ = ["Heard", "Readings", "View"]
+__all__ = ["Heard", "ReadingViews", "View"]
 
 KeyT = TypeVar("KeyT")
 ValueT = TypeVar("ValueT")
@@ -69,7 +69,7 @@ class View(Generic[KeyT, ValueT]):
         return self._frozen
 
 
-class Readings:
+class ReadingViews:
     """The newest reading of each sensor: one view of all readings, and separate views of junctions and the rest.
 
     Each device has at most `READINGS_PER_DEVICE_MAX` reading names. A further name evicts an unused name of the same
@@ -80,7 +80,7 @@ class Readings:
         self.everything: View[Key, Heard[Mapping[str, Any]]] = View()
         self.junctions: View[Key, Heard[JunctionReading]] = View()
         self.others: View[Key, Heard[Mapping[str, Any]]] = View()
-        self._names: dict[str, Regulars] = {}
+        self._names: dict[str, EvictionPolicy] = {}
         """By device: the names of its readings."""
 
     def put(
@@ -103,7 +103,7 @@ class Readings:
         device, name = key
         names = self._names.get(device)
         if names is None:
-            names = self._names[device] = Regulars(READINGS_PER_DEVICE_MAX)
+            names = self._names[device] = EvictionPolicy(READINGS_PER_DEVICE_MAX)
         evicted = names.use(name, now_ns)
         if evicted is not None:
             self._hide((device, evicted))
@@ -136,7 +136,7 @@ class Readings:
     def crowd(self, device: str) -> str:
         """Describe the common prefix of a device's reading names if they fill its quota; empty otherwise."""
         names = self._names.get(device, ())
-        return crowd_of(names) if len(names) >= READINGS_PER_DEVICE_MAX else ""
+        return describe_common_prefix(names) if len(names) >= READINGS_PER_DEVICE_MAX else ""
 
     def _hide(self, key: Key) -> None:
         for view in (self.everything, self.junctions, self.others):

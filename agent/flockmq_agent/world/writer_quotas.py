@@ -11,16 +11,16 @@ from typing import Final, NamedTuple
 
 from flockmq_agent.contract.messages import CLASSES
 
-__all__ = ["ROOMS", "Room", "Writers"]
+__all__ = ["CLASS_QUOTAS", "ClassQuota", "WriterQuotas"]
 
 KIB: Final = 1024
 
 
-class Room(NamedTuple):
+class ClassQuota(NamedTuple):
     """The memory quota of one device for one topic class, and the cost estimate for that class's payloads."""
 
     bytes_max: int
-    is_free: bool = False
+    is_free_form: bool = False
     """Whether payloads have arbitrary fields, so that the decoded value can be much larger than the payload."""
     has_tables: bool = False
     """Whether payloads contain mappings, which inflate the decoded value only if the payload is long."""
@@ -28,27 +28,29 @@ class Room(NamedTuple):
     @property
     def small_bytes(self) -> int:
         """The length up to which a payload is charged `small_cost` without being inspected."""
-        return 256 if self.is_free else 512
+        return 256 if self.is_free_form else 512
 
     @property
     def small_cost(self) -> int:
         """The maximum memory of a small payload, including its topic and its entries in all tables (measured)."""
-        return 8 * KIB if self.is_free else 2 * KIB
+        return 8 * KIB if self.is_free_form else 2 * KIB
 
     def cost(self, payload: bytes) -> int:
         """Return an upper estimate of the memory that a payload and its decoded value take."""
         size = len(payload)
         if size <= self.small_bytes:
             return self.small_cost
-        if not (self.is_free or self.has_tables):
+        if not (self.is_free_form or self.has_tables):
             return size + 2 * KIB
         count = payload.count  # the weights are object sizes in CPython 3.11
         objects = 240 * count(b"{") + 64 * count(b"[") + 28 * count(b'"') + 32 * count(b",")
         return 2 * size + objects + 2 * KIB  # decoding copies the strings
 
 
-ROOMS: Final = {
-    name: Room(row.room_kib * KIB, row.is_free, has_tables=name in {"count", "model-status"})
+CLASS_QUOTAS: Final = {
+    name: ClassQuota(
+        row.quota_kib * KIB, row.is_free_form, has_tables=name in {"count", "model-status"}
+    )
     for name, row in CLASSES.items()
 }
 NAMED_MAX: Final = 32
@@ -57,7 +59,7 @@ HEADROOM_DIVISOR: Final = 8
 """When a quota is exceeded, 1 / this of it is freed at once, so that a flood causes few eviction passes."""
 
 
-class Writers:
+class WriterQuotas:
     """Accounts for the memory that each device's messages take, by topic class."""
 
     def __init__(self) -> None:
@@ -76,7 +78,7 @@ class Writers:
         self._owners[topic] = owner
         self._costs.setdefault(owner, {})[topic] = cost
         self._sizes[owner] += cost
-        return self._sizes[owner] > ROOMS[name].bytes_max
+        return self._sizes[owner] > CLASS_QUOTAS[name].bytes_max
 
     def release(self, topics: Iterable[str]) -> None:
         """Stop charging for these topics."""
@@ -91,7 +93,7 @@ class Writers:
     def excess(self, device: str, name: str, worth: Callable[[str], tuple[int, int]]) -> list[str]:
         """Return and count the topics to evict from a device that exceeds its quota, lowest `worth` first."""
         owner = device, name
-        costs, bytes_max = self._costs[owner], ROOMS[name].bytes_max
+        costs, bytes_max = self._costs[owner], CLASS_QUOTAS[name].bytes_max
         excess, evicted = self._sizes[owner] - bytes_max + bytes_max // HEADROOM_DIVISOR, []
         for topic in sorted(costs, key=worth):
             if excess <= 0:

@@ -89,11 +89,11 @@ class PortInUse(CannotListen):
         )
 
 
-class PluginUnusable(FlockmqError):
+class PluginError(FlockmqError):
     """An amqtt plugin named in device.toml cannot be used. The message names the plugin and the reason."""
 
 
-class TextUnusable(FlockmqError, ValueError):
+class TextFileError(FlockmqError, ValueError):
     """A text file has an unknown encoding or is too long."""
 
 

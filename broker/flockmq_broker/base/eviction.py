@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-__all__ = ["Regulars", "crowd_of", "stays_until"]
+__all__ = ["EvictionPolicy", "describe_common_prefix", "stays_until"]
 
-STAYS_NS: Final = 7 * 24 * 3_600 * 1_000_000_000
+PROTECTION_MAX_NS: Final = 7 * 24 * 3_600 * 1_000_000_000
 """A week, so that equipment that is switched off at weekends keeps its slot. The value is an estimate."""
 
 
-def crowd_of(names: Iterable[str]) -> str:
+def describe_common_prefix(names: Iterable[str]) -> str:
     """Describe the prefix that most of these names share, for diagnostics; empty if there are no names."""
     ordered = sorted(names)
     if not ordered:
@@ -34,10 +34,10 @@ def crowd_of(names: Iterable[str]) -> str:
 
 def stays_until(first_ns: int, last_ns: int) -> int:
     """Return when the protection ends for a key with these times of first and last use."""
-    return last_ns + min(last_ns - first_ns, STAYS_NS)
+    return last_ns + min(last_ns - first_ns, PROTECTION_MAX_NS)
 
 
-class Regulars:
+class EvictionPolicy:
     """The keys of a bounded table, with the eviction policy above.
 
     Args:
@@ -67,14 +67,14 @@ class Regulars:
         known, evicted = self._usage.get(name), None
         if known is None:
             if len(self._usage) >= self._capacity:
-                evicted = self.next_to_go()
+                evicted = self.eviction_candidate()
                 del self._usage[evicted]
             if self._heap:
                 heappush(self._heap, (now_ns, name))
         self._usage[name] = (now_ns if known is None else known[0], now_ns)
         return evicted
 
-    def next_to_go(self) -> str:
+    def eviction_candidate(self) -> str:
         """Return the key that would be evicted next."""
         heap = self._heap
         if not heap or len(heap) > 2 * len(self._usage):

@@ -16,15 +16,26 @@ from collections import Counter, OrderedDict
 from struct import Struct
 from typing import Final
 
-from flockmq_broker.services.rpc.limits import (
-    BODY_BYTES_MAX,
-    JOINING_BYTES_MAX,
-    JOINING_S_MAX,
-    PART_BYTES,
-    PARTS_MAX,
-)
+__all__ = [
+    "BODY_BYTES_MAX",
+    "JOINING_S_MAX",
+    "PART_BYTES",
+    "BodyAssembler",
+    "BodyInvalid",
+    "divide",
+    "is_binary",
+    "is_first",
+]
 
-__all__ = ["BodyInvalid", "Joiner", "divide", "is_binary", "is_first"]
+PART_BYTES: Final = 64 * 1024
+"""Size of one part: 5 ms on a link of 100 Mbit/s, after which an urgent message can overtake."""
+BODY_BYTES_MAX: Final = 17 * 1024 * 1024
+"""The largest tensor of a model as float32, 16 MiB, with a description."""
+PARTS_MAX: Final = -(-BODY_BYTES_MAX // PART_BYTES)
+JOINING_BYTES_MAX: Final = 2 * BODY_BYTES_MAX
+"""Maximum total size of incomplete bodies. The oldest body of the sender with the most bytes is evicted first."""
+JOINING_S_MAX: Final = 30.0
+"""How long to wait for the next part: three times the usual deadline of a call."""
 
 VERSION: Final = 1
 HEAD: Final = Struct(">BHH")
@@ -71,7 +82,7 @@ class _Body:
         self.changed_s = 0.0
 
 
-class Joiner:
+class BodyAssembler:
     """Reassembles bodies from their parts. A body is identified by its sender and the topic of its parts."""
 
     def __init__(self) -> None:

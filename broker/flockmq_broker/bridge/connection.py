@@ -38,18 +38,18 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 from flockmq_broker.base.errors import Refused, Unreachable
 from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.host_lookup import Lookup
+from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.bridge.client.mqtt_client import Backoff
 from flockmq_broker.bridge.dialler import BridgeDialler, MqttVersion, end_session
 from flockmq_broker.bridge.election.claim_topics import ClaimTopics
-from flockmq_broker.bridge.election.claims import CLAIM_MS, Claims
+from flockmq_broker.bridge.election.claims import CLAIM_MS, GatewayElection
 from flockmq_broker.bridge.filters import BridgeFilters, Filter
-from flockmq_broker.bridge.inbound.receiver import Inward, InwardOwner
+from flockmq_broker.bridge.inbound.receiver import InwardForwarder, InwardOwner
 from flockmq_broker.bridge.outbound.backlog import Backlog
-from flockmq_broker.bridge.outbound.gaps import CALL_S, Gaps
-from flockmq_broker.bridge.outbound.progress import Progress
-from flockmq_broker.bridge.outbound.sender import Outward, OutwardOwner
+from flockmq_broker.bridge.outbound.gaps import CALL_S, GapFiller
+from flockmq_broker.bridge.outbound.progress import GatewayProgress
+from flockmq_broker.bridge.outbound.sender import OutwardForwarder, OutwardOwner
 from flockmq_broker.bridge.retained.query import RetainedQuery
 from flockmq_broker.bridge.retained.sync import RetainedSync
 from flockmq_broker.bridge.state_files import pending_retained, sent_ranges
@@ -58,7 +58,7 @@ from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.broker_packets import read_puback, read_suback
 from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
 from flockmq_broker.security.acl.permissions import client_may_publish
-from flockmq_broker.storage.delivery_log.continuity import Runs
+from flockmq_broker.storage.delivery_log.continuity import RunTracker
 from flockmq_broker.storage.delivery_log.readings_call import SERVICE
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.client.mqtt_client import BrokerAddress, Client
     from flockmq_broker.mesh.events import Event
     from flockmq_broker.server.clients.broker import EmbeddedBroker
-    from flockmq_broker.storage.delivery_log.reader import Reader
+    from flockmq_broker.storage.delivery_log.reader import LogReader
     from flockmq_broker.topics.delivered import Delivered
 
 __all__ = ["Bridge", "BridgeAt", "BridgeStatistics", "Filter"]
@@ -164,8 +164,8 @@ class Bridge:
         self._owner = owner
         self._random = random
         via = _mark(at.name)
-        self._lookup = Lookup(at.address.host, at.address.port)
-        self._claims = Claims(device, time.monotonic_ns())
+        self._lookup = HostLookup(at.address.host, at.address.port)
+        self._claims = GatewayElection(device, time.monotonic_ns())
         self._claim_topics = ClaimTopics(at.site, device, at.name)
         self._counters: Counter[str] = Counter()
         # Clients of the foreign broker may publish what a program on this device may.
@@ -173,25 +173,27 @@ class Bridge:
         filters = BridgeFilters(at.inward, at.outward, self._claim_topics.include)
         self._filters = filters
         self._pending, self._sent = pending_retained(at.memory), sent_ranges(at.memory)
-        self._progress = Progress(self._sent.value)
+        self._progress = GatewayProgress(self._sent.value)
         self._log = log = owner.clients.log
         if log.runs is None:  # shared by all bridges
-            log.runs = Runs(device, lambda: owner.incarnation)
+            log.runs = RunTracker(device, lambda: owner.incarnation)
             owner.watch_events(log.on_event)
         plain, kept = _readers(at.name, filters, via, owner.clients)
-        self._gaps = Gaps(log, kept, self._call_source, self._keeps_readings)
+        self._gaps = GapFiller(log, kept, self._call_source, self._keeps_readings)
         owner.watch_events(self._gaps.on_event)
         self._backlogs = [
             Backlog(log, plain, self._progress),
             Backlog(log, kept, self._progress, self._gaps),
         ]
         self._backlogs[0].follows_kept_to = _when_keep_was_removed(filters, plain, kept)
-        self._outward = Outward(
+        self._outward = OutwardForwarder(
             filters, owner, via, self._on_sent, self._counters, self._pending.value, self._backlogs
         )
         self._last_positions: tuple[list[int], int] = [], 0
         """The positions of the backlogs, and when they were first seen, for detecting a stall."""
-        self._inward = Inward(filters, owner, self._outward, via, may_publish, self._note_old)
+        self._inward = InwardForwarder(
+            filters, owner, self._outward, via, may_publish, self._note_old
+        )
         self._dialler = BridgeDialler(f"flockmq-{device}-{at.name}", self._lookup, at.address)
         query_packet = partial(self._dialler.connect_packet, "-ask")
         query = RetainedQuery(self._lookup, at.address.tls, query_packet)
@@ -223,7 +225,7 @@ class Bridge:
     def leave(self) -> None:
         """Let another device take over, and disconnect. Call it before the node's last flush."""
         self._outward.settle()
-        self._publish_claim(self._claims.resign(self._progress.tell(everything=False)))
+        self._publish_claim(self._claims.resign(self._progress.next_report(everything=False)))
         self._pending.value = self._outward.unsent_topics()
         self._sent.value = self._progress.ranges()
         self._pending.write()
@@ -403,7 +405,7 @@ class Bridge:
         claim = self._claims.claim(
             connected=self._client is not None,
             behind_ms=self._outward.behind_ms(),
-            sent=self._progress.tell(everything=has_all),
+            sent=self._progress.next_report(everything=has_all),
             has_all=has_all,
             filters=self._filters.both if has_all else None,
         )
@@ -507,27 +509,29 @@ class Bridge:
         self._inward.on_sent(topic, payload)
 
 
-def _readers(name: str, filters: BridgeFilters, mark: int, broker: EmbeddedBroker) -> list[Reader]:
+def _readers(
+    name: str, filters: BridgeFilters, mark: int, broker: EmbeddedBroker
+) -> list[LogReader]:
     """Return two log readers: for the filters without `keep`, and for the filters with `keep`.
 
     They are separate so that a week's backlog of `keep` messages delays no other message. Both always exist, in this
     order, since messages may be pending from before the filters were changed.
     """
 
-    def open_reader(reader_name: str, *, is_kept: bool) -> Reader:
+    def open_reader(reader_name: str, *, is_kept: bool) -> LogReader:
         def wants(topic: str, qos: int, via: int) -> bool:
             return via != mark and filters.is_logged_in(topic, qos, is_kept=is_kept)
 
         own = [each for each in filters.outward if (each.keep_s > 0) is is_kept]
         keep_s = max((each.keep_s for each in own), default=0.0)
         reader = broker.log_reader(reader_name, [each.topic_filter for each in own], keep_s)
-        reader.wants, reader.takes_groups = wants, True
+        reader.wants, reader.allows_batching = wants, True
         return reader
 
     return [open_reader(name, is_kept=False), open_reader(f"{name} (keep)", is_kept=True)]
 
 
-def _when_keep_was_removed(filters: BridgeFilters, plain: Reader, kept: Reader) -> int:
+def _when_keep_was_removed(filters: BridgeFilters, plain: LogReader, kept: LogReader) -> int:
     """Return where the log ended when a filter last lost its `keep`; 0 if no older message is pending.
 
     To detect this, the filters with `keep` are stored in the notes of the `plain` reader.

@@ -14,13 +14,13 @@ import asyncio
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.bridge.client.mqtt_client import BrokerRefuses, Client, connect
+from flockmq_broker.bridge.client.mqtt_client import BrokerRefusedError, Client, connect
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.client_packets import NEVER_S
 from flockmq_broker.mqtt.packet_connection import KEEP_ALIVE_S
 
 if TYPE_CHECKING:
-    from flockmq_broker.base.runtime.host_lookup import Lookup
+    from flockmq_broker.base.runtime.host_lookup import HostLookup
     from flockmq_broker.bridge.client.mqtt_client import BrokerAddress, Handler
 
 __all__ = ["BridgeDialler", "MqttVersion", "end_session"]
@@ -55,7 +55,7 @@ class BridgeDialler:
         address: The login, and what the broker's certificate must satisfy.
     """
 
-    def __init__(self, client_id: str, lookup: Lookup, address: BrokerAddress) -> None:
+    def __init__(self, client_id: str, lookup: HostLookup, address: BrokerAddress) -> None:
         self.version = MqttVersion.MQTT5
         """The newest version that the broker supports, as far as is known."""
         self._client_id = client_id
@@ -122,7 +122,7 @@ class BridgeDialler:
                 return await connect(self._lookup, self._address.tls, packet, handler), closed
             except ConnectionError as error:
                 has_closed = type(error) is ConnectionError
-                is_rejected = isinstance(error, BrokerRefuses) and error.is_for_version
+                is_rejected = isinstance(error, BrokerRefusedError) and error.is_for_version
                 if self.version not in _OLDER or not (has_closed or is_rejected):
                     self.version = MqttVersion.MQTT5
                     raise

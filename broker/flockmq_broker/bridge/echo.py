@@ -18,7 +18,7 @@ from typing import Final
 
 from flockmq_broker.mesh.limits import MS
 
-__all__ = ["Echoes"]
+__all__ = ["EchoFilter"]
 
 ECHO_MS: Final = 10_000
 """Longest time from a publish to its echo, even from a slow broker. The value is an estimate."""
@@ -26,7 +26,7 @@ ECHOES_MAX: Final = 10_000
 """Maximum number of expected echoes: as many messages as may wait for the broker."""
 
 
-class Echoes:
+class EchoFilter:
     """Tracks the bridge's own messages that have not come back yet."""
 
     def __init__(self) -> None:

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from flockmq_broker.mesh.limits import RETAINED_ENTRIES_MAX
 from flockmq_broker.mqtt.topic_filters import overlap
 from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
-from flockmq_broker.topics.topic_names import topic_matcher, unfit_character
+from flockmq_broker.topics.topic_names import forbidden_character, topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-__all__ = ["BridgeFilters", "Filter", "Filters", "never_crosses", "without_covered"]
+__all__ = ["BridgeFilterSets", "BridgeFilters", "Filter", "never_crosses", "without_covered"]
 
 TOPICS_MAX: Final = RETAINED_ENTRIES_MAX
 """Size of the topic cache. While the broker is disconnected, all retained topics are looked up each second, and a cache
@@ -37,7 +37,7 @@ class Filter(NamedTuple):
     """How long messages of any QoS are stored for the foreign broker; 0: only QoS 1 is stored, while there is space."""
 
 
-Filters: TypeAlias = tuple[frozenset[Filter], frozenset[Filter]]
+BridgeFilterSets: TypeAlias = tuple[frozenset[Filter], frozenset[Filter]]
 """A bridge's `in` filters and `out` filters."""
 
 
@@ -71,7 +71,7 @@ class BridgeFilters:
     ) -> None:
         self.inward = inward
         self.outward = outward
-        self.both: Filters = frozenset(inward), frozenset(outward)
+        self.both: BridgeFilterSets = frozenset(inward), frozenset(outward)
         """Both filter sets, for comparison with another gateway's."""
         self._is_internal = is_internal
         self._enters = [topic_matcher(matched_filter(each.topic_filter)) for each in inward]
@@ -165,5 +165,5 @@ def never_crosses(topic: str) -> bool:
     return (
         topic.startswith("$")
         or topic.partition("/")[0] in {"local", "mesh"}
-        or unfit_character(topic) != ""
+        or forbidden_character(topic) != ""
     )

@@ -17,19 +17,19 @@ import msgspec
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.base.files.state_file import StateFile
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.bridge.outbound.sent_clocks import Ranges
+from flockmq_broker.bridge.outbound.sent_clocks import ClockRanges
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["Memory", "pending_retained", "sent_ranges"]
+__all__ = ["BridgeStateFile", "pending_retained", "sent_ranges"]
 
 logger = get_logger(__name__)
 
 T = TypeVar("T")
 
 
-class Memory(Generic[T]):
+class BridgeStateFile(Generic[T]):
     """One state file, and its value in memory.
 
     Args:
@@ -79,13 +79,13 @@ class Memory(Generic[T]):
                 self._written, self._problem = value, ""
 
 
-def pending_retained(path: Path | None) -> Memory[list[str]]:
+def pending_retained(path: Path | None) -> BridgeStateFile[list[str]]:
     """Return the file of the topics whose retained values are not sent yet."""
     consequence = "changes of retained values that a bridge had not sent may be lost"
-    return Memory(path, list[str], consequence)
+    return BridgeStateFile(path, list[str], consequence)
 
 
-def sent_ranges(path: Path | None) -> Memory[Ranges]:
+def sent_ranges(path: Path | None) -> BridgeStateFile[ClockRanges]:
     """Return the file of sent ranges, which is stored next to the file at `path`."""
     consequence = "another gateway may repeat messages that a bridge had sent"
-    return Memory(path and path.with_suffix(".sent.json"), Ranges, consequence)
+    return BridgeStateFile(path and path.with_suffix(".sent.json"), ClockRanges, consequence)

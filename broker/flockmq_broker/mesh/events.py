@@ -9,7 +9,7 @@ import msgspec
 
 from flockmq_broker.mesh.clock import ClockOffset  # noqa: TC001 - msgspec reads it, too
 from flockmq_broker.mesh.limits import LOG_BUNDLES_MAX, LOG_BYTES_MAX
-from flockmq_broker.mesh.retained.retained_map import Entry, Proof  # noqa: TC001 - msgspec reads them, too
+from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry  # noqa: TC001 - msgspec reads them, too
 from flockmq_broker.mesh.wire.bundle import (  # msgspec reads the types of what is stored
     START,
     Position,
@@ -21,25 +21,25 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header, Message
 
 __all__ = [
-    "Changes",
     "CloseLink",
-    "Deliver",
+    "DeliveryEvent",
     "DuplicateName",
     "Event",
     "Gap",
-    "MeshFull",
-    "MessageTooLong",
+    "MeshChanges",
+    "MeshFullError",
+    "MessageTooLongError",
     "NameSearchResult",
     "OwnBundle",
     "ProtocolViolation",
     "RelayedBundle",
-    "Replaced",
-    "Restored",
-    "Undelivered",
+    "RestoredState",
+    "UndeliveredMessage",
+    "ValueReplaced",
 ]
 
 
-class Deliver(NamedTuple):
+class DeliveryEvent(NamedTuple):
     """Messages for this device's subscribers, in order."""
 
     origin: str
@@ -56,7 +56,7 @@ class Deliver(NamedTuple):
     """The header of the bundle that carried the messages, or their last piece; None if they belong to no stream."""
 
 
-class Replaced(NamedTuple):
+class ValueReplaced(NamedTuple):
     """Another device replaced the retained value of a guarded topic, or its will replaced a value of this device.
 
     Not reported if the replaced value was a large value that had not arrived, since nobody could restore it.
@@ -64,7 +64,7 @@ class Replaced(NamedTuple):
 
     topic: str
     payload: bytes
-    former: Entry | None
+    former: RetainedEntry | None
     """The replaced entry, which may be a tombstone; None if the topic was unknown."""
     expires_ns: int | None
     """When the replaced value would have expired, on this device's monotonic clock; None if never."""
@@ -95,7 +95,7 @@ class CloseLink(NamedTuple):
     reason: str
 
 
-class Undelivered(NamedTuple):
+class UndeliveredMessage(NamedTuple):
     """A unicast message of this device that was not acknowledged by its deadline."""
 
     to: str
@@ -125,12 +125,12 @@ class DuplicateName(NamedTuple):
 
 
 Event = (
-    Deliver
-    | Replaced
+    DeliveryEvent
+    | ValueReplaced
     | Gap
     | ProtocolViolation
     | CloseLink
-    | Undelivered
+    | UndeliveredMessage
     | NameSearchResult
     | DuplicateName
 )
@@ -154,7 +154,7 @@ class RelayedBundle(NamedTuple):
     """The hybrid clock at which the bundle expires; 0 if never."""
 
 
-class Changes(msgspec.Struct, omit_defaults=True):
+class MeshChanges(msgspec.Struct, omit_defaults=True):
     """The changes that the store must commit before this turn's events are processed.
 
     The field names are part of the journal format.
@@ -173,9 +173,9 @@ class Changes(msgspec.Struct, omit_defaults=True):
     own_replaced: bool = False
     """Whether `own` replaces all stored own bundles, because the incarnation was raised."""
     passed: dict[Stream, Position] = {}
-    retained: dict[str, Entry | None] = {}
+    retained: dict[str, RetainedEntry | None] = {}
     """By topic; None deletes the entry, including its tombstone. Large values have placeholders here."""
-    large: dict[str, Entry] = {}
+    large: dict[str, RetainedEntry] = {}
     """Large values by topic. A new value deletes the old one. Earlier releases, which cannot send large values, ignore
     this field."""
     proofs: dict[str, Proof] = {}
@@ -185,7 +185,7 @@ class Changes(msgspec.Struct, omit_defaults=True):
     wills: list[int] = []
     """Numbers of the delivered wills that are not retained, for deduplication."""
 
-    def retain(self, topic: str, entry: Entry | None) -> None:
+    def retain(self, topic: str, entry: RetainedEntry | None) -> None:
         """Store a retained value or its tombstone; None deletes the entry."""
         self.large.pop(topic, None)
         self.proofs.pop(topic, None)
@@ -194,7 +194,7 @@ class Changes(msgspec.Struct, omit_defaults=True):
             entry = entry._replace(payload=b"", properties=b"")
         self.retained[topic] = entry
 
-    def merge(self, newer: Changes) -> None:
+    def merge(self, newer: MeshChanges) -> None:
         """Merge later changes into these uncommitted changes."""
         self.incarnation = newer.incarnation if newer.incarnation is not None else self.incarnation
         self.clock_bound = newer.clock_bound if newer.clock_bound is not None else self.clock_bound
@@ -239,7 +239,7 @@ class Changes(msgspec.Struct, omit_defaults=True):
 
 
 @dataclass(slots=True)
-class Restored:
+class RestoredState:
     """The state that the store returns at boot. The defaults are those of a device without stored state."""
 
     incarnation: int = 1
@@ -250,7 +250,7 @@ class Restored:
     heard: dict[str, tuple[int, int]] = field(default_factory=dict)
     own: list[OwnBundle] = field(default_factory=list)
     passed: dict[Stream, Position] = field(default_factory=dict)
-    retained: dict[str, Entry] = field(default_factory=dict)
+    retained: dict[str, RetainedEntry] = field(default_factory=dict)
     first_boot: bool = True
     relayed: list[RelayedBundle] = field(default_factory=list)
     """The bundles of the relay log, oldest first."""
@@ -264,9 +264,9 @@ class Restored:
     """Whether the incarnation is persisted. False if the disk could not be written at boot."""
 
 
-class MeshFull(Exception):
+class MeshFullError(Exception):
     """Raised by `publish` when a limit is reached. The message names the limit; the publisher may retry later."""
 
 
-class MessageTooLong(MeshFull):
+class MessageTooLongError(MeshFullError):
     """Raised by `publish` for a message that will never fit."""

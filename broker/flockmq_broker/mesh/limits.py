@@ -187,7 +187,7 @@ PROOFS_CONTROL_BYTES_MAX: Final = 2 * (
 """Bytes of the proofs for control topics, which always need proofs; doubled for two merged partitions of a fleet."""
 VALUE_REQUESTS_MAX: Final = 16
 """Devices that are asked for large values without success before backing off. An estimate, not measured."""
-VALUE_ASKERS_MAX: Final = 64
+VALUE_REQUESTERS_MAX: Final = 64
 """Devices whose requests for large values are answered in one turn; the others ask again."""
 
 # Links

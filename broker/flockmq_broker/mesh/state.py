@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from flockmq_broker.mesh.clock import HybridClock
 from flockmq_broker.mesh.events import (
-    Changes,
     CloseLink,
-    Deliver,
+    DeliveryEvent,
     Event,
+    MeshChanges,
     ProtocolViolation,
     RelayedBundle,
-    Restored,
+    RestoredState,
 )
 from flockmq_broker.mesh.limits import (
     CONGESTED_BUNDLES,
@@ -30,15 +30,15 @@ from flockmq_broker.mesh.limits import (
 )
 from flockmq_broker.mesh.origin_clocks import OriginClocks
 from flockmq_broker.mesh.peer.peer import FormerPeers
-from flockmq_broker.mesh.repair.rebuild import Rebuild
-from flockmq_broker.mesh.repair.repair import Repair
-from flockmq_broker.mesh.repair.vector import Vector
-from flockmq_broker.mesh.retained.horizon import Horizon
+from flockmq_broker.mesh.repair.rebuild import HistoryFetcher
+from flockmq_broker.mesh.repair.repair import GapRepair
+from flockmq_broker.mesh.repair.vector import VersionVector
+from flockmq_broker.mesh.retained.horizon import TombstoneHorizon
 from flockmq_broker.mesh.retained.retained_map import Proof, RetainedMap
-from flockmq_broker.mesh.spread.log import Log
-from flockmq_broker.mesh.spread.origin import Origin
+from flockmq_broker.mesh.spread.log import BundleLog
+from flockmq_broker.mesh.spread.origin import BundleBuilder
 from flockmq_broker.mesh.spread.routes import Routes
-from flockmq_broker.mesh.spread.streams import FreshStream, KeptStream
+from flockmq_broker.mesh.spread.streams import BestEffortStream, ReliableStream
 from flockmq_broker.mesh.spread.unicast_in_flight import Flights
 from flockmq_broker.mesh.trust.certificate_requests import CertificateRequests
 from flockmq_broker.mesh.trust.refused_messages import RefusedMessages
@@ -49,12 +49,12 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from flockmq_broker.mesh.peer.peer import Peer, PeerStatistics
-    from flockmq_broker.mesh.spread.log import Stored
+    from flockmq_broker.mesh.spread.log import EncodedBundle
     from flockmq_broker.mesh.spread.streams import SequenceWindow
     from flockmq_broker.mesh.wire.bundle import Header, Message, Position, Stream, UnicastId
     from flockmq_broker.mesh.wire.tags import Authenticator
 
-__all__ = ["MeshStatistics", "RandomChoice", "RelayedUnicast", "State"]
+__all__ = ["MeshState", "MeshStatistics", "RandomChoice", "RelayedUnicast"]
 
 _BYTES_PER_BUNDLE: Final = CONGESTED_BYTES // CONGESTED_BUNDLES
 """The minimum size that a queued bundle counts for, so that many small bundles also show as congestion."""
@@ -100,14 +100,14 @@ class MeshStatistics:
     peers: tuple[PeerStatistics, ...]
 
 
-class State:
+class MeshState:
     """Holds what one device knows about streams, retained values and neighbours."""
 
     def __init__(
         self,
         device: str,
         choice: RandomChoice,
-        restored: Restored,
+        restored: RestoredState,
         now_ns: int,
         authenticator: Authenticator | None = None,
         earliest_ms: int = 0,
@@ -118,14 +118,14 @@ class State:
         self.certificate_requests = CertificateRequests(authenticator)
         self.random = choice
         self.clock = HybridClock(restored.clock_bound, restored.clock_run, earliest_ms)
-        self.horizon = Horizon(restored.known_since, restored.clock_bound, now_ns)
-        self.origin = Origin(device, restored.incarnation, self.clock, authenticator)
-        self.log = Log()
+        self.horizon = TombstoneHorizon(restored.known_since, restored.clock_bound, now_ns)
+        self.origin = BundleBuilder(device, restored.incarnation, self.clock, authenticator)
+        self.log = BundleLog()
         self.all_devices_alive = False
         """Whether it is known that no device of the fleet is absent."""
-        self.kept: dict[Stream, KeptStream] = {}
+        self.kept: dict[Stream, ReliableStream] = {}
         """Reliable streams (QoS 1 and 2): delivered in order, exactly once."""
-        self.fresh: dict[Stream, FreshStream] = {}
+        self.fresh: dict[Stream, BestEffortStream] = {}
         """Best-effort streams (QoS 0)."""
         self.newest_clocks: OrderedDict[tuple[str, str, int], int] = OrderedDict()
         """By topic (`shortened`), origin and incarnation: the clock of the newest best-effort message delivered."""
@@ -144,9 +144,9 @@ class State:
         self.former_peers = FormerPeers()
         self.stream_names: dict[Stream, Stream] = {}
         """Interned stream names, shared by the vectors of all neighbours."""
-        self.vector = Vector(self.kept, self.log)
-        self.repair = Repair(self.kept, self.peers)
-        self.rebuild = Rebuild(self.kept, self.log)
+        self.vector = VersionVector(self.kept, self.log)
+        self.repair = GapRepair(self.kept, self.peers)
+        self.rebuild = HistoryFetcher(self.kept, self.log)
         self.routes = Routes(self.peers)
         self.flights = Flights()
         self.unicast_windows: OrderedDict[tuple[str, int], SequenceWindow] = OrderedDict()
@@ -154,7 +154,7 @@ class State:
         self.relayed_unicast: OrderedDict[UnicastId, RelayedUnicast] = OrderedDict()
         """Unicast bundles that this device has relayed, so that answers find their way back."""
         self.events: deque[Event] = deque()
-        self.changes = Changes()
+        self.changes = MeshChanges()
         self.keeps_relayed = restored.keeps_relayed
         """Whether the bundles of other devices are stored on disk too."""
         self.counters: Counter[str] = Counter()
@@ -220,7 +220,7 @@ class State:
 
     def start_stream(self, stream: Stream, position: Position) -> None:
         """Start a stream at a position. Everything up to it is history, which is requested as `rebuild`."""
-        self.kept[stream] = KeptStream(position, rebuild=self.rebuilding)
+        self.kept[stream] = ReliableStream(position, rebuild=self.rebuilding)
         if self.rebuilding:
             self.rebuild.note(stream)
         # Bundles that were waiting in the reorder buffer may have been evicted from the log already.
@@ -291,7 +291,7 @@ class State:
             self.counters["links_closed"] += 1
             self.events.append(CloseLink(peer.name, reason))
 
-    def add_to_log(self, stored: Stored) -> None:
+    def add_to_log(self, stored: EncodedBundle) -> None:
         """Add a reliable bundle to the log. Streams whose old bundles are evicted get a higher floor."""
         for stream in self.log.add(stored):
             if stream in self.kept:
@@ -319,7 +319,7 @@ class State:
         self.log.trim(stream, upto)
         self.vector.changed[stream] = None
 
-    def store_proofs(self, stored: Stored, messages: list[Message]) -> None:
+    def store_proofs(self, stored: EncodedBundle, messages: list[Message]) -> None:
         """Store a bundle as the proof of its retained value, if neighbours need a proof to accept the value.
 
         Only bundles with a single message are stored, so that a proof costs no more than its value. Origins put such
@@ -365,7 +365,7 @@ class State:
         if messages:
             self.counters["rebuilt" if rebuild else "delivered"] += len(messages)
             self.events.append(
-                Deliver(origin, incarnation, messages, rebuild, made_ns, late, header)
+                DeliveryEvent(origin, incarnation, messages, rebuild, made_ns, late, header)
             )
 
     def statistics(self) -> MeshStatistics:

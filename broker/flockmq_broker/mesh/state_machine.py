@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.events import Changes, MeshFull, Restored
+from flockmq_broker.mesh.events import MeshChanges, MeshFullError, RestoredState
 from flockmq_broker.mesh.limits import (
     BEHIND_BYTES,
     CLIENTS_BLOCKED_BYTES,
@@ -38,18 +38,18 @@ from flockmq_broker.mesh.limits import (
 from flockmq_broker.mesh.peer.control_handler import ControlHandler
 from flockmq_broker.mesh.peer.name_search import NameSearch
 from flockmq_broker.mesh.peer.peer import Peer
-from flockmq_broker.mesh.repair.restore import Recall, restore
+from flockmq_broker.mesh.repair.restore import HistoryLoader, restore
 from flockmq_broker.mesh.retained.missing_values import MissingValues
 from flockmq_broker.mesh.retained.reconcile import Reconciler
 from flockmq_broker.mesh.retained.retained_map import RetainedMap, entry_of
-from flockmq_broker.mesh.spread.intake import Intake
+from flockmq_broker.mesh.spread.intake import BundleIntake
 from flockmq_broker.mesh.spread.large_messages import check_size
 from flockmq_broker.mesh.spread.last_arrival import last_arrivals
-from flockmq_broker.mesh.spread.tree import Tree
+from flockmq_broker.mesh.spread.tree import BroadcastTrees
 from flockmq_broker.mesh.spread.unicast import Unicast, check_unicast
-from flockmq_broker.mesh.state import State
-from flockmq_broker.mesh.timers import Timers
-from flockmq_broker.mesh.trust.guard import Guard
+from flockmq_broker.mesh.state import MeshState
+from flockmq_broker.mesh.timers import MeshTimers
+from flockmq_broker.mesh.trust.guard import BundleGuard
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import (
     KEPT,
@@ -61,7 +61,7 @@ from flockmq_broker.mesh.wire.bundle import (
     message_of,
 )
 from flockmq_broker.mesh.wire.control import Certificates, decode_control
-from flockmq_broker.mesh.wire.frame import FrameInvalid
+from flockmq_broker.mesh.wire.frame import InvalidFrameError
 from flockmq_broker.mesh.wire.packing import unpack
 from flockmq_broker.mesh.wire.pieces import is_large
 
@@ -75,7 +75,7 @@ if TYPE_CHECKING:
 __all__ = ["Mesh"]
 
 _URGENT: Final = 1
-_NO_CHANGES: Final = Changes()
+_NO_CHANGES: Final = MeshChanges()
 
 
 class Mesh:
@@ -101,17 +101,17 @@ class Mesh:
         *,
         now_ns: int,
         wall_ms: int,
-        restored: Restored | None = None,
+        restored: RestoredState | None = None,
         authenticator: Authenticator | None = None,
         boot: int = 0,
         earliest_ms: int = 0,
     ) -> None:
-        restored = restored or Restored()
-        self._state = State(device, choice, restored, now_ns, authenticator, earliest_ms)
+        restored = restored or RestoredState()
+        self._state = MeshState(device, choice, restored, now_ns, authenticator, earliest_ms)
         self._name_search = NameSearch(self._state, boot)
-        self._tree = Tree(self._state)
-        guard = Guard(self._state)
-        self._intake = Intake(self._state, self._tree, guard)
+        self._tree = BroadcastTrees(self._state)
+        guard = BundleGuard(self._state)
+        self._intake = BundleIntake(self._state, self._tree, guard)
         self.wills = self._intake.wills
         self.events = self._state.events
         """The events that the driver has to process, in order."""
@@ -133,7 +133,7 @@ class Mesh:
         self._next_timer_ns = 0
         self._is_set_back = False
         self._local_open: list[Message] = []
-        self._timers = Timers(
+        self._timers = MeshTimers(
             self._state,
             self._intake,
             self._control_handler,
@@ -146,7 +146,7 @@ class Mesh:
         self._state.clock.set_wall_clock(wall_ms, now_ns, synchronised=False)
         self._state.clock.resume(now_ns)
         restore(self._state, guard, restored, now_ns)
-        self._recall = Recall(self._state, self._intake, guard, now_ns)
+        self._recall = HistoryLoader(self._state, self._intake, guard, now_ns)
 
     # Input from the driver.
 
@@ -268,18 +268,20 @@ class Mesh:
         """Check the quota for a retained publish, and return its rank. A deletion inherits the old value's rank."""
         held = self._state.retained_local if local else self._state.retained
         if not held.has_room(topic, payload, properties):
-            raise MeshFull("the retained map is full; delete topics by an empty retained publish")
+            raise MeshFullError(
+                "the retained map is full; delete topics by an empty retained publish"
+            )
         current = None if payload else held.get(topic)
         return rank if current is None else current.rank
 
     def _check_capacity(self, size: int, *, kept: bool) -> None:
         """Raise MeshFullError if there is no capacity for a message; `kept` is set for a reliable broadcast."""
         if self._open_bytes + size > TURN_BYTES_MAX:
-            raise MeshFull(f"more than {TURN_BYTES_MAX} bytes published in one turn")
+            raise MeshFullError(f"more than {TURN_BYTES_MAX} bytes published in one turn")
         backlog_bytes = self._state.backlog_bytes
         if kept and backlog_bytes >= PUBLISH_REFUSED_BYTES:
             self._state.counters["refused"] += 1
-            raise MeshFull(
+            raise MeshFullError(
                 f"a neighbour is {backlog_bytes >> 10} KiB behind; publish when it has caught up"
             )
 
@@ -306,7 +308,7 @@ class Mesh:
                 self._receive_record(peer, kind, body, now_ns)
                 if state.peers[name].closing:  # the other records may be just as costly to check
                     return
-        except FrameInvalid as error:
+        except InvalidFrameError as error:
             state.report_bad_frame(peer, str(error), now_ns)
 
     def _receive_record(self, peer: Peer, kind: int, body: bytes, now_ns: int) -> None:
@@ -354,7 +356,7 @@ class Mesh:
                     self._control_handler.handle(sender, parked.kind, parked.data, now_ns)
                 else:
                     self._unicast.receive(sender, parked.kind, parked.data, parked.since_ns)
-            except FrameInvalid as error:
+            except InvalidFrameError as error:
                 self._state.report_bad_frame(sender, str(error), now_ns)
 
     def finish_bundles(self, now_ns: int, turn: int = 0) -> int:
@@ -438,7 +440,7 @@ class Mesh:
         """Return the boot number of a neighbour; 0 if it is unknown or has none."""
         return self._name_search.boot_of(name)
 
-    def takes_direct(self, name: str) -> bool:
+    def accepts_direct(self, name: str) -> bool:
         """Return whether a neighbour accepts direct messages: it has answered a ping, and is newer than 0.1.0."""
         peer = self._state.peers.get(name)
         return peer is not None and peer.rtt_ns is not None and self.boot_of(name) != 0
@@ -487,15 +489,15 @@ class Mesh:
             self._state.timers_changed = self._recall.pending
         return self._next_timer_ns
 
-    def set_all_there(self, *, are_there: bool) -> None:
+    def set_all_devices_alive(self, *, are_alive: bool) -> None:
         """Set whether every device of the fleet is alive. The log's per-stream quota applies only then."""
-        self._state.all_devices_alive = are_there
+        self._state.all_devices_alive = are_alive
 
-    def hurry(self) -> None:
+    def stop_pacing(self) -> None:
         """Stop pausing between the pieces of large messages, because the device is shutting down."""
         self._state.origin.pauses = False
 
-    def take_changes(self) -> Changes | None:
+    def take_changes(self) -> MeshChanges | None:
         """Return the changes that must be committed before this turn's events are processed; None if there are none."""
         state, changes = self._state, self._state.changes
         self._has_unstored_qos2 = self._has_unstored_qos2 and bool(
@@ -511,7 +513,7 @@ class Mesh:
             changes.clock_run = state.clock.offset_to_store()
         elif not has_others:
             return None
-        state.changes = Changes()
+        state.changes = MeshChanges()
         return changes
 
     def peers_to_serve(self, now_ns: int) -> list[str]:

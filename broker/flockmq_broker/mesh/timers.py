@@ -29,12 +29,12 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.retained.missing_values import MissingValues
     from flockmq_broker.mesh.retained.reconcile import Reconciler
-    from flockmq_broker.mesh.spread.intake import Intake
-    from flockmq_broker.mesh.spread.tree import Tree
+    from flockmq_broker.mesh.spread.intake import BundleIntake
+    from flockmq_broker.mesh.spread.tree import BroadcastTrees
     from flockmq_broker.mesh.spread.unicast import Unicast
-    from flockmq_broker.mesh.state import State
+    from flockmq_broker.mesh.state import MeshState
 
-__all__ = ["DigestInterval", "Timers"]
+__all__ = ["DigestInterval", "MeshTimers"]
 
 _PAUSED_NS: Final = LINK_TIMEOUT_MS * MS // 4
 """If housekeeping is this late, the driver did not run: a paused container, or a suspended laptop."""
@@ -72,7 +72,7 @@ class DigestInterval:
             self.fanout = max(1, self.fanout - 1)
 
 
-class Timers:
+class MeshTimers:
     """Runs the timers of one mesh."""
 
     __slots__ = (
@@ -90,12 +90,12 @@ class Timers:
 
     def __init__(
         self,
-        state: State,
-        intake: Intake,
+        state: MeshState,
+        intake: BundleIntake,
         control_handler: ControlHandler,
         reconciler: Reconciler,
         unicast: Unicast,
-        tree: Tree,
+        tree: BroadcastTrees,
         missing_values: MissingValues,
         now_ns: int,
     ) -> None:

@@ -13,11 +13,11 @@ from typing import Final, NamedTuple
 from flockmq_broker.base.errors import MalformedPacket
 from flockmq_broker.mqtt import properties
 from flockmq_broker.mqtt.limits import CLIENT_ID_BYTES_MAX, PROPERTIES_BYTES_MAX
-from flockmq_broker.mqtt.packets import UnfitPublish, decode_topic
+from flockmq_broker.mqtt.packets import OversizedPublishError, decode_topic
 from flockmq_broker.mqtt.properties import Value, parse_will_properties
 from flockmq_broker.mqtt.reason_codes import PROTOCOL_ERROR, SUCCESS
 from flockmq_broker.mqtt.topic_filters import is_well_formed, unfit_topic
-from flockmq_broker.topics.topic_names import unfit_character
+from flockmq_broker.topics.topic_names import forbidden_character
 
 ACCEPTED: Final = 0
 REFUSED_PROTOCOL: Final = 1
@@ -203,7 +203,7 @@ def parse_connect(body: bytes) -> Connect:
         try:
             topic = decode_topic(reader.field())
             unfit_will = unfit_topic(topic)
-        except UnfitPublish as error:
+        except OversizedPublishError as error:
             topic, unfit_will = "", str(error)
         if len(passed_on) > PROPERTIES_BYTES_MAX:
             unfit_will = f"{topic!r} with properties of {len(passed_on)} bytes, over the limit"
@@ -218,7 +218,7 @@ def parse_connect(body: bytes) -> Connect:
     if (
         (not client_id and not clean and not mqtt5)
         or len(client_id.encode()) > CLIENT_ID_BYTES_MAX
-        or unfit_character(client_id)
+        or forbidden_character(client_id)
     ):
         return Connect(REFUSED_IDENTIFIER, options=options)
     return Connect(

@@ -1,4 +1,4 @@
-"""The limits of MQTT packets, each with its reason. For sessions and connections see `flockmq_broker/server/limits.py`."""
+"""The limits of MQTT packets, each with its reason. For sessions and connections see `server/limits.py`."""
 
 from typing import Final
 

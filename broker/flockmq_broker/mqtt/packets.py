@@ -74,7 +74,7 @@ _FIRST_BYTES_31: Final = _FIRST_BYTES | frozenset(b"\x6a\x8a\xaa")
 """MQTT 3.1 also sets DUP on PUBREL, SUBSCRIBE and UNSUBSCRIBE when they are repeated."""
 
 
-class UnfitPublish(MalformedPacket):
+class OversizedPublishError(MalformedPacket):
     """A well-formed PUBLISH whose topic, properties or payload exceed this broker's limits."""
 
     def __init__(self, reason: str, packet_id: int = 0, topic: str = "") -> None:
@@ -298,9 +298,11 @@ def decode_topic(data: bytes) -> str:
     if "\0" in topic or "+" in topic or "#" in topic:
         raise MalformedPacket("a topic with NUL, + or # in it")
     if len(data) > TOPIC_BYTES_MAX:
-        raise UnfitPublish(f"a topic of {len(data)} bytes, over the limit of {TOPIC_BYTES_MAX}")
+        raise OversizedPublishError(
+            f"a topic of {len(data)} bytes, over the limit of {TOPIC_BYTES_MAX}"
+        )
     if topic.count("/") >= TOPIC_LEVELS_MAX:
-        raise UnfitPublish(f"a topic of more than {TOPIC_LEVELS_MAX} levels")
+        raise OversizedPublishError(f"a topic of more than {TOPIC_LEVELS_MAX} levels")
     return topic
 
 
@@ -350,21 +352,21 @@ def read_publish(
         if size > PROPERTIES_BYTES_MAX:
             alias = properties.find_topic_alias(body[start : start + PROPERTIES_BYTES_MAX])
             if not alias and not resolve(topic_data, UNKNOWN_ALIAS):
-                raise UnfitPublish(_long_properties(size), packet_id)
+                raise OversizedPublishError(_long_properties(size), packet_id)
         elif size:
             passed_on, alias = properties.parse_message_properties(body[start:end])
         if alias or not topic_data:
             topic_data = resolve(topic_data, alias)
     try:
         topic = decode_topic(topic_data)
-    except UnfitPublish as unfit:
-        raise UnfitPublish(str(unfit), packet_id) from None
+    except OversizedPublishError as unfit:
+        raise OversizedPublishError(str(unfit), packet_id) from None
     if size > PROPERTIES_BYTES_MAX:
-        raise UnfitPublish(_long_properties(size), packet_id, topic)
+        raise OversizedPublishError(_long_properties(size), packet_id, topic)
     if len(body) - end > MESSAGE_BYTES_MAX:
         size = len(body) - end
         reason = f"a message of {size} bytes, over the limit of {MESSAGE_BYTES_MAX}"
-        raise UnfitPublish(reason, packet_id, topic)
+        raise OversizedPublishError(reason, packet_id, topic)
     return topic, body[end:], packet_id, passed_on
 
 

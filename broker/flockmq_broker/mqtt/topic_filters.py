@@ -4,7 +4,7 @@ from itertools import zip_longest
 from typing import Final
 
 from flockmq_broker.mqtt.limits import TOPIC_BYTES_MAX, TOPIC_LEVELS_MAX
-from flockmq_broker.topics.topic_names import unfit_character
+from flockmq_broker.topics.topic_names import forbidden_character
 
 _SHOWN_CHARACTERS: Final = 80
 
@@ -28,7 +28,7 @@ def is_valid_filter(topic_filter: str) -> bool:
         len(topic_filter.encode()) <= TOPIC_BYTES_MAX
         and topic_filter.count("/") < TOPIC_LEVELS_MAX
         and is_well_formed(topic_filter)
-        and not unfit_character(topic_filter)
+        and not forbidden_character(topic_filter)
     )
 
 
@@ -44,7 +44,7 @@ def overlap(one: str, other: str) -> bool:
 
 def unfit_topic(topic: str) -> str:
     """Return why a topic must not reach clients, if it has a control character; otherwise an empty string."""
-    unfit = unfit_character(topic)
+    unfit = forbidden_character(topic)
     shown = repr(topic[:_SHOWN_CHARACTERS])
     return f"a topic with the control character {unfit}: {shown}" if unfit else ""
 

@@ -20,18 +20,18 @@ from flockmq_broker.base.runtime.wall_clock import keep_wall_clock, set_wall_clo
 from flockmq_broker.base.values.payload import payload_bytes
 from flockmq_broker.mesh.peer.name_search import BOOT_RANDOM_BITS, new_boot
 from flockmq_broker.mesh.state_machine import Mesh
-from flockmq_broker.node.problems import Problems
+from flockmq_broker.node.problems import NodeProblems
 from flockmq_broker.node.publisher import Publisher
-from flockmq_broker.node.site_filter import Border
-from flockmq_broker.node.statistics import NodeStatistics, Progress, RetainedStatistics
+from flockmq_broker.node.site_filter import SiteFilter
+from flockmq_broker.node.statistics import NodeProgress, NodeStatistics, RetainedStatistics
 from flockmq_broker.node.turn import Turn, TurnSchedule
 from flockmq_broker.server.clients.broker import EmbeddedBroker
 from flockmq_broker.server.clients.client_list import list_clients, writers_of
 from flockmq_broker.server.links.fault_switch import FaultSwitch
 from flockmq_broker.server.links.manager import Links
-from flockmq_broker.server.migration.coordinator import Moving
-from flockmq_broker.server.migration.host import Host
-from flockmq_broker.storage.delivery_log.retention import Upkeep
+from flockmq_broker.server.migration.coordinator import SessionMigration
+from flockmq_broker.server.migration.host import MigrationHost
+from flockmq_broker.storage.delivery_log.retention import LogCompactor
 from flockmq_broker.storage.store.commits import Commits, Durability
 from flockmq_broker.topics.contract import CALL_DEADLINE_MS
 from flockmq_broker.topics.delivered import Delivered
@@ -43,10 +43,10 @@ if TYPE_CHECKING:
     from flockmq_broker.base.values.payload import Payload
     from flockmq_broker.bridge.connection import BridgeAt
     from flockmq_broker.bridge.hubs.hub import HubAt
-    from flockmq_broker.mesh.events import Event, Undelivered
-    from flockmq_broker.mesh.retained.retained_map import Entry
+    from flockmq_broker.mesh.events import Event, UndeliveredMessage
+    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
     from flockmq_broker.node.publisher import FindCurrent
-    from flockmq_broker.node.tracing.answer import Answer
+    from flockmq_broker.node.tracing.answer import TraceAnswer
     from flockmq_broker.security.trust import TlsAt
     from flockmq_broker.security.users.users_file import UsersAt
     from flockmq_broker.server.admission.external_servers import Admission
@@ -97,7 +97,7 @@ class Node:
         self.device = device
         self._schedule = TurnSchedule()
         self.fault_switch = FaultSwitch()
-        self._problems = Problems(device)
+        self._problems = NodeProblems(device)
         self._commits = Commits(store, durability, self._schedule.request, self._problems.report)
         authenticator = tls.seals if tls is not None else None
         random = Random(seed)  # noqa: S311 - jitter and digest partners, nothing secret
@@ -132,8 +132,8 @@ class Node:
             sessions=store.sessions,
             log=store.log,
         )
-        self._upkeep = Upkeep(self._broker.log, self._commits.saved, self.request_flush)
-        self.border = Border(self._mesh.retained, self._broker, self.clock, self.request_flush)
+        self._upkeep = LogCompactor(self._broker.log, self._commits.saved, self.request_flush)
+        self.border = SiteFilter(self._mesh.retained, self._broker, self.clock, self.request_flush)
         self._publisher.serve(self._broker)
         self._turn = Turn(
             device,
@@ -167,7 +167,7 @@ class Node:
         Raises:
             PortInUse: Another program listens on one of the addresses.
         """
-        self.border.look(starts=True)
+        self.border.refresh(starts=True)
         self._moving.start()
         await self._broker.start()
         self.links.own_ports = self._broker.ports
@@ -180,7 +180,7 @@ class Node:
         self._spawn(keep_wall_clock(self._mesh, self._broker.on_clock_set), "clock")
         self._spawn(self._commits.keep(), "disk")
         self._spawn(self._upkeep.keep(), "delivery log")
-        self._spawn(self._broker.keep_users(), "users")
+        self._spawn(self._broker.watch_users(), "users")
         self._spawn(self.border.keep(), "border")
         self.request_flush()
 
@@ -228,13 +228,13 @@ class Node:
         """The admission policy of this device, for use by its other servers."""
         return self._broker.admission
 
-    def set_all_there(self, *, are_there: bool) -> None:
+    def set_all_devices_alive(self, *, are_alive: bool) -> None:
         """See `Mesh.set_all_there`."""
-        self._mesh.set_all_there(are_there=are_there)
+        self._mesh.set_all_devices_alive(are_alive=are_alive)
 
-    def keep_no_copies(self) -> None:
+    def disable_replicas(self) -> None:
         """Stop holding replicas of neighbours' sessions. Meant for a node that joins the mesh only briefly."""
-        self._moving.keeps_copies = False
+        self._moving.accepts_replicas = False
 
     def judge_again(self) -> None:
         """Close connections and links whose certificates are no longer valid."""
@@ -256,7 +256,7 @@ class Node:
         """Call back with the neighbour and True when a link comes up, and False when it goes down."""
         self.links.watch(callback)
 
-    def watch_undelivered(self, callback: Callable[[Undelivered], None]) -> None:
+    def watch_undelivered(self, callback: Callable[[UndeliveredMessage], None]) -> None:
         """Call back with each own unicast message that was not acknowledged by its deadline."""
         self._turn.watch_undelivered(callback)
 
@@ -406,11 +406,11 @@ class Node:
             bridges=tuple(bridge.statistics() for bridge in self._bridges),
         )
 
-    def progress(self) -> Progress:
+    def progress(self) -> NodeProgress:
         """Return the node's replication progress, for checking whether two nodes have converged."""
         mesh = self._mesh
         neighbours = frozenset(filter(mesh.is_established, self.links.reachable()))
-        return Progress(neighbours, mesh.positions(), mesh.retained.hash)
+        return NodeProgress(neighbours, mesh.positions(), mesh.retained.hash)
 
     def has_values_of(self, neighbour: str) -> bool:
         """Return whether this node is known to have a neighbour's retained values. If not, request a new digest."""
@@ -422,7 +422,7 @@ class Node:
         self.request_flush()
         return self.links.is_all_written() and self._mesh.is_passed_on(time.monotonic_ns())
 
-    async def trace(self, topic: str) -> Answer:
+    async def trace(self, topic: str) -> TraceAnswer:
         """Report how this device routes messages on a topic, and why a receiver does not get them.
 
         Raises:
@@ -475,7 +475,7 @@ class Node:
         """Send clients that subscribe what `find` returns for their filter, as if it were retained."""
         self._publisher.find_current = find
 
-    def retained_entry(self, topic: str) -> Entry | None:
+    def retained_entry(self, topic: str) -> RetainedEntry | None:
         """Return a retained value with its version, including device-local values; None if there never was one."""
         return self._mesh.retained.get(topic) or self._mesh.retained_local.get(topic)
 
@@ -511,11 +511,13 @@ class Node:
 
     # Internals.
 
-    def _set_up_migration(self, stored: dict[str, bytes]) -> Moving:
+    def _set_up_migration(self, stored: dict[str, bytes]) -> SessionMigration:
         router, problems = self._broker.router, self._problems
         saved = self._commits.saved
-        host = Host(router, self._mesh, stored, self._turn.settle, saved, lambda: problems.gaps)
-        router.moves = moving = Moving(host)
+        host = MigrationHost(
+            router, self._mesh, stored, self._turn.settle, saved, lambda: problems.gaps
+        )
+        router.migration = moving = SessionMigration(host)
         self._publisher.on_compared = moving.on_compared
         self.watch_links(moving.on_link)
         return moving

@@ -9,9 +9,9 @@ import time
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.base.eviction import crowd_of
+from flockmq_broker.base.eviction import describe_common_prefix
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mesh.retained.capacity import PROGRAMS, share_of
+from flockmq_broker.mesh.retained.quotas import PROGRAMS, share_of
 from flockmq_broker.node.statistics import RetainedStatistics
 from flockmq_broker.server.links.manager import LINKS_MAX
 
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import CloseLink, DuplicateName, Gap
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
 
-__all__ = ["Problems"]
+__all__ = ["NodeProblems"]
 
 logger = get_logger(__name__)
 
-NAMESAKE_S: Final = 15.0
+DUPLICATE_NAME_S: Final = 15.0
 """How long a duplicate node id stays reported after the other device's last attempt to link. It retries every 5 s."""
 RENAME: Final = (
     "give {} a name of its own: --name of `flockmq broker`, or device in device.toml, with a certificate of that name "
@@ -35,7 +35,7 @@ LOG_S: Final = 60.0
 """Minimum time between log lines about values that did not fit, since a program may publish many."""
 
 
-class Problems:
+class NodeProblems:
     """The recorded faults of one node."""
 
     def __init__(self, device: str) -> None:
@@ -65,7 +65,7 @@ class Problems:
         """Seconds since the last problem; None if there was none."""
         return time.monotonic() - self._last_s if self.last_problem else None
 
-    def report_namesake(self, event: DuplicateName) -> None:
+    def report_duplicate_name(self, event: DuplicateName) -> None:
         """Report a duplicate node id: another device uses this device's name."""
         source = f" (reported by {event.peer})" if event.peer else ""
         if event.must_leave:
@@ -80,7 +80,7 @@ class Problems:
     @property
     def name_problem(self) -> str:
         """A description of the duplicate node id, with the remedy; empty if there is none."""
-        is_recent = time.monotonic() - self._duplicate_s < NAMESAKE_S
+        is_recent = time.monotonic() - self._duplicate_s < DUPLICATE_NAME_S
         return self._duplicate_text if is_recent else ""
 
     def report_not_retained(self, topic: str) -> None:
@@ -106,7 +106,7 @@ class Problems:
             programs.size_bytes * 10 > programs.bytes_max * 9
         ):
             sample = islice(values.items(), 0, None, SAMPLED)
-            crowd = crowd_of(
+            crowd = describe_common_prefix(
                 topic for topic, value in sample if value.payload and share_of(topic) == PROGRAMS
             )
         return RetainedStatistics(

@@ -22,7 +22,7 @@ import time
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from flockmq_broker.base.errors import NotBelieved, Refused, TooLong
-from flockmq_broker.mesh.events import MeshFull, MessageTooLong
+from flockmq_broker.mesh.events import MeshFullError, MessageTooLongError
 from flockmq_broker.mesh.limits import LIFETIME_MS_MAX, MS
 from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT, VIA_SHIFT
 from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry
@@ -41,10 +41,10 @@ from flockmq_broker.topics.retained_values import retained_values
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from flockmq_broker.mesh.events import Deliver
+    from flockmq_broker.mesh.events import DeliveryEvent
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.mesh.wire.tags import Authenticator
-    from flockmq_broker.node.problems import Problems
+    from flockmq_broker.node.problems import NodeProblems
     from flockmq_broker.server.clients.broker import EmbeddedBroker
     from flockmq_broker.server.ingress import KnownWills
 
@@ -72,7 +72,7 @@ class Publisher:
         device: str,
         mesh: Mesh,
         request_flush: Callable[[], None],
-        problems: Problems,
+        problems: NodeProblems,
         authenticator: Authenticator | None,
     ) -> None:
         self._device = device
@@ -120,8 +120,8 @@ class Publisher:
         qos, retained, route, priority, lifetime_ms, rank = place(topic, payload, qos, retained)
         if priority is _CONTROL or (retained and needs_signature(topic)):
             self._check_signed(topic, payload, rank)
-        if qos and self._shares.has_to_tell and not topic.startswith(_CONTRACT):
-            self._shares.tell_division()
+        if qos and self._shares.has_new_division and not topic.startswith(_CONTRACT):
+            self._shares.announce_division()
         if properties and not lifetime_ms:
             lifetime_ms = min(expiry_ms(properties), LIFETIME_MS_MAX)
         elif properties and is_kept and is_kept_reading(topic, expiry_ms(properties)):
@@ -145,8 +145,8 @@ class Publisher:
                 properties=properties,
                 will=will,
             )
-        except MeshFull as error:
-            refusal = TooLong if isinstance(error, MessageTooLong) else Refused
+        except MeshFullError as error:
+            refusal = TooLong if isinstance(error, MessageTooLongError) else Refused
             raise refusal(str(error)) from None
         if retained and not payload and route is _LOCAL:
             # No tombstone is needed, since no other device could bring the value back.
@@ -237,7 +237,7 @@ class Publisher:
 
     # Called at the end of each turn.
 
-    def deliver(self, event: Deliver) -> None:
+    def deliver(self, event: DeliveryEvent) -> None:
         """Route the messages of a mesh event to this device's sessions, except those that were routed early."""
         if event.rebuild:
             if event.incarnation and self._filters.count:  # 0: values from this device's disk
@@ -269,7 +269,7 @@ class Publisher:
                 via=flags >> VIA_SHIFT,
             )
 
-    def _deliver_new_values(self, history: Deliver) -> None:
+    def _deliver_new_values(self, history: DeliveryEvent) -> None:
         """Deliver the retained values in replayed history that are still current.
 
         The mesh has already left out values that this device had before.

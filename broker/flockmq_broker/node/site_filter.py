@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
     from flockmq_broker.server.clients.broker import EmbeddedBroker
 
-__all__ = ["SITE_LEVELS", "STAYS_IN_SITE", "Border", "find_gateways", "must_repeat"]
+__all__ = ["SITE_LEVELS", "STAYS_IN_SITE", "SiteFilter", "find_gateways", "is_announcement_due"]
 
 VALID_MS: Final = 24 * 3_600_000
 """How long a gateway's announcement is valid."""
@@ -92,12 +92,12 @@ def find_gateways(values: RetainedMap, clock: int, site: str = "") -> dict[str, 
     return by_site
 
 
-def must_repeat(announced: int, clock: int) -> bool:
+def is_announcement_due(announced: int, clock: int) -> bool:
     """Return whether a gateway's announcement is due for renewal. Both arguments are hybrid clocks."""
     return clock - announced >= REPEAT_MS << LOGICAL_BITS
 
 
-class Border:
+class SiteFilter:
     """Turns the site filter of one device on and off as gateways appear and disappear.
 
     Args:
@@ -130,10 +130,10 @@ class Border:
         """Poll for gateways until cancelled."""
         while True:
             began_s = time.thread_time()
-            self.look()
+            self.refresh()
             await asyncio.sleep(max(POLL_S, (time.thread_time() - began_s) / POLL_CPU_SHARE))
 
-    def look(self, *, starts: bool = False) -> None:
+    def refresh(self, *, starts: bool = False) -> None:
         """Check whether the mesh has a gateway, and update the filter.
 
         When the device `starts`, its clients have received nothing yet, so no retained values are retracted or resent.

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, NamedTuple
 if TYPE_CHECKING:
     from flockmq_broker.bridge.connection import BridgeStatistics
     from flockmq_broker.bridge.hubs.hub import HubStatistics
-    from flockmq_broker.mesh.retained.retained_map import Share
+    from flockmq_broker.mesh.retained.retained_map import ShareUsage
     from flockmq_broker.mesh.state import MeshStatistics
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.server.statistics import BrokerStatistics
 
-__all__ = ["NodeStatistics", "Progress", "RetainedStatistics"]
+__all__ = ["NodeProgress", "NodeStatistics", "RetainedStatistics"]
 
 
-class Progress(NamedTuple):
+class NodeProgress(NamedTuple):
     """A node's replication progress: enough to tell whether two nodes have converged."""
 
     neighbours: frozenset[str]
@@ -30,7 +30,7 @@ class Progress(NamedTuple):
 class RetainedStatistics(NamedTuple):
     """How full the retained map is, and which values did not fit."""
 
-    shares: tuple[Share, Share, Share]
+    shares: tuple[ShareUsage, ShareUsage, ShareUsage]
     """Usage of the three quotas: for programs, for flockmq itself, and for control messages."""
     not_retained: int
     """Number of this device's values that did not fit."""

@@ -20,14 +20,14 @@ from typing import TYPE_CHECKING, Final
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.events import (
     CloseLink,
-    Deliver,
+    DeliveryEvent,
     DuplicateName,
     Event,
     Gap,
     NameSearchResult,
     ProtocolViolation,
-    Replaced,
-    Undelivered,
+    UndeliveredMessage,
+    ValueReplaced,
 )
 from flockmq_broker.server.ingress import TurnResult
 from flockmq_broker.topics.delivered import Delivered, batch_of
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_broker.mesh.state_machine import Mesh
-    from flockmq_broker.node.problems import Problems
+    from flockmq_broker.node.problems import NodeProblems
     from flockmq_broker.node.publisher import Publisher
     from flockmq_broker.server.clients.broker import EmbeddedBroker
     from flockmq_broker.server.links.manager import Links
@@ -203,7 +203,7 @@ class Turn:
         broker: EmbeddedBroker,
         publisher: Publisher,
         commits: Commits,
-        problems: Problems,
+        problems: NodeProblems,
     ) -> None:
         self._device = device
         self._schedule = schedule
@@ -220,7 +220,7 @@ class Turn:
         self._subscribers: list[tuple[Callable[[list[Delivered]], None], tuple[str, ...]]] = []
         self._prefixes: tuple[str, ...] = ()
         """The topic prefixes of all subscribers together."""
-        self._undelivered_watchers: list[Callable[[Undelivered], None]] = []
+        self._undelivered_watchers: list[Callable[[UndeliveredMessage], None]] = []
         self.event_watchers: list[Callable[[Event], None]] = []
         """See `Node.watch_events`."""
         self._congestion_ended = asyncio.Event()
@@ -246,7 +246,7 @@ class Turn:
         )
         self._publisher.listeners += 1
 
-    def watch_undelivered(self, callback: Callable[[Undelivered], None]) -> None:
+    def watch_undelivered(self, callback: Callable[[UndeliveredMessage], None]) -> None:
         """Call back with each own unicast message that was not acknowledged by its deadline."""
         self._undelivered_watchers.append(callback)
 
@@ -262,7 +262,7 @@ class Turn:
 
     def finish(self) -> None:
         """Flush until all published messages, including large ones, are sent and stored. Used when the node stops."""
-        self._mesh.hurry()
+        self._mesh.stop_pacing()
         self.flush()
         while self._commits.unfinished_turn:
             self.flush()
@@ -342,7 +342,7 @@ class Turn:
             event = events.popleft()
             for watcher in self.event_watchers:
                 watcher(event)
-            if not isinstance(event, Deliver):
+            if not isinstance(event, DeliveryEvent):
                 self._events.append(event)
                 continue
             self._publisher.deliver(event)
@@ -363,29 +363,29 @@ class Turn:
         events, self._events = self._events, []
         for event in events:
             match event:
-                case Deliver():
+                case DeliveryEvent():
                     self._deliver(event)
-                case Replaced():
+                case ValueReplaced():
                     self._broker.on_replaced(event)
                 case CloseLink():
                     self._problems.report_closed_link(event)
                     self._links.drop(event.peer)
                 case Gap():
                     self._problems.report_gap(event)
-                case Undelivered(to, _, _, reason):
+                case UndeliveredMessage(to, _, _, reason):
                     self._problems.report(f"not delivered to {to}: {reason}")
                     for callback in self._undelivered_watchers:
                         callback(event)
                 case NameSearchResult(device, boot, another):
                     self._links.name_check.on_answer(device, boot, name_taken=another)
                 case DuplicateName():
-                    self._problems.report_namesake(event)
+                    self._problems.report_duplicate_name(event)
                     if event.must_leave:
                         self._links.drop_all_name_taken()
                 case ProtocolViolation(peer, reason):
                     self._problems.report(f"bad frame from {peer}: {reason}")
 
-    def _deliver(self, event: Deliver) -> None:
+    def _deliver(self, event: DeliveryEvent) -> None:
         batch, site = batch_of(event), self._broker.site
         if site:
             batch = [each for each in batch if not is_of_other_site(each.topic, site)]

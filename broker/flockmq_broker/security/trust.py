@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from flockmq_broker.base.errors import IdentityUnusable, NotAdmitted
 from flockmq_broker.base.files.secret_file import read_secret, write_file
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mesh.wire.tags import UntrustedCertificate
-from flockmq_broker.security.authority.expiry import ExpiryWatch, authority_life
+from flockmq_broker.mesh.wire.tags import UntrustedCertificateError
+from flockmq_broker.security.authority.expiry import ExpiryWatch, authority_validity
 from flockmq_broker.security.identity.folder import (
     AUTHORITY_FILE,
     CERTIFICATE_FILE,
@@ -30,13 +30,13 @@ from flockmq_broker.security.identity.folder import (
 )
 from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.identity.member import (
-    CertificateInvalid,
+    CertificateStatus,
     Holder,
     Identity,
+    InvalidCertificateError,
     Role,
-    Standing,
+    certificate_status,
     certificate_time,
-    judge,
     read_certificate,
     site_uri,
 )
@@ -50,7 +50,12 @@ from flockmq_broker.security.identity.pem import (
     read_pem,
 )
 from flockmq_broker.security.identity.revocations import Revocations
-from flockmq_broker.security.identity.tls import HANGS_UP, explain, shake_hands, tls_context
+from flockmq_broker.security.identity.tls import (
+    DISCONNECT_ERRORS,
+    explain,
+    handshake_in_memory,
+    tls_context,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -58,7 +63,7 @@ if TYPE_CHECKING:
 
     from flockmq_broker.security.identity.member import Certificate, Moment
     from flockmq_broker.security.signing.bundle_tags import BundleAuthenticator
-    from flockmq_broker.security.signing.strength import Strength
+    from flockmq_broker.security.signing.strength import TagStrength
 
 __all__ = ["TlsAt", "Trust", "TrustStatistics"]
 
@@ -165,11 +170,11 @@ class Trust:
         """Return the time used for expiry warnings. It is not capped, since an unsynchronised clock may be right."""
         return max(self.moment().now_ms, self.clock().now_ms)
 
-    def standing(self, certificate: Certificate) -> Standing:
+    def standing(self, certificate: Certificate) -> CertificateStatus:
         """Return the current status of a member's certificate, and record the certificate if it expires soon."""
         moment = self.moment()
-        standing = judge(certificate, self._revocations.serials, moment)
-        if standing.counts:
+        standing = certificate_status(certificate, self._revocations.serials, moment)
+        if standing.is_accepted:
             self.expiry.see(certificate, self.latest_ms())
         return standing
 
@@ -194,12 +199,12 @@ class Trust:
         moment, revoked = self.moment(), self._revocations.serials
         return self.expiry.notices(
             self.certificate,
-            authority_life(self.server),
+            authority_validity(self.server),
             self.latest_ms(),
-            lambda certificate: judge(certificate, revoked, moment).counts,
+            lambda certificate: certificate_status(certificate, revoked, moment).is_accepted,
         )
 
-    def seals(self, strength: Strength) -> BundleAuthenticator:
+    def seals(self, strength: TagStrength) -> BundleAuthenticator:
         """Return the authenticator that creates and checks the integrity tags of this device's bundles.
 
         Raises:
@@ -218,7 +223,7 @@ class Trust:
                 strength,
                 lambda: self.moment().now_ms,
             )
-        except (CertificateInvalid, UntrustedCertificate, OSError) as error:
+        except (InvalidCertificateError, UntrustedCertificateError, OSError) as error:
             raise IdentityUnusable(
                 f"the identity in {self._directory} cannot be used: {error}; get a new one with `flockmq fleet enroll`"
             ) from None
@@ -264,7 +269,7 @@ class Trust:
     def _check(self, fields: Mapping[str, Any] | None, where: str) -> Holder:
         try:
             certificate = read_certificate(fields)
-        except CertificateInvalid as error:
+        except InvalidCertificateError as error:
             raise self._refuse(str(error), where) from None
         return self.admit_member(certificate, where)
 
@@ -277,9 +282,9 @@ class Trust:
         if identity.role is Role.DEVICE and not certificate.may_share_site(self.certificate):
             raise self._refuse(f"belongs to site {certificate.site}", who)
         standing = self.standing(certificate)
-        if not standing.counts:
+        if not standing.is_accepted:
             raise self._refuse(standing.value, who, self._clock_advice(standing))
-        self._graced += standing is Standing.GRACE
+        self._graced += standing is CertificateStatus.GRACE
         self.signed_ms = max(self.signed_ms, certificate.not_before_ms)
         return Holder(identity, certificate)
 
@@ -307,7 +312,7 @@ class Trust:
 
     def refuse_handshake(self, error: Exception, where: str) -> None:
         """Count a failed TLS handshake."""
-        if isinstance(error, ssl.SSLError) and not isinstance(error, HANGS_UP):
+        if isinstance(error, ssl.SSLError) and not isinstance(error, DISCONNECT_ERRORS):
             self._neighbours.pop(where, None)
         self._refuse(explain(error), where)
 
@@ -320,11 +325,13 @@ class Trust:
         """Count a neighbour that connected without TLS; for programs with their own listener."""
         return self.refuse_link(None, where)
 
-    def _clock_advice(self, standing: Standing) -> str:
+    def _clock_advice(self, standing: CertificateStatus) -> str:
         """Return advice if a certificate may be refused only because this device's clock is wrong."""
         own = self.clock()
-        trusted = own.synchronised and self.standing(self.certificate).counts
-        if standing is Standing.REVOKED or (standing is Standing.EXPIRED and trusted):
+        trusted = own.synchronised and self.standing(self.certificate).is_accepted
+        if standing is CertificateStatus.REVOKED or (
+            standing is CertificateStatus.EXPIRED and trusted
+        ):
             return ""
         return f"; if this device's clock is wrong, set it: it shows {own}"
 
@@ -404,12 +411,12 @@ class Trust:
             ):
                 return False  # the key may belong to a device that this device has replaced
             verified = self._verify_own(pem)
-        except (ssl.SSLError, CertificateInvalid) as error:
-            raise CertificateInvalid(
+        except (ssl.SSLError, InvalidCertificateError) as error:
+            raise InvalidCertificateError(
                 f"it does not match this device's key or authority: {error}"
             ) from None
         if verified.identity != self.identity:
-            raise CertificateInvalid(
+            raise InvalidCertificateError(
                 f"it belongs to {verified.identity.role} {verified.identity.name}"
             )
         if is_useless:
@@ -460,7 +467,7 @@ class Trust:
             raise IdentityUnusable(
                 f"{error.filename} cannot be read: {error.strerror}; run this as the user who owns the identity folder"
             ) from None
-        except (OSError, CertificateInvalid) as error:
+        except (OSError, InvalidCertificateError) as error:
             raise IdentityUnusable(
                 f"{authority.name}, {certificate.name} and {KEY_FILE} in {self._directory} do not match: {error}; "
                 f"{advice}"
@@ -483,8 +490,8 @@ class Trust:
         authority = read_authority(self._directory / AUTHORITY_FILE)
         try:
             key = pem_blocks(self._read_key(), PRIVATE_KEY)
-        except CertificateInvalid as error:
-            raise CertificateInvalid(f"{KEY_FILE}: {error}") from None
+        except InvalidCertificateError as error:
+            raise InvalidCertificateError(f"{KEY_FILE}: {error}") from None
         context.load_verify_locations(cadata=authority.decode())
         load_certificate(context, pem + key)
 
@@ -495,4 +502,4 @@ class Trust:
             self._configure(context, pem)
         # The certificate of an operator or a viewer is for clients only, so the client's side is the one to verify.
         server.verify_mode, client.verify_mode = ssl.CERT_REQUIRED, ssl.CERT_NONE
-        return read_certificate(shake_hands(client, server))
+        return read_certificate(handshake_in_memory(client, server))

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol
 
-from flockmq_broker.server.links.padding import Rhythm
+from flockmq_broker.server.links.padding import ConstantRatePacer
 
 
 class TurnResult(NamedTuple):
@@ -52,7 +52,7 @@ class Pipe(Protocol):
     def close(self) -> None:
         """Close the connection; `LinkIngress.link_detached` follows. Idempotent."""
 
-    def keep_rhythm(self, rhythm: Rhythm) -> bool:
+    def use_constant_rate(self, rhythm: ConstantRatePacer) -> bool:
         """Switch to constant-rate padding. Return False if that is impossible, as on a link through a hub."""
 
 

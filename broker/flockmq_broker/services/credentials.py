@@ -24,7 +24,7 @@ from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.wall_clock import is_synchronised, wall_ms
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.security.identity.member import CertificateInvalid, Moment
+from flockmq_broker.security.identity.member import InvalidCertificateError, Moment
 from flockmq_broker.topics.contract import place
 from flockmq_broker.topics.topic_names import certificate_topic, fleet_key_topic, revocation_topic
 
@@ -32,13 +32,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_broker.node.node import Node
-    from flockmq_broker.security.authority.expiry import Life
+    from flockmq_broker.security.authority.expiry import ValidityPeriod
     from flockmq_broker.security.signing.bundle_tags import BundleAuthenticator, TagStatistics
     from flockmq_broker.security.signing.signers import Signers
     from flockmq_broker.security.trust import Trust
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["Credentials", "pem_in", "pem_payload", "system_moment"]
+__all__ = ["CredentialUpdater", "pem_in", "pem_payload", "system_moment"]
 
 logger = get_logger(__name__)
 
@@ -80,7 +80,7 @@ def _read(payload: bytes) -> _Payload:
     try:
         return _decode(payload)
     except (ValueError, RecursionError) as error:  # includes msgspec's errors and bad UTF-8
-        raise CertificateInvalid(str(error)) from None
+        raise InvalidCertificateError(str(error)) from None
 
 
 def system_moment() -> Moment:
@@ -88,7 +88,7 @@ def system_moment() -> Moment:
     return Moment(wall_ms(), is_synchronised())
 
 
-class Credentials:
+class CredentialUpdater:
     """Keeps the certificate, revocation list and shared keys of one device up to date.
 
     Args:
@@ -146,7 +146,7 @@ class Credentials:
         """The names of the site's devices that are revoked and not replaced. May include this device."""
         return frozenset() if self._authenticator is None else self._authenticator.revoked_devices()
 
-    def see_broker(self, life: Life | None) -> None:
+    def set_backbone_validity(self, life: ValidityPeriod | None) -> None:
         """Record the validity period of the backbone broker's certificate, for expiry warnings."""
         self._trust.expiry.broker = life
 
@@ -189,12 +189,12 @@ class Credentials:
             return True
         try:
             new = self._trust.verify_member(pem_in(payload))
-        except CertificateInvalid:
+        except InvalidCertificateError:
             return False
         name, is_other_site = new.identity.name, new.site not in {"", self._site}
         if is_other_site or certificate_topic(site=self._site, device=name) != topic:
             return False
-        with contextlib.suppress(CertificateInvalid):
+        with contextlib.suppress(InvalidCertificateError):
             if (
                 before
                 and self._trust.verify_member(pem_in(before)).not_after_ms >= new.not_after_ms
@@ -222,8 +222,8 @@ class Credentials:
                 logger.info("%s: applied a new %s", self._node.device, what)
             if read.authority:
                 self._trust.adopt_authority(read.authority.encode())
-        except (CertificateInvalid, IdentityUnusable, SecretUnusable, OSError) as error:
-            if not isinstance(error, CertificateInvalid):
+        except (InvalidCertificateError, IdentityUnusable, SecretUnusable, OSError) as error:
+            if not isinstance(error, InvalidCertificateError):
                 del self._handled[topic]  # the folder cannot be used now; try again after CHECK_S
             self.refused += 1
             self.last_refused = f"{what} on {topic}: {error}"
@@ -285,7 +285,7 @@ class Credentials:
             if topic in self._adopters or not payload or self._handled.get(topic) == payload:
                 continue
             self._handled[topic] = payload
-            with contextlib.suppress(CertificateInvalid):
+            with contextlib.suppress(InvalidCertificateError):
                 self._authenticator.signers.renew(pem_in(payload))
             await asyncio.sleep(0)
 
@@ -312,6 +312,6 @@ class Credentials:
 
     def _has_all_revocations(self, payload: bytes | None) -> bool:
         """Return whether a payload contains all revocations that this device knows."""
-        with contextlib.suppress(CertificateInvalid):
+        with contextlib.suppress(InvalidCertificateError):
             return self._trust.revocations_are_covered_by(pem_in(payload or b""))
         return False

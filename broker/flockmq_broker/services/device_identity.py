@@ -7,22 +7,22 @@ from typing import TYPE_CHECKING
 from flockmq_broker.base.errors import IdentityUnusable
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.identity.tls import serve_tls_1_2
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.security.trust import TlsAt, Trust
 from flockmq_broker.services.credentials import system_moment
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["identity_of"]
+__all__ = ["load_device_identity"]
 
 
-def identity_of(
+def load_device_identity(
     device: str,
     folder: Path,
     host: str,
     port: int,
-    strength: Strength = Strength.MAC,
+    strength: TagStrength = TagStrength.MAC,
     *,
     tls_1_2: bool = False,
     steady_kbit_s: int | None = None,

@@ -14,10 +14,15 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_broker.mesh.events import Deliver
-from flockmq_broker.storage.delivery_log.entry import Entry
-from flockmq_broker.storage.delivery_log.losses import Kind
-from flockmq_broker.storage.delivery_log.readings_call import LANE, SERVICE, Found, Wanted
+from flockmq_broker.mesh.events import DeliveryEvent
+from flockmq_broker.storage.delivery_log.entry import LogEntry
+from flockmq_broker.storage.delivery_log.losses import ReaderKind
+from flockmq_broker.storage.delivery_log.readings_call import (
+    LANE,
+    SERVICE,
+    ReadingsRequest,
+    ReadingsResponse,
+)
 from flockmq_broker.topics.contract import classify
 
 if TYPE_CHECKING:
@@ -26,14 +31,14 @@ if TYPE_CHECKING:
     from flockmq_broker.node.node import Node
     from flockmq_broker.services.rpc.calls import Calls, Request
 
-__all__ = ["KeptReadings"]
+__all__ = ["ReadingsLog"]
 
 MESSAGES_MAX: Final = 500
 BYTES_MAX: Final = 56 * 1024
 """Size limit of an answer: usually one part of a binary body, which takes under five seconds at 100 kbit/s."""
 
 
-class KeptReadings:
+class ReadingsLog:
     """Logs and serves the reliable readings of one device. Create it before the node starts.
 
     Args:
@@ -45,18 +50,18 @@ class KeptReadings:
     def __init__(self, node: Node, calls: Calls, keep_s: float) -> None:
         self._device = node.device
         self._log = node.clients.log
-        self._reader = self._log.open(Kind.PAST, "gateways", keep_s)
+        self._reader = self._log.open(ReaderKind.PAST, "gateways", keep_s)
         node.watch_events(self._on_event)
         calls.serve(SERVICE, self._answer, binary=True)
 
     def _on_event(self, event: Event) -> None:
-        if not isinstance(event, Deliver) or event.origin != self._device or event.rebuild:
+        if not isinstance(event, DeliveryEvent) or event.origin != self._device or event.rebuild:
             return
         if (header := event.header) is None or header.lane != LANE:
             return
         for message in event.messages:
             if message.qos and classify(message.topic).name == "sensor":
-                entry = Entry(
+                entry = LogEntry(
                     0, 0, b"", message.topic, message.payload, 1, self._device, message.clock
                 )
                 entry.properties = message.properties
@@ -64,7 +69,7 @@ class KeptReadings:
                 self._log.append([self._reader], entry)
 
     async def _answer(self, request: Request) -> bytes:
-        query = msgspec.msgpack.decode(request.payload, type=Wanted)
+        query = msgspec.msgpack.decode(request.payload, type=ReadingsRequest)
         start = query.position or await self._position_after(query.after)
         entries, position = await self._reader.read(start, MESSAGES_MAX, BYTES_MAX)
         inside = [each for each in entries if _bundle_of(each) <= query.upto]
@@ -73,7 +78,7 @@ class KeptReadings:
         first = await self._first_from(0)
         oldest = None if first is None else _bundle_of(first)
         now_ms = self._log.entries.clock.now_ms()
-        return msgspec.msgpack.encode(Found(inside, position, oldest, now_ms))
+        return msgspec.msgpack.encode(ReadingsResponse(inside, position, oldest, now_ms))
 
     async def _position_after(self, bundle: Position) -> int:
         """Find the first log position whose entries belong to bundles after `bundle`, by binary search."""
@@ -87,9 +92,9 @@ class KeptReadings:
                 low = entry.position + 1
         return low
 
-    async def _first_from(self, position: int) -> Entry | None:
+    async def _first_from(self, position: int) -> LogEntry | None:
         return next(iter((await self._reader.read(position, 1)).entries), None)
 
 
-def _bundle_of(entry: Entry) -> Position:
+def _bundle_of(entry: LogEntry) -> Position:
     return entry.incarnation, entry.bundle

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_broker.node.tracing.answer import Reason, Why
+from flockmq_broker.node.tracing.answer import ReasonKind, TraceReason
 from flockmq_broker.topics.trace_messages import CALL, SERVICE
 
 if TYPE_CHECKING:
@@ -15,13 +15,13 @@ if TYPE_CHECKING:
     from flockmq_broker.node.node import Node
     from flockmq_broker.services.rpc.calls import Calls, Request
 
-__all__ = ["Question", "serve_traces"]
+__all__ = ["TraceRequest", "serve_traces"]
 
 
 ITSELF: Final = "the device itself"
 
 
-class Question(msgspec.Struct):
+class TraceRequest(msgspec.Struct):
     """The body of a trace request."""
 
     topic: str
@@ -39,14 +39,14 @@ def serve_traces(node: Node, calls: Calls, reads: Callable[[str], bool]) -> None
     async def answer(request: Request) -> bytes:
         if not request.call.startswith(CALL):
             raise ValueError(f"the id of a call to {SERVICE} begins with {CALL}")
-        question = msgspec.json.decode(request.payload, type=Question)
+        question = msgspec.json.decode(request.payload, type=TraceRequest)
         result = await node.trace(question.topic)
         if reads(question.topic):
             if result.last is None or result.last.origin == node.device:
                 result.gets.append(ITSELF)
             else:
                 text = "reads only what its own clients publish, and the last message came from"
-                reason = Reason(Why.ELSEWHERE, f"{text} {result.last.origin}", ITSELF)
+                reason = TraceReason(ReasonKind.ELSEWHERE, f"{text} {result.last.origin}", ITSELF)
                 result.reasons.append(reason)
         return msgspec.json.encode(result)
 

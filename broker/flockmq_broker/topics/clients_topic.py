@@ -2,10 +2,10 @@
 
 from typing import Final
 
-__all__ = ["CLIENTS_TOPIC", "MOVING_LIST", "MOVING_PART"]
+__all__ = ["CLIENTS_TOPIC", "DIRECTORY_PREFIX", "MIGRATION_RPC_PREFIX"]
 
 CLIENTS_TOPIC: Final = "flock/v1/clients"
-MOVING_PART: Final = b"\x01"
+MIGRATION_RPC_PREFIX: Final = b"\x01"
 """Prefix of the binary messages of session migration (`server/migration/`), which programs do not receive."""
-MOVING_LIST: Final = b'{"sessions":'
+DIRECTORY_PREFIX: Final = b'{"sessions":'
 """Prefix of a device's list of sessions, which programs do not receive either."""

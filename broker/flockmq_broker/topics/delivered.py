@@ -7,10 +7,14 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT, VIA_SHIFT
-from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC, MOVING_LIST, MOVING_PART
+from flockmq_broker.topics.clients_topic import (
+    CLIENTS_TOPIC,
+    DIRECTORY_PREFIX,
+    MIGRATION_RPC_PREFIX,
+)
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.events import Deliver
+    from flockmq_broker.mesh.events import DeliveryEvent
 
 __all__ = ["Delivered", "batch_of"]
 
@@ -49,7 +53,7 @@ class Delivered(msgspec.Struct, frozen=True, gc=False):
         return self.flags >> VIA_SHIFT
 
 
-def batch_of(event: Deliver) -> list[Delivered]:
+def batch_of(event: DeliveryEvent) -> list[Delivered]:
     """Return the messages that one event of the mesh delivers, in order."""
     origin, incarnation, messages, rebuild, made_ns, _, _ = event
     return [
@@ -67,5 +71,6 @@ def batch_of(event: Deliver) -> list[Delivered]:
             m.properties,
         )
         for m in messages
-        if m.topic != CLIENTS_TOPIC or not m.payload.startswith((MOVING_PART, MOVING_LIST))
+        if m.topic != CLIENTS_TOPIC
+        or not m.payload.startswith((MIGRATION_RPC_PREFIX, DIRECTORY_PREFIX))
     ]

@@ -23,6 +23,7 @@ __all__ = [
     "chunk_topic",
     "count_topic",
     "fleet_key_topic",
+    "forbidden_character",
     "frame_topic",
     "heartbeat_topic",
     "hourly_topic",
@@ -42,7 +43,6 @@ __all__ = [
     "status_topic",
     "task_topic",
     "topic_matcher",
-    "unfit_character",
     "wanted_topic",
 ]
 
@@ -100,7 +100,7 @@ def check_topic_filter(topic_filter: str) -> None:
         raise TopicError("topic filter has # before its end; let # be the last level")
 
 
-def unfit_character(text: str) -> str:
+def forbidden_character(text: str) -> str:
     """Return the first character that makes many MQTT clients disconnect, as `U+0009`; empty if there is none."""
     found = _FORBIDDEN.search(text)
     return f"U+{ord(found[0]):04X}" if found else ""
@@ -309,7 +309,7 @@ def _check_characters(text: str, what: str) -> None:
 
 
 def _check_no_control_characters(text: str, what: str) -> None:
-    if character := unfit_character(text):
+    if character := forbidden_character(text):
         raise TopicError(f"{what} has the control character {character}; take it out")
 
 

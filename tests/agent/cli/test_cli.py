@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from flockmq_agent.cli.connection.connect import Target, _no_device
-from flockmq_agent.cli.connection.device_client import ConnectionEnded
+from flockmq_agent.cli.connection.device_client import ConnectionEndedError
 from tests.broker.bridge.brokers import foreign, needs_mosquitto
 from tests.support.ports import closed_port, free_ports
 from tests.support.program import (
@@ -371,7 +371,7 @@ def test_missing_device_is_a_one_line_error(command):
 
 
 def test_plain_connection_to_another_machine_is_told_about_tls():
-    failed = _no_device(Target("192.0.2.7", 1883), ConnectionEnded("Connection refused"))
+    failed = _no_device(Target("192.0.2.7", 1883), ConnectionEndedError("Connection refused"))
     assert "devices let other machines in by TLS only: add --identity" in str(failed)
 
 

@@ -9,7 +9,7 @@ from flockmq_agent.cli.commands.messages.printer import OutputForm
 from flockmq_agent.cli.commands.messages.pub import pub
 from flockmq_agent.cli.commands.messages.sub import MessageSelection, sub
 from flockmq_agent.cli.connection.connect import Target
-from flockmq_agent.cli.connection.session import NEVER_S, Session
+from flockmq_agent.cli.connection.session import NEVER_S, CommandSession
 from tests.broker.bridge.brokers import VersionGate
 from tests.support.program import DEADLINE_S, broker, output_of, running
 
@@ -32,7 +32,7 @@ def test_messages_from_the_absence_are_printed_once(target, capsys, mqtt5):
 
             async def printed(count):
                 wanted = MessageSelection([topic], messages_max=count, seconds=DEADLINE_S)
-                session = Session(topic, NEVER_S)
+                session = CommandSession(topic, NEVER_S)
                 await sub(place, wanted, OutputForm.PAYLOAD, stops_if_refused=True, session=session)
                 return capsys.readouterr().out.split()
 

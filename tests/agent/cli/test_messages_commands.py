@@ -14,8 +14,8 @@ from flockmq_agent.cli.commands.messages.printer import OutputForm
 from flockmq_agent.cli.commands.messages.pub import Repetition, pub
 from flockmq_agent.cli.commands.messages.sub import MessageSelection, sub
 from flockmq_agent.cli.connection.connect import Target, connect, first_payload, listen
-from flockmq_agent.cli.connection.session import Session
-from flockmq_agent.contract.errors import NoDevice, NotAccepted
+from flockmq_agent.cli.connection.session import CommandSession
+from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
 from tests.broker.bridge.brokers import VersionGate
 from tests.support.ports import closed_port
 from tests.support.program import DEADLINE_S, PROGRAM, assert_one_line, broker, output_of, run_cli
@@ -208,10 +208,10 @@ def test_properties_need_a_broker_with_mqtt_5(target):
             await pub(old, "a/plain", b"x", 1, retained=True)
             assert await first_payload(old, ["a/plain"], DEADLINE_S) == b"x"
             properties = MessageProperties(content_type="text/plain")
-            with pytest.raises(NotAccepted, match="MQTT 5, which a message with properties"):
+            with pytest.raises(NotAcceptedError, match="MQTT 5, which a message with properties"):
                 await pub(old, "a/plain", b"x", 1, retained=False, properties=properties)
-            with pytest.raises(NotAccepted, match="MQTT 5, which --session-expiry-interval"):
-                async with listen(old, session=Session("away", 60)):
+            with pytest.raises(NotAcceptedError, match="MQTT 5, which --session-expiry-interval"):
+                async with listen(old, session=CommandSession("away", 60)):
                     pass
 
     asyncio.run(story())
@@ -245,7 +245,7 @@ def test_refused_message_is_an_error_with_its_reason(target, qos):
 def test_refused_filter_ends_sub_but_not_watch(target, capsys):
     publish(target, "a/fine", b"x")
     wanted = MessageSelection([TOO_DEEP, "a/fine"], messages_max=1)
-    with pytest.raises(NotAccepted, match="refuses to subscribe to a/a/"):
+    with pytest.raises(NotAcceptedError, match="refuses to subscribe to a/a/"):
         asyncio.run(sub(target, wanted, OutputForm.TEXT, stops_if_refused=True))
     assert " a/fine " in output_of("watch", *wanted.topic_filters, "-p", target.port, "-C", "1")
 

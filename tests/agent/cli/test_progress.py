@@ -10,7 +10,7 @@ from tests.support.waiting import DEADLINE_S
 
 SHOWS = """
 import os, sys, threading
-from flockmq_agent.cli import progress
+from flockmq_agent.cli.output import progress
 from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
 
 progress.SHOWN_AFTER_S, longest_s = map(float, sys.argv[1:])

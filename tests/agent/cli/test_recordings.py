@@ -14,7 +14,7 @@ from flockmq_agent.cli.commands.messages.record import record
 from flockmq_agent.cli.commands.messages.recording import HEADER, open_recording
 from flockmq_agent.cli.commands.messages.replay import due_times
 from flockmq_agent.cli.connection.connect import Target, connect, listen
-from flockmq_agent.contract.errors import RecordingUnusable
+from flockmq_agent.contract.errors import RecordingError
 from tests.support.paths import DATA
 from tests.support.ports import closed_port
 from tests.support.program import (
@@ -173,7 +173,7 @@ def test_recording_opens_however_it_was_saved(tmp_path, change, cut_off):
 )
 def test_unusable_recording_is_refused_with_the_cause(tmp_path, data, reason):
     (tmp_path / "day").write_bytes(data)
-    with pytest.raises(RecordingUnusable, match=reason):
+    with pytest.raises(RecordingError, match=reason):
         payloads(tmp_path / "day")
 
 

@@ -15,7 +15,7 @@ import pytest
 
 from flockmq_agent.cli.commands.device import serve
 from flockmq_agent.cli.commands.device import systemd as systemd_module
-from flockmq_agent.cli.commands.device.systemd import Supervisor
+from flockmq_agent.cli.commands.device.systemd import SystemdNotifier
 from flockmq_broker.base.errors import Refused
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
@@ -156,7 +156,7 @@ def test_keepalives_are_sent_only_with_a_watchdog(systemd, monkeypatch, asked):
         monkeypatch.delenv(name, raising=False)
     for name, value in (environment | asked).items():
         monkeypatch.setenv(name, value)
-    supervisor = Supervisor()
+    supervisor = SystemdNotifier()
     asyncio.run(supervisor.send_keepalives())
     supervisor.notify("STOPPING=1")
     assert receive_until(ours, "STOPPING=1") == ["STOPPING=1"]
@@ -168,13 +168,13 @@ def test_notification_socket_may_be_abstract(monkeypatch):
         ours.bind("\0" + name)
         ours.settimeout(DEADLINE_S)
         monkeypatch.setenv("NOTIFY_SOCKET", "@" + name)
-        Supervisor().notify("READY=1")
+        SystemdNotifier().notify("READY=1")
         assert receive_until(ours, "READY=1") == ["READY=1"]
 
 
 def test_missing_notification_socket_is_ignored(monkeypatch, tmp_path):
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "gone"))
-    Supervisor().notify("READY=1")
+    SystemdNotifier().notify("READY=1")
 
 
 def test_unit_that_renews_certificates_runs_a_valid_command(tmp_path, monkeypatch):

@@ -52,7 +52,10 @@ def test_unknown_command_is_compared_with_all(call):
         ),  # 0.7 MB
         (
             "flockmq_agent.device, flockmq_agent.fleet.telemetry.part, flockmq_agent.sensors.part",
-            "flockmq_agent.core.program_api.streams flockmq_agent.core.config.errors flockmq_agent.contract.text.written_values",
+            (
+                "flockmq_agent.core.program_api.streams flockmq_agent.core.config.error_messages "
+                "flockmq_agent.contract.text.written_values"
+            ),
         ),  # 0.3 MB
         ("flockmq_agent.cli.commands.status.report", "rich"),  # for `status --json`
         ("flockmq_agent.cli.commands.messages.sub", "aiomqtt paho"),

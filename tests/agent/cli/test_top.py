@@ -13,7 +13,7 @@ from flockmq_agent.cli.commands.status.world_fields import WorldView
 from flockmq_agent.cli.commands.top.layout import as_text, on_screen
 from flockmq_agent.cli.commands.top.tables import fill, sheets
 from flockmq_agent.cli.commands.top.topic_rates import TOPICS_MAX, TopicRates, TopicRow
-from flockmq_agent.cli.commands.top.view_model import DeviceRow, LinkRow, draw
+from flockmq_agent.cli.commands.top.view_model import DeviceRow, LinkRow, build_overview
 from flockmq_agent.contract.payloads.problem import Problem
 from flockmq_agent.core.reports.fields import DeviceReport, LinkStatus
 from tests.support.program import DEADLINE_S, PROGRAM, device, device_toml, output_of
@@ -57,7 +57,9 @@ def picture():
     names = [f"j-{number}" for number in range(30)]
     devices = {name: ("up", {"a": "up"}) for name in names} | {"j-7": ("lost", {})}
     topics = tuple(TopicRow(f"home/{number}/" + "x" * 90, 1.5, 20) for number in range(50))
-    return draw(report(*names[:9]), world(a=("up", {}), **devices), topics, messages_per_s=1_234)
+    return build_overview(
+        report(*names[:9]), world(a=("up", {}), **devices), topics, messages_per_s=1_234
+    )
 
 
 def drawn(picture, columns, lines, *, active=0, keys=lambda tables: None):
@@ -124,7 +126,9 @@ def test_chosen_table_gets_the_room_and_can_be_scrolled(picture):
 
 def test_control_characters_never_reach_the_terminal():
     name = f"x{CLEARS}\u202e\n"
-    odd = draw(report(name), world(**{name: ("up", {f"y{CLEARS}": "up"})}), (TopicRow(name, 1, 1),))
+    odd = build_overview(
+        report(name), world(**{name: ("up", {f"y{CLEARS}": "up"})}), (TopicRow(name, 1, 1),)
+    )
     tables = sheets()
     fill(tables, odd)
     console = Console(file=io.StringIO(), width=200)
@@ -143,7 +147,7 @@ def test_links_are_described_as_on_the_page():
         e=("lost", {}),
         f=("up", {}),
     )
-    found = draw(report("b"), there, ()).links
+    found = build_overview(report("b"), there, ()).links
     assert [(*link.devices, link.state) for link in found] == [
         ("a", "b", "up"), ("b", "c", "up"), ("b", "d", "down"), ("d", "e", "unknown"),
     ]  # fmt: skip
@@ -152,7 +156,7 @@ def test_links_are_described_as_on_the_page():
 
 def test_device_of_the_first_release_has_no_world():
     known = msgspec.structs.replace(report("b"), peers={"b": True, "c": False})
-    assert draw(known, None, ()).devices == (DeviceRow("b", "up"), DeviceRow("c", "lost"))
+    assert build_overview(known, None, ()).devices == (DeviceRow("b", "up"), DeviceRow("c", "lost"))
 
 
 def test_topics_are_counted_over_several_seconds():

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flockmq_agent.contract.text.names import as_id, number_of, shortened
+from flockmq_agent.contract.text.names import as_id, short_hash, shortened
 from flockmq_broker.topics.topic_names import is_id
 
 ROOMS = "regulatory--maximum-speed-limit-{}--g1"
@@ -57,4 +57,4 @@ def test_long_names_keep_start_end_and_their_difference():
 
 
 def test_number_does_not_depend_on_how_unicode_writes_a_letter():
-    assert number_of("ó") == number_of("o\u0301") != number_of("o")
+    assert short_hash("ó") == short_hash("o\u0301") != short_hash("o")

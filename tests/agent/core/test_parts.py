@@ -8,8 +8,8 @@ import pytest
 from flockmq import ConfigError, Device, Observer
 from flockmq_agent.contract.messages import Hourly
 from flockmq_agent.core.parts import supervisor
-from flockmq_agent.core.parts.base import Batch, LinkChanged, Note, Part
-from flockmq_agent.core.parts.supervisor import Parts
+from flockmq_agent.core.parts.base import BatchEvent, LinkChangedEvent, NoteEvent, Part
+from flockmq_agent.core.parts.supervisor import PartSupervisor
 from flockmq_agent.device import PARTS
 from flockmq_agent.world.reducer import World
 from tests.support.waiting import until
@@ -57,7 +57,7 @@ class Good(Part):
 @pytest.mark.parametrize("listed", PARTS, ids=lambda listed: listed.name)
 def test_each_listed_part_exists(listed):
     module, _, name = listed.import_path.partition(":")
-    assert issubclass(getattr(import_module(f"flockmq_agent.{module}"), name), Part)
+    assert issubclass(getattr(import_module(f"flockmq_agent.{module}.part"), name), Part)
 
 
 def test_part_that_fails_in_everything_is_named_and_harms_no_other(tmp_path, caplog):
@@ -65,7 +65,7 @@ def test_part_that_fails_in_everything_is_named_and_harms_no_other(tmp_path, cap
         bug()
 
     hooks = dict.fromkeys(HOOKS, bug) | {"stop": stop}
-    hooks["listens"] = lambda _: {"other": bug, Batch: bug, Note: bug}
+    hooks["listens"] = lambda _: {"other": bug, BatchEvent: bug, NoteEvent: bug}
     broken, before, after = type("Broken", (Part,), hooks)(), Good(), Good()
 
     async def story():
@@ -124,7 +124,7 @@ def test_nothing_is_deleted_while_a_part_cannot_say_its_names(tmp_path):
     async def story():
         async with device_with(tmp_path, broken=broken) as device:
             periodic = device._parts.get("periodic")
-            device._home.here.publish("flock/v1/s/hourly/a/door", Hourly(0, 1, 0))
+            device._context.here.publish("flock/v1/s/hourly/a/door", Hourly(0, 1, 0))
             await until(lambda: device.world.snapshot().hourly, "the count")
             periodic._publish_slow()
             assert device.node.retained_value("flock/v1/s/hourly/a/door")
@@ -141,7 +141,7 @@ def test_observer_that_fails_is_named_like_any_part(tmp_path):
 
     async def story():
         async with device_with(tmp_path, observer=observer) as device:
-            device._parts.tell(LinkChanged("b", up=True))
+            device._parts.emit(LinkChangedEvent("b", up=True))
             assert failed(device) == {"observer": "KeyError: 'a bug'"}
 
     asyncio.run(story())
@@ -166,7 +166,7 @@ def test_misspelt_topic_class_is_refused():
     part = Part()
     part.listens = lambda: {"sensors": bug}
     with pytest.raises(ValueError, match="mine listens to sensors, which is not a topic class"):
-        Parts(World("s", "a")).add("mine", part)
+        PartSupervisor(World("s", "a")).add("mine", part)
 
 
 @pytest.mark.parametrize("is_early", [True, False])

@@ -20,7 +20,7 @@ from flockmq_agent.core.config.device_config import (
     SensorConfig,
 )
 from flockmq_agent.device import Device
-from flockmq_agent.sensors.runner import LoopShare
+from flockmq_agent.sensors.runner import SensorThrottle
 from tests.broker.node.fleet import established
 from tests.support.waiting import until
 
@@ -308,7 +308,7 @@ def test_device_serves_although_its_sensor_blocks(tmp_path, monkeypatch, caplog)
 
 def test_sensor_that_blocks_briefly_for_each_observation_is_paused():
     async def story():
-        share, others = LoopShare("a"), []
+        share, others = SensorThrottle("a"), []
         asyncio.get_running_loop().call_soon(others.append, "ran")
         for _ in range(100):
             time.sleep(0.002)  # noqa: ASYNC251 - as a careless sensor does

@@ -42,7 +42,7 @@ class Failing:
     def fail(self, *_):
         raise OSError(f"cannot read {self.address}")
 
-    note = inputs = state_age_ns = hear = missing = fit = hear_client = fail
+    note = inputs = state_age_ns = hear = missing = fit = on_client_message = fail
 
 
 def test_code_that_fails_everywhere_is_named_and_harms_nothing_else(tmp_path, caplog):

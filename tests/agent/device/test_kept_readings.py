@@ -7,7 +7,7 @@ import pytest
 from flockmq.testing import LocalFleet, run, until
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
-from flockmq_broker.storage.delivery_log.losses import Kind
+from flockmq_broker.storage.delivery_log.losses import ReaderKind
 from tests.broker.node.fleet import Listener
 
 FACTORY = "tests.agent.device.several_sensors:Meter"
@@ -33,7 +33,7 @@ def test_only_kept_readings_arrive_after_a_cut_and_the_world_takes_no_old_one(ke
             missing = set(made.payloads(TOPIC)) - set(at_gateway.payloads(TOPIC))
             assert len(missing) == 0 if keep else len(missing) >= 29
             assert gateway.world.snapshot().all_readings["barn", "meter"] == known
-            for_gateways = barn.node.clients.log.readers.get((Kind.PAST, "gateways"))
+            for_gateways = barn.node.clients.log.readers.get((ReaderKind.PAST, "gateways"))
             assert for_gateways.waiting >= len(made.payloads(TOPIC)) if keep else not for_gateways
 
     run(story())

@@ -6,7 +6,7 @@ import time
 from flockmq_agent.fleet.network.part import remove_revoked
 from flockmq_agent.world.reducer import World
 from flockmq_broker.security.identity.pem import first_block
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from tests.agent.world.world_inputs import SITE, hourly, link, obstacle, status
 from tests.broker.security.identity.fleet import Fleet
 
@@ -14,7 +14,7 @@ from tests.broker.security.identity.fleet import Fleet
 def test_revoked_device_is_removed_once_it_is_lost(tmp_path):
     fleet, world = Fleet(tmp_path), World(SITE, "a")
     trust = fleet.trust("a")
-    seals = trust.seals(Strength.MAC)
+    seals = trust.seals(TagStrength.MAC)
 
     def join(name):
         pem = first_block((fleet.join(name) / "own.pem").read_bytes())

@@ -76,17 +76,17 @@ def test_device_without_any_link_is_unhealthy_after_a_while(tmp_path):
     problems = DeviceProblems(World("home", "a"), lambda: now_ns)
     health = HealthCheck("a", lambda: problems.now)
     alone = {"device": "a", "incarnation": 1, "uptime_s": 1.0, "known": {"b": {}}}
-    problems.look(alone)
+    problems.update(alone)
     now_ns = int(ALONE_S * 1e9)
     assert not health._failing()
-    problems.look(alone)
+    problems.update(alone)
     assert health._failing() == ["no link to any other device"]
-    problems.look(alone | {"links": [{"name": "b", "established": True}]})
+    problems.update(alone | {"links": [{"name": "b", "established": True}]})
     assert not health._failing()
-    problems.look(alone | {"known": {}})
+    problems.update(alone | {"known": {}})
     assert not health._failing()
     now_ns *= 2
-    problems.look(alone | {"known": {}})
+    problems.update(alone | {"known": {}})
     assert health._failing(), "it has had a link"
 
 

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from flockmq_agent.http.metrics.latencies import Latencies
+from flockmq_agent.http.metrics.latencies import LatencyHistograms
 from flockmq_broker.topics import topic_names
 from tests.agent.world.world_inputs import delivered
 
@@ -12,7 +12,7 @@ def test_invalid_inference_of_a_program_is_not_counted():
     node = SimpleNamespace(
         device="a", subscribe=subscribers.append, watch_syncs=lambda callback: None
     )
-    latencies = Latencies(node, "s")
+    latencies = LatencyHistograms(node, "s")
     topic = topic_names.inference_topic(site="s", device="a", name="m")
     payloads = (b"hello", b"", b'{"latency_ms": 5}')
     subscribers[0]([delivered("a", 1, topic, payload) for payload in payloads])

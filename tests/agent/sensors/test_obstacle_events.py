@@ -117,7 +117,7 @@ def test_obstacle_goes_although_its_last_sighting_was_invalid():
 def test_invalid_obstacle_does_not_count():
     tracker = Tracker()
     tracker.update([car("a")], 0)
-    tracker.take_back("a")
+    tracker.revert("a")
     assert tracker.appeared == 0
     assert said(tracker.update([], 1)) == []
 

@@ -53,7 +53,7 @@ def test_absurd_number_of_one_device_ends_no_report(case):
     summary = summarise(snapshot, 2, WALL_MS, ProblemList())
     assert decode_summary(msgspec.json.encode(summary)) is not None
     for now_s in (1.0, 9.0):
-        found = problems.look(fleet_problems(snapshot, 2), now_s)
+        found = problems.update(fleet_problems(snapshot, 2), now_s)
         assert msgspec.json.decode(msgspec.json.encode(found), type=tuple[Problem, ...]) == found
     for result in snapshot.inferences.values():
         shown_value(result.message.outputs["x"])

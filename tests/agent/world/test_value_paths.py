@@ -6,8 +6,8 @@ from flockmq_agent.world.reducer import World
 from flockmq_agent.world.values.paths import (
     FLEET,
     LEAVES_MAX,
-    Found,
-    PathInvalid,
+    PathMatch,
+    ValuePathError,
     entries,
     leaves,
     parse_path,
@@ -51,15 +51,15 @@ def world():
 @pytest.mark.parametrize(
     ("path", "found"),
     [
-        ("sensor/pump/motor/rms", [Found("pump", "motor", 0.5, 2 * S)]),
-        (" sensor/pump/motor/zones.till.person ", [Found("pump", "motor", 2, 2 * S)]),
-        ("sensor/pump/motor/a.b", [Found("pump", "motor", 7, 2 * S)]),
-        ("sensor/pump/motor/PM2.5.max", [Found("pump", "motor", 41, 2 * S)]),
-        ("sensor/pump/motor/PM2.5.by.hour.0", [Found("pump", "motor", 3, 2 * S)]),
-        ("sensor/pump/motor/PM2.min", [Found("pump", "motor", 1, 2 * S)]),
+        ("sensor/pump/motor/rms", [PathMatch("pump", "motor", 0.5, 2 * S)]),
+        (" sensor/pump/motor/zones.till.person ", [PathMatch("pump", "motor", 2, 2 * S)]),
+        ("sensor/pump/motor/a.b", [PathMatch("pump", "motor", 7, 2 * S)]),
+        ("sensor/pump/motor/PM2.5.max", [PathMatch("pump", "motor", 41, 2 * S)]),
+        ("sensor/pump/motor/PM2.5.by.hour.0", [PathMatch("pump", "motor", 3, 2 * S)]),
+        ("sensor/pump/motor/PM2.min", [PathMatch("pump", "motor", 1, 2 * S)]),
         ("sensor/pump/motor/PM2.5.min", []),
-        ("sensor/pump/+/l/min", [Found("pump", "motor", 12.5, 2 * S)]),
-        ("sensor/pump/motor/list.1.0", [Found("pump", "motor", 2, 2 * S)]),
+        ("sensor/pump/+/l/min", [PathMatch("pump", "motor", 12.5, 2 * S)]),
+        ("sensor/pump/motor/list.1.0", [PathMatch("pump", "motor", 2, 2 * S)]),
         ("sensor/+/gas/ppm", [("pump", "gas", 12_000, 2 * S), ("door", "gas", 3, 2 * S)]),
         ("sensor/door/+/ppm", [("door", "gas", 3, 2 * S)]),
         ("sensor/j-2/camera/vehicles.0", [("j-2", "camera", 2, 2 * S)]),
@@ -106,7 +106,7 @@ def test_path_finds_values(world, path, found):
     ],
 )
 def test_bad_path_has_one_sentence_with_the_remedy(text, reason):
-    with pytest.raises(PathInvalid) as error:
+    with pytest.raises(ValuePathError) as error:
         parse_path(text)
     assert reason in str(error.value)
     assert len(str(error.value)) < 250

@@ -2,13 +2,18 @@
 
 from random import Random
 
-from flockmq_broker.base.eviction import STAYS_NS, Regulars, crowd_of, stays_until
+from flockmq_broker.base.eviction import (
+    PROTECTION_MAX_NS,
+    EvictionPolicy,
+    describe_common_prefix,
+    stays_until,
+)
 
 MINUTE = 60_000_000_000
 
 
 def test_strangers_make_room_for_each_other_and_not_for_what_is_used():
-    table = Regulars(3)
+    table = EvictionPolicy(3)
     gone = []
     for minute in range(0, 100, 2):
         table.use("thermometer", minute * MINUTE)
@@ -19,7 +24,7 @@ def test_strangers_make_room_for_each_other_and_not_for_what_is_used():
 
 
 def test_new_entry_finds_a_place_in_a_table_full_of_what_is_used_no_more():
-    table = Regulars(2)
+    table = EvictionPolicy(2)
     for minute in range(10):
         table.use("old-1", minute * MINUTE)
         table.use("old-2", minute * MINUTE + 1)
@@ -29,17 +34,17 @@ def test_new_entry_finds_a_place_in_a_table_full_of_what_is_used_no_more():
 
 
 def test_entry_stays_as_long_as_it_was_used_and_not_for_ever():
-    table = Regulars(2)
+    table = EvictionPolicy(2)
     table.use("seldom", 0)
-    table.use("seldom", 50 * STAYS_NS)
-    table.use("a", 50 * STAYS_NS + 1)
-    assert table.use("b", 50 * STAYS_NS + 2) == "a"
-    table.use("b", 52 * STAYS_NS)
-    assert table.use("c", 52 * STAYS_NS) == "seldom"
+    table.use("seldom", 50 * PROTECTION_MAX_NS)
+    table.use("a", 50 * PROTECTION_MAX_NS + 1)
+    assert table.use("b", 50 * PROTECTION_MAX_NS + 2) == "a"
+    table.use("b", 52 * PROTECTION_MAX_NS)
+    assert table.use("c", 52 * PROTECTION_MAX_NS) == "seldom"
 
 
 def test_removed_entry_frees_its_place():
-    table = Regulars(1)
+    table = EvictionPolicy(1)
     table.use("a", 0)
     table.remove("a")
     table.remove("a")
@@ -47,7 +52,7 @@ def test_removed_entry_frees_its_place():
 
 
 def test_order_is_right_whatever_is_used_and_removed():
-    random, table, used = Random(7), Regulars(20), {}
+    random, table, used = Random(7), EvictionPolicy(20), {}
     for now in range(1, 5_000):
         name = f"n{random.randrange(60)}"
         if random.random() < 0.1:
@@ -64,7 +69,7 @@ def test_order_is_right_whatever_is_used_and_removed():
 
 def test_crowd_is_named_by_what_most_have_in_common():
     phones = [f"home/ble/{number:04x}" for number in range(0, 60_000, 999)]
-    assert crowd_of(["a", "home/door", *phones, "zoo"]) == "most begin with home/ble/"
-    assert crowd_of("abcdefgh") == "such as c"
-    assert crowd_of(["one"]) == "most begin with one"
-    assert crowd_of([]) == ""
+    assert describe_common_prefix(["a", "home/door", *phones, "zoo"]) == "most begin with home/ble/"
+    assert describe_common_prefix("abcdefgh") == "such as c"
+    assert describe_common_prefix(["one"]) == "most begin with one"
+    assert describe_common_prefix([]) == ""

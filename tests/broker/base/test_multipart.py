@@ -5,8 +5,14 @@ from random import Random
 
 import pytest
 
-from flockmq_broker.base.multipart import BodyInvalid, Joiner, divide
-from flockmq_broker.services.rpc.limits import BODY_BYTES_MAX, JOINING_BYTES_MAX, PART_BYTES
+from flockmq_broker.base.multipart import (
+    BODY_BYTES_MAX,
+    JOINING_BYTES_MAX,
+    PART_BYTES,
+    BodyAssembler,
+    BodyInvalid,
+    divide,
+)
 
 
 def join(joiner, parts, call="1", now_s=0.0):
@@ -18,7 +24,7 @@ def test_parts_in_any_order_give_the_body(size):
     body = os.urandom(size)
     parts = divide(body)
     Random(size).shuffle(parts)
-    *before, last = join(Joiner(), parts)
+    *before, last = join(BodyAssembler(), parts)
     assert last == body
     assert before == [None] * (len(parts) - 1)
 
@@ -28,11 +34,11 @@ def test_parts_in_any_order_give_the_body(size):
 )
 def test_messages_that_are_no_parts_are_refused(part):
     with pytest.raises(BodyInvalid):
-        Joiner().add("a", "1", part, 0.0)
+        BodyAssembler().add("a", "1", part, 0.0)
 
 
 def test_parts_that_contradict_each_other_are_refused():
-    joiner = Joiner()
+    joiner = BodyAssembler()
     first, *_ = divide(bytes(200_000))
     joiner.add("a", "1", first, 0.0)
     for part in (first, divide(bytes(100_000))[1]):
@@ -41,7 +47,7 @@ def test_parts_that_contradict_each_other_are_refused():
 
 
 def test_incomplete_bodies_are_dropped_after_a_while_and_beyond_the_limit():
-    joiner = Joiner()
+    joiner = BodyAssembler()
     *most, last = divide(bytes(200_000))
     join(joiner, most, "old")
     join(joiner, most, "new", now_s=29.0)
@@ -55,7 +61,7 @@ def test_incomplete_bodies_are_dropped_after_a_while_and_beyond_the_limit():
 
 
 def test_endless_bodies_of_one_device_cost_no_other_device_its_body():
-    joiner = Joiner()
+    joiner = BodyAssembler()
     *most, last = divide(bytes(200_000))
     join(joiner, most)
     first, _ = divide(bytes(2 * PART_BYTES))
@@ -65,11 +71,11 @@ def test_endless_bodies_of_one_device_cost_no_other_device_its_body():
 
 
 def test_empty_and_refused_parts_take_a_limited_amount_of_memory():
-    joiner = Joiner()
+    joiner = BodyAssembler()
     for call in range(15_000):
         joiner.add("a", str(call), b"\x01\0\0\x01\x10", 0.0)
     assert len(joiner._bodies) < 15_000
-    joiner = Joiner()
+    joiner = BodyAssembler()
     with pytest.raises(BodyInvalid):
         joiner.add("a", "1", b"\x01\0\0\0\2" + bytes(PART_BYTES + 1), 0.0)
     assert not joiner._bodies

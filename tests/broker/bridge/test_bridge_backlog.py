@@ -12,11 +12,11 @@ from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
 from flockmq_broker.bridge.connection import BridgeAt, Filter
 from flockmq_broker.bridge.election import claims
 from flockmq_broker.bridge.outbound import sender as outward
-from flockmq_broker.bridge.outbound.progress import UNTOLD_MAX
+from flockmq_broker.bridge.outbound.progress import UNREPORTED_MAX
 from flockmq_broker.bridge.outbound.send_queue import IN_FLIGHT_MAX
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.storage.delivery_log import entries
-from flockmq_broker.storage.delivery_log.losses import Cause
+from flockmq_broker.storage.delivery_log.losses import LossCause
 from tests.broker.bridge.brokers import Cable
 from tests.broker.node.fleet import Listener, established, start
 from tests.support.waiting import until
@@ -180,7 +180,7 @@ def test_messages_that_are_older_than_their_filter_allows_are_counted(tmp_path):
             await until(lambda: b"last" in site.received("out/long"), "the last message")
             assert site.received("out/short") == []
             assert bridge(gateway).counters["out_dropped"] == 1
-            assert [loss.cause for loss in gateway.clients.log.losses] == [Cause.TOO_OLD]
+            assert [loss.cause for loss in gateway.clients.log.losses] == [LossCause.TOO_OLD]
 
     asyncio.run(scenario())
 
@@ -230,7 +230,7 @@ def test_other_gateway_goes_on_where_the_killed_one_was(tmp_path):
             await until(lambda: bridge(site.nodes[0]).waiting == 0, "the rest")
             received = [site.received(f"out/kept/{name}") for name in "ab"]
             assert [list(dict.fromkeys(each)) for each in received] == [numbers(0, count)] * 2
-            assert sum(map(len, received)) <= 2 * count + UNTOLD_MAX + 2 * IN_FLIGHT_MAX
+            assert sum(map(len, received)) <= 2 * count + UNREPORTED_MAX + 2 * IN_FLIGHT_MAX
 
     asyncio.run(scenario())
 

@@ -13,7 +13,7 @@ from flockmq_broker.base.errors import CallFailed
 from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
 from flockmq_broker.bridge.connection import BridgeAt, Filter
 from flockmq_broker.bridge.outbound import gaps
-from flockmq_broker.bridge.outbound.progress import UNTOLD_MAX
+from flockmq_broker.bridge.outbound.progress import UNREPORTED_MAX
 from flockmq_broker.bridge.outbound.send_queue import IN_FLIGHT_MAX
 from flockmq_broker.mesh.repair import repair
 from flockmq_broker.mesh.spread import log as mesh_log
@@ -22,11 +22,11 @@ from flockmq_broker.node.node import Node
 from flockmq_broker.security.acl.permissions import client_may_publish
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services import kept_readings
-from flockmq_broker.services.kept_readings import KeptReadings
+from flockmq_broker.services.kept_readings import ReadingsLog
 from flockmq_broker.services.rpc.calls import Calls
-from flockmq_broker.storage.delivery_log.entry import Entry
-from flockmq_broker.storage.delivery_log.losses import Cause, Kind
-from flockmq_broker.storage.delivery_log.readings_call import SERVICE, Found
+from flockmq_broker.storage.delivery_log.entry import LogEntry
+from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.readings_call import SERVICE, ReadingsResponse
 from flockmq_broker.storage.store.commits import Durability
 from flockmq_broker.storage.store.state_store import Store
 from tests.broker.bridge.brokers import Cable
@@ -67,7 +67,7 @@ class Site:
         node = self.network.nodes[name] = make_node(name, self.folder, bridges=bridges)
         node.calls = Calls(node, "home")
         if keeps and not bridges:
-            KeptReadings(node, node.calls, WEEK_S)
+            ReadingsLog(node, node.calls, WEEK_S)
         await node.start()
         await self.linked()
 
@@ -211,7 +211,7 @@ def test_gateway_that_ends_within_a_gap_is_followed_with_few_repeats(tmp_path, g
                 await site.start("a")
             await site.sent(goes_on)
             assert [*dict.fromkeys(site.received)] == [*range(720)]
-            repeated = gaps.STORE_READINGS if goes_on == "a" else UNTOLD_MAX
+            repeated = gaps.STORE_READINGS if goes_on == "a" else UNREPORTED_MAX
             assert len(site.received) <= 720 + repeated + 2 * IN_FLIGHT_MAX
 
     run(story())
@@ -234,7 +234,7 @@ def test_source_that_is_away_holds_up_nothing(tmp_path, returns):
             await site.sent("a")
             if returns:
                 assert sorted(site.received) == [*range(120)]
-            assert site.losses("a") == ([] if returns else [(missing, Cause.SOURCE_AWAY)])
+            assert site.losses("a") == ([] if returns else [(missing, LossCause.SOURCE_AWAY)])
 
     run(story(), timeout=2 * WEEK_S)
 
@@ -242,14 +242,14 @@ def test_source_that_is_away_holds_up_nothing(tmp_path, returns):
 def test_readings_that_the_source_no_longer_has_are_named(tmp_path):
     async def story():
         async with site_of(tmp_path, "a", "barn") as site:
-            reader = site["barn"].clients.log.readers[Kind.PAST, "gateways"]
+            reader = site["barn"].clients.log.readers[ReaderKind.PAST, "gateways"]
             missing = asyncio.create_task(site.miss(100))
             await until(lambda: site.made >= 40, "forty readings")
             await reader.skip_to(reader.position + 40)
             await missing
             await site.sent("a")
             assert site.received == [*range(10), *range(40, 120)]
-            assert site.losses("a") == [(30, Cause.SOURCE_LACKS)]
+            assert site.losses("a") == [(30, LossCause.SOURCE_LACKS)]
 
     run(story())
 
@@ -261,7 +261,7 @@ def test_gap_beyond_the_limit_is_named(tmp_path, monkeypatch):
         async with site_of(tmp_path, "a", "barn") as site:
             await site.miss(50)
             await site.sent("a")
-            assert site.losses("a") == [(70 - len(site.received), Cause.SOURCE_AWAY)]
+            assert site.losses("a") == [(70 - len(site.received), LossCause.SOURCE_AWAY)]
 
     run(story())
 
@@ -307,7 +307,7 @@ def test_source_of_an_earlier_release_leaves_the_loss_that_the_mesh_reports(tmp_
 
 def test_source_gives_only_its_own_readings_and_only_to_devices(tmp_path):
     def entry(topic, payload, properties=b""):
-        return Entry(1, 0, b"", topic, payload, 1, "barn", 1, properties=properties, bundle=11)
+        return LogEntry(1, 0, b"", topic, payload, 1, "barn", 1, properties=properties, bundle=11)
 
     async def story():
         async with site_of(tmp_path, "a", "barn") as site:
@@ -319,7 +319,7 @@ def test_source_gives_only_its_own_readings_and_only_to_devices(tmp_path):
                 entry(TOPIC, b"-3", b"\xff"),
                 entry(TOPIC, b"-4"),
             ]
-            answer = msgspec.msgpack.encode(Found(entries, 0, (0, 1), 0))
+            answer = msgspec.msgpack.encode(ReadingsResponse(entries, 0, (0, 1), 0))
             site["barn"].calls.serve(SERVICE, lambda _: answer, binary=True)
             await site.miss(50)
             await site.sent("a")
@@ -338,11 +338,13 @@ def test_source_gives_only_its_own_readings_and_only_to_devices(tmp_path):
 def test_numbers_of_a_false_answer_stop_nothing(tmp_path, at_ms, bundle, oldest):
     async def story():
         async with site_of(tmp_path, "a", "barn") as site:
-            entry = Entry(1, at_ms, b"", TOPIC, b"-1", 1, "barn", 1, bundle=bundle)
+            entry = LogEntry(1, at_ms, b"", TOPIC, b"-1", 1, "barn", 1, bundle=bundle)
 
             def answer(request):
                 position = 0 if msgspec.msgpack.decode(request.payload)[2] else 1
-                return msgspec.msgpack.encode(Found([entry], position, oldest, 2**64 - 1))
+                return msgspec.msgpack.encode(
+                    ReadingsResponse([entry], position, oldest, 2**64 - 1)
+                )
 
             site["barn"].calls.serve(SERVICE, answer, binary=True)
             await site.miss(50)
@@ -369,6 +371,6 @@ def test_hub_that_is_away_for_eight_days_gets_exactly_the_last_seven(tmp_path, m
                 await site.linked()
             await site.sent("a")
             assert site.received == [*range(too_old, 16)]
-            assert site.losses("a") == [(too_old, Cause.TOO_OLD)]
+            assert site.losses("a") == [(too_old, LossCause.TOO_OLD)]
 
     run(story(), timeout=2 * WEEK_S)

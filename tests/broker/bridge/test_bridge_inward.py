@@ -8,7 +8,7 @@ import pytest
 from flockmq_broker.base.errors import Refused, StoreFailed, TooLong
 from flockmq_broker.bridge.filters import BridgeFilters, Filter, overlap, without_covered
 from flockmq_broker.bridge.inbound import receiver as bridge_inward
-from flockmq_broker.bridge.inbound.receiver import INCOMING_BYTES_MAX, INCOMING_MAX, Inward
+from flockmq_broker.bridge.inbound.receiver import INCOMING_BYTES_MAX, INCOMING_MAX, InwardForwarder
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.broker_packets import Connack
 from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX
@@ -91,7 +91,7 @@ def open_inward(*, omits_own=True, is_subscribed=True, entering=(Filter("#", 1),
     mesh, outward, connection = Mesh(), Outward(), Connection()
     may_publish = partial(client_may_publish, device="a", client=None, secured=True)
     filters = BridgeFilters(entering, (Filter("both/#", 1),))
-    inward = Inward(filters, mesh, outward, 7, may_publish)
+    inward = InwardForwarder(filters, mesh, outward, 7, may_publish)
     inward.open(connection, omits_own=omits_own, is_subscribed=is_subscribed)
     return mesh, outward, connection, inward
 

@@ -8,22 +8,22 @@ from random import Random
 
 import pytest
 
-from flockmq_broker.bridge.election.claims import Claim, Claims
+from flockmq_broker.bridge.election.claims import Claim, GatewayElection
 from flockmq_broker.bridge.filters import BridgeFilters, Filter
 from flockmq_broker.bridge.outbound import backlog
 from flockmq_broker.bridge.outbound import sender as outward
 from flockmq_broker.bridge.outbound.backlog import Backlog
-from flockmq_broker.bridge.outbound.gaps import Gaps
-from flockmq_broker.bridge.outbound.progress import Progress
+from flockmq_broker.bridge.outbound.gaps import GapFiller
+from flockmq_broker.bridge.outbound.progress import GatewayProgress
 from flockmq_broker.bridge.outbound.send_queue import IN_FLIGHT_MAX
-from flockmq_broker.bridge.outbound.sender import Outward
+from flockmq_broker.bridge.outbound.sender import OutwardForwarder
 from flockmq_broker.mesh.wire.bundle import QOS_SHIFT
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.broker_packets import Connack
 from flockmq_broker.storage.delivery_log import entries
-from flockmq_broker.storage.delivery_log.entry import Entry
+from flockmq_broker.storage.delivery_log.entry import LogEntry
 from flockmq_broker.storage.delivery_log.log import DeliveryLog
-from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from flockmq_broker.topics.delivered import Delivered
 
 HOUR_S = 3_600
@@ -41,15 +41,17 @@ class Gateway:
     mqtt5, unsent_bytes, connack = False, 0, Connack()
 
     def __init__(self):
-        self.log, self.progress, self.counters = DeliveryLog(), Progress({}), Counter()
-        readers = [self.log.open(Kind.BRIDGE, name) for name in ("plain", "kept")]
+        self.log, self.progress, self.counters = DeliveryLog(), GatewayProgress({}), Counter()
+        readers = [self.log.open(ReaderKind.BRIDGE, name) for name in ("plain", "kept")]
         self.plain = Backlog(self.log, readers[0], self.progress)
         self.kept = Backlog(
-            self.log, readers[1], self.progress, Gaps(self.log, readers[1], None, None)
+            self.log, readers[1], self.progress, GapFiller(self.log, readers[1], None, None)
         )
         self.backlogs = [self.plain, self.kept]
         filters = BridgeFilters((Filter("both/#", 1),), OUT)
-        self.outward = Outward(filters, self, 7, lambda *_: None, self.counters, (), self.backlogs)
+        self.outward = OutwardForwarder(
+            filters, self, 7, lambda *_: None, self.counters, (), self.backlogs
+        )
         self.values, self.clock = {}, 0
         self.sent, self.retained_there, self.unanswered = [], [], []
 
@@ -59,7 +61,7 @@ class Gateway:
             self.values[topic] = payload, self.clock
         if qos:
             reader = (to or (self.kept if topic.startswith("kept") else self.plain)).reader
-            entry = Entry(0, 0, b"", topic, payload, 1, "x", self.clock, retained, incarnation=1)
+            entry = LogEntry(0, 0, b"", topic, payload, 1, "x", self.clock, retained, incarnation=1)
             self.log.append([reader], entry)
         flags = qos << QOS_SHIFT
         self.outward.on_delivered(
@@ -173,7 +175,7 @@ def test_value_stays_newer_than_the_brokers_until_the_active_gateway_has_sent_it
             gateway.outward.update_role(Claim("active", connected=True, behind_ms=10**9))
             await gateway.work()
             assert gateway.outward.has_newer("both/lamp"), "in case that the other one dies"
-            other = Progress({})
+            other = GatewayProgress({})
             other.on_sent([gateway.plain.peek()[0].entry], is_kept=False)
             gateway.progress.on_claim("b", other.ranges(), gateway.log.entries.end)
             gateway.progress.on_filters("b", OUT, differ=False)
@@ -277,7 +279,7 @@ def test_messages_of_a_damaged_block_are_named_and_do_not_wait_for_ever(damaged)
             await gateway.work()
             assert len(gateway.sent) == 2 and gateway.outward.waiting == 0
             assert [(each.messages, each.cause) for each in gateway.log.losses] == [
-                (1, Cause.DAMAGED)
+                (1, LossCause.DAMAGED)
             ]
 
     asyncio.run(scenario())
@@ -294,7 +296,7 @@ def test_messages_of_a_damaged_block_are_named_and_do_not_wait_for_ever(damaged)
     ids=["negative", "long name", "half a range", "no filter"],
 )
 def test_absurd_claim_is_counted(fields):
-    claims = Claims("a", 0)
+    claims = GatewayElection("a", 0)
     assert claims.on_claim("b", b'{"state":"active","connected":true,%s}' % fields, 0) is None
     assert claims.invalid == 1
 
@@ -351,10 +353,10 @@ def test_new_message_leaves_before_it_is_stored_and_a_fault_there_stops_no_turn(
             gateway.outward.open(gateway)
             await gateway.work()
             reader = gateway.plain.reader
-            gateway.log.append([reader], Entry(0, 0, b"", "plain/x", b"1", 1, "x", 1))
+            gateway.log.append([reader], LogEntry(0, 0, b"", "plain/x", b"1", 1, "x", 1))
             assert gateway.sent == [b"1"]
             gateway.write = None
-            gateway.log.append([reader], Entry(0, 0, b"", "plain/x", b"2", 1, "x", 2))
+            gateway.log.append([reader], LogEntry(0, 0, b"", "plain/x", b"2", 1, "x", 2))
             assert (reader.waiting, reader.end) == (2, gateway.log.entries.end)
             assert "a bridge failed" in caplog.text
 

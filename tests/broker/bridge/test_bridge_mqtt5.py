@@ -8,7 +8,7 @@ import pytest
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
-from flockmq_broker.base.runtime.host_lookup import Lookup
+from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.bridge import connection as bridge
 from flockmq_broker.bridge.client import mqtt_client
 from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
@@ -407,7 +407,7 @@ class IgnoreAll:
 
 
 def dialler_for(port):
-    return BridgeDialler("test", Lookup("127.0.0.1", port), BrokerAddress("127.0.0.1", port))
+    return BridgeDialler("test", HostLookup("127.0.0.1", port), BrokerAddress("127.0.0.1", port))
 
 
 @needs_mosquitto

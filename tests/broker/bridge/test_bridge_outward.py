@@ -10,7 +10,7 @@ from flockmq_broker.bridge.election.claims import Claim
 from flockmq_broker.bridge.filters import BridgeFilters, Filter
 from flockmq_broker.bridge.outbound import sender as bridge_outward
 from flockmq_broker.bridge.outbound.send_queue import IN_FLIGHT_MAX
-from flockmq_broker.bridge.outbound.sender import RECENT_S, Outward
+from flockmq_broker.bridge.outbound.sender import RECENT_S, OutwardForwarder
 from flockmq_broker.bridge.retained import sync as retained_sync
 from flockmq_broker.bridge.retained.sync import RetainedSync
 from flockmq_broker.bridge.state_files import pending_retained
@@ -61,7 +61,7 @@ class Retained:
 
 def outward_of(values, inward=(), **options):
     filters = BridgeFilters(inward, (Filter("#", 1),))
-    return Outward(filters, Retained(values), 7, lambda *_: None, Counter(), **options)
+    return OutwardForwarder(filters, Retained(values), 7, lambda *_: None, Counter(), **options)
 
 
 def delivered(topic, payload, *, qos=1, retained=True, via=0):
@@ -153,7 +153,7 @@ def test_broker_keeps_the_newest_message_of_a_topic_where_the_filter_says_so():
     filters = BridgeFilters(
         (Filter("both/#", 1),), (Filter("#", 0), Filter("+/door", 0, retain=True))
     )
-    outward = Outward(filters, Retained({}), 7, lambda *_: None, Counter())
+    outward = OutwardForwarder(filters, Retained({}), 7, lambda *_: None, Counter())
     broker, sent = Broker(), {}
     outward.open(broker)
     for topic in ("out/door", "both/door", "out/x"):

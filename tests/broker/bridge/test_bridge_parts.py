@@ -4,14 +4,14 @@ from random import Random
 
 import pytest
 
-from flockmq_broker.bridge.echo import ECHO_MS, ECHOES_MAX, Echoes
+from flockmq_broker.bridge.echo import ECHO_MS, ECHOES_MAX, EchoFilter
 from flockmq_broker.bridge.election.claims import (
     CLAIM_MS,
     LISTEN_MS,
     MS,
     RETURN_MS,
     SETTLE_MS,
-    Claims,
+    GatewayElection,
 )
 from flockmq_broker.bridge.filters import BridgeFilters, Filter
 from flockmq_broker.bridge.outbound.send_queue import (
@@ -20,7 +20,7 @@ from flockmq_broker.bridge.outbound.send_queue import (
     REJECTED_HANG_UPS,
     SUSPECT_HANG_UPS,
     TOO_LONG_BYTES,
-    Outgoing,
+    OutgoingMessage,
     PublishEncoder,
     SendQueue,
 )
@@ -36,7 +36,7 @@ class Attached:
 
     def __init__(self, *names):
         self.now_ms = 0
-        self.claims = {name: Claims(name, 0) for name in names}
+        self.claims = {name: GatewayElection(name, 0) for name in names}
         self.connected = dict.fromkeys(names, True)
         self.alive = set(names)
         self.parts = [set(names)]
@@ -143,7 +143,7 @@ def test_devices_that_stand_by_together_agree_on_the_next_one():
     fleet = Attached("a", "b")
     fleet.run(60_000)
     fleet.alive.add("c")
-    fleet.claims["c"], fleet.connected["c"] = Claims("c", fleet.now_ms * MS), True
+    fleet.claims["c"], fleet.connected["c"] = GatewayElection("c", fleet.now_ms * MS), True
     fleet.published["c"] = 0
     fleet.parts[0].add("c")
     fleet.run(60_000)
@@ -171,7 +171,7 @@ def test_one_connected_device_is_active_after_random_faults(seed):
             case 3:
                 name = chance.choice(names)
                 fleet.alive ^= {name}
-                fleet.claims[name] = Claims(name, fleet.now_ms * MS)
+                fleet.claims[name] = GatewayElection(name, fleet.now_ms * MS)
         fleet.run(chance.choice([200, 1_000, 5_000]))
     fleet.parts = [set(names)]
     fleet.alive.add("c")
@@ -182,7 +182,7 @@ def test_one_connected_device_is_active_after_random_faults(seed):
 
 
 def test_invalid_claims_are_counted():
-    claims = Claims("a", 0)
+    claims = GatewayElection("a", 0)
     for payload in (b"", b"{}", b'{"state":"king","connected":true}', b"[" * 5_000, b"\xff"):
         claims.on_claim("b", payload, 1)
     assert claims.invalid == 5
@@ -201,7 +201,7 @@ def parsed(data):
 def queue_of(count):
     queue = SendQueue()
     for number in range(count):
-        queue.add(Outgoing(f"t/{number}", b"%d" % number, retained=False))
+        queue.add(OutgoingMessage(f"t/{number}", b"%d" % number, retained=False))
     return queue
 
 
@@ -254,21 +254,21 @@ def test_rejected_messages_are_found_and_the_others_arrive():
 def test_messages_like_a_rejected_one_are_dropped_until_that_is_forgotten():
     queue = queue_of(1)
     exchange(queue, lambda _: True)
-    queue.add(Outgoing("t/0", b"5", retained=False))
+    queue.add(OutgoingMessage("t/0", b"5", retained=False))
     assert (len(queue), queue.rejected) == (0, 2)
-    queue.add(Outgoing("t/0", b"", retained=False))
+    queue.add(OutgoingMessage("t/0", b"", retained=False))
     assert len(queue) == 1, "the broker may accept a smaller message"
     queue.forget_rejected()
-    queue.add(Outgoing("t/0", b"5", retained=False))
+    queue.add(OutgoingMessage("t/0", b"5", retained=False))
     assert len(queue) == 2
 
 
 def test_others_on_a_rejected_topic_are_removed_without_another_disconnection():
     queue = SendQueue()
     for number in range(2 * IN_FLIGHT_MAX):
-        queue.add(Outgoing("bad topic", b"%d" % number, retained=False))
-    queue.add(Outgoing("bad topic", b"", retained=False))
-    queue.add(Outgoing("t", b"last", retained=False))
+        queue.add(OutgoingMessage("bad topic", b"%d" % number, retained=False))
+    queue.add(OutgoingMessage("bad topic", b"", retained=False))
+    queue.add(OutgoingMessage("t", b"last", retained=False))
     taken, rejected = exchange(queue, lambda payload: payload.isdigit())
     assert (taken, rejected) == ([b"", b"last"], [b"0"])
     assert queue.rejected == 2 * IN_FLIGHT_MAX
@@ -278,14 +278,14 @@ def test_outdated_value_is_deleted_if_the_broker_rejects_a_long_one():
     queue = SendQueue()
     long = bytes(TOO_LONG_BYTES)
     for payload in (b"short", long):
-        queue.add(Outgoing("t", payload, retained=True))
+        queue.add(OutgoingMessage("t", payload, retained=True))
     assert exchange(queue, long.__eq__) == ([b"short", b""], [long])
     queue.forget_rejected()
     for payload in (long, b"newer"):
-        queue.add(Outgoing("t", payload, retained=True))
+        queue.add(OutgoingMessage("t", payload, retained=True))
     assert exchange(queue, long.__eq__) == ([b"newer"], [long])
     for payload in (long, b"small"):
-        queue.add(Outgoing("t", payload, retained=True))
+        queue.add(OutgoingMessage("t", payload, retained=True))
     assert exchange(queue, long.__eq__) == ([b"", b"small"], [])
 
 
@@ -308,7 +308,7 @@ def test_no_message_is_lost_when_the_broker_restarts_with_one_in_flight():
     assert queue.sends_singly is (REJECTED_HANG_UPS - 1 >= SUSPECT_HANG_UPS)
     queue.on_connected(PublishEncoder())
     queue.next_packets(0)
-    assert queue.on_acknowledged(1) == Outgoing("t/0", b"0", retained=False)
+    assert queue.on_acknowledged(1) == OutgoingMessage("t/0", b"0", retained=False)
 
 
 def test_topics_on_which_brokers_disconnect_do_not_cross():
@@ -320,19 +320,19 @@ def test_topics_on_which_brokers_disconnect_do_not_cross():
 
 def test_packet_ids_in_flight_are_not_reused():
     queue = SendQueue()
-    queue.add(Outgoing("t", b"stuck", retained=False))
+    queue.add(OutgoingMessage("t", b"stuck", retained=False))
     queue.next_packets(0)
     queue._last_id = 65_530
     ids = []
     for _ in range(10):
-        queue.add(Outgoing("t", b"", retained=False))
+        queue.add(OutgoingMessage("t", b"", retained=False))
         ids += [packet_id for _, packet_id, _ in parsed(queue.next_packets(0)[1])]
         queue.on_acknowledged(ids[-1])
     assert ids == [65_531, 65_532, 65_533, 65_534, 65_535, 2, 3, 4, 5, 6]
 
 
 def test_each_echo_is_recognised_once_and_further_equal_messages_enter():
-    echoes = Echoes()
+    echoes = EchoFilter()
     for _ in range(3):
         echoes.note("t", b"same", 0)
     assert [echoes.is_echo("t", b"same", 1) for _ in range(5)] == [True, True, True, False, False]
@@ -341,7 +341,7 @@ def test_each_echo_is_recognised_once_and_further_equal_messages_enter():
 
 
 def test_missing_echo_expires():
-    echoes = Echoes()
+    echoes = EchoFilter()
     echoes.note("t", b"x", 0)
     echoes.note("t", b"x", 5_000 * MS)
     assert echoes.is_echo("t", b"x", 6_000 * MS)
@@ -352,7 +352,7 @@ def test_missing_echo_expires():
 @pytest.mark.parametrize("seed", range(10))
 def test_echoes_match_a_simple_model(seed):
     chance = Random(seed)
-    echoes, model = Echoes(), []
+    echoes, model = EchoFilter(), []
     for now_ms in range(0, 60_000, 50):
         key = chance.choice("abc")
         model = [(at, known) for at, known in model if now_ms - at < ECHO_MS]
@@ -367,7 +367,7 @@ def test_echoes_match_a_simple_model(seed):
 
 
 def test_number_of_expected_echoes_is_limited():
-    echoes = Echoes()
+    echoes = EchoFilter()
     for number in range(ECHOES_MAX + 10):
         echoes.note("t", b"%d" % number, 0)
     assert len(echoes._counts) == len(echoes._order) == ECHOES_MAX

@@ -9,9 +9,9 @@ from flockmq_broker.base.errors import Refused
 from flockmq_broker.bridge.election.claims import Claim
 from flockmq_broker.bridge.filters import BridgeFilters, Filter
 from flockmq_broker.bridge.inbound import receiver as bridge_inward
-from flockmq_broker.bridge.inbound.receiver import Inward
-from flockmq_broker.bridge.outbound.send_queue import Outgoing, PublishEncoder, SendQueue
-from flockmq_broker.bridge.outbound.sender import Outward
+from flockmq_broker.bridge.inbound.receiver import InwardForwarder
+from flockmq_broker.bridge.outbound.send_queue import OutgoingMessage, PublishEncoder, SendQueue
+from flockmq_broker.bridge.outbound.sender import OutwardForwarder
 from flockmq_broker.bridge.retained.properties import are_equal
 from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT
 from flockmq_broker.mqtt import packets
@@ -46,7 +46,7 @@ def queue_for(**limits):
 def test_no_more_messages_are_in_flight_than_the_broker_accepts():
     queue = queue_for(receive_maximum=2)
     for number in range(5):
-        queue.add(Outgoing("t", b"%d" % number, retained=False))
+        queue.add(OutgoingMessage("t", b"%d" % number, retained=False))
     assert len(sent(queue.next_packets(0)[1])) == 2
     assert queue.next_packets(0)[1] == b""
     queue.on_acknowledged(1)
@@ -58,11 +58,13 @@ def test_no_more_messages_are_in_flight_than_the_broker_accepts():
 def test_message_over_the_brokers_packet_size_is_not_sent_and_smaller_ones_are():
     queue = queue_for(packet_bytes_max=50)
     for size in (10, 42, 43, 100, 10):  # 42 bytes fit with 8 bytes of header, topic and packet id
-        queue.add(Outgoing("t", bytes(size), retained=size == 100))
+        queue.add(OutgoingMessage("t", bytes(size), retained=size == 100))
     messages, data, too_long = queue.next_packets(0)
     assert [len(message.payload) for message in too_long] == [43, 100]
     assert [len(payload) for payload, *_ in sent(data)] == [10, 42, 10, 0]
-    assert messages[-1] == Outgoing("t", b"", retained=True), "the broker's value is outdated"
+    assert messages[-1] == OutgoingMessage("t", b"", retained=True), (
+        "the broker's value is outdated"
+    )
     assert len(messages) == len(queue) == 4
     assert queue.rejected == 2
     queue.on_acknowledged(6)
@@ -74,11 +76,11 @@ def test_message_over_the_brokers_packet_size_is_not_sent_and_smaller_ones_are()
 
 def test_rejected_message_is_removed_and_the_next_ones_on_its_topic_are_sent():
     queue = queue_for()
-    queue.add(Outgoing("t", b"1", retained=True))
+    queue.add(OutgoingMessage("t", b"1", retained=True))
     queue.next_packets(0)
-    assert queue.on_rejected(1) == Outgoing("t", b"1", retained=True)
+    assert queue.on_rejected(1) == OutgoingMessage("t", b"1", retained=True)
     assert queue.on_rejected(1) is None
-    queue.add(Outgoing("t", b"12", retained=True))
+    queue.add(OutgoingMessage("t", b"12", retained=True))
     assert [payload for payload, *_ in sent(queue.next_packets(0)[1])] == [b"", b"12"]
     assert (queue.rejected, queue.acknowledged) == (1, 0)
     queue.on_rejected(3, for_topic=True)
@@ -88,9 +90,9 @@ def test_rejected_message_is_removed_and_the_next_ones_on_its_topic_are_sent():
 def test_time_in_the_queue_counts_towards_the_expiry():
     queue = queue_for()
     kept = expiry(10) + b"\x01\x01"
-    queue.add(Outgoing("t", b"expired", False, expiry(3), 3_000))
-    queue.add(Outgoing("t", b"value", True, expiry(3), 3_000))
-    queue.add(Outgoing("t", b"kept", False, kept, 10_000))
+    queue.add(OutgoingMessage("t", b"expired", False, expiry(3), 3_000))
+    queue.add(OutgoingMessage("t", b"value", True, expiry(3), 3_000))
+    queue.add(OutgoingMessage("t", b"kept", False, kept, 10_000))
     data = queue.next_packets(4_200)[1]
     assert sent(data) == [(b"", 3, b""), (b"kept", 2, expiry(6) + b"\x01\x01")]
     assert queue.expired == 2
@@ -100,7 +102,7 @@ def test_time_in_the_queue_counts_towards_the_expiry():
 
 
 def test_retain_flag_is_left_out_if_the_broker_retains_nothing():
-    message = Outgoing("t", b"1", retained=True)
+    message = OutgoingMessage("t", b"1", retained=True)
     for retain_available in (False, True):
         limits = Connack(retain_available=retain_available)
         packet = PublishEncoder(mqtt5=True, limits=limits).encode(message, 0)
@@ -135,7 +137,9 @@ def value(topic, payload, clock, *, expiry_s=0, rebuild=False):
 
 def test_value_that_a_new_gateway_learns_as_history_is_sent_and_one_from_its_disk_is_not():
     both = (Filter("#", 0),)
-    outward = Outward(BridgeFilters(both, both), NothingRetained(), 7, lambda *_: None, Counter())
+    outward = OutwardForwarder(
+        BridgeFilters(both, both), NothingRetained(), 7, lambda *_: None, Counter()
+    )
     outward.on_delivered([value("learnt", b"1", 1, rebuild=True)])
     outward.on_delivered([replace(value("stored", b"1", 2, rebuild=True), incarnation=0)])
     assert outward.unsent_topics() == ["learnt"]
@@ -145,7 +149,9 @@ def test_expired_value_is_deleted_at_an_older_broker_only_if_that_still_has_it(m
     now_ns = [10**12]
     monkeypatch.setattr("time.monotonic_ns", lambda: now_ns[0])
     both = (Filter("#", 0),)  # so that no message waits in a log
-    outward = Outward(BridgeFilters(both, both), NothingRetained(), 7, lambda *_: None, Counter())
+    outward = OutwardForwarder(
+        BridgeFilters(both, both), NothingRetained(), 7, lambda *_: None, Counter()
+    )
     outward.on_delivered([value("old", b"2", 2, expiry_s=9, rebuild=True)])
     outward.on_delivered([value("old", b"1", 1, rebuild=True)])  # history in another order
     outward.update_role(Claim("active", connected=True))
@@ -215,7 +221,7 @@ def test_incoming_properties_are_kept_and_waiting_counts_towards_the_expiry(monk
     async def scenario():
         mesh, connection = FullMesh(), Connection()
         filters = BridgeFilters((Filter("#", 1),), ())
-        inward = Inward(filters, mesh, None, 7, lambda topic: True)
+        inward = InwardForwarder(filters, mesh, None, 7, lambda topic: True)
         inward.open(connection, omits_own=True, is_subscribed=False)
         assert connection.written == [b"\x82\x07\0\1\0\0\1#\x0d"], "No Local, Retain As Published"
         for number, block in enumerate((b"", expiry(9), b"\x26\0\1a\0\1b" + expiry(9)), start=1):

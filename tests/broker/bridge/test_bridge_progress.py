@@ -6,13 +6,13 @@ import pytest
 
 from flockmq_broker.bridge.filters import Filter
 from flockmq_broker.bridge.outbound import sent_clocks
-from flockmq_broker.bridge.outbound.progress import OTHERS_MAX, UNTOLD_MAX, Progress
+from flockmq_broker.bridge.outbound.progress import OTHERS_MAX, UNREPORTED_MAX, GatewayProgress
 from flockmq_broker.bridge.outbound.sent_clocks import WIDEST, SentClocks
 from flockmq_broker.mesh.clock import LOGICAL_BITS
-from flockmq_broker.mesh.events import Deliver, Gap
+from flockmq_broker.mesh.events import DeliveryEvent, Gap
 from flockmq_broker.mesh.wire.bundle import Header, lane_of
-from flockmq_broker.storage.delivery_log.continuity import ALONE, Runs
-from flockmq_broker.storage.delivery_log.entry import Entry
+from flockmq_broker.storage.delivery_log.continuity import ALONE, RunTracker
+from flockmq_broker.storage.delivery_log.entry import LogEntry
 
 NOW_MS = 1_800_000_000_000
 
@@ -21,7 +21,7 @@ class Gateway:
     """Gets bundles of one message each from the device x."""
 
     def __init__(self, name):
-        self.name, self.progress, self.runs = name, Progress({}), Runs(name, lambda: 1)
+        self.name, self.progress, self.runs = name, GatewayProgress({}), RunTracker(name, lambda: 1)
         self.progress.on_claim("someone", {}, 1)
         self.entries = []
 
@@ -30,9 +30,11 @@ class Gateway:
             clock = NOW_MS + ahead_ms + number << LOGICAL_BITS
             lane = lane_of(2, kept=qos > 0)
             header = Header("x", lane, incarnation, number, in_bundle, clock, 0, 0)
-            self.runs.on_event(Deliver("x", incarnation, [None], rebuild=False, header=header))
+            self.runs.on_event(
+                DeliveryEvent("x", incarnation, [None], rebuild=False, header=header)
+            )
             position = len(self.entries) + 1
-            entry = Entry(position, NOW_MS, b"", "t", b"%d" % number, qos, "x", clock, retained)
+            entry = LogEntry(position, NOW_MS, b"", "t", b"%d" % number, qos, "x", clock, retained)
             self.runs.stamp([entry])
             self.entries.append(entry)
 
@@ -41,7 +43,7 @@ class Gateway:
         self.entries = []
 
     def hear(self, other):
-        ranges = other.progress.tell(everything=True)
+        ranges = other.progress.next_report(everything=True)
         self.progress.on_claim(other.name, ranges, len(self.entries) + 1)
         self.progress.on_filters(other.name, (), differ=False)
         return ranges
@@ -49,7 +51,7 @@ class Gateway:
     def unsent(self):
         left, unsent = self.entries, []
         while left:
-            count = self.progress.leave_to_another(iter(left), is_kept=True)
+            count = self.progress.skip_reported(iter(left), is_kept=True)
             unsent += [] if count else [int(left[0].payload)]
             left = left[count or 1 :]
         return unsent
@@ -109,7 +111,7 @@ def test_claim_counts_only_once_the_filters_of_its_gateway_are_known(pair):
     for gateway in pair:
         gateway.get(1)
     active.send()
-    standby.progress.on_claim("a", active.progress.tell(everything=False), 2)
+    standby.progress.on_claim("a", active.progress.next_report(everything=False), 2)
     assert standby.unsent() == [1]
     standby.progress.on_filters("a", (), differ=False)
     assert standby.unsent() == []
@@ -119,8 +121,8 @@ def test_value_that_comes_as_history_begins_no_range(pair):
     active, standby = pair
     standby.get(*range(1, 10), retained=True)
     active.get(8, retained=True)
-    active.runs.on_event(Deliver("x", 1, [None], rebuild=True))
-    old = Entry(2, NOW_MS, b"", "t", b"2", 1, "x", NOW_MS + 2 << LOGICAL_BITS, retained=True)
+    active.runs.on_event(DeliveryEvent("x", 1, [None], rebuild=True))
+    old = LogEntry(2, NOW_MS, b"", "t", b"2", 1, "x", NOW_MS + 2 << LOGICAL_BITS, retained=True)
     active.runs.stamp([old])
     active.entries.append(old)
     active.get(9, retained=True)
@@ -132,7 +134,7 @@ def test_value_that_comes_as_history_begins_no_range(pair):
 @pytest.mark.parametrize("seed", range(10))
 def test_exactly_the_lost_ones_of_a_fresh_stream_are_left_to_the_other_gateway(pair, seed):
     (active, standby), chance = pair, Random(seed)
-    all_numbers = range(1, UNTOLD_MAX)
+    all_numbers = range(1, UNREPORTED_MAX)
     arrived = [number for number in all_numbers if chance.random() < 0.8]
     active.get(*sorted(arrived, key=lambda number: number + 3 * chance.random()), qos=0)
     active.send()
@@ -190,7 +192,7 @@ def test_many_holes_are_forgotten_and_never_closed(pair):
     active, standby = pair
     active.get(*range(1, 100), *range(101, 2_000, 2), qos=0)
     active.send()
-    active.progress = Progress(active.progress.ranges())
+    active.progress = GatewayProgress(active.progress.ranges())
     active.hear(standby)
     standby.get(*range(1, 2_000), qos=0)
     (ranges,) = standby.hear(active).values()
@@ -210,29 +212,29 @@ def test_groups_of_messages_count_like_single_ones(seed):
             topic = chance.choice(["t", "flock/v1/s/heartbeat/x"])
         run = chance.choice([ALONE, position]) if chance.random() < 0.05 else run
         clock = clock + 10 if chance.random() < 0.95 else clock - 25
-        entries.append(Entry(position, 0, b"", topic, b"", qos, origin, clock, run=run))
+        entries.append(LogEntry(position, 0, b"", topic, b"", qos, origin, clock, run=run))
     sent = [each for each in entries if each.qos or each.origin == "x"]
-    together, singly, standby = Progress({}), Progress({}), Progress({})
+    together, singly, standby = GatewayProgress({}), GatewayProgress({}), GatewayProgress({})
     together.on_sent(sent, is_kept=True)
     for entry in sent:
         singly.on_sent([entry], is_kept=True)
     for active in (together, singly):
         active.on_claim("b", {}, 1)
-    ranges = together.tell(everything=True)
-    assert ranges == singly.tell(everything=True) and len(ranges) > 4
+    ranges = together.next_report(everything=True)
+    assert ranges == singly.next_report(everything=True) and len(ranges) > 4
 
     standby.on_claim("a", ranges, 400)
     standby.on_filters("a", (), differ=False)
-    is_left = [standby.leave_to_another(iter([each]), is_kept=True) for each in entries]
+    is_left = [standby.skip_reported(iter([each]), is_kept=True) for each in entries]
     assert is_left == [each in sent and each.position < 400 for each in entries]
-    counts = [standby.leave_to_another(iter(entries[at:]), is_kept=True) for at in range(499)]
+    counts = [standby.skip_reported(iter(entries[at:]), is_kept=True) for at in range(499)]
     assert max(counts) > 5
     assert all(all(is_left[at : at + count]) for at, count in enumerate(counts))
 
 
 def test_claims_take_bounded_memory(monkeypatch):
     monkeypatch.setattr(sent_clocks, "ALL_RANGES_MAX", 100)
-    sent, progress = SentClocks(), Progress({})
+    sent, progress = SentClocks(), GatewayProgress({})
     for number in range(20):
         sent.merge({f"x {number} 1": [(n, n) for n in range(10)]})
         progress.on_claim(f"device-{number}", {}, 1)

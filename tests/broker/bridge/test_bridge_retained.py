@@ -8,7 +8,7 @@ import time
 import aiomqtt
 import pytest
 
-from flockmq_broker.base.runtime.host_lookup import Lookup
+from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.bridge.client import mqtt_client
 from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
 from flockmq_broker.bridge.connection import BridgeAt
@@ -66,7 +66,7 @@ async def bridged(directory, port):
 
 def query_of(broker):
     packet = packets.encode_connect("query", 30)
-    return RetainedQuery(Lookup("127.0.0.1", broker.port), None, lambda: packet)
+    return RetainedQuery(HostLookup("127.0.0.1", broker.port), None, lambda: packet)
 
 
 async def values_at_broker(broker):

@@ -12,7 +12,7 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
 from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.base.runtime.host_lookup import Lookup
+from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.bridge.client.mqtt_client import connect
 from flockmq_broker.bridge.client.tls import foreign_context
 from flockmq_broker.bridge.election import claims as bridge_claims
@@ -79,7 +79,7 @@ def answer(port, tls, host="127.0.0.1"):
     async def scenario():
         packet = packets.encode_connect("test", 30)
         try:
-            client = await connect(Lookup(host, port), tls, packet, PacketIgnorer())
+            client = await connect(HostLookup(host, port), tls, packet, PacketIgnorer())
             await client.wait_for_replies()
         except OSError as error:
             return str(error)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from flockmq_broker.base.errors import MalformedPacket
-from flockmq_broker.bridge.client.mqtt_client import PING_S, SILENCE_S, BrokerRefuses, Client
+from flockmq_broker.bridge.client.mqtt_client import PING_S, SILENCE_S, BrokerRefusedError, Client
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt import properties as p
 from flockmq_broker.mqtt.broker_packets import read_connack, read_disconnect, read_puback
@@ -113,7 +113,7 @@ def test_reason_of_a_disconnect_is_reported_in_words(code, text, is_for_a_messag
 def test_reason_of_a_refused_connection_is_reported_in_words():
     client = answered(packets.encode_connack(0x87, [(p.REASON_STRING, "no")]))
     with pytest.raises(
-        BrokerRefuses, match=r"refuses the connection: not authorized \(0x87\): 'no'"
+        BrokerRefusedError, match=r"refuses the connection: not authorized \(0x87\): 'no'"
     ):
         client.ready.result()
 

@@ -9,7 +9,7 @@ from collections import OrderedDict, deque
 from enum import Enum
 from itertools import chain
 
-from flockmq_broker.mesh.events import CloseLink, Deliver, ProtocolViolation
+from flockmq_broker.mesh.events import CloseLink, DeliveryEvent, ProtocolViolation
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire import frame
@@ -288,7 +288,7 @@ class Driver:
 
     def delivered(self):
         """Return the payloads of all delivered messages."""
-        return [m.payload for e in self.events if isinstance(e, Deliver) for m in e.messages]
+        return [m.payload for e in self.events if isinstance(e, DeliveryEvent) for m in e.messages]
 
 
 _SCALARS = (int, float, str, bytes, bool, type(None), Enum, type)

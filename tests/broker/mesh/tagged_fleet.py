@@ -5,7 +5,7 @@ from flockmq_broker.mesh.wire.bundle import Message, encode_body, encode_header
 from flockmq_broker.mesh.wire.control import encode_control
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY
 from flockmq_broker.mesh.wire.tags import with_tag
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from sim.network import WALL_MS, Network
 from tests.broker.security.identity.fleet import Fleet
 
@@ -21,7 +21,7 @@ class TaggedFleet:
         strength: How bundles are tagged.
     """
 
-    def __init__(self, directory, strength=Strength.MAC):
+    def __init__(self, directory, strength=TagStrength.MAC):
         self.identities = Fleet(directory, now_ms=WALL_MS)
         self.strength = strength
         self.authenticators = {}

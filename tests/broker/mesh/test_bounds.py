@@ -6,7 +6,13 @@ from random import Random
 import pytest
 
 from flockmq_broker.mesh.clock import HybridClock
-from flockmq_broker.mesh.events import Changes, Deliver, OwnBundle, ProtocolViolation, Restored
+from flockmq_broker.mesh.events import (
+    DeliveryEvent,
+    MeshChanges,
+    OwnBundle,
+    ProtocolViolation,
+    RestoredState,
+)
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
     INCARNATION_KNOWN_MAX,
@@ -17,9 +23,9 @@ from flockmq_broker.mesh.limits import (
     STREAMS_MAX,
     TURN_BYTES_MAX,
 )
-from flockmq_broker.mesh.retained.retained_map import Entry, RetainedMap
-from flockmq_broker.mesh.spread.log import Log, Stored
-from flockmq_broker.mesh.state_machine import Mesh, MeshFull
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
+from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
+from flockmq_broker.mesh.state_machine import Mesh, MeshFullError
 from flockmq_broker.mesh.wire.bundle import Header, Message, encode_body, encode_header
 from flockmq_broker.mesh.wire.control import BundleRequest, Digest, Hello, encode_control
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY, encode_bundle, encode_credit, encode_frame
@@ -30,7 +36,11 @@ NOW_NS = 10**12
 
 def new_mesh(restored=None):
     return Mesh(
-        "a", Random(1), now_ns=NOW_NS, wall_ms=1_700_000_000_000, restored=restored or Restored()
+        "a",
+        Random(1),
+        now_ns=NOW_NS,
+        wall_ms=1_700_000_000_000,
+        restored=restored or RestoredState(),
     )
 
 
@@ -131,7 +141,7 @@ def test_digests_raise_incarnation_at_most_once_per_session():
 
 @pytest.mark.long
 def test_streams_are_limited_when_digests_keep_naming_new_ones():
-    mesh = mesh_with_neighbour(Restored(first_boot=False))
+    mesh = mesh_with_neighbour(RestoredState(first_boot=False))
     now_ns = NOW_NS
     for number in range(3):
         for page in range(19):
@@ -172,17 +182,17 @@ def test_queued_resends_hold_no_bundles_in_memory():
 
 
 def test_evicted_bundles_leave_the_expiry_index():
-    log = Log()
+    log = BundleLog()
     for sequence in range(1, 3 * LOG_BUNDLES_MAX // 10):
         header = Header("o", 5, 1, sequence, 1, 5, 10**8, 5_000)
-        log.add(Stored(header, b"h" * 50, bytes(5_000), NOW_NS + 10**14, 0))
+        log.add(EncodedBundle(header, b"h" * 50, bytes(5_000), NOW_NS + 10**14, 0))
     assert sum(map(len, log._expiry.values())) == len(log)
 
 
 def test_inconsistent_incarnation_chain_does_not_hang_log():
-    log = Log()
+    log = BundleLog()
     header = Header("o", 5, 1, 1, 1, 5, 0, 1, closes=(1, 3))
-    log.add(Stored(header, b"h", b"b", None, 0))
+    log.add(EncodedBundle(header, b"h", b"b", None, 0))
     log.floors["o", 5] = (1, 1)
     log.lower_floor(("o", 5))
     assert log.floors["o", 5] == (1, 1)
@@ -192,18 +202,20 @@ def test_bytes_published_in_one_turn_are_limited_on_local_topics_too():
     mesh = new_mesh()
     for _ in range(TURN_BYTES_MAX // 100_100):
         mesh.publish("local/x", bytes(100_000), NOW_NS, local=True)
-    with pytest.raises(MeshFull, match="in one turn"):
+    with pytest.raises(MeshFullError, match="in one turn"):
         mesh.publish("local/x", bytes(100_000), NOW_NS, local=True)
     mesh.finish_bundles(NOW_NS)
     mesh.publish("local/x", bytes(100_000), NOW_NS, local=True)
 
 
 def test_forged_bundle_in_own_name_does_not_suppress_own_messages():
-    mesh = mesh_with_neighbour(Restored(first_boot=False))
+    mesh = mesh_with_neighbour(RestoredState(first_boot=False))
     receive(mesh, bundle("a", 99, 1, closes_lost=True))
     mesh.publish("t", b"real", NOW_NS, qos=1)
     mesh.finish_bundles(NOW_NS)
-    delivered = [m.payload for e in take_events(mesh) if isinstance(e, Deliver) for m in e.messages]
+    delivered = [
+        m.payload for e in take_events(mesh) if isinstance(e, DeliveryEvent) for m in e.messages
+    ]
     assert b"real" in delivered
 
 
@@ -224,9 +236,9 @@ def test_deletions_of_missing_topics_evict_no_values():
 def test_byte_limit_holds_for_growing_values_and_evictions_are_reported_once():
     held = RetainedMap()
     for number in range(500):
-        held.merge(f"{number}", Entry(0, 5, "o", b"x", 1))
+        held.merge(f"{number}", RetainedEntry(0, 5, "o", b"x", 1))
     for number in range(500):
-        held.merge(f"{number}", Entry(0, 6, "o", bytes(256 * 1024), 1))
+        held.merge(f"{number}", RetainedEntry(0, 6, "o", bytes(256 * 1024), 1))
     assert held._bytes <= RETAINED_MERGED_BYTES_MAX
     evicted = {topic for topic in held.take_evicted() if topic not in held}
     assert len(evicted) == 500 - len(held)
@@ -237,23 +249,23 @@ def test_byte_limit_holds_for_growing_values_and_evictions_are_reported_once():
 def test_map_full_of_tombstones_accepts_values():
     held = RetainedMap()
     for number in range(RETAINED_ENTRIES_MAX):
-        held.merge(f"d/{number}", Entry(0, 5 + number, "o", b"", 1))
+        held.merge(f"d/{number}", RetainedEntry(0, 5 + number, "o", b"", 1))
     assert held.has_room("new", b"v")
-    assert held.merge("new", Entry(0, 1, "o", b"v", 1))
+    assert held.merge("new", RetainedEntry(0, 1, "o", b"v", 1))
     assert held.take_evicted() == ["d/0"]
 
 
 def test_uncommitted_changes_merge_with_newer_ones():
-    older = Changes(
+    older = MeshChanges(
         own=[OwnBundle(3, (1, 1), b"", b"")], passed={("x", 3): (1, 1), ("y", 3): (1, 1)}
     )
     older.merge(
-        Changes(clock_bound=7, own=[OwnBundle(3, (1, 2), b"", b"")], passed={("x", 3): (1, 2)})
+        MeshChanges(clock_bound=7, own=[OwnBundle(3, (1, 2), b"", b"")], passed={("x", 3): (1, 2)})
     )
     assert [own.position for own in older.own] == [(1, 1), (1, 2)]
     assert older.passed == {("x", 3): (1, 2), ("y", 3): (1, 1)}
     assert older.clock_bound == 7
-    older.merge(Changes(incarnation=9, own_replaced=True, own=[OwnBundle(3, (9, 1), b"", b"")]))
+    older.merge(MeshChanges(incarnation=9, own_replaced=True, own=[OwnBundle(3, (9, 1), b"", b"")]))
     assert [own.position for own in older.own] == [(9, 1)]
 
 

@@ -12,8 +12,8 @@ from flockmq_broker.mesh.limits import FRAME_BYTES_MAX, MS
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire import control, frame
 from flockmq_broker.mesh.wire.bundle import (
-    BundleInvalid,
     Header,
+    InvalidBundleError,
     Message,
     decode_body,
     decode_header,
@@ -23,7 +23,7 @@ from flockmq_broker.mesh.wire.bundle import (
     message_of,
 )
 from flockmq_broker.mesh.wire.control import Digest, Hello, decode_control, encode_control
-from flockmq_broker.mesh.wire.frame import NO_EXPIRY, FrameInvalid
+from flockmq_broker.mesh.wire.frame import NO_EXPIRY, InvalidFrameError
 from flockmq_broker.mesh.wire.parts import PartAssembler, split_record
 from tests.broker.mesh.hostile_neighbour import HostileNeighbour
 from tests.broker.mesh.strategies import headers, ids
@@ -38,9 +38,9 @@ def test_header_round_trips(header):
 def test_truncated_or_extended_header_is_rejected(header, data):
     encoded = encode_header(header)
     cut = data.draw(st.integers(0, len(encoded) - 1))
-    with pytest.raises(BundleInvalid):
+    with pytest.raises(InvalidBundleError):
         decode_header(encoded[:cut])
-    with pytest.raises(BundleInvalid):
+    with pytest.raises(InvalidBundleError):
         decode_header(encoded + b"\0")
 
 
@@ -66,7 +66,7 @@ def test_any_record_of_a_hostile_neighbour_is_decoded_or_rejected(seed):
                 frame.decode_credit(body)
             elif kind == frame.PART:
                 PartAssembler().add(body)
-        except (FrameInvalid, BundleInvalid):
+        except (InvalidFrameError, InvalidBundleError):
             pass
 
 
@@ -76,7 +76,7 @@ def test_arbitrary_bytes_are_a_frame_or_rejected(data, checked):
         data = frame._HEAD.pack(frame.VERSION, frame.crc32(data)) + data
     try:
         records = frame.decode_frame(data)
-    except FrameInvalid:
+    except InvalidFrameError:
         return
     assert frame.encode_frame([frame.encode_record(*record) for record in records]) == data
 
@@ -146,7 +146,7 @@ def test_release_0_1_0_ignores_properties():
     ],
 )
 def test_invalid_body_is_rejected(broken, reason):
-    with pytest.raises(BundleInvalid, match=reason):
+    with pytest.raises(InvalidBundleError, match=reason):
         decode_body(*broken)
 
 
@@ -162,7 +162,7 @@ def test_flipped_bit_is_detected(body, data):
     encoded = bytearray(frame.encode_frame([frame.encode_record(frame.PING, body)]))
     bit = data.draw(st.integers(0, len(encoded) * 8 - 1))
     encoded[bit // 8] ^= 1 << bit % 8
-    with pytest.raises(FrameInvalid):
+    with pytest.raises(InvalidFrameError):
         frame.decode_frame(bytes(encoded))
 
 
@@ -179,7 +179,7 @@ def test_flipped_bit_is_detected(body, data):
     ],
 )
 def test_invalid_frame_is_rejected(broken, reason):
-    with pytest.raises(FrameInvalid, match=reason):
+    with pytest.raises(InvalidFrameError, match=reason):
         frame.decode_frame(broken)
 
 
@@ -271,5 +271,5 @@ def test_remaining_lifetime_that_contradicts_the_bundle_is_rejected():
     header, body = bundle_of([message()])
     encoded = encode_header(header)
     for remaining_ms, sent in ((5, body), (0, b""), (NO_EXPIRY, body[:-1])):
-        with pytest.raises(FrameInvalid):
+        with pytest.raises(InvalidFrameError):
             frame.decode_bundle(frame.encode_bundle(encoded, sent, remaining_ms, 0)[5:])

@@ -2,16 +2,16 @@
 
 import pytest
 
-from flockmq_broker.mesh.events import Changes, RelayedBundle
+from flockmq_broker.mesh.events import MeshChanges, RelayedBundle
 from sim.network import Network
-from sim.watcher import Death
+from sim.watcher import CrashKind
 from tests.broker.mesh.messages import new_payloads
 
 
 def crash_in_next_turn(network, name):
     """Make a device crash in its next turn, after it has sent frames and before the commit."""
     device = network.devices[name]
-    device.crash, device.crash_before_commit = Death.KILLED, True
+    device.crash, device.crash_before_commit = CrashKind.KILLED, True
 
 
 @pytest.mark.parametrize("retained", [False, True])
@@ -89,9 +89,9 @@ def test_uncommitted_stamps_are_not_reused_with_wrong_wall_clock():
 def test_only_incarnation_and_relayed_bundles_are_committed_before_frames_are_sent():
     mesh = Network("a", []).devices["a"].running
     for changes, are_first in (
-        (Changes(incarnation=3), True),
-        (Changes(relayed=[RelayedBundle(b"head", b"body", 0)]), True),
-        (Changes(passed={("a", 3): (1, 1)}, clock_bound=7), False),
+        (MeshChanges(incarnation=3), True),
+        (MeshChanges(relayed=[RelayedBundle(b"head", b"body", 0)]), True),
+        (MeshChanges(passed={("a", 3): (1, 1)}, clock_bound=7), False),
     ):
         mesh._state.changes = changes
         mesh.finish_bundles(0)

@@ -9,8 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flockmq_broker.mesh.limits import BODY_BYTES_MAX, COMPRESS_BYTES_MIN, COMPRESSION_RATIO_MAX
-from flockmq_broker.mesh.wire.bundle import BundleInvalid, Header, Message, decode_body, encode_body
-from flockmq_broker.mesh.wire.compression import CompressionInvalid, compress, decompress
+from flockmq_broker.mesh.wire.bundle import (
+    Header,
+    InvalidBundleError,
+    Message,
+    decode_body,
+    encode_body,
+)
+from flockmq_broker.mesh.wire.compression import DecompressionError, compress, decompress
 
 SIMILAR = b'{"kind":"stopped-vehicle","version":%d}'
 
@@ -75,7 +81,7 @@ def test_body_above_the_ratio_limit_is_not_compressed():
     ],
 )
 def test_invalid_compressed_body_is_rejected(data, reason):
-    with pytest.raises(CompressionInvalid, match=reason):
+    with pytest.raises(DecompressionError, match=reason):
         decompress(data)
 
 
@@ -83,12 +89,12 @@ def test_invalid_compressed_body_is_rejected(data, reason):
 def test_decompress_raises_only_its_own_error(block, length):
     try:
         assert len(decompress(with_length(length, block))) == length
-    except CompressionInvalid:
+    except DecompressionError:
         pass
 
 
 def test_body_that_does_not_decompress_makes_the_bundle_invalid():
-    with pytest.raises(BundleInvalid, match="damaged"):
+    with pytest.raises(InvalidBundleError, match="damaged"):
         decode_body(
             Header("a", 5, 1, 1, 1, 9, 0, 20, compressed=True), with_length(64, b"\xf0" * 16)
         )

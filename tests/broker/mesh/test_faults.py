@@ -5,7 +5,7 @@ import pytest
 from flockmq_broker.mesh.peer.outbox import FrameBuilder
 from sim.disk import Disk
 from sim.network import Network
-from sim.path import Conditions
+from sim.path import PathConditions
 from tests.broker.mesh.messages import new_payloads, numbered, publish_all
 
 YEAR_MS = 365 * 24 * 3600 * 1000
@@ -15,7 +15,7 @@ def publish_with_loss(network, count, **lost):
     """Publish messages 1 to `count` on a. For each neighbour in `lost`, those numbers do not reach it."""
     for number in range(1, count + 1):
         for name, numbers in lost.items():
-            conditions = Conditions(loss=1.0) if number in numbers else network.conditions
+            conditions = PathConditions(loss=1.0) if number in numbers else network.conditions
             network.path("a", name).conditions = conditions
         publish_all(network, "a", [b"%d" % number])
 
@@ -313,7 +313,9 @@ def test_gaps_that_were_requested_together_time_out_together():
     network.run(4_000)
     publish_all(network, "a", [b"past"], 500)
     for number in range(10):
-        network.path("a", "b").conditions = network.conditions if number % 2 else Conditions(loss=1)
+        network.path("a", "b").conditions = (
+            network.conditions if number % 2 else PathConditions(loss=1)
+        )
         network.publish("a", "t", b"%d" % number, qos=1)
         network.run(1)
     network.run(10)
@@ -331,7 +333,7 @@ def test_gap_is_not_given_up_before_slow_neighbours_have_answered():
     network.run(6_000)
     publish_all(network, "a", [b"past"], 2_000)
     network.partition([("a", "c"), ("c", "z")])
-    network.path("a", "z").conditions = Conditions(loss=1.0)
+    network.path("a", "z").conditions = PathConditions(loss=1.0)
     network.publish("a", "t", b"1", qos=1)
     network.path("a", "z").conditions = network.conditions
     publish_all(network, "a", [b"2", b"3"], 10)
@@ -353,7 +355,7 @@ def test_gap_is_given_up_although_a_neighbour_once_sent_a_bundle_behind_it():
     network.run(4_000)
     publish_all(network, "a", [b"past"], 500)
     network.partition([("c", "e")])
-    network.path("b", "c").conditions = Conditions(loss=1.0)
+    network.path("b", "c").conditions = PathConditions(loss=1.0)
     publish_all(network, "a", [b"1"], 3)
     network.path("b", "c").conditions = network.conditions
     publish_all(network, "a", [b"2"], 5)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flockmq_broker.mesh.events import MeshFull
+from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.limits import (
     CONGESTED_BYTES,
     CREDIT_BYTES,
@@ -15,7 +15,7 @@ from flockmq_broker.mesh.limits import (
 from flockmq_broker.mesh.peer.outbox import Credit
 from flockmq_broker.mesh.timers import DigestInterval
 from sim.network import Network
-from sim.path import Conditions
+from sim.path import PathConditions
 
 KEPT = {"qos": 1, "priority": 2}
 
@@ -35,7 +35,7 @@ def peer_of(network, name, other):
 
 def narrow(network, source, target, capacity_bytes):
     """Limit the bytes in flight on a path."""
-    conditions = Conditions(5, 5, capacity_bytes=capacity_bytes)
+    conditions = PathConditions(5, 5, capacity_bytes=capacity_bytes)
     network.devices[source].paths[target].conditions = conditions
 
 
@@ -43,7 +43,7 @@ def test_publisher_is_refused_while_its_neighbour_is_behind_and_can_continue_lat
     network = Network("ab", [("a", "b")])
     network.run(1_000)
     network.clog("a", "b", network.now_ns + 1_500_000_000)
-    with pytest.raises(MeshFull, match="behind; publish when it has caught up"):
+    with pytest.raises(MeshFullError, match="behind; publish when it has caught up"):
         fill(network, "a", 64 << 20)
     assert network.devices["a"].running.is_congested
     assert peer_of(network, "a", "b").outbox.dropped == 0
@@ -77,7 +77,7 @@ def test_relay_slows_down_the_publisher_while_its_neighbour_still_reads():
         try:
             network.publish("a", "t", bytes(50_000) + b"%08d" % accepted, **KEPT)
             accepted += 1
-        except MeshFull:
+        except MeshFullError:
             refused += 1
         network.run(2)
     assert refused
@@ -123,7 +123,7 @@ def test_queue_to_a_blocked_neighbour_is_limited_in_bytes():
     for _ in range(400):
         try:
             network.publish("a", "t", bytes(20_000), **KEPT)
-        except MeshFull:
+        except MeshFullError:
             pass
         queued_max = max(queued_max, peer_of(network, "a", "b").outbox.size_bytes)
         network.run(10)

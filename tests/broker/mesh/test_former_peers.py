@@ -5,10 +5,10 @@ import pytest
 from flockmq_broker.mesh.limits import FORMER_PEERS_MAX
 from flockmq_broker.mesh.peer.outbox import FrameBuilder
 from flockmq_broker.mesh.peer.peer import FormerPeers, Peer, PeerProgress
-from flockmq_broker.mesh.repair.vector import Vector
+from flockmq_broker.mesh.repair.vector import VersionVector
 from flockmq_broker.mesh.wire.control import Hello
 from sim.network import Network
-from sim.path import Conditions
+from sim.path import PathConditions
 
 STREAMS = 60
 
@@ -17,14 +17,14 @@ STREAMS = 60
 def digests_sent(monkeypatch):
     """Record (neighbour, whether it is full, number of entries) for each digest."""
     sent = []
-    original = Vector.digests
+    original = VersionVector.digests
 
     def digests(vector, peer, *arguments, **options):
         rows = original(vector, peer, *arguments, **options)
         sent.append((peer.name, rows[0].full, sum(len(row.entries) for row in rows)))
         return rows
 
-    monkeypatch.setattr(Vector, "digests", digests)
+    monkeypatch.setattr(VersionVector, "digests", digests)
     return sent
 
 
@@ -145,7 +145,7 @@ def test_inconsistent_digest_is_requested_again_until_one_is_consistent(digests_
     a, b = (network.devices[name].running for name in "ab")
     a._timers.next_digest_ns = b._timers.next_digest_ns = 1 << 62
     b._state.peers["a"].progress.hash ^= 1  # as if a digest had been lost
-    network.path("b", "a").conditions = Conditions(loss=1.0)
+    network.path("b", "a").conditions = PathConditions(loss=1.0)
     a._state.peers["b"].digest_due = True
     network.turn("a")
     network.run(100)
@@ -171,7 +171,7 @@ def test_lost_first_digest_is_requested():
     network.heal()
     a._timers.next_digest_ns = b._timers.next_digest_ns = 1 << 62
     network.run(4)  # both hellos are in flight
-    network.path("a", "b").conditions = Conditions(5, 0, loss=1.0)
+    network.path("a", "b").conditions = PathConditions(5, 0, loss=1.0)
     while not a._state.peers["b"].established:
         network.run(1)
     network.path("a", "b").conditions = network.conditions

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flockmq_broker.mesh.events import Changes, OwnBundle
+from flockmq_broker.mesh.events import MeshChanges, OwnBundle
 from sim.network import Network
 
 TRIANGLE = [("a", "b"), ("a", "c"), ("b", "c")]
@@ -116,7 +116,7 @@ def test_everything_is_stored_once_the_disk_can_be_written():
 def test_bundles_that_cannot_be_stored_are_limited_like_the_log(monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.events.LOG_BYTES_MAX", 1_000)
     bundles = [OwnBundle(3, (1, number), b"", bytes(300)) for number in range(1, 9)]
-    changes = Changes(own=bundles.copy())
+    changes = MeshChanges(own=bundles.copy())
     changes.drop_oldest_bundles()
     assert changes.own == bundles[-3:]
     changes.drop_oldest_bundles()

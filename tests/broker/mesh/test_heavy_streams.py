@@ -17,7 +17,7 @@ def chain(monkeypatch):
     network = Network(["a", "b", "c"], [("a", "b"), ("b", "c")])
     network.run(4_000)
     for name in "abc":
-        network.devices[name].running.set_all_there(are_there=True)
+        network.devices[name].running.set_all_devices_alive(are_alive=True)
     return network
 
 
@@ -43,7 +43,7 @@ def test_others_keep_only_a_share_of_what_all_have(chain):
 
 
 def test_all_is_kept_while_a_device_is_absent(chain):
-    chain.devices["b"].running.set_all_there(are_there=False)
+    chain.devices["b"].running.set_all_devices_alive(are_alive=False)
     flood(chain)
     assert held(chain, "b") > 4 * SHARE_BYTES
 

@@ -10,7 +10,7 @@ import pytest
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS, wall_ms_of
 from flockmq_broker.mesh.limits import MS, TOMBSTONE_MS
-from flockmq_broker.mesh.retained.horizon import Horizon, horizon_of
+from flockmq_broker.mesh.retained.horizon import TombstoneHorizon, horizon_of
 from flockmq_broker.mesh.state_machine import Mesh
 from sim.network import Network
 
@@ -344,28 +344,28 @@ def is_stale_at(horizon, clock, up_days=0):
 
 
 def test_staleness_depends_on_time_off_not_on_uptime():
-    assert not is_stale_at(Horizon(0, NOW - LONG, 0), NOW)
-    away = Horizon(0, NOW - LONG - HOUR, 0)
+    assert not is_stale_at(TombstoneHorizon(0, NOW - LONG, 0), NOW)
+    away = TombstoneHorizon(0, NOW - LONG - HOUR, 0)
     assert is_stale_at(away, NOW)
     assert is_stale_at(away, NOW + 9 * DAY, up_days=9)
     assert not is_stale_at(away, NOW + 11 * DAY, up_days=11)
-    recent = Horizon(0, NOW - DAY, 0)
+    recent = TombstoneHorizon(0, NOW - DAY, 0)
     assert not is_stale_at(recent, NOW + 12 * DAY, up_days=12)
 
 
 def test_staleness_is_computed_again_when_a_clock_from_1970_is_corrected():
-    away = Horizon(0, DAY, 0)
+    away = TombstoneHorizon(0, DAY, 0)
     assert not is_stale_at(away, DAY)
     assert is_stale_at(away, DAY + NOW)
 
 
 def test_time_in_a_new_fleet_counts_across_reboots():
-    new = Horizon(None, 0, 0)
+    new = TombstoneHorizon(None, 0, 0)
     assert is_stale_at(new, NOW)
     since = new.known_since
-    assert is_stale_at(Horizon(since, NOW + 4 * DAY, 0), NOW + 5 * DAY)
-    assert not is_stale_at(Horizon(since, NOW + 10 * DAY, 0), NOW + 11 * DAY)
-    slept = Horizon(since, NOW + 4 * DAY, 0)
+    assert is_stale_at(TombstoneHorizon(since, NOW + 4 * DAY, 0), NOW + 5 * DAY)
+    assert not is_stale_at(TombstoneHorizon(since, NOW + 10 * DAY, 0), NOW + 11 * DAY)
+    slept = TombstoneHorizon(since, NOW + 4 * DAY, 0)
     assert is_stale_at(slept, NOW + 15 * DAY)
     assert slept.known_since > since
 
@@ -387,7 +387,7 @@ def test_time_in_the_fleet_is_stored_once_for_each_change():
 
 
 def test_stale_device_settles_only_with_one_that_is_not_stale():
-    horizon = Horizon(None, 0, 0)
+    horizon = TombstoneHorizon(None, 0, 0)
     assert horizon.floor(NOW, 0) == 0
     horizon.agree(0, NOW)
     assert is_stale_at(horizon, NOW)

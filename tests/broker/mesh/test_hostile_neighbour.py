@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from flockmq_broker.mesh import limits
-from flockmq_broker.mesh.events import Restored
+from flockmq_broker.mesh.events import RestoredState
 from flockmq_broker.mesh.limits import (
     CLOCK_ADOPTED_MAX,
     CLOCK_MAX,
@@ -32,7 +32,7 @@ from flockmq_broker.mesh.wire.control import (
     Ping,
     decode_control,
 )
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from tests.broker.mesh.hostile_neighbour import KINDS, Driver, HostileNeighbour, containers
 from tests.broker.security.identity.fleet import Fleet
 
@@ -134,7 +134,7 @@ def test_memory_stays_bounded_under_hostile_records(small_limits, budget, only):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("strength", list(Strength))
+@pytest.mark.parametrize("strength", list(TagStrength))
 @pytest.mark.parametrize("only", [None, Header])
 @pytest.mark.interpreted
 def test_memory_stays_bounded_under_bundles_with_valid_tags(
@@ -161,7 +161,7 @@ def test_memory_stays_bounded_under_bundles_with_valid_tags(
     state = driver.mesh._state
     if only is Header:
         assert state.counters["tags_refused"] > 100
-        if strength is Strength.SIGNED:
+        if strength is TagStrength.SIGNED:
             assert {origin for origin, _ in (*state.fresh, *state.kept)} <= {"h"}
     assert {path: size for path, size in containers(state.certificate_requests) if size > 20} == {}
     assert {path: size for path, size in containers(driver.mesh) if size > 120} == {}
@@ -391,7 +391,7 @@ def test_thousand_reconnects_leak_nothing_and_lose_nothing():
 
 @pytest.mark.interpreted
 def test_unrequested_history_is_accepted_up_to_the_size_of_a_log(small_limits):
-    restored = Restored(2, passed={("o", 5): (1, 10_000)}, first_boot=False)
+    restored = RestoredState(2, passed={("o", 5): (1, 10_000)}, first_boot=False)
     driver = Driver(Random(1), restored)
     introduce(driver, "h")
     for number in range(1, 200):

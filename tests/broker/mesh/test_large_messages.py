@@ -4,14 +4,14 @@ import msgspec
 import pytest
 
 from flockmq_broker.mesh.clock import LARGE_MARK
-from flockmq_broker.mesh.events import MeshFull
+from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.limits import (
     LARGE_MESSAGE_BYTES_MAX,
     MESSAGE_BYTES_MAX,
     VALUE_REQUESTS_MAX,
 )
 from flockmq_broker.mesh.spread import log
-from flockmq_broker.mesh.wire.bundle import BundleInvalid, Message, MessageWithProperties
+from flockmq_broker.mesh.wire.bundle import InvalidBundleError, Message, MessageWithProperties
 from flockmq_broker.mesh.wire.pieces import (
     PIECES_MAX,
     PIECES_TOPIC,
@@ -20,7 +20,7 @@ from flockmq_broker.mesh.wire.pieces import (
     read_digest,
     read_piece,
 )
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from sim.network import Network
 from tests.broker.mesh.tagged_fleet import TaggedFleet
 
@@ -216,9 +216,9 @@ def test_messages_that_others_must_not_wait_behind_cannot_be_large():
     network = row()
     mesh, now_ns = network.devices["a"].running, network.now_ns
     for options in ({"priority": 1}, {"priority": 0}, {"to": "b", "lifetime_ms": 1_000}):
-        with pytest.raises(MeshFull, match="262144"):
+        with pytest.raises(MeshFullError, match="262144"):
             mesh.publish("t", LESS, now_ns, qos=1, **options)
-    with pytest.raises(MeshFull, match="1048576"):
+    with pytest.raises(MeshFullError, match="1048576"):
         mesh.publish("t", LARGE + b"x", now_ns)
     mesh.publish("local/t", LARGE, now_ns, local=True)
 
@@ -232,7 +232,7 @@ def test_unrequested_pieces_are_dropped():
     assert counter(network, "c", "pieces_unrequested") == PIECES_MAX
 
 
-@pytest.mark.parametrize("strength", list(Strength))
+@pytest.mark.parametrize("strength", list(TagStrength))
 def test_large_value_reaches_a_newcomer_of_a_fleet_with_identities(tmp_path, strength):
     network = TaggedFleet(tmp_path, strength).network
     network.publish("a", "t", LARGE, qos=1, retained=True)
@@ -248,7 +248,7 @@ def test_large_value_reaches_a_newcomer_of_a_fleet_with_identities(tmp_path, str
 
 
 def test_large_value_that_does_not_match_its_proof_is_refused(tmp_path):
-    network = TaggedFleet(tmp_path, Strength.SIGNED).network
+    network = TaggedFleet(tmp_path, TagStrength.SIGNED).network
     network.publish("a", "t", LARGE, qos=1, retained=True)
     network.run(2_000)
     network.kill("a")
@@ -263,7 +263,7 @@ def test_large_value_that_does_not_match_its_proof_is_refused(tmp_path):
 
 
 def test_wrong_value_is_not_requested_again_at_once_and_does_not_hold_up_others(tmp_path):
-    network = TaggedFleet(tmp_path, Strength.SIGNED).network
+    network = TaggedFleet(tmp_path, TagStrength.SIGNED).network
     for topic in "tu":
         network.publish("a", topic, LARGE, qos=1, retained=True)
         network.run(1_000)
@@ -299,8 +299,8 @@ def test_pieces_join_only_to_the_message_that_was_cut():
         [read_piece(payload) for payload in cut(Message(1, 6, 0, 0, "t", LARGE))],
     ]
     for some in invalid:
-        with pytest.raises(BundleInvalid):
+        with pytest.raises(InvalidBundleError):
             join(some)
     for payload in (b"", b"\0\0\0\1", b"\0\1\0\1x", b"\0\0\0\xffx"):
-        with pytest.raises(BundleInvalid):
+        with pytest.raises(InvalidBundleError):
             read_piece(payload)

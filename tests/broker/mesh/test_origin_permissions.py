@@ -5,11 +5,11 @@ import json
 import pytest
 
 from flockmq_broker.mesh.wire.control import Entries, Proofs
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.topics.contract import place
 from tests.broker.mesh.tagged_fleet import CONTROL, TaggedFleet
 
-BOTH = pytest.mark.parametrize("strength", list(Strength))
+BOTH = pytest.mark.parametrize("strength", list(TagStrength))
 
 OWN = "flock/v1/town/obstacle/a/car"
 OF_B = "flock/v1/town/obstacle/b/car"
@@ -74,7 +74,7 @@ def test_only_the_origin_that_signed_forbidden_messages_loses_its_link(tmp_path,
         fleet.network.turn("a")
         fleet.network.run(20)
     closed = [fleet.counter("links_closed", name) for name in "rb"]
-    assert closed == ([1, 0] if strength is Strength.SIGNED else [0, 0])
+    assert closed == ([1, 0] if strength is TagStrength.SIGNED else [0, 0])
     assert not fleet.violations("b")
     fleet.network.run(3_000)
     publish(fleet, "a", OWN, b"own")

@@ -9,10 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flockmq_broker.mesh.limits import PACKED_BODY_BYTES_MAX
-from flockmq_broker.mesh.spread.log import Stored
+from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import Header, Message, encode_body, encode_header, is_packable
-from flockmq_broker.mesh.wire.frame import FrameInvalid
+from flockmq_broker.mesh.wire.frame import InvalidFrameError
 from flockmq_broker.mesh.wire.packing import pack, unpack
 from sim.graphs import names, random_graph
 from sim.network import Network
@@ -40,7 +40,7 @@ def bundle(count, tag=b"", to="", topic=TOPIC):
 @pytest.mark.parametrize("count", [1, 3])
 def test_receiver_gets_the_same_bytes(tag, to, count):
     header, head, body = bundle(count, tag, to)
-    packed = Stored(header, head, body, None, 0).packed()
+    packed = EncodedBundle(header, head, body, None, 0).packed()
     assert len(b"".join(packed)) < 0.7 * len(head + body)
     kind = frame.UNICAST if to else frame.BUNDLE
     plain = frame.encode_bundle(head, body, 9, 2, kind)
@@ -49,7 +49,7 @@ def test_receiver_gets_the_same_bytes(tag, to, count):
 
 
 def test_long_bundles_and_those_of_programs_are_not_packed():
-    assert Stored(*bundle(40), None, 0).packed() is None
+    assert EncodedBundle(*bundle(40), None, 0).packed() is None
     assert not is_packable(bundle(2, topic="home/lamp/%d")[2])
 
 
@@ -65,7 +65,7 @@ def test_damaged_record_is_a_bad_frame(at, damage):
     try:
         kind, data = unpack(record[:at] + damage + record[at + len(damage) :])
         frame.decode_bundle(data, kind)
-    except FrameInvalid:
+    except InvalidFrameError:
         pass
 
 
@@ -73,7 +73,7 @@ def test_long_body_is_refused_before_it_is_unpacked():
     record = packed_record()
     at = frame.BUNDLE_FIELDS.size + 28
     length = (PACKED_BODY_BYTES_MAX + 1).to_bytes(4, "big")
-    with pytest.raises(FrameInvalid, match="2049 bytes"):
+    with pytest.raises(InvalidFrameError, match="2049 bytes"):
         unpack(record[:at] + length + record[at + 4 :])
 
 

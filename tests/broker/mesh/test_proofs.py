@@ -2,14 +2,14 @@
 
 import pytest
 
-from flockmq_broker.mesh.retained.retained_map import Entry, Proof, RetainedMap
+from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry, RetainedMap
 from flockmq_broker.mesh.wire.bundle import Message, encode_body
 from flockmq_broker.mesh.wire.control import Entries, Proofs
 from flockmq_broker.mesh.wire.tags import with_tag
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from tests.broker.mesh.tagged_fleet import CONTROL, TaggedFleet
 
-BOTH = pytest.mark.parametrize("strength", list(Strength))
+BOTH = pytest.mark.parametrize("strength", list(TagStrength))
 
 
 @pytest.fixture
@@ -125,7 +125,7 @@ def test_proof_waits_for_the_certificate_of_its_origin(fleet):
 
 @pytest.fixture
 def signed_fleet(tmp_path):
-    return TaggedFleet(tmp_path, Strength.SIGNED)
+    return TaggedFleet(tmp_path, TagStrength.SIGNED)
 
 
 def test_unproven_value_is_dropped_if_everything_is_signed(signed_fleet):
@@ -149,7 +149,7 @@ def test_relay_cannot_forge_a_proof_if_everything_is_signed(signed_fleet, by):
     signed_fleet.network.publish("a", "t", b"x", qos=1)
     signed_fleet.network.publish("r", "t", b"y", qos=1)
     signed_fleet.network.run(200)
-    strength = Strength.SIGNED if by == "relay" else Strength.MAC
+    strength = TagStrength.SIGNED if by == "relay" else TagStrength.MAC
     authenticator = signed_fleet.make_authenticator("r", strength)
     stored = signed_fleet.newest_bundle()
     forged = signed_fleet.forge(stored, b"9", authenticator, topic="any", retained=True)
@@ -176,7 +176,7 @@ def test_values_published_in_one_turn_have_separate_proofs(tmp_path, strength, q
     assert not fleet.violations()
     held = fleet.mesh().retained
     proofs = [held.proof(topic) for topic in values]
-    if strength is Strength.MAC:
+    if strength is TagStrength.MAC:
         assert proofs == [None] * 300
     else:
         assert max(len(proof.head) + len(proof.body) for proof in proofs) < 300
@@ -223,16 +223,16 @@ def test_stored_proofs_are_limited_in_bytes(monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.retained.retained_map.PROOFS_BYTES_MAX", 100)
     held, control = RetainedMap(), "flock/v1/s/certificate/a"
     for number in range(20):
-        held.merge(f"t{number}", Entry(0, 1, "a", b"x", 1))
+        held.merge(f"t{number}", RetainedEntry(0, 1, "a", b"x", 1))
         assert held.prove(f"t{number}", (0, 1, "a"), Proof(b"0123456789", b"0123456789"))
         assert not held.prove(f"t{number}", (0, 2, "a"), Proof(b"", b""))
     assert [number for number in range(20) if held.proof(f"t{number}")] == [15, 16, 17, 18, 19]
-    held.merge("t19", Entry(0, 2, "a", b"y", 1))
+    held.merge("t19", RetainedEntry(0, 2, "a", b"y", 1))
     held.drop("t18")
     assert [number for number in range(20) if held.proof(f"t{number}")] == [15, 16, 17]
-    held.merge(control, Entry(0, 1, "a", b"x", 1))
+    held.merge(control, RetainedEntry(0, 1, "a", b"x", 1))
     assert held.prove(control, (0, 1, "a"), Proof(bytes(50), bytes(50)))
-    held.merge("t20", Entry(0, 1, "a", b"x", 1))
+    held.merge("t20", RetainedEntry(0, 1, "a", b"x", 1))
     assert held.prove("t20", (0, 1, "a"), Proof(bytes(50), bytes(50)))
     assert held.proof(control) is not None
     assert held._proofs[1].size_bytes == 100

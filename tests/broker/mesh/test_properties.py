@@ -3,7 +3,7 @@
 import pytest
 
 from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from sim.network import Network
 from tests.broker.mesh.tagged_fleet import TaggedFleet
 
@@ -106,10 +106,10 @@ def delivered(network, name):
 
 @pytest.fixture
 def signed(tmp_path):
-    return TaggedFleet(tmp_path, Strength.SIGNED)
+    return TaggedFleet(tmp_path, TagStrength.SIGNED)
 
 
-@pytest.mark.parametrize("strength", list(Strength))
+@pytest.mark.parametrize("strength", list(TagStrength))
 def test_value_that_a_device_has_missed_is_delivered_with_its_age_or_not_at_all(tmp_path, strength):
     fleet = TaggedFleet(tmp_path, strength)
     network = fleet.network
@@ -153,7 +153,7 @@ def test_signed_value_that_expires_reaches_a_device_that_has_missed_it(signed):
     assert value(network, "b") == value(network, "r") == (b"", b"")
 
 
-@pytest.mark.parametrize("strength", list(Strength))
+@pytest.mark.parametrize("strength", list(TagStrength))
 def test_value_keeps_properties_and_lifetime_when_its_clock_is_corrected(tmp_path, strength):
     fleet = TaggedFleet(tmp_path, strength)
     network = fleet.network

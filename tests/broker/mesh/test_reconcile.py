@@ -5,14 +5,14 @@ from collections import Counter
 import pytest
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
-from flockmq_broker.mesh.retained.retained_map import Entry
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry
 from sim.network import WALL_MS, Network
 
 NOW = WALL_MS << LOGICAL_BITS
 
 
 def value(number, payload=b"12.5", *, clock=0, origin="a"):
-    return Entry(0, NOW + clock + number, origin, payload, 1)
+    return RetainedEntry(0, NOW + clock + number, origin, payload, 1)
 
 
 def store_entries(network, name, entries):

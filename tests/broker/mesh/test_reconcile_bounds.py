@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from flockmq_broker.mesh.events import CloseLink, ProtocolViolation, Restored
+from flockmq_broker.mesh.events import CloseLink, ProtocolViolation, RestoredState
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
     MS,
@@ -12,7 +12,7 @@ from flockmq_broker.mesh.limits import (
     RECONCILE_WORK_MAX,
     RECONCILE_WORK_MS,
 )
-from flockmq_broker.mesh.retained.retained_map import Entry
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.control import (
@@ -35,8 +35,8 @@ CLOCK = WALL_MS << 16
 
 def mesh_with_neighbour(count=0):
     """Return a mesh with `count` retained values that has received hello and digest of its neighbour h."""
-    retained = {f"r/{n}": Entry(0, CLOCK + n, "o", b"v", 1) for n in range(count)}
-    restored = Restored(2, CLOCK, 0, retained=retained, first_boot=False)
+    retained = {f"r/{n}": RetainedEntry(0, CLOCK + n, "o", b"v", 1) for n in range(count)}
+    restored = RestoredState(2, CLOCK, 0, retained=retained, first_boot=False)
     mesh = Mesh("a", Random(1), now_ns=NOW_NS, wall_ms=WALL_MS, restored=restored)
     mesh.link_up("h", NOW_NS)
     receive(mesh, Hello(1, "h", 1, 0, CLOCK, True))
@@ -199,7 +199,7 @@ def test_older_value_from_neighbour_does_not_cancel_sending_the_newer_one():
 
 def test_list_is_judged_by_the_floor_that_it_contains():
     mesh = mesh_with_neighbour(0)
-    old = Entry(0, CLOCK - (20 * 24 * 3600 * 1000 << 16), "o", b"v", 1)
+    old = RetainedEntry(0, CLOCK - (20 * 24 * 3600 * 1000 << 16), "o", b"v", 1)
     mesh.retained.merge("old", old)
     receive(mesh, Digest(True, True, False, 0, 0, CLOCK, []))
     receive(mesh, Ranges(0, [], [(0, 0, [])]))

@@ -1,9 +1,9 @@
-"""`Replaced` events: what a device knows of a guarded topic's value when another device replaces it."""
+"""`ValueReplaced` events: what a device knows of a guarded topic's value when another device replaces it."""
 
 import pytest
 
 from flockmq_broker.mesh.clock import LARGE_MARK
-from flockmq_broker.mesh.events import Replaced
+from flockmq_broker.mesh.events import ValueReplaced
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.bundle import Message
 from tests.broker.mesh.graph import Graph
@@ -27,7 +27,9 @@ def replaced(graph):
         event = mesh.events.popleft()
         events.append(event)
     return [
-        event for event in events if isinstance(event, Replaced) and event.payload == b"offline"
+        event
+        for event in events
+        if isinstance(event, ValueReplaced) and event.payload == b"offline"
     ]
 
 

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flockmq_broker.mesh.retained.retained_map import Entry, RetainedMap
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
 from flockmq_broker.mesh.wire.hashes import text_hash
 
 versions = st.tuples(st.integers(0, 2), st.integers(1, 5), st.sampled_from("ab"))
@@ -14,7 +14,7 @@ def entry(version, topic=""):
     rank, clock, origin = version
     # Equal versions must have equal values.
     payload = b"" if clock % 3 == 0 else f"{topic}{version}".encode()
-    return Entry(rank, clock, origin, payload, 1)
+    return RetainedEntry(rank, clock, origin, payload, 1)
 
 
 writes = st.lists(st.tuples(st.sampled_from(["x", "y", "z"]), versions), max_size=12)
@@ -76,7 +76,7 @@ def test_counters_and_hash_match_the_entries(rows, dropped):
 
 def test_tombstones_below_the_floor_are_removed_and_not_accepted_again():
     held = RetainedMap()
-    old, value = Entry(0, 7, "a", b"", 1), Entry(0, 7, "a", b"v", 1)
+    old, value = RetainedEntry(0, 7, "a", b"", 1), RetainedEntry(0, 7, "a", b"v", 1)
     held.merge("gone", old)
     held.merge("here", value)
     assert held.purge(7) == []
@@ -92,7 +92,7 @@ def test_tombstones_below_the_floor_are_removed_and_not_accepted_again():
 def test_topics_with_the_same_hash_do_not_break_the_map(monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.retained.retained_map.text_hash", lambda topic: 5)
     one, other = RetainedMap(), RetainedMap()
-    rows = [("x", Entry(0, 3, "a", b"x", 1)), ("y", Entry(0, 4, "a", b"y", 1))]
+    rows = [("x", RetainedEntry(0, 3, "a", b"x", 1)), ("y", RetainedEntry(0, 4, "a", b"y", 1))]
     for topic, value in rows:
         one.merge(topic, value)
     for topic, value in reversed(rows):
@@ -112,7 +112,7 @@ def test_map_over_its_limit_evicts_oldest_tombstones_then_oldest_values(rows):
         patch.setattr("flockmq_broker.mesh.retained.retained_map.TOMBSTONES_MIN", 0)
         held, expected = RetainedMap(), {}
         for number, clock, alive in rows:
-            topic, value = f"t{number}", Entry(0, clock, f"{number}", b"v" * alive, 1)
+            topic, value = f"t{number}", RetainedEntry(0, clock, f"{number}", b"v" * alive, 1)
             held.merge(topic, value)
             if topic not in expected or expected[topic].version < value.version:
                 expected[topic] = value

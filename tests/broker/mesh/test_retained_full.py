@@ -1,12 +1,11 @@
-"""A full retained map: which topics still have room, and what is evicted when two full maps merge."""
+"""A full retained map: which topics still have quotas, and what is evicted when two full maps merge."""
 
 import pytest
 
 from flockmq_broker.mesh import limits
-from flockmq_broker.mesh.retained import capacity as room
-from flockmq_broker.mesh.retained import retained_map
-from flockmq_broker.mesh.retained.capacity import CONTROL, OWN, PROGRAMS, share_of
-from flockmq_broker.mesh.retained.retained_map import Entry, RetainedMap
+from flockmq_broker.mesh.retained import quotas, retained_map
+from flockmq_broker.mesh.retained.quotas import CONTROL, OWN, PROGRAMS, share_of
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
 from flockmq_broker.topics.contract import TABLE, Priority
 
 TOPICS = {
@@ -39,7 +38,7 @@ def small_limits(monkeypatch):
 def put(held, share, names, payload=b"v", clock=5):
     """Merge topics of a share, each with a newer clock than the one before."""
     for later, name in enumerate(names):
-        held.merge(TOPICS[share].format(name), Entry(0, clock + later, "o", payload, 1))
+        held.merge(TOPICS[share].format(name), RetainedEntry(0, clock + later, "o", payload, 1))
 
 
 def has_room(held, share, name="new", payload=b"v"):
@@ -149,15 +148,15 @@ def test_programs_of_one_device_leave_room_for_those_of_others():
         topic = f"door/{number}"
         if not held.has_room(topic, picture, writer="a"):
             break
-        held.merge(topic, Entry(0, 5 + number, "a", picture, 1))
+        held.merge(topic, RetainedEntry(0, 5 + number, "a", picture, 1))
     assert number == limits.RETAINED_WRITER_BYTES_MAX // 250_707
     assert not held.has_room("door/0", picture + bytes(250_000), writer="a")
     assert held.has_room("door/0", picture[1:], writer="a"), "a value that is no longer"
     assert held.has_room("flockmq", b"small", writer="a")
     assert held.has_room("hall", picture, writer="b")
     assert held.has_room("hall", picture), "nobody else has to keep it"
-    held.merge("door/0", Entry(0, 999, "a", b"", 1))
-    held.merge("door/1", Entry(0, 999, "b", picture, 1))
+    held.merge("door/0", RetainedEntry(0, 999, "a", b"", 1))
+    held.merge("door/1", RetainedEntry(0, 999, "b", picture, 1))
     assert held.has_room("hall", picture, writer="a"), "others were deleted, or have another writer"
 
 

@@ -15,8 +15,8 @@ from flockmq_broker.mesh.limits import (
 from flockmq_broker.mesh.peer import outbox as outbox_module
 from flockmq_broker.mesh.peer.outbox import Outbox
 from flockmq_broker.mesh.spread import log as log_module
-from flockmq_broker.mesh.spread.log import Log, Stored
-from flockmq_broker.mesh.spread.streams import FreshStream, KeptStream, Verdict
+from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
+from flockmq_broker.mesh.spread.streams import AcceptResult, BestEffortStream, ReliableStream
 from flockmq_broker.mesh.wire.bundle import Header, encode_header, lane_of
 
 KEPT, FRESH = lane_of(2, kept=True), lane_of(3, kept=False)
@@ -27,7 +27,7 @@ def stored(incarnation, sequence, *, lane=KEPT, closes=None, size=10, expires_ns
     header = Header(
         "o", lane, incarnation, sequence, 1, 5, lifetime_ms, size, closes, topics=topics
     )
-    return Stored(header, encode_header(header), bytes(size), expires_ns, 0)
+    return EncodedBundle(header, encode_header(header), bytes(size), expires_ns, 0)
 
 
 def chain(lengths):
@@ -48,11 +48,11 @@ def test_kept_stream_passes_every_bundle_once_and_in_order(lengths, random):
     rows = chain(lengths)
     arriving = rows * 2
     random.shuffle(arriving)
-    stream, passed = KeptStream(), []
+    stream, passed = ReliableStream(), []
     for bundle in arriving:
         if not stream.knows(bundle.header.position):
             verdict, next_ones = stream.accept(bundle)
-            assert verdict is Verdict.NEW
+            assert verdict is AcceptResult.NEW
             passed += next_ones
     assert passed == rows
     assert stream.position == rows[-1].header.position
@@ -61,8 +61,8 @@ def test_kept_stream_passes_every_bundle_once_and_in_order(lengths, random):
 
 
 def test_kept_stream_accepts_history_once_without_moving():
-    stream = KeptStream((1, 3), rebuild=True)
-    assert stream.accept(stored(1, 2)) == (Verdict.REBUILD, [])
+    stream = ReliableStream((1, 3), rebuild=True)
+    assert stream.accept(stored(1, 2)) == (AcceptResult.REBUILD, [])
     assert stream.knows((1, 2))
     assert not stream.knows((1, 1))
     assert stream.position == (1, 3)
@@ -71,17 +71,17 @@ def test_kept_stream_accepts_history_once_without_moving():
 
 
 def test_full_kept_stream_prefers_the_nearest_bundles():
-    stream = KeptStream()
+    stream = ReliableStream()
     for sequence in range(WAITING_BUNDLES_MAX, 0, -1):
         stream.accept(stored(1, sequence + 2))
-    assert stream.accept(stored(1, WAITING_BUNDLES_MAX + 5)) == (Verdict.FULL, [])
-    assert stream.accept(stored(1, 2)) == (Verdict.NEW, [])
+    assert stream.accept(stored(1, WAITING_BUNDLES_MAX + 5)) == (AcceptResult.FULL, [])
+    assert stream.accept(stored(1, 2)) == (AcceptResult.NEW, [])
     assert len(stream.waiting) == WAITING_BUNDLES_MAX
     assert (1, WAITING_BUNDLES_MAX + 2) not in stream.waiting
 
 
 def test_jump_stops_before_waiting_bundles():
-    stream = KeptStream((1, 1))
+    stream = ReliableStream((1, 1))
     stream.accept(stored(1, 5))
     assert stream.jump((1, 9)) == (1, 4)
     assert [bundle.header.sequence for bundle in stream.advance()] == [5]
@@ -89,7 +89,7 @@ def test_jump_stops_before_waiting_bundles():
 
 @given(st.lists(st.tuples(st.integers(1, 3), st.integers(1, 3_000)), max_size=60))
 def test_fresh_stream_accepts_each_sequence_once_within_its_window(rows):
-    stream, seen, newest, incarnation = FreshStream(), set(), 0, 0
+    stream, seen, newest, incarnation = BestEffortStream(), set(), 0, 0
     for inc, sequence in rows:
         if inc > incarnation:
             seen, newest, incarnation = set(), 0, inc
@@ -111,7 +111,7 @@ def test_fresh_stream_accepts_each_sequence_once_within_its_window(rows):
 )
 @pytest.mark.interpreted
 def test_log_evicts_the_oldest_and_reports_its_floor(sequences, after, upto, bound):
-    log = Log()
+    log = BundleLog()
     limit, log_module.LOG_BUNDLES_MAX = log_module.LOG_BUNDLES_MAX, bound
     try:
         for sequence in sequences:
@@ -129,7 +129,7 @@ def test_log_evicts_the_oldest_and_reports_its_floor(sequences, after, upto, bou
 
 
 def test_expired_bundle_keeps_only_its_header():
-    log = Log()
+    log = BundleLog()
     short, long = stored(1, 1, expires_ns=5), stored(1, 2, expires_ns=3 * HOUSEKEEPING_MS * MS)
     log.add(short)
     log.add(long)
@@ -147,7 +147,7 @@ def add_expired(log, begin, end):
     """Add bundles with the sequences from `begin` to `end` - 1, and let each expire at once."""
     for sequence in range(begin, end):
         header = Header("o", KEPT, 300, sequence, 1, 1 << 50, 1_000, 300, tag=bytes(52))
-        log.add(Stored(header, encode_header(header), bytes(300), MS, 0))
+        log.add(EncodedBundle(header, encode_header(header), bytes(300), MS, 0))
         log.expire(HOUSEKEEPING_MS * MS)
 
 
@@ -156,7 +156,7 @@ def test_full_log_of_expired_bundles_takes_little_more_than_their_headers(
     monkeypatch,
 ):
     """A full log consists mostly of such bundles, so this determines the memory of a device."""
-    bundles, log = 1_000, Log()
+    bundles, log = 1_000, BundleLog()
     monkeypatch.setattr(log_module, "LOG_BUNDLES_MAX", bundles)
     tracemalloc.start()
     try:
@@ -171,7 +171,7 @@ def test_full_log_of_expired_bundles_takes_little_more_than_their_headers(
 
 
 def test_older_bundles_lower_the_floor_as_far_as_they_are_contiguous():
-    log = Log()
+    log = BundleLog()
     log.floors["o", KEPT] = (1, 5)
     for sequence in (2, 4, 5):
         log.add(stored(1, sequence))

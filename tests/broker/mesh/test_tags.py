@@ -10,12 +10,12 @@ from flockmq_broker.mesh.wire.tags import with_tag
 from flockmq_broker.security.identity.limits import DAY_MS, GRACE_DAYS, LIFE_DAYS
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.signing.bundle_tags import BundleAuthenticator
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from sim.network import WALL_MS, Network
 from tests.broker.mesh.tagged_fleet import CONTROL, TaggedFleet
 from tests.broker.security.identity.fleet import Fleet
 
-BOTH = pytest.mark.parametrize("strength", list(Strength))
+BOTH = pytest.mark.parametrize("strength", list(TagStrength))
 
 
 @pytest.fixture
@@ -49,13 +49,13 @@ def test_valid_bundles_arrive_on_every_lane_without_violations(tmp_path, strengt
 
 def test_control_lane_is_always_signed_and_others_as_configured(tmp_path):
     kinds = {}
-    for strength in Strength:
+    for strength in TagStrength:
         fleet = TaggedFleet(tmp_path / strength.value, strength)
         fleet.network.publish("a", "t", b"x", qos=1)
         fleet.network.publish("a", CONTROL, b"x", qos=1, priority=0)
         fleet.network.run(200)
         kinds[strength] = [fleet.newest_bundle(lane=lane).header.tag_kind for lane in (5, 1)]
-    assert kinds == {Strength.MAC: [1, 2], Strength.SIGNED: [2, 2]}
+    assert kinds == {TagStrength.MAC: [1, 2], TagStrength.SIGNED: [2, 2]}
 
 
 @BOTH
@@ -141,13 +141,15 @@ def test_mac_does_not_stop_a_relay_from_forging_ordinary_messages(fleet):
 
 
 def test_relay_cannot_forge_messages_if_everything_is_signed(tmp_path):
-    fleet = TaggedFleet(tmp_path, Strength.SIGNED)
+    fleet = TaggedFleet(tmp_path, TagStrength.SIGNED)
     fleet.network.publish("a", "t", b"true", qos=1)
     fleet.network.publish("r", "t", b"own", qos=1)
     fleet.network.run(200)
     fleet.send_bundle(*fleet.forge(fleet.newest_bundle(), b"forged", fleet.authenticators["r"]))
     fleet.send_bundle(
-        *fleet.forge(fleet.newest_bundle(), b"forged", fleet.make_authenticator("r", Strength.MAC))
+        *fleet.forge(
+            fleet.newest_bundle(), b"forged", fleet.make_authenticator("r", TagStrength.MAC)
+        )
     )
     fleet.network.run(2_000)
     assert sorted(fleet.network.payloads("b")) == [b"own", b"true"]
@@ -201,7 +203,7 @@ def test_missing_certificate_is_requested_and_the_waiting_bundle_delivered(fleet
 
 
 def test_certificate_of_another_fleet_is_rejected(fleet, tmp_path):
-    foreign = foreign_authenticator(tmp_path, "town", Strength.SIGNED)
+    foreign = foreign_authenticator(tmp_path, "town", TagStrength.SIGNED)
     fleet.network.publish("a", "t", b"true", qos=1)
     fleet.network.run(200)
     fleet.send_bundle(*fleet.forge(fleet.newest_bundle(), b"forged", foreign, lane=1, sequence=1))
@@ -218,7 +220,7 @@ def test_unrequested_certificates_are_ignored(fleet):
 
 
 def test_number_of_bundles_that_wait_for_certificates_is_limited(fleet, tmp_path):
-    foreign = foreign_authenticator(tmp_path, "other", Strength.SIGNED)
+    foreign = foreign_authenticator(tmp_path, "other", TagStrength.SIGNED)
     fleet.network.publish("a", "t", b"true", qos=1)
     fleet.network.run(200)
     for number in range(PARKED_RECORDS_MAX + 10):
@@ -233,7 +235,7 @@ def test_number_of_bundles_that_wait_for_certificates_is_limited(fleet, tmp_path
 def test_only_device_identity_can_sign_bundles(tmp_path, role):
     folder = Fleet(tmp_path).join("v", role)
     with pytest.raises(ValueError, match=role):
-        BundleAuthenticator(folder, "town", "v", frozenset, Strength.SIGNED, int)
+        BundleAuthenticator(folder, "town", "v", frozenset, TagStrength.SIGNED, int)
 
 
 # Replay.
@@ -362,10 +364,10 @@ def test_bundle_stamped_after_its_certificate_expired_is_refused(fleet):
 
 
 def test_stored_bundles_are_tagged_again_when_the_fleet_starts_signing(tmp_path):
-    fleet = TaggedFleet(tmp_path, Strength.MAC)
+    fleet = TaggedFleet(tmp_path, TagStrength.MAC)
     fleet.network.partition([("a", "r")])
     fleet.network.publish("a", "t", b"under the key", qos=1)
-    fleet.strength = Strength.SIGNED
+    fleet.strength = TagStrength.SIGNED
     for name in "arb":
         fleet.network.kill(name)
         fleet.network.boot(name)
@@ -384,7 +386,7 @@ def test_stored_bundles_without_tags_are_tagged_when_the_device_gets_an_identity
     has_identity = False
 
     def make_authenticator(name):
-        return fleet.seals(name, Strength.MAC) if has_identity else None
+        return fleet.seals(name, TagStrength.MAC) if has_identity else None
 
     network = Network("ab", [("a", "b")], make_authenticator=make_authenticator)
     network.partition([("a", "b")])

@@ -110,7 +110,7 @@ def test_device_that_stops_makes_no_pauses():
     network = row()
     mesh = network.devices["a"].running
     mesh.publish("t", LARGE, network.now_ns, qos=1)
-    mesh.hurry()
+    mesh.stop_pacing()
     turns = 1
     while mesh.finish_bundles(network.now_ns, turns):
         turns += 1

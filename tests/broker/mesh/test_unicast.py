@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from flockmq_broker.mesh.events import Undelivered
+from flockmq_broker.mesh.events import UndeliveredMessage
 from flockmq_broker.mesh.limits import (
     DUPLICATE_WINDOW,
     MESSAGE_BYTES_MAX,
@@ -16,7 +16,7 @@ from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.control import NoRoute
 from sim.graphs import line, ring
 from sim.network import Network
-from sim.path import Conditions
+from sim.path import PathConditions
 from tests.broker.mesh.unicast import (
     answers,
     counter,
@@ -192,7 +192,9 @@ def test_unknown_destination_is_unreachable_at_the_deadline():
     network.run(1_400)
     assert network.devices["a"].undelivered == []
     network.run(200)
-    assert network.devices["a"].undelivered == [Undelivered("nobody", "t", clock, "unreachable")]
+    assert network.devices["a"].undelivered == [
+        UndeliveredMessage("nobody", "t", clock, "unreachable")
+    ]
     assert counter(network, "a", "unicast_unreachable") == 1
     assert in_flight(network, "a") == 0
 
@@ -235,7 +237,7 @@ def test_destination_that_does_not_answer_is_reported_as_unanswered():
 
 def test_late_message_is_not_delivered_and_reported_as_expired():
     network = network_with_routes("ab", line("ab"), latency_ms=(20, 20))
-    network.path("a", "b").conditions = Conditions(1, 0, loss=1.0)
+    network.path("a", "b").conditions = PathConditions(1, 0, loss=1.0)
     send_unicast(network, "a", "b", b"x", deadline_ms=50)
     mesh = network.devices["a"].mesh
     (flight,) = mesh._state.flights._destinations["b"].flights.values()

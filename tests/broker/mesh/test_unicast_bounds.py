@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from flockmq_broker.mesh.events import Deliver, MeshFull, ProtocolViolation
+from flockmq_broker.mesh.events import DeliveryEvent, MeshFullError, ProtocolViolation
 from flockmq_broker.mesh.limits import (
     DUPLICATE_WINDOW,
     MS,
@@ -58,7 +58,7 @@ def test_limit_of_bundles_in_flight_applies_per_destination():
     for _ in range(UNICAST_FLIGHTS_MAX):
         mesh.publish("t", b"", 0, lifetime_ms=1_000, to="c")
         mesh.finish_bundles(0)
-    with pytest.raises(MeshFull, match="messages to c are unacknowledged"):
+    with pytest.raises(MeshFullError, match="messages to c are unacknowledged"):
         mesh.publish("t", b"", 0, lifetime_ms=1_000, to="c")
     mesh.publish("t", b"", 0, lifetime_ms=1_000, to="d")
     mesh.finish_bundles(0)
@@ -78,7 +78,7 @@ def test_limit_of_bytes_in_flight_refuses_messages_and_leaves_no_state():
             for to in destinations:
                 mesh.publish("t", bytes(100_000), 0, lifetime_ms=1_000, to=to)
                 taken += 100_000
-        except MeshFull:
+        except MeshFullError:
             pass
         return taken
 
@@ -110,7 +110,7 @@ def test_numbers_in_flight_stay_within_the_duplicate_window():
         mesh.finish_bundles(0)
         receive_records(mesh, "b", encode_control(Ack("a", 1, "b", number, expired=False, hops=1)))
     assert mesh.statistics().flights == 1
-    with pytest.raises(MeshFull, match="messages to b are unacknowledged"):
+    with pytest.raises(MeshFullError, match="messages to b are unacknowledged"):
         mesh.publish("t", b"", 0, lifetime_ms=1_000, to="b")
 
 
@@ -198,7 +198,7 @@ def test_damaged_body_is_not_acknowledged_and_the_next_copy_is_accepted():
     assert len(events(mesh, ProtocolViolation)) == 1
     assert answers(mesh, "b") == []
     receive_records(mesh, "b", unicast_record("o", "a", 1))
-    assert len(events(mesh, Deliver)) == 1
+    assert len(events(mesh, DeliveryEvent)) == 1
     assert [answer.expired for answer in answers(mesh, "b")] == [False]
 
 
@@ -209,7 +209,7 @@ def test_bundle_with_this_device_as_origin_is_returned():
             mesh, "b", unicast_record("a", "c", number + 1), unicast_record("a", "a", number + 1)
         )
     assert mesh.statistics().counters["unicast_looped"] == 200
-    assert events(mesh, Deliver) == []
+    assert events(mesh, DeliveryEvent) == []
     assert answers(mesh, "c") == []
     assert {answer.retry for answer in answers(mesh, "b")} == {False}
 

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from flockmq_broker.mesh.state_machine import Mesh
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.storage.store.state_store import Store
 from sim.network import WALL_MS, Network
 from tests.broker.security.identity.fleet import Fleet
@@ -27,7 +27,7 @@ WRONG = [
     -YEARS_50_MS,
     -WALL_MS,
 ]
-TAGS = [None, Strength.MAC, Strength.SIGNED]
+TAGS = [None, TagStrength.MAC, TagStrength.SIGNED]
 LARGE = bytes(300_000)
 
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from flockmq_broker.mqtt.user_properties.alert import Mark, read_mark
+from flockmq_broker.mqtt.user_properties.alert import AlertMark, read_mark
 
-MARK = Mark("gas-1", "lot-1", "lot-2", "air", "on", 0)
+MARK = AlertMark("gas-1", "lot-1", "lot-2", "air", "on", 0)
 
 
 def test_mark_is_read_as_it_was_written():

@@ -10,7 +10,7 @@ from itertools import permutations
 import pytest
 
 from flockmq_broker.base.errors import NotBelieved, Refused
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.storage.store.state_store import Store
 from tests.broker.bridge.brokers import free_port
@@ -231,7 +231,7 @@ def test_oversized_publish_is_refused_with_the_reason(tmp_path):
 def test_publish_that_every_device_would_refuse_raises_with_the_reason(tmp_path, topic, reason):
     async def scenario():
         tls = Fleet(tmp_path).tls("a")
-        tls = tls._replace(seals=tls.trust.seals(Strength.MAC))
+        tls = tls._replace(seals=tls.trust.seals(TagStrength.MAC))
         node = await start("a", tmp_path, tls=tls)
         with pytest.raises(NotBelieved, match=reason):
             node.publish_nowait(topic, b"{}")

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flockmq_broker.mesh.events import Deliver
+from flockmq_broker.mesh.events import DeliveryEvent
 from flockmq_broker.mesh.wire.bundle import Message
 from flockmq_broker.mqtt import packets
 from flockmq_broker.node.publisher import Publisher
@@ -17,7 +17,7 @@ from tests.support.waiting import until
 class Sessions:
     def __init__(self):
         self.filters = SimpleNamespace(count=1)
-        self.shares = SimpleNamespace(has_to_tell=False)
+        self.shares = SimpleNamespace(has_new_division=False)
         self.routed = []
 
     def route(self, topic, payload, qos, *, retained=False, properties=b"", source=None, via=0):
@@ -60,7 +60,7 @@ def test_messages_after_one_that_waits_wait_as_well():
         if topic == "t":
             messages.append(message(clock, qos, retained=retained))
     assert [payload for _, payload in sessions.routed] == [b"1", b"2"]
-    local.deliver(Deliver("a", 1, messages, rebuild=False))
+    local.deliver(DeliveryEvent("a", 1, messages, rebuild=False))
     assert [payload for _, payload in sessions.routed] == [b"1", b"2", b"3", b"4"]
     local.on_turn_end()
     local.publish("t", b"9", 0, retained=False)
@@ -112,9 +112,9 @@ def test_new_neighbour_gets_what_is_published_from_then_on(tmp_path):
 def test_messages_of_two_devices_may_have_the_same_clock():
     sessions, local = publisher()
     clock = local.publish("t", b"own", 1, retained=False)
-    local.deliver(Deliver("b", 1, [message(clock, 1)], rebuild=False))
-    local.deliver(Deliver("a", 1, [message(clock, 1)], rebuild=False))
-    local.deliver(Deliver("b", 1, [message(8, 1)], rebuild=True))
+    local.deliver(DeliveryEvent("b", 1, [message(clock, 1)], rebuild=False))
+    local.deliver(DeliveryEvent("a", 1, [message(clock, 1)], rebuild=False))
+    local.deliver(DeliveryEvent("b", 1, [message(8, 1)], rebuild=True))
     assert [payload for _, payload in sessions.routed] == [b"own", b"%d" % clock]
 
 

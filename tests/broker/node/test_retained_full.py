@@ -12,7 +12,7 @@ from flockmq_agent.core.reports.builder import node_report
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_broker.mqtt import packets
 from flockmq_broker.node import problems
-from flockmq_broker.node.problems import Problems
+from flockmq_broker.node.problems import NodeProblems
 from tests.broker.node.clients import session
 from tests.broker.node.fleet import Listener, chain
 from tests.support.waiting import until
@@ -30,7 +30,7 @@ def full(monkeypatch):
         "RETAINED_OWN_BYTES_MAX": len(COUNT) + 1,
     }
     for name, value in sizes.items():
-        monkeypatch.setattr(f"flockmq_broker.mesh.retained.capacity.{name}", value)
+        monkeypatch.setattr(f"flockmq_broker.mesh.retained.quotas.{name}", value)
 
 
 async def publish(client, *messages):
@@ -92,7 +92,7 @@ def test_deleting_a_local_value_frees_its_place(tmp_path):
 def test_values_that_do_not_fit_are_logged_once_a_minute(monkeypatch, caplog):
     now_s = [0.0]
     monkeypatch.setattr(problems.time, "monotonic", lambda: now_s[0])
-    found = Problems("a")
+    found = NodeProblems("a")
     for now_s[0] in (0.0, 1.0, 59.0, 61.0, 62.0):
         found.report_not_retained(f"t/{now_s[0]:.0f}")
     assert [record.args[1:] for record in caplog.records] == [(1, "t/0"), (3, "t/61")]

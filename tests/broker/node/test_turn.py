@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from flockmq_broker.mesh.events import Restored
+from flockmq_broker.mesh.events import RestoredState
 from flockmq_broker.mesh.limits import CREDIT_BYTES, MESSAGE_BYTES_MAX
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire.control import Hello, encode_control
@@ -185,7 +185,7 @@ def restored_state(bundles, messages):
         for message in range(messages):
             mesh.publish(f"plant/{message}", b"%d" % number, 0, qos=1)
         mesh.finish_bundles(0)
-    return Restored(2, own=mesh.take_changes().own, first_boot=False)
+    return RestoredState(2, own=mesh.take_changes().own, first_boot=False)
 
 
 @pytest.mark.slow

@@ -17,8 +17,8 @@ from flockmq_broker.server.clients.wills.replicas import (
     KEYS_MAX,
     MESSAGE_BYTES_MAX,
     WillChanges,
-    WillCopies,
-    WillCopy,
+    WillReplica,
+    WillReplicator,
 )
 from flockmq_broker.server.clients.wills.will import HeldWill
 from flockmq_broker.server.limits import Limits
@@ -257,12 +257,12 @@ def test_neighbour_takes_no_will_that_it_may_not_publish(tmp_path):
                 (1, 1.0, -1),
             ]
             held = [
-                WillCopy("x", "x", "x", b"", qos, False, b"", wait_s, number)
+                WillReplica("x", "x", "x", b"", qos, False, b"", wait_s, number)
                 for qos, wait_s, number in rubbish
             ]
             # What only b itself, or no client, may write.
             held += [
-                WillCopy("x", "x", topic, b"7", 1, False, b"", 1.0, 1)
+                WillReplica("x", "x", topic, b"7", 1, False, b"", 1.0, 1)
                 for topic in ("flock/v1/town/sensor/b/gas", "flock/v1/clients")
             ]
             for copy in held:
@@ -300,7 +300,7 @@ def test_device_that_starts_again_publishes_no_will_a_second_time(tmp_path):
 
 def test_wills_and_settled_keys_of_one_turn_fit_into_frames():
     links, wills = (SimpleNamespace(receive_wills=lambda _: None), SimpleNamespace())
-    copies = WillCopies(wills, links, "a", Limits(), secured=False)
+    copies = WillReplicator(wills, links, "a", Limits(), secured=False)
     held = [
         HeldWill("s", "c", Will(topic, bytes(size_bytes), 1, retained=True), 60, 1)
         for topic, size_bytes in [("t", MESSAGE_BYTES_MAX - 99)] * 3 + [("\u5b9a" * 300, 1)] * 99
@@ -321,7 +321,7 @@ def test_neighbours_are_sent_nothing_while_another_ones_answer_is_missing():
         return peer != "silent"
 
     links = SimpleNamespace(receive_wills=lambda _: None, send_wills=send_wills)
-    copies = WillCopies(SimpleNamespace(known=list), links, "a", Limits(), secured=False)
+    copies = WillReplicator(SimpleNamespace(known=list), links, "a", Limits(), secured=False)
     for peer in ("b", "silent"):
         copies.on_link(peer, up=True)
     for _ in range(3):

@@ -9,7 +9,7 @@ from flockmq_agent.core.config.device_config import Config, load
 from flockmq_agent.core.config.tables.brokers import CrossingConfig
 from flockmq_agent.core.config.tables.rules import CommandConfig
 from flockmq_agent.sensors.camera import sensor as camera
-from flockmq_broker.server.links.topology import Kind
+from flockmq_broker.server.links.topology import TopologyKind
 from tests.support.paths import ROOT
 
 DOCS = ROOT / "docs"
@@ -65,4 +65,4 @@ def test_page_shows_every_option_of_a_camera():
 
 
 def test_page_shows_every_kind_of_topology():
-    assert first_column("The kinds of topology") == list(get_args(Kind))
+    assert first_column("The kinds of topology") == list(get_args(TopologyKind))

@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from flockmq_agent.apps.demo.plan import TLS_PORTS_ON
+from flockmq_agent.apps.demo.plan import TLS_PORT_OFFSET
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.program import PROGRAM, started
@@ -60,8 +60,8 @@ def first_line(arguments):
 @pytest.mark.slow
 def test_looking_inside_the_demo(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
-    base = free_ports(5, beside=TLS_PORTS_ON)
-    ports = {FIRST_PORT + number: base + number for number in (*range(5), TLS_PORTS_ON)}
+    base = free_ports(5, beside=TLS_PORT_OFFSET)
+    ports = {FIRST_PORT + number: base + number for number in (*range(5), TLS_PORT_OFFSET)}
     demo = [*words(PROVING[0], {30: 600}), "--calm", "--speed", "1", "--port", str(base)]
     with started(demo) as process:
         assert any("5 devices are connected" in line for line in process.stdout)

@@ -15,7 +15,7 @@ from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.device import Device
 from flockmq_agent.inference.engine.runtimes.onnx import is_installed
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import read_package, write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
 from tests.agent.inference.models.follow import payload
@@ -57,7 +57,7 @@ def packed(folder, kind="outlier_detector", *shape, name="vibration"):
     """Pack a model with the inputs and outputs of the page's."""
     from tests.agent.inference.engine import onnx_models  # noqa: PLC0415 - it needs onnx
 
-    described = VersionDescription(name, "1", "a test", Rollout(), 0.0, 1.0, 1, None)
+    described = VersionDescription(name, "1", "a test", RolloutPolicy(), 0.0, 1.0, 1, None)
     draft, contents = pack(described, [("own.onnx", getattr(onnx_models, kind)(*shape))])
     write_package(folder / f"{name}-1", draft, contents)
     return draft

@@ -9,7 +9,7 @@ import msgspec
 
 from flockmq_agent.core.config.device_config import BrokerConfig, load
 from flockmq_agent.device import Device
-from flockmq_agent.sensors.mqtt.sensor import Mapped
+from flockmq_agent.sensors.mqtt.sensor import ReadingMapping
 from flockmq_broker.bridge.election import claims as bridge_claims
 from tests.broker.bridge.brokers import foreign, needs_mosquitto
 from tests.support.paths import ROOT
@@ -57,7 +57,7 @@ def test_each_payload_of_the_page_gives_its_reading(tmp_path):
 def test_page_shows_every_key_of_an_entry():
     table = PAGE.partition("has these keys:")[2].partition("\n\n")[2].partition("\n\n")[0]
     shown = re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE)
-    assert shown == list(Mapped.__struct_fields__)
+    assert shown == list(ReadingMapping.__struct_fields__)
 
 
 @needs_mosquitto

@@ -4,9 +4,9 @@ from itertools import pairwise
 
 import pytest
 
-from sim.checkers.delivery import Delivery
-from sim.checkers.evictions import Evictions
-from sim.checkers.retained import Retained
+from sim.checkers.delivery import DeliveryChecker
+from sim.checkers.evictions import EvictionWatcher
+from sim.checkers.retained import RetainedChecker
 from sim.faults.plants import PLANTS, planted
 from sim.ledger import Ledger
 from sim.network import Network
@@ -24,9 +24,9 @@ class Fleet:
         network = self.network = Network(
             names, edges, clocks=dict.fromkeys(names, (-HOUR_MS, False))
         )
-        ledger, evictions = Ledger(), Evictions(network)
-        self.delivery = Delivery(ledger, evictions)
-        self.retained = Retained(network, evictions)
+        ledger, evictions = Ledger(), EvictionWatcher(network)
+        self.delivery = DeliveryChecker(ledger, evictions)
+        self.retained = RetainedChecker(network, evictions)
         self.workload = Workload(network, ledger, 0, rate=1)
         network.watchers += [ledger, evictions, self.delivery, self.retained]
         for name in names:

@@ -108,7 +108,7 @@ def test_operator_certificate_is_renewed_only_when_due(tmp_path, made, call):
     folder = tmp_path / "members" / "operator" / "identity"
     before_ms = time.time_ns() // 1_000_000 - 6 * DAY_MS
     with Authority.at(tmp_path / "ca", before_ms, confirmed=True) as authority:
-        authority.equip(folder, "operator", Role.OPERATOR, before_ms, days=10)
+        authority.create_identity_folder(folder, "operator", Role.OPERATOR, before_ms, days=10)
     first = (folder / "own.pem").read_bytes()
     second = made()["operator"]
     assert second != first

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.actions.home_assistant.values import (
     VALUES_MAX,
-    Kinds,
-    Value,
+    KindTracker,
+    MeasuredValue,
     entity_of,
     platform_of,
     values_of,
 )
-from flockmq_broker.base.eviction import Regulars, crowd_of
+from flockmq_broker.base.eviction import EvictionPolicy, describe_common_prefix
 from flockmq_broker.topics import topic_names
 
 if TYPE_CHECKING:
@@ -63,24 +63,26 @@ class DeviceEntities:
         self._device = device
         self._rules = tuple(rules)
         self._hourly = tuple(hourly)
-        self._values: dict[str, Value] = {}
+        self._values: dict[str, MeasuredValue] = {}
         """The values that have an entity, by entity key."""
-        self._kinds: dict[str, Kinds] = {}
+        self._kinds: dict[str, KindTracker] = {}
         """The inferred kind of each value, by entity key."""
         self._described = described or {}
         self._changing_platform: dict[str, dict[str, Any]] = {}
         """Deletion markers for entities that change platform; the next discovery payload recreates them."""
-        self._slots: Regulars = Regulars(VALUES_MAX)
+        self._slots: EvictionPolicy = EvictionPolicy(VALUES_MAX)
         self._waiting: dict[str, int] = {}
         """Keys that got no slot in the last scan, with the arrival times of their values."""
-        self._evicted: deque[Value] = deque(maxlen=FORMER_MAX)
+        self._evicted: deque[MeasuredValue] = deque(maxlen=FORMER_MAX)
         self._next_scan_ns = 0
 
     @property
     def crowd(self) -> str:
         """The common prefix of the names that have filled all slots; empty if some slots are free."""
         is_full = len(self._values) >= VALUES_MAX
-        return crowd_of(each.name for each in self._values.values()) if is_full else ""
+        return (
+            describe_common_prefix(each.name for each in self._values.values()) if is_full else ""
+        )
 
     def find_values(self, world: Snapshot, now_ns: int) -> bool:
         """Scan the world for values. Return whether the set of values or the kind of any value has changed."""
@@ -89,7 +91,7 @@ class DeviceEntities:
             if now_ns < self._next_scan_ns:
                 return has_changed
             self._next_scan_ns = now_ns + FULL_LOOK_NS
-        others: dict[str, tuple[Value, int]] = {}
+        others: dict[str, tuple[MeasuredValue, int]] = {}
         for value, heard_ns in values_of(world, self._device):
             if value.key in self._values or len(self._values) < VALUES_MAX:
                 has_changed |= self._use(value, heard_ns)
@@ -98,13 +100,13 @@ class DeviceEntities:
         for key, (value, heard_ns) in others.items():
             if self._waiting.get(key, heard_ns) == heard_ns:
                 continue  # received only once so far
-            if self._slots.stays_until(self._slots.next_to_go()) >= now_ns:
+            if self._slots.stays_until(self._slots.eviction_candidate()) >= now_ns:
                 break  # all slots are in active use
             has_changed |= self._use(value, heard_ns)
         self._waiting = {key: heard_ns for key, (_, heard_ns) in others.items()}
         return has_changed
 
-    def _use(self, value: Value, heard_ns: int) -> bool:
+    def _use(self, value: MeasuredValue, heard_ns: int) -> bool:
         """Give a value a slot, or refresh its slot. Return whether its entity has changed."""
         key, known = value.key, self._values.get(value.key)
         evicted = self._slots.use(key, heard_ns)
@@ -112,7 +114,7 @@ class DeviceEntities:
             self._evicted.append(self._values.pop(evicted))
             del self._kinds[evicted]
         if known is None:
-            self._kinds[key] = Kinds(self._described.get(key, {}))
+            self._kinds[key] = KindTracker(self._described.get(key, {}))
         value = value._replace(kind=self._kinds[key].add(value))
         if known is not None and value.kind == known.kind:
             return False

@@ -26,7 +26,7 @@ from flockmq_agent.actions.home_assistant.entities import DeviceEntities
 from flockmq_agent.actions.home_assistant.topics.part import device_id, topics_below
 from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.core.interfaces.sensor import UNNAMED, WORKING_STATES, silent_sensors
-from flockmq_agent.core.parts.base import Part, Silent
+from flockmq_agent.core.parts.base import Part, SilentReadingsEvent
 from flockmq_broker.base.errors import Refused
 from flockmq_broker.topics import topic_names
 
@@ -34,10 +34,10 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from flockmq_agent.core.config.device_config import HttpConfig
-    from flockmq_agent.core.parts.base import Listeners, Runs
-    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.core.parts.base import Listeners, PartTasks
+    from flockmq_agent.core.parts.supervisor import PartContext
 
-__all__ = ["HomeAssistant"]
+__all__ = ["HomeAssistantPart"]
 
 INTERVAL_S: Final = 1.0
 """Interval between checks for changes to publish. It also limits the disk writes that a busy road causes."""
@@ -71,16 +71,16 @@ class _DiscoveryPayload(msgspec.Struct):
     components: dict[str, dict[str, Any]] = {}
 
 
-class HomeAssistant(Part):
+class HomeAssistantPart(Part):
     """Publishes the discovery payload and aggregate topics of a device that has `[home_assistant]`."""
 
-    def __init__(self, home: Home) -> None:
-        self._here = home.here
-        self._world = home.world
-        self._has_sensors = bool(home.sensors)
+    def __init__(self, context: PartContext) -> None:
+        self._here = context.here
+        self._world = context.world
+        self._has_sensors = bool(context.sensors)
         self._silent: Sequence[str] = ()
         """The names of the readings that are silent."""
-        config = home.config
+        config = context.config
         assert config.home_assistant is not None, "there is [home_assistant]"
         self._prefix = config.home_assistant.prefix
         self._model = config.model.name if config.model is not None else None
@@ -97,12 +97,12 @@ class HomeAssistant(Part):
         """By table: the common prefix of the names that have filled it; empty if the table has free slots."""
 
     def listens(self) -> Listeners:
-        return {Silent: self._on_silent}
+        return {SilentReadingsEvent: self._on_silent}
 
-    def _on_silent(self, silent: Silent) -> None:
+    def _on_silent(self, silent: SilentReadingsEvent) -> None:
         self._silent = silent.readings
 
-    def runs(self) -> Runs:
+    def runs(self) -> PartTasks:
         return {"Home Assistant": self._run}
 
     def report(self, report: dict[str, Any]) -> None:

@@ -18,7 +18,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
 
 from flockmq_agent.contract.text.names import shortened
-from flockmq_agent.contract.text.written_values import names_an_id
+from flockmq_agent.contract.text.written_values import is_id_field
 from flockmq_agent.world.values.paths import LEAVES_MAX, RESULTS_MAX, Steps, walk
 from flockmq_agent.world.values.units import unit_of
 from flockmq_broker.topics import topic_names
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["VALUES_MAX", "Kinds", "Value", "entity_of", "platform_of", "values_of"]
+__all__ = ["VALUES_MAX", "KindTracker", "MeasuredValue", "entity_of", "platform_of", "values_of"]
 
 VALUES_MAX: Final = 100
 """Maximum number of value entities per device, about 40 KB of discovery payload. An estimate, not measured."""
@@ -48,7 +48,7 @@ _NUMERAL: Final = re.compile(r"-?\d+\.\d+", re.ASCII)
 """Decimals are required, because a string of digits may be the name of a room."""
 
 
-class Value(NamedTuple):
+class MeasuredValue(NamedTuple):
     """A measured value that has a Home Assistant entity."""
 
     of: Literal["reading", "result"]
@@ -72,7 +72,7 @@ class Value(NamedTuple):
         return f"{self.of}_{self.name}_{plain}"
 
 
-class Kinds:
+class KindTracker:
     """Infers the kind of a value, and thus its entity type, from all its samples so far.
 
     Args:
@@ -88,7 +88,7 @@ class Kinds:
         elif "state_class" in described:
             self._seen.add("number")
 
-    def add(self, value: Value) -> Kind:
+    def add(self, value: MeasuredValue) -> Kind:
         """Record a sample and return the inferred kind."""
         if value.kind != "text":
             self._seen.add(value.kind)
@@ -101,16 +101,19 @@ class Kinds:
         return "text" if is_text else next(iter(seen))
 
 
-def values_of(world: Snapshot, device: str) -> Iterator[tuple[Value, int]]:
+def values_of(world: Snapshot, device: str) -> Iterator[tuple[MeasuredValue, int]]:
     """Yield a device's current values, each with its arrival time."""
     for (of, name), heard in world.all_readings.items():
         if of == device:
             for steps, value in islice(walk(heard.message), LEAVES_MAX):
                 shown = ".".join(map(str, steps))
-                is_numeral = _NUMERAL.fullmatch(_text(value)) and not names_an_id(shown)
+                is_numeral = _NUMERAL.fullmatch(_text(value)) and not is_id_field(shown)
                 kind: Kind | None = "numeral" if is_numeral else _kind_of(value)
                 if kind is not None and shown not in _TIME_FIELDS:
-                    yield Value("reading", name, steps, shown, kind, _text(value)), heard.heard_ns
+                    yield (
+                        MeasuredValue("reading", name, steps, shown, kind, _text(value)),
+                        heard.heard_ns,
+                    )
     for (of, name), result in world.inferences.items():
         if of == device:
             outputs = result.message.outputs
@@ -119,15 +122,15 @@ def values_of(world: Snapshot, device: str) -> Iterator[tuple[Value, int]]:
                 kind = _kind_of(value)
                 if kind is not None:
                     where = ("outputs", *steps), _display_path(outputs, steps)
-                    yield Value("result", name, *where, kind, _text(value)), result.heard_ns
+                    yield MeasuredValue("result", name, *where, kind, _text(value)), result.heard_ns
 
 
-def platform_of(value: Value) -> str:
+def platform_of(value: MeasuredValue) -> str:
     """Return the Home Assistant platform of a value's entity."""
     return "binary_sensor" if value.kind == "switch" else "sensor"
 
 
-def entity_of(value: Value, site: str, device: str) -> dict[str, Any]:
+def entity_of(value: MeasuredValue, site: str, device: str) -> dict[str, Any]:
     """Return the discovery entry of a value."""
     topic_of = topic_names.sensor_topic if value.of == "reading" else topic_names.inference_topic
     lookup = _expression_for(value.steps)

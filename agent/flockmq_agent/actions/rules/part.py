@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from flockmq_agent.actions.rules.decisions import Act, Decisions
+from flockmq_agent.actions.rules.engine import RuleAction, RuleEngine
 from flockmq_agent.actions.rules.rule import Rule
-from flockmq_agent.actions.rules.state_file import Memory
+from flockmq_agent.actions.rules.state_file import RuleStateFile
 from flockmq_agent.contract.messages import Alert, PayloadInvalid, encode
-from flockmq_agent.core.parts.base import Batch, Part
+from flockmq_agent.core.parts.base import BatchEvent, Part
 from flockmq_agent.core.reports.fields import RuleStatus
-from flockmq_agent.world.values.paths import entries, lacking
+from flockmq_agent.world.values.paths import entries, missing_field_text
 from flockmq_broker.base.errors import Refused
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mqtt.user_properties.alert import read_mark
@@ -29,10 +29,10 @@ if TYPE_CHECKING:
     from flockmq_agent.actions.rules.webhook import Webhook
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.config.tables.rules import RuleConfig
-    from flockmq_agent.core.parts.base import Listeners, Runs
-    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.core.parts.base import Listeners, PartTasks
+    from flockmq_agent.core.parts.supervisor import PartContext
 
-__all__ = ["DeviceRules"]
+__all__ = ["RulesPart"]
 
 logger = get_logger(__name__)
 
@@ -40,24 +40,24 @@ LOOK_S: Final = 0.2
 """Interval between rule evaluations. If a value changes several times in an interval, only the newest is used."""
 
 
-class DeviceRules(Part):
+class RulesPart(Part):
     """Runs the rules of a device that has `[[rule]]` tables."""
 
-    def __init__(self, home: Home) -> None:
-        self._here = here = home.here
-        self._world = home.world
-        self._configs = {rule.name: rule for rule in home.config.rule}
+    def __init__(self, context: PartContext) -> None:
+        self._here = here = context.here
+        self._world = context.world
+        self._configs = {rule.name: rule for rule in context.config.rule}
         self._rules = {name: Rule(rule) for name, rule in self._configs.items()}
         self._settings: Mapping[str, Any] = {}
         self._setting_errors: dict[str, str] = {}
         """By rule: why its setting was rejected."""
-        self._engine = Decisions(
+        self._engine = RuleEngine(
             here.device,
             tuple(self._rules.values()),
             time.monotonic_ns(),
-            lambda key: home.world.is_deleted(self._topic(*key)),
+            lambda key: context.world.is_deleted(self._topic(*key)),
         )
-        self._state_file = Memory(Path(home.config.state))
+        self._state_file = RuleStateFile(Path(context.config.state))
         self._is_restored = False
         self._webhooks: dict[str, Webhook] = {}
         for name, rule in self._rules.items():
@@ -65,14 +65,14 @@ class DeviceRules(Part):
                 self._webhooks[name] = self._webhook(self._configs[name])
 
     def listens(self) -> Listeners:
-        return {Batch: self._note_marks}
+        return {BatchEvent: self._note_marks}
 
     async def start(self) -> None:
         known, off_ns = self._state_file.recall(self._here.node.clock())
         self._engine.recall(known, off_ns, time.monotonic_ns())
         self._is_restored = True
 
-    def runs(self) -> Runs:
+    def runs(self) -> PartTasks:
         webhooks = {f"webhook of {name}": each.run for name, each in self._webhooks.items()}
         return {
             **webhooks,
@@ -130,7 +130,7 @@ class DeviceRules(Part):
         if path.name != "+":  # a wildcard also matches many messages with other fields
             for device, name, message, _ in entries(self._world.snapshot(), path.kind):
                 if path.matches(device, name):
-                    return f"{device}/{name} {lacking(path.field, message)}"
+                    return f"{device}/{name} {missing_field_text(path.field, message)}"
         return f"there is no value {path} yet"
 
     def _evaluate(self) -> None:
@@ -138,7 +138,7 @@ class DeviceRules(Part):
         clock, world = self._here.node.clock(), self._world.snapshot()
         if world.settings is not self._settings:
             self._tune(world.settings, now_ns)
-        for act in self._engine.look(world, now_ns, clock):
+        for act in self._engine.evaluate(world, now_ns, clock):
             if not self._publish(act):
                 return  # the mesh or the disk is full; the next evaluation continues
         for key in self._engine.take_obsolete():
@@ -162,7 +162,7 @@ class DeviceRules(Part):
             self._rules[name].use(changed)
             self._engine.reconsider(self._rules[name], now_ns)
 
-    def _publish(self, act: Act) -> bool:
+    def _publish(self, act: RuleAction) -> bool:
         """Publish the commands and the alert in one turn. Return False if any message was refused."""
         alert = act.alert
         try:
@@ -183,7 +183,7 @@ class DeviceRules(Part):
     def _topic(self, rule: str, device: str, name: str) -> str:
         return topic_names.alert_topic(site=self._here.site, rule=rule, device=device, name=name)
 
-    def _note_marks(self, batch: Batch) -> None:
+    def _note_marks(self, batch: BatchEvent) -> None:
         for message in batch.messages:
             if (
                 message.properties and not message.retained
@@ -202,7 +202,7 @@ class DeviceRules(Part):
         def answered(sent: Alert) -> None:
             alert = self._engine.answered(sent)
             if alert is not None:
-                self._publish(Act([], alert))
+                self._publish(RuleAction([], alert))
 
         authority = None if config.ca_file is None else Path(config.ca_file)
         return Webhook(config.webhook, foreign_context(authority, None, None), waiting, answered)

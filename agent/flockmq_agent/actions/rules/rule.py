@@ -10,13 +10,13 @@ from flockmq_agent.contract.payloads.alert import VALUE_CHARACTERS_MAX
 from flockmq_agent.contract.text.written_values import (
     UNAVAILABLE,
     Notation,
-    names_an_id,
-    says_nothing,
+    is_id_field,
+    is_placeholder,
     value_of,
 )
 from flockmq_agent.core.config.tables.rules import PLACEHOLDERS
 from flockmq_agent.world.values.paths import parse_path
-from flockmq_broker.mqtt.user_properties.alert import Mark
+from flockmq_broker.mqtt.user_properties.alert import AlertMark
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.alert import Alert, Value
     from flockmq_agent.core.config.tables.rules import RuleConfig
 
-__all__ = ["Command", "Rule", "shown_value"]
+__all__ = ["Rule", "RuleCommand", "shown_value"]
 
 _S: Final = 1_000_000_000
 SHOWN_CHARACTERS: Final = 32
@@ -40,13 +40,13 @@ _SWITCH_WORDS: Final = frozenset({"on", "off", "true", "false"})
 """Strings that people write in `equals` when they mean true or false."""
 
 
-class Command(NamedTuple):
+class RuleCommand(NamedTuple):
     """A message that a rule publishes."""
 
     topic: str
     payload: str
     retained: bool
-    mark: Mark
+    mark: AlertMark
     is_common: bool
     """Whether the command is the same for all values of its rule."""
 
@@ -87,7 +87,7 @@ class Rule:
             return None
         if self._compares_ids(value):
             return bool(value == config.equals)
-        if says_nothing(value) and not isinstance(equals, str):
+        if is_placeholder(value) and not isinstance(equals, str):
             return None
         value = _parsed(value)
         if equals is not None:
@@ -104,7 +104,7 @@ class Rule:
     def _compares_ids(self, value: Any) -> bool:
         """Return whether a value and `equals` are compared as literal strings: version 1.10 is not 1.1."""
         are_texts = isinstance(value, str) and isinstance(self._config.equals, str)
-        return are_texts and names_an_id(self.path.field)
+        return are_texts and is_id_field(self.path.field)
 
     def misfit(self, value: Any) -> str:
         """Explain why a value has the wrong type for the condition; return an empty string if it may be valid."""
@@ -145,23 +145,23 @@ class Rule:
             return f"{config.when} is {_as_toml(config.equals)}"
         return f"{config.when} {self.limit}"
 
-    def commands(self, alert: Alert) -> list[Command]:
+    def commands(self, alert: Alert) -> list[RuleCommand]:
         """Return the commands that the rule publishes with an alert."""
         values: dict[str, Value] = {
             "rule": self.name, "device": alert.device, "name": alert.name, "state": alert.state,
             "value": alert.value, "id": alert.id,
         }  # fmt: skip
-        commands: list[Command] = []
+        commands: list[RuleCommand] = []
         for command in self._config.publish:
             payload = command.on if alert.state == "on" else command.off
             if payload is not None:
-                mark = Mark(
+                mark = AlertMark(
                     alert.id, alert.by, alert.device, alert.name, alert.state, len(commands)
                 )
                 topic = _filled(command.topic, values)
                 filled = _filled(_as_text(payload), values)
                 is_common = not _VALUE_SPECIFIC.search(f"{command.topic} {payload}")
-                commands.append(Command(topic, filled, command.retain, mark, is_common))
+                commands.append(RuleCommand(topic, filled, command.retain, mark, is_common))
         return commands
 
 

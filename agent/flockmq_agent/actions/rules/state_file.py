@@ -20,7 +20,7 @@ from flockmq_broker.base.files.secret_file import write_file
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.clock import wall_ms_of
 
-__all__ = ["FILE", "VALUES_MAX", "Memory", "Remembered"]
+__all__ = ["FILE", "VALUES_MAX", "RuleStateFile", "SavedRuleValue"]
 
 logger = get_logger(__name__)
 
@@ -35,7 +35,7 @@ REPEAT_S: Final = 600.0
 """Interval between writes while nothing changes. After a power cut, a silence is measured from the last write."""
 
 
-class Remembered(msgspec.Struct, frozen=True):
+class SavedRuleValue(msgspec.Struct, frozen=True):
     """The saved state of one value of a rule. Times are in seconds before the moment of writing."""
 
     rule: str
@@ -61,10 +61,10 @@ class Remembered(msgspec.Struct, frozen=True):
 class _File(msgspec.Struct):
     at_ms: int
     """When the file was written, by the hybrid clock."""
-    values: list[Remembered]
+    values: list[SavedRuleValue]
 
 
-class Memory:
+class RuleStateFile:
     """Reads and writes the saved rule state of one device.
 
     Args:
@@ -88,7 +88,7 @@ class Memory:
             except OSError:
                 logger.exception("%s cannot be renamed", self._path)
 
-    def recall(self, clock: int) -> tuple[list[Remembered], int]:
+    def recall(self, clock: int) -> tuple[list[SavedRuleValue], int]:
         """Return the saved values and the time since they were saved, in nanoseconds."""
         off_ms = max(0, wall_ms_of(clock) - self._saved.at_ms)
         return self._saved.values, off_ms * 1_000_000
@@ -97,7 +97,7 @@ class Memory:
         """Return whether the next write is due."""
         return time.monotonic() >= (self._next_s if has_changed else self._repeat_s)
 
-    async def write(self, known: Sequence[Remembered], clock: int) -> None:
+    async def write(self, known: Sequence[SavedRuleValue], clock: int) -> None:
         """Save the most recently received values. A failure is logged, not raised."""
         newest = sorted(known, key=lambda each: each.heard_s)[:VALUES_MAX]
         content = msgspec.json.encode(_File(wall_ms_of(clock), newest))

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import aiohttp
 
 from flockmq_agent.contract.messages import encode
-from flockmq_agent.contract.payloads.alert import number_of
+from flockmq_agent.contract.payloads.alert import alert_number
 from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.bridge.client.tls import explain
 
@@ -118,7 +118,7 @@ class Webhook:
         for alert in self._waiting():
             oldest.setdefault((alert.device, alert.name), alert)
         untried = (each for each in oldest.values() if each.id not in tried)
-        return min(untried, key=lambda each: number_of(each.id), default=None)
+        return min(untried, key=lambda each: alert_number(each.id), default=None)
 
     def _is_superseded(self, alert: Alert) -> bool:
         """Return whether a newer alert about the same value is waiting."""

@@ -19,7 +19,7 @@ from typing import Final
 
 import orjson
 
-from flockmq_agent.apps.demo.fleet.device_fleet import CannotStart, DeviceFleet
+from flockmq_agent.apps.demo.fleet.device_fleet import DeviceFleet, DeviceStartError
 from flockmq_agent.apps.demo.measure.ledger import EventLedger
 from flockmq_agent.apps.demo.measure.procfs import own_start_ns
 from flockmq_agent.apps.demo.measure.recorder import Recorder
@@ -35,13 +35,13 @@ from flockmq_agent.apps.demo.plan import (
     TRACE_OFFSET_S,
     TTL_MS,
     DevicePlan,
-    PortTaken,
+    PortUnavailableError,
     check_ports,
     fleet_plan,
     free_fleet_plan,
 )
 from flockmq_agent.apps.demo.run import DemoRun
-from flockmq_agent.apps.demo.scenario import Act, timeline
+from flockmq_agent.apps.demo.scenario import ScenarioAction, timeline
 from flockmq_agent.apps.demo.screen import LiveTable, TextLines
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.paths import temporary_folder
@@ -98,7 +98,7 @@ def demo(
                 stages=stages,
             )
         )
-    except (PortTaken, CannotStart, ConfigError) as error:
+    except (PortUnavailableError, DeviceStartError, ConfigError) as error:
         sys.stderr.write(f"flockmq demo: {error}\n")
         return 2
     except FlockmqError as error:
@@ -133,7 +133,7 @@ async def _demo(
             )
             steps = timeline(seconds or LIVE_ROUND_S, calm=calm)
             if stages:
-                steps = tuple(step for step in steps if step.act is not Act.NEW_MODEL)
+                steps = tuple(step for step in steps if step.act is not ScenarioAction.NEW_MODEL)
             try:
                 with TextLines() if headless or not sys.stdout.isatty() else LiveTable() as screen:
                     await DemoRun(

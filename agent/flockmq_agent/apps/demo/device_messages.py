@@ -20,15 +20,15 @@ __all__ = [
     "CommandResult",
     "DecisionMade",
     "DeviceReady",
-    "DrillRequested",
     "EventPublished",
     "EventReceived",
+    "FaultRequested",
     "ForecastJudged",
     "GetClock",
     "GetDigest",
     "GetStatus",
-    "LineInvalid",
     "LinkChanged",
+    "MalformedLineError",
     "ModelActive",
     "PublishModel",
     "Record",
@@ -42,7 +42,7 @@ __all__ = [
 ]
 
 
-class LineInvalid(FlockmqError):
+class MalformedLineError(FlockmqError):
     """A line is malformed."""
 
 
@@ -104,7 +104,7 @@ class DeviceReady(_Record, frozen=True, tag="r"):
     at_ns: int
 
 
-class DrillRequested(_Record, frozen=True, tag="w"):
+class FaultRequested(_Record, frozen=True, tag="w"):
     """An operator has requested a fault injection or a rollback on the device's web page."""
 
     drill: str
@@ -134,7 +134,7 @@ Record = (
     | ModelActive
     | LinkChanged
     | DeviceReady
-    | DrillRequested
+    | FaultRequested
     | StartFailed
     | CommandResult
 )
@@ -216,7 +216,7 @@ def read_records(line: bytes) -> list[Record]:
     try:
         return _decode_records(line)
     except msgspec.MsgspecError as error:
-        raise LineInvalid(f"malformed records: {error}") from None
+        raise MalformedLineError(f"malformed records: {error}") from None
 
 
 def write_command(command: Command) -> bytes:
@@ -233,4 +233,4 @@ def read_command(line: bytes) -> Command:
     try:
         return _commands.decode(line)
     except msgspec.MsgspecError as error:
-        raise LineInvalid(f"malformed command: {error}") from None
+        raise MalformedLineError(f"malformed command: {error}") from None

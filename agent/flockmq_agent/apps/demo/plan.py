@@ -27,11 +27,11 @@ __all__ = [
     "OPERATOR",
     "PORT",
     "SITE",
-    "TLS_PORTS_ON",
+    "TLS_PORT_OFFSET",
     "TTL_MS",
     "WATCHED",
     "DevicePlan",
-    "PortTaken",
+    "PortUnavailableError",
     "check_ports",
     "fleet_plan",
     "free_fleet_plan",
@@ -57,9 +57,9 @@ OPERATOR: Final = "j-1-0"
 KILLED: Final = "j-1-2"
 CUT_OFF: Final = frozenset({"j-1-0", "j-2-1", "j-1-2"})
 """One side of the partition."""
-TLS_PORTS_ON: Final = 100
+TLS_PORT_OFFSET: Final = 100
 """Offset from a device's plain port to its TLS port, which its neighbours use."""
-HTTP_PORTS_ON: Final = 5
+HTTP_PORT_OFFSET: Final = 5
 """Offset from a device's plain port to the port of its web page."""
 PORTS_APART: Final = 10
 """Offset between the first ports of two demos on one machine."""
@@ -80,7 +80,7 @@ TRACE_OFFSET_S: Final = 200.0
 PORT_MAX: Final = 65_535
 
 
-class PortTaken(FlockmqError):
+class PortUnavailableError(FlockmqError):
     """A port that the demo needs is not available."""
 
 
@@ -151,13 +151,13 @@ class DevicePlan:
 def fleet_plan(port: int) -> tuple[DevicePlan, ...]:
     """Plan the five devices on consecutive ports, starting at `port`."""
     ports = {name: port + index for index, name in enumerate(DEVICES)}
-    tls = {name: port + TLS_PORTS_ON for name, port in ports.items()}
+    tls = {name: port + TLS_PORT_OFFSET for name, port in ports.items()}
     return tuple(
         DevicePlan(
             name,
             ports[name],
             tls[name],
-            ports[name] + HTTP_PORTS_ON,
+            ports[name] + HTTP_PORT_OFFSET,
             tuple((peer, tls[peer]) for peer in neighbours_of(name)),
         )
         for name in DEVICES
@@ -170,12 +170,12 @@ def free_fleet_plan() -> tuple[DevicePlan, ...]:
     Raises:
         PortUnavailableError: No range of ports is free.
     """
-    taken: PortTaken | None = None
-    for port in range(PORT, PORT + TLS_PORTS_ON, PORTS_APART):
+    taken: PortUnavailableError | None = None
+    for port in range(PORT, PORT + TLS_PORT_OFFSET, PORTS_APART):
         plans = fleet_plan(port)
         try:
             check_ports(plans)
-        except PortTaken as error:
+        except PortUnavailableError as error:
             taken = taken or error
         else:
             return plans
@@ -196,9 +196,9 @@ def check_ports(plans: tuple[DevicePlan, ...]) -> None:
     """
     for name, port in [(p.name, port) for p in plans for port in (p.port, p.tls_port, p.http_port)]:
         if not 0 < port <= PORT_MAX:
-            raise PortTaken(
+            raise PortUnavailableError(
                 f"{port} is not a valid port; choose --port between 1 and "
-                f"{PORT_MAX - TLS_PORTS_ON - len(plans) + 1}"
+                f"{PORT_MAX - TLS_PORT_OFFSET - len(plans) + 1}"
             )
         with socket.socket() as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -206,7 +206,7 @@ def check_ports(plans: tuple[DevicePlan, ...]) -> None:
                 probe.bind((HOST, port))
                 probe.listen()
             except OSError as error:
-                raise PortTaken(
+                raise PortUnavailableError(
                     f"port {port} of {HOST}, which {name} needs, is not available "
                     f"({error.strerror}); `ss -ltnp 'sport = :{port}'` shows which program uses it: "
                     "end that program, or choose other ports with --port"

@@ -15,21 +15,21 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from flockmq_agent.apps.demo.measure.usage import Usage
 from flockmq_agent.apps.demo.plan import DEVICES, LINKS, WATCHED
-from flockmq_agent.apps.demo.scenario import Act, Drill
+from flockmq_agent.apps.demo.scenario import FaultInjection, ScenarioAction
 from flockmq_agent.apps.demo.table import EVENTS, TableData, watch_command
 from flockmq_broker.base.errors import FlockmqError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_agent.apps.demo.device_messages import DrillRequested
+    from flockmq_agent.apps.demo.device_messages import FaultRequested
     from flockmq_agent.apps.demo.fleet.device_fleet import DeviceFleet
     from flockmq_agent.apps.demo.measure.ledger import FaultRecord
     from flockmq_agent.apps.demo.measure.recorder import Recorder
     from flockmq_agent.apps.demo.measure.result import RunOutcome
     from flockmq_agent.apps.demo.scenario import ScenarioStep
 
-__all__ = ["DemoRun", "NotLinked", "Screen"]
+__all__ = ["DemoRun", "LinkTimeoutError", "Screen"]
 
 LINK_S: Final = 120.0
 """Timeout for linking. Five Python processes need ten seconds on the slowest machine tested, and more under load."""
@@ -44,7 +44,7 @@ CHECK_INTERVAL_S: Final = 0.02
 """Interval for checking whether all events have arrived. It adds to the measured time."""
 
 
-class NotLinked(FlockmqError):
+class LinkTimeoutError(FlockmqError):
     """The devices did not connect to each other."""
 
 
@@ -121,20 +121,20 @@ class DemoRun:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _perform(self, act: Act) -> None:
+    async def _perform(self, act: ScenarioAction) -> None:
         """Carry out a step of the scenario, after devices killed by the user are back."""
-        if act in {Act.KILL, Act.CUT}:
+        if act in {ScenarioAction.KILL, ScenarioAction.CUT}:
             await self._fault.acquire()
         await self._until(lambda: self._fleet.all_back)
         self._usage.sample(self._fleet.pids())
         self._screen.print_event(f"{self._elapsed_s():5.1f} s  {EVENTS[act]}")
         await self._fleet.perform(act)
-        if act in {Act.START_AGAIN, Act.HEAL}:
+        if act in {ScenarioAction.START_AGAIN, ScenarioAction.HEAL}:
             self._fault.release()
 
     async def _perform_drills(self) -> None:
         """Carry out the fault-injection requests that operators make on the devices' web pages."""
-        pending: set[DrillRequested] = set()
+        pending: set[FaultRequested] = set()
         async with asyncio.TaskGroup() as group:
             while True:
                 request = await self._fleet.drills.get()
@@ -142,20 +142,20 @@ class DemoRun:
                     pending.add(request)
                     group.create_task(self._perform_drill(request, pending))
 
-    async def _perform_drill(self, request: DrillRequested, pending: set[DrillRequested]) -> None:
+    async def _perform_drill(self, request: FaultRequested, pending: set[FaultRequested]) -> None:
         what = f"{request.drill} {request.subject}".strip()
         self._screen.print_event(f"{self._elapsed_s():5.1f} s  an operator asks: {what}")
         try:
             match request.drill:
-                case Drill.KILL:
+                case FaultInjection.KILL:
                     self._fleet.crash(request.subject)
-                case Drill.ROLL_BACK:
+                case FaultInjection.ROLL_BACK:
                     await self._fleet.roll_back()
-                case Drill.CUT:
+                case FaultInjection.CUT:
                     async with self._fault:
                         await self._until(lambda: self._fleet.all_back)
                         try:
-                            await self._fleet.perform(Act.CUT)
+                            await self._fleet.perform(ScenarioAction.CUT)
                             await asyncio.sleep(CUT_S)
                         except FlockmqError as error:  # a device was killed meanwhile
                             self._screen.print_event(f"{what}: {error}")
@@ -170,7 +170,7 @@ class DemoRun:
         while True:
             try:
                 await self._until(lambda: self._fleet.all_back)
-                await self._fleet.perform(Act.HEAL)
+                await self._fleet.perform(ScenarioAction.HEAL)
             except FlockmqError as error:
                 self._screen.print_event(f"{what}: {error}")
                 await asyncio.sleep(UPDATE_INTERVAL_S)
@@ -259,7 +259,9 @@ class DemoRun:
             up = self._recorder.ledger.links.up()
             missing = [f"{a} - {b}" for a, b in LINKS if tuple(sorted((a, b))) not in up]
             what = f"no link {', '.join(missing)}" if missing else "some devices did not restart"
-            raise NotLinked(f"{what} within {LINK_S:g} s; the machine may be too busy") from None
+            raise LinkTimeoutError(
+                f"{what} within {LINK_S:g} s; the machine may be too busy"
+            ) from None
 
     async def _wait_until(self, at_s: float) -> None:
         await asyncio.sleep(max(0.0, at_s - self._elapsed_s()))

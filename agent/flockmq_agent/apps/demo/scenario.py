@@ -10,13 +10,13 @@ from __future__ import annotations
 from enum import Enum, StrEnum
 from typing import Final, NamedTuple
 
-__all__ = ["Act", "Drill", "ScenarioStep", "timeline"]
+__all__ = ["FaultInjection", "ScenarioAction", "ScenarioStep", "timeline"]
 
 OUTAGE_S: Final = 3.0
 """Duration of an outage. It exceeds the timeout after which a neighbour is considered lost, so the others notice it."""
 
 
-class Act(Enum):
+class ScenarioAction(Enum):
     """An action of the scenario."""
 
     KILL = "kill"
@@ -26,7 +26,7 @@ class Act(Enum):
     HEAL = "heal"
 
 
-class Drill(StrEnum):
+class FaultInjection(StrEnum):
     """The fault injections and the rollback that operators can request on a device's web page."""
 
     KILL = "kill"
@@ -38,7 +38,7 @@ class ScenarioStep(NamedTuple):
     """An action, and the time at which it is due."""
 
     at_s: float
-    act: Act
+    act: ScenarioAction
 
 
 def timeline(seconds: float, *, calm: bool) -> tuple[ScenarioStep, ...]:
@@ -48,10 +48,10 @@ def timeline(seconds: float, *, calm: bool) -> tuple[ScenarioStep, ...]:
     outage_s = min(OUTAGE_S, seconds / 6)
     killed_s, cut_s = seconds / 3, seconds * 2 / 3
     steps = (
-        ScenarioStep(killed_s, Act.KILL),
-        ScenarioStep(killed_s + outage_s, Act.START_AGAIN),
-        ScenarioStep(seconds / 2, Act.NEW_MODEL),
-        ScenarioStep(cut_s, Act.CUT),
-        ScenarioStep(cut_s + outage_s, Act.HEAL),
+        ScenarioStep(killed_s, ScenarioAction.KILL),
+        ScenarioStep(killed_s + outage_s, ScenarioAction.START_AGAIN),
+        ScenarioStep(seconds / 2, ScenarioAction.NEW_MODEL),
+        ScenarioStep(cut_s, ScenarioAction.CUT),
+        ScenarioStep(cut_s + outage_s, ScenarioAction.HEAL),
     )
     return tuple(sorted(steps, key=lambda step: step.at_s))

@@ -15,7 +15,7 @@ from rich.table import Table
 from rich.text import Text
 
 from flockmq_agent.apps.demo.plan import CUT_OFF, DEVICES, KILLED, LINKS
-from flockmq_agent.apps.demo.scenario import Act
+from flockmq_agent.apps.demo.scenario import ScenarioAction
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from flockmq_agent.apps.demo.measure.ledger import FaultRecord
-    from flockmq_agent.apps.demo.measure.percentiles import Recent
+    from flockmq_agent.apps.demo.measure.percentiles import RecentDurations
     from flockmq_agent.apps.demo.measure.recorder import Recorder
     from flockmq_agent.apps.demo.scenario import ScenarioStep
 
@@ -35,11 +35,11 @@ PERCENTS: Final = (50, 99)
 FAULTS_SHOWN: Final = 2
 """Number of recent faults shown: as many as fit in a line of 80 columns."""
 EVENTS: Final = {
-    Act.KILL: f"{KILLED} is killed",
-    Act.START_AGAIN: f"{KILLED} restarts",
-    Act.NEW_MODEL: "an operator publishes a new model version",
-    Act.CUT: "the network is cut in two",
-    Act.HEAL: "the network is joined again",
+    ScenarioAction.KILL: f"{KILLED} is killed",
+    ScenarioAction.START_AGAIN: f"{KILLED} restarts",
+    ScenarioAction.NEW_MODEL: "an operator publishes a new model version",
+    ScenarioAction.CUT: "the network is cut in two",
+    ScenarioAction.HEAL: "the network is joined again",
 }
 
 
@@ -126,7 +126,7 @@ def _links(links: list[Mapping[str, Any]], columns: int) -> Text:
     return text or Text("none", style="bold red")
 
 
-def _latency(recent: Recent, now_ns: int) -> str:
+def _latency(recent: RecentDurations, now_ns: int) -> str:
     values = recent.percentiles_ms(now_ns, *PERCENTS)
     if values is None:
         return UNKNOWN

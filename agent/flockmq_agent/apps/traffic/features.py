@@ -25,7 +25,8 @@ from typing import Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-APPROACHES: Final = 4
+from flockmq_agent.contract.payloads.junction import APPROACHES as APPROACHES  # noqa: PLC0414 - exported
+
 PHASES: Final = 4
 HISTORY_S: Final = 64  # a little more than one signal cycle
 HORIZON_S: Final = 30

@@ -27,7 +27,7 @@ from flockmq_agent.contract.messages import JunctionReading
 from flockmq_agent.contract.text.typed_values import exists, is_in_seconds, whole_numbers
 from flockmq_agent.core.config.sensor_options import read_options
 from flockmq_agent.core.interfaces.sensor import Observation, Sighting
-from flockmq_broker.base.errors import TextUnusable
+from flockmq_broker.base.errors import TextFileError
 from flockmq_broker.base.files.text_file import decode_text
 from flockmq_broker.base.logs import get_logger
 
@@ -128,7 +128,7 @@ def _lines(directory: Path, junction: str) -> list[bytes]:
         raise SensorError(f"the trace {path} unpacks to more than {TRACE_BYTES_MAX} bytes")
     try:
         text = decode_text(data, f"the trace {path}")
-    except TextUnusable as error:
+    except TextFileError as error:
         raise SensorError(str(error)) from None
     lines = [line.encode() for line in text.splitlines() if _COMMENT.match(line) is None]
     if not lines:

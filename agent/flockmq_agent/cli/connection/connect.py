@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
 import msgspec
 
 from flockmq_agent.cli.arguments import TLS_PORT, address_of
-from flockmq_agent.cli.connection.device_client import HUNG_UP, ConnectionEnded, DeviceClient
-from flockmq_agent.cli.connection.session import NEVER_S, ONE_CONNECTION, Session
+from flockmq_agent.cli.connection.device_client import HUNG_UP, ConnectionEndedError, DeviceClient
+from flockmq_agent.cli.connection.session import CLEAN_SESSION, NEVER_S, CommandSession
 from flockmq_agent.cli.output.progress import progress, waiting
 from flockmq_agent.cli.output.text import printable
-from flockmq_agent.contract.errors import ConfigError, NoDevice, NotAccepted
+from flockmq_agent.contract.errors import ConfigError, NoDevice, NotAcceptedError
 from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
@@ -56,7 +56,7 @@ _VERSION_TOPIC: Final = "$SYS/broker/version"
 """The topic on which flockmq (since 0.2.0), Mosquitto and other brokers identify themselves immediately."""
 WAIT_S: Final = 10.0
 """Timeout for a device's answer. Unless very busy, it answers immediately and publishes its report every second."""
-UNNAMED_S: Final = 3.0
+UNIDENTIFIED_WAIT_S: Final = 3.0
 """Timeout for the report if the broker has not identified itself. Release 0.1.0 sends its report immediately."""
 _UNSUPPORTED_VERSION: Final = 132
 _WRONG_PASSWORD: Final = 134
@@ -185,7 +185,7 @@ async def listen(
     *,
     mqtt5: bool = True,
     mqtt5_for: str = "",
-    session: Session = ONE_CONNECTION,
+    session: CommandSession = CLEAN_SESSION,
     quiet: bool = False,
 ) -> AsyncIterator[ListeningClient]:
     """Connect a client for receiving many messages, or for a persistent session; see `connect`.
@@ -199,7 +199,7 @@ async def listen(
     """
     from flockmq_agent.cli.connection.listening_client import listening
 
-    if session.kept_s not in {None, NEVER_S}:
+    if session.expiry_s not in {None, NEVER_S}:
         mqtt5_for = "--session-expiry-interval"
 
     def client(mqtt5: bool, password: str | None) -> AbstractAsyncContextManager[ListeningClient]:  # noqa: FBT001 - as called below
@@ -208,7 +208,7 @@ async def listen(
             hostname=target.host,
             port=target.port,
             identifier=session.client_id or _random_id(),
-            kept_s=session.kept_s,
+            expiry_s=session.expiry_s,
             timeout=target.timeout_s,
             tls_context=None if target.tls is None else target.tls.context,
             username=None if target.login is None else target.login.name,
@@ -258,12 +258,12 @@ async def _connected(
                 connected = True
                 yield client
                 return
-        except ConnectionEnded as error:
+        except ConnectionEndedError as error:
             if connected:
                 raise _closed(target, error, client.closing_reason, mqtt5=mqtt5) from None
             if mqtt5 and error.code == _UNSUPPORTED_VERSION:
                 if mqtt5_for:
-                    raise NotAccepted(
+                    raise NotAcceptedError(
                         f"the broker on {target} does not support MQTT 5, which {mqtt5_for} requires"
                     ) from None
                 mqtt5 = False
@@ -285,7 +285,7 @@ async def first_payload(target: Target, topics: Sequence[str], wait_s: float) ->
         await client.subscribe(*topics, _VERSION_TOPIC)
         name = ""
         with suppress(TimeoutError), waiting(f"waiting for the report of {target}"):
-            async with asyncio.timeout(min(wait_s, UNNAMED_S)) as limit:
+            async with asyncio.timeout(min(wait_s, UNIDENTIFIED_WAIT_S)) as limit:
                 async for message in client.messages:
                     if message.topic != _VERSION_TOPIC:
                         return message.payload
@@ -309,14 +309,14 @@ def decoded(payload: bytes, kind: type[T], problem: str) -> T:
         raise NoDevice(problem.replace("{}", str(error))) from None
 
 
-def _closed(target: Target, error: ConnectionEnded, reason: str, *, mqtt5: bool) -> NoDevice:
+def _closed(target: Target, error: ConnectionEndedError, reason: str, *, mqtt5: bool) -> NoDevice:
     if mqtt5 and error.code > FAILURE:  # paho uses FAILURE itself if the broker gives no reason
         why = printable(reason) or reason_text(error.code)
         return NoDevice(f"the broker on {target} closed the connection: {why}")
     return NoDevice(f"the broker on {target} closed the connection; is the device still running?")
 
 
-def _no_device(target: Target, error: ConnectionEnded) -> NoDevice:
+def _no_device(target: Target, error: ConnectionEndedError) -> NoDevice:
     tls = target.tls
     if tls is not None and tls.refused:
         return NoDevice(

@@ -43,12 +43,14 @@ def use_defaults(path: Path | None = None) -> None:
     path = path or expanded(os.environ.get("XDG_CONFIG_HOME") or "~/.config") / FILE
     if not exists(path):
         return
-    from flockmq_agent.core.config.errors import Explainer  # noqa: PLC0415 - many people have no such file
+    from flockmq_agent.core.config.error_messages import ValidationExplainer  # noqa: PLC0415 - many people have no such file
     from flockmq_agent.core.config.file import read_table  # noqa: PLC0415 - the same
 
     try:
         defaults = msgspec.convert(whole_numbers(read_table(path)), _Defaults)
     except msgspec.ValidationError as error:
-        raise ConfigError(f"{path}: {Explainer({'': _Defaults}, {}).explain(str(error))}") from None
+        raise ConfigError(
+            f"{path}: {ValidationExplainer({'': _Defaults}, {}).explain(str(error))}"
+        ) from None
     for name, value in msgspec.to_builtins(defaults).items():
         os.environ.setdefault(f"FLOCKMQ_{name.upper()}", str(value))

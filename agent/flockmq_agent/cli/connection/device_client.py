@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeVar
 
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_broker.base.errors import MalformedPacket
-from flockmq_broker.base.runtime.host_lookup import Lookup
+from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.broker_packets import read_connack, read_disconnect, read_puback
 from flockmq_broker.mqtt.packet_connection import KEEP_ALIVE_S, PacketConnection
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.cli.connection.fleet_tls import BackboneTls, FleetTls
 
-__all__ = ["HUNG_UP", "ConnectionEnded", "DeviceClient", "Message"]
+__all__ = ["HUNG_UP", "ConnectionEndedError", "DeviceClient", "Message"]
 
 T = TypeVar("T")
 
@@ -47,7 +47,7 @@ _REFUSALS: Final = {1: UNSUPPORTED_VERSION, 2: 133, 3: 136, 4: 134, 5: 135}
 """Maps the CONNACK return codes of MQTT 3.1.1 to the equivalent reason codes of MQTT 5."""
 
 
-class ConnectionEnded(Exception):
+class ConnectionEndedError(Exception):
     """The connection to the broker failed or was closed.
 
     Attributes:
@@ -95,7 +95,7 @@ class DeviceClient(PacketConnection):
         password: str | None,
     ) -> None:
         super().__init__(PACKET_BYTES_MAX)
-        self._lookup = Lookup(host, port)
+        self._lookup = HostLookup(host, port)
         self._timeout_s = timeout
         self._tls = tls
         self._mqtt5 = mqtt5
@@ -132,10 +132,10 @@ class DeviceClient(PacketConnection):
                 await self.ready
         except TimeoutError:
             self.abandon()
-            raise ConnectionEnded("Operation timed out") from None
+            raise ConnectionEndedError("Operation timed out") from None
         except (OSError, ValueError) as error:
             self.abandon()
-            raise ConnectionEnded(str(error)) from None
+            raise ConnectionEndedError(str(error)) from None
         except BaseException:
             self.abandon()
             raise
@@ -209,7 +209,7 @@ class DeviceClient(PacketConnection):
 
     @property
     def messages(self) -> Self:
-        """The messages of all subscriptions. Raises `ConnectionEnded` when the connection has closed."""
+        """The messages of all subscriptions. Raises `ConnectionEndedError` when the connection has closed."""
         return self
 
     def __aiter__(self) -> Self:
@@ -252,8 +252,8 @@ class DeviceClient(PacketConnection):
             f"the broker has not acknowledged a message for {timeout_s:.0f} s; is the device overloaded?"
         )
 
-    def _ended(self) -> ConnectionEnded:
-        return ConnectionEnded(reason_text(self._code) if self._code else HUNG_UP, self._code)
+    def _ended(self) -> ConnectionEndedError:
+        return ConnectionEndedError(reason_text(self._code) if self._code else HUNG_UP, self._code)
 
     # Protocol callbacks.
 

@@ -10,7 +10,7 @@ from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
-from flockmq_agent.cli.connection.device_client import HUNG_UP, ConnectionEnded
+from flockmq_agent.cli.connection.device_client import HUNG_UP, ConnectionEndedError
 from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
 
 if TYPE_CHECKING:
@@ -24,13 +24,13 @@ __all__ = ["ListeningClient", "listening"]
 
 @asynccontextmanager
 async def listening(*, mqtt5: bool, **options: Any) -> AsyncIterator[ListeningClient]:
-    """Connect a `ListeningClient` with these options. Raises `ConnectionEnded`."""
+    """Connect a `ListeningClient` with these options. Raises `ConnectionEndedError`."""
     try:
         async with ListeningClient(mqtt5=mqtt5, **options) as client:
             yield client
     except aiomqtt.MqttError as error:
         code = _reason_code(error) or _reason_code(error.__cause__)
-        raise ConnectionEnded(str(error), code) from None
+        raise ConnectionEndedError(str(error), code) from None
 
 
 def _reason_code(error: BaseException | None) -> int:
@@ -52,25 +52,25 @@ class ListeningClient(aiomqtt.Client):
         self,
         *,
         mqtt5: bool,
-        kept_s: int | None = None,
+        expiry_s: int | None = None,
         **options: Any,
     ) -> None:
         self._mqtt5 = mqtt5
-        self._is_persistent = kept_s is not None
+        self._is_persistent = expiry_s is not None
         if self._is_persistent and self._mqtt5:
             properties = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]  # paho has no types there
-            properties.SessionExpiryInterval = kept_s
+            properties.SessionExpiryInterval = expiry_s
             options |= {"clean_start": False, "properties": properties}
         elif self._is_persistent:
             options["clean_session"] = False
         super().__init__(protocol=aiomqtt.ProtocolVersion.V5 if mqtt5 else None, **options)
         self._client.manual_ack_set(self._is_persistent)
-        self.passes: Callable[[MQTTMessage], bool] | None = None
+        self.message_filter: Callable[[MQTTMessage], bool] | None = None
         """Optional filter that sees each message first. Only accepted messages are queued, which is much slower than
         filtering."""
         self.closing_reason = ""
         """The reason string of the broker's DISCONNECT (MQTT 5 only)."""
-        self.remark = ""
+        self.suback_reason = ""
         """The reason string of the last SUBACK: why a filter was refused or only partly granted."""
 
     async def subscribe_all(
@@ -130,13 +130,13 @@ class ListeningClient(aiomqtt.Client):
         self._client.ack(message.mid, message.qos)
 
     def _on_message(self, client: Any, userdata: Any, message: MQTTMessage) -> None:
-        if self.passes is None or self.passes(message):
+        if self.message_filter is None or self.message_filter(message):
             super()._on_message(client, userdata, message)
 
     def _on_subscribe(
         self, client: Any, userdata: Any, mid: int, reason_codes: Any, properties: Any = None
     ) -> None:
-        self.remark = getattr(properties, "ReasonString", "")
+        self.suback_reason = getattr(properties, "ReasonString", "")
         super()._on_subscribe(client, userdata, mid, reason_codes, properties)
 
     def _on_disconnect(

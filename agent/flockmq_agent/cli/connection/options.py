@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from flockmq_agent.cli.arguments import (
     LOOPBACK,
-    Device,
-    EarlierDevice,
+    ExpectOption,
     Host,
     IdentityFolder,
+    LegacyDeviceOption,
     PasswordFile,
     Port,
     UserName,
@@ -60,8 +60,8 @@ def _to_device(
     host: Host = LOOPBACK,
     port: Port = None,
     identity: IdentityFolder = None,
-    expect: Device = None,
-    device: EarlierDevice = None,
+    expect: ExpectOption = None,
+    device: LegacyDeviceOption = None,
     user: UserName = None,
     password_file: PasswordFile = None,
 ) -> ConnectionOptions:

@@ -9,38 +9,38 @@ import typer
 
 from flockmq_agent.contract.errors import ConfigError
 
-__all__ = ["NEVER_S", "ONE_CONNECTION", "ClientId", "Session", "session_options"]
+__all__ = ["CLEAN_SESSION", "NEVER_S", "ClientId", "CommandSession", "session_options"]
 
 NEVER_S: Final = 2**32 - 1
 """The session expiry interval that means "never expires"."""
 
 
-class Session(NamedTuple):
+class CommandSession(NamedTuple):
     """The settings of a command's session on the broker."""
 
     client_id: str | None = None
     """The client id; None for a random id."""
-    kept_s: int | None = None
+    expiry_s: int | None = None
     """Session expiry: how long the broker stores the session and its messages after a disconnect. None for a clean
     session."""
 
     @property
-    def is_kept(self) -> bool:
+    def is_persistent(self) -> bool:
         """Whether the session is persistent: it resumes an earlier session, and outlives the connection."""
-        return self.kept_s is not None
+        return self.expiry_s is not None
 
 
-ONE_CONNECTION: Final = Session()
+CLEAN_SESSION: Final = CommandSession()
 
 
 def checked_client_id(client_id: str) -> str:
     """Return a client id, or raise `ConfigError` if devices do not accept it."""
     from flockmq_broker.mqtt.limits import CLIENT_ID_BYTES_MAX
-    from flockmq_broker.topics.topic_names import unfit_character
+    from flockmq_broker.topics.topic_names import forbidden_character
 
     if not client_id:
         raise ConfigError("--id is empty; give at least one character")
-    if invalid := unfit_character(client_id):
+    if invalid := forbidden_character(client_id):
         raise ConfigError(
             f"--id has the character {invalid}, which MQTT does not allow; take it out"
         )
@@ -82,14 +82,14 @@ def session_options(
             help="How long the device keeps the session; by default for ever.",
         ),
     ] = None,
-) -> Session:
+) -> CommandSession:
     """Return the session that the options describe."""
     if not disable_clean_session:
         if session_expiry_interval is not None:
             raise ConfigError("--session-expiry-interval requires --disable-clean-session")
-        return Session(client_id)
+        return CommandSession(client_id)
     if client_id is None:
         raise ConfigError("--disable-clean-session requires --id, by which the device knows you")
-    return Session(
+    return CommandSession(
         client_id, NEVER_S if session_expiry_interval is None else session_expiry_interval
     )

@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.problem import Problem
 
-__all__ = ["answer", "duration", "headline", "in_full", "in_one_line"]
+__all__ = ["duration", "headline", "health_verdict", "in_full", "in_one_line"]
 
 
-def answer(problems: Sequence[Problem]) -> Text:
+def health_verdict(problems: Sequence[Problem]) -> Text:
     """Return the overall verdict: "All is well", or the number of problems."""
     if not problems:
         return Text("All is well", "bold green")

@@ -1,1 +1,1 @@
-"""Payload types that have their own module. `flockmq_agent/contract/messages.py` defines the others, and the codec for all."""
+"""Payload types that have their own module. `contract/messages.py` defines the others, and the codec for all."""

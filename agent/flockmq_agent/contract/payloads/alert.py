@@ -7,7 +7,7 @@ from msgspec import Meta
 
 from flockmq_agent.contract.payloads.base import AtMs, Id, Payload
 
-__all__ = ["VALUE_CHARACTERS_MAX", "Alert", "Call", "State", "Value", "number_of"]
+__all__ = ["VALUE_CHARACTERS_MAX", "Alert", "PendingWebhookCall", "State", "Value", "alert_number"]
 
 VALUE_CHARACTERS_MAX: Final = 200
 """Maximum length of a text in an alert; longer text is truncated."""
@@ -19,7 +19,7 @@ Value: TypeAlias = bool | int | float | Annotated[str, Meta(max_length=VALUE_CHA
 AlertId: TypeAlias = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,32}-(0|[1-9][0-9]{0,18})\Z")]
 
 
-class Call(msgspec.Struct, frozen=True, gc=False):
+class PendingWebhookCall(msgspec.Struct, frozen=True, gc=False):
     """An earlier alert whose webhook call is still pending."""
 
     id: AlertId
@@ -50,7 +50,7 @@ class Alert(Payload, frozen=True, omit_defaults=True):
     release gave up after an hour."""
     again: bool = False
     """Whether this message only updates an alert that was published before, for example its `webhook` field."""
-    earlier: Annotated[tuple[Call, ...], Meta(max_length=CALLS_MAX)] = ()
+    earlier: Annotated[tuple[PendingWebhookCall, ...], Meta(max_length=CALLS_MAX)] = ()
     """Earlier alerts about the same value whose webhook is still waiting."""
     field: Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)] = ""
     """The field of the reading; empty for a count, as in alerts of earlier releases."""
@@ -60,6 +60,6 @@ class Alert(Payload, frozen=True, omit_defaults=True):
     """A description of what the rule published."""
 
 
-def number_of(alert_id: str) -> int:
+def alert_number(alert_id: str) -> int:
     """Return the sequence number in an alert's id, which orders the alerts of one rule."""
     return int(alert_id.rpartition("-")[2])

@@ -1,13 +1,16 @@
 """The payload of a road junction's sensor."""
 
 from collections.abc import Sequence
-from typing import Annotated, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 from msgspec import Meta
 
 from flockmq_agent.contract.payloads.base import AtMs, Payload, SensorSecond
 
-__all__ = ["JunctionReading", "reading_of_counts"]
+__all__ = ["APPROACHES", "JunctionReading", "reading_of_counts"]
+
+APPROACHES: Final = 4
+"""Roads that lead into a junction."""
 
 Vehicles: TypeAlias = Annotated[
     tuple[Annotated[int, Meta(ge=0, le=10_000)], ...], Meta(max_length=8)

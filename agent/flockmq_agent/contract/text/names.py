@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, Literal
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-__all__ = ["ID_CHARACTERS_MAX", "as_id", "number_of", "shortened", "shortened_apart"]
+__all__ = ["ID_CHARACTERS_MAX", "as_id", "short_hash", "shortened", "shortened_distinct"]
 
 ID_CHARACTERS_MAX: Final = 32
 """Maximum length of an id in a topic (`flockmq_broker/topics/topic_names.py`)."""
@@ -51,7 +51,7 @@ def as_id(text: str, characters_max: int = ID_CHARACTERS_MAX) -> str:
     plain = re.sub(r"[^a-z0-9]+", "-", ascii_only).strip("-")
     is_symbols_only = not plain and not letters.isascii()
     if is_symbols_only or any(letter.isalnum() and not letter.isascii() for letter in letters):
-        plain = f"{plain}-{number_of(text)}".lstrip("-")
+        plain = f"{plain}-{short_hash(text)}".lstrip("-")
     return shortened(plain, characters_max)
 
 
@@ -59,13 +59,13 @@ def shortened(text: str, characters_max: int) -> str:
     """Shorten a text that is too long to its start and its end, with its hash between them."""
     if len(text) <= characters_max:
         return text
-    number = number_of(text)
+    number = short_hash(text)
     budget = characters_max - len(number) - 2
     end = int(budget * _TAIL_FRACTION)
     return f"{text[: budget - end].rstrip('-')}-{number}-{text[-end:].lstrip('-')}"
 
 
-def shortened_apart(names: Collection[str], characters_max: int) -> dict[str, str]:
+def shortened_distinct(names: Collection[str], characters_max: int) -> dict[str, str]:
     """Map each name to a distinct name of at most `characters_max` characters.
 
     A long name is simply truncated, as in release 0.3.0, unless that would make it equal to another.
@@ -79,7 +79,7 @@ def shortened_apart(names: Collection[str], characters_max: int) -> dict[str, st
     }
 
 
-def number_of(text: str) -> str:
+def short_hash(text: str) -> str:
     """Return a hash of six letters and digits. Among 1,000 texts, all hashes differ with a probability of 99.95 %."""
     normal = _normalized("NFC", text)
     digest = blake2b(normal.encode(errors="surrogatepass"), digest_size=5).digest()

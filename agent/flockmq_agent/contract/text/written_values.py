@@ -25,8 +25,8 @@ __all__ = [
     "UNAVAILABLE",
     "Notation",
     "TableNotation",
-    "names_an_id",
-    "says_nothing",
+    "is_id_field",
+    "is_placeholder",
     "value_of",
 ]
 
@@ -208,12 +208,12 @@ def value_of(text: str, notation: Notation | None = None) -> str | float | bool 
     return text if number is None else number
 
 
-def names_an_id(field: str) -> bool:
+def is_id_field(field: str) -> bool:
     """Return whether a field's name implies that its texts are ids rather than quantities."""
     return _ID_FIELD.search(field) is not None
 
 
-def says_nothing(value: object) -> bool:
+def is_placeholder(value: object) -> bool:
     """Return whether a value is a placeholder text for a missing value, such as `unavailable`."""
     return isinstance(value, str) and value.strip().lower() in _PLACEHOLDERS
 

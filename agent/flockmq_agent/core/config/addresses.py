@@ -10,7 +10,7 @@ import ipaddress
 import re
 from typing import Final, NamedTuple
 
-__all__ = ["Address", "AddressInvalid", "asks_for_tls", "is_loopback", "parse_address"]
+__all__ = ["Address", "AddressError", "asks_for_tls", "is_loopback", "parse_address"]
 
 _ENCRYPTED: Final = {
     **dict.fromkeys(("mqtt", "tcp", "http"), False),
@@ -23,7 +23,7 @@ _SHOWN_MAX: Final = 80
 """Maximum characters of an invalid address quoted in an error message."""
 
 
-class AddressInvalid(ValueError):
+class AddressError(ValueError):
     """The text is not an address. The message gives the reason in one line."""
 
 
@@ -74,20 +74,20 @@ def parse_address(
     text = text.strip()
     shown = repr(text[:_SHOWN_MAX])
     if "@" in text:
-        raise AddressInvalid("an address must not contain a user name or password")
+        raise AddressError("an address must not contain a user name or password")
     scheme, _, rest = text.rpartition("://")
     if scheme and scheme.lower() not in _ENCRYPTED:
-        raise AddressInvalid(f"{shown} begins with {scheme}://, which is not a scheme of MQTT")
+        raise AddressError(f"{shown} begins with {scheme}://, which is not a scheme of MQTT")
     if asks_for_tls(text) and not tls:
-        raise AddressInvalid(f"{shown} asks for TLS, but this connection does not use it")
+        raise AddressError(f"{shown} asks for TLS, but this connection does not use it")
     rest = rest.removesuffix("/")
     if "/" in rest:
-        raise AddressInvalid(f"{shown} has a path")
+        raise AddressError(f"{shown} has a path")
     host, named = _parts(rest, port_behind_ipv6=port_behind_ipv6)
     if named is None:
         return Address(_host(host, shown), port)
     if not re.fullmatch(r"[0-9]{1,5}", named) or not 0 < int(named) < 65_536:
-        raise AddressInvalid(f"{shown} has no port from 1 to 65535 after its last colon")
+        raise AddressError(f"{shown} has no port from 1 to 65535 after its last colon")
     return Address(_host(host, shown), int(named))
 
 
@@ -128,16 +128,16 @@ def _host(host: str, shown: str) -> str:
     if re.fullmatch(r"[0-9.]+", name):
         return _ipv4(name, shown)
     if not name:
-        raise AddressInvalid(f"{shown} has no host")
+        raise AddressError(f"{shown} has no host")
     strange = re.search(r"[^\w.-]", name)
     if strange:
-        raise AddressInvalid(
+        raise AddressError(
             f"{shown} is neither an address nor a host name: it contains {strange[0]!r}"
         )
     try:
         name.encode("idna")
     except UnicodeError:
-        raise AddressInvalid(
+        raise AddressError(
             f"{shown} is neither an address nor a host name: each part between dots needs 1 to 63 characters"
         ) from None
     return name
@@ -150,5 +150,5 @@ def _ipv4(text: str, shown: str) -> str:
     """
     plain = _SHORT.get(text) or ".".join(part.lstrip("0") or part[:1] for part in text.split("."))
     if not _is_ip(plain):
-        raise AddressInvalid(f"{shown} is not an IPv4 address: that has four numbers up to 255")
+        raise AddressError(f"{shown} is not an IPv4 address: that has four numbers up to 255")
     return plain

@@ -47,9 +47,9 @@ from flockmq_agent.core.config.tables.sensors import (
     sensor_problem,
 )
 from flockmq_agent.core.config.tables.store import StoreConfig, store_problem
-from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS, ConfigTable, FarPort, Id
+from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS, ConfigTable, Id, RemotePort
 from flockmq_broker.server.links.padding import KBIT_S_MAX, KBIT_S_MIN
-from flockmq_broker.server.links.topology import FAR_MAX, NEAR_MAX, Kind
+from flockmq_broker.server.links.topology import FAR_MAX, NEAR_MAX, TopologyKind
 from flockmq_broker.topics.topic_names import TopicError, check_topic_name
 
 __all__ = [
@@ -135,7 +135,7 @@ class UsersConfig(ConfigTable, frozen=True):
 class TopologyConfig(ConfigTable, frozen=True):
     """`[topology]`: which known devices this one dials."""
 
-    kind: Kind | None = None
+    kind: TopologyKind | None = None
     """The kind of topology. Default: `nearest` if discovery is on, otherwise `static`, which dials every [[neighbour]].
     """
     near: Annotated[int, Meta(ge=0, le=NEAR_MAX)] = 3
@@ -168,7 +168,7 @@ class NeighbourConfig(ConfigTable, frozen=True):
     """The neighbour's id. It must be unique, and differ from this device's id."""
     host: str
     """Address or name of its broker."""
-    port: FarPort | None = None
+    port: RemotePort | None = None
     """TCP port of its broker; default: 8883 with [tls], else 1883."""
 
 
@@ -261,7 +261,7 @@ class Config(ConfigTable, frozen=True):
         return 1883 if self.tls is None else 8883
 
     @property
-    def kind(self) -> Kind:
+    def kind(self) -> TopologyKind:
         """The kind of topology; the default depends on whether discovery is on."""
         discovers = self.discovery.mdns or self.discovery.seeds
         return self.topology.kind or ("nearest" if discovers else "static")
@@ -484,9 +484,9 @@ def _http_problem(config: Config) -> str:
 
 def _explain(error: str) -> str:
     """Rewrite a msgspec validation error in terms of device.toml."""
-    from flockmq_agent.core.config.errors import Explainer  # noqa: PLC0415 - few files have errors
+    from flockmq_agent.core.config.error_messages import ValidationExplainer  # noqa: PLC0415 - few files have errors
 
-    explainer = Explainer(
+    explainer = ValidationExplainer(
         tables={
             "": Config,
             "broker": BrokerConfig,

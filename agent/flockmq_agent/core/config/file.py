@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.text.printable import one_line
-from flockmq_broker.base.errors import TextUnusable
+from flockmq_broker.base.errors import TextFileError
 from flockmq_broker.base.files.text_file import read_text
 
 if TYPE_CHECKING:
@@ -32,11 +32,11 @@ def read_table(path: Path) -> dict[str, Any]:
         if isinstance(error, PermissionError):
             advice = "let the user who runs flockmq read it"
         raise ConfigError(f"{path} cannot be read: {error.strerror}; {advice}") from None
-    except TextUnusable as error:
+    except TextFileError as error:
         raise ConfigError(str(error)) from None
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        from flockmq_agent.core.config.errors import explain_syntax  # noqa: PLC0415 - few files have errors
+        from flockmq_agent.core.config.error_messages import explain_syntax  # noqa: PLC0415 - few files have errors
 
         raise ConfigError(f"{path} is not TOML: {explain_syntax(text, one_line(error))}") from None

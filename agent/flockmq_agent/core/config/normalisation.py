@@ -20,7 +20,7 @@ from flockmq_agent.contract.text.typed_values import (
     find_nan,
     whole_numbers,
 )
-from flockmq_agent.core.config.addresses import AddressInvalid, asks_for_tls, parse_address
+from flockmq_agent.core.config.addresses import AddressError, asks_for_tls, parse_address
 from flockmq_agent.core.config.short_forms import expand_short_form
 
 if TYPE_CHECKING:
@@ -116,7 +116,7 @@ def _normalize_host(name: str, entry: dict[str, Any], *, tls: bool) -> None:
     where = f"host in [{name}]" if name in _LISTENERS else f"host in [[{name}]]"
     try:
         address = parse_address(host, tls=tls, port_behind_ipv6=False)
-    except AddressInvalid as error:
+    except AddressError as error:
         raise ConfigError(f'{where}: {error}; write something like "192.0.2.7"') from None
     entry["host"] = address.host
     if address.port and port is not None and port != address.port:
@@ -133,7 +133,7 @@ def _normalize_seeds(table: dict[str, Any], *, tls: bool) -> None:
         for number, seed in enumerate(seeds):
             try:
                 address = parse_address(seed, tls=tls)
-            except AddressInvalid as error:
+            except AddressError as error:
                 raise ConfigError(
                     f'seeds in [discovery]: one is not host:port: {error}; write something like "192.0.2.7:1883"'
                 ) from None

@@ -9,7 +9,7 @@ import msgspec
 
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.contract.text.typed_values import whole_numbers
-from flockmq_agent.core.config.errors import Explainer
+from flockmq_agent.core.config.error_messages import ValidationExplainer
 from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ def read_options(
         return msgspec.convert(given, form)
     except msgspec.ValidationError as error:
         structs: dict[str, type[msgspec.Struct]] = {"": form, **(tables or {})}
-        explainer = Explainer(structs, {ID_PATTERN: ID_WORDS}, "sensor.")
+        explainer = ValidationExplainer(structs, {ID_PATTERN: ID_WORDS}, "sensor.")
         explained = explainer.explain(_with_name(str(error), given, form))
         raise SensorError(f"[sensor]: {explained}; see {page}") from None
 

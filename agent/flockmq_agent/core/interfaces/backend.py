@@ -31,7 +31,6 @@ __all__ = [
     "FloatArray",
     "InferenceError",
     "InputArray",
-    "InputUnknown",
     "InvokeFailed",
     "ModelRejected",
     "NoRoom",
@@ -39,13 +38,14 @@ __all__ = [
     "Runtime",
     "RuntimeUnavailable",
     "TensorInfo",
+    "UnknownCategoryError",
     "distinct_names",
     "first_line",
-    "in_a_row",
+    "flatten_outputs",
+    "flattened_info",
     "is_finite",
-    "join_row",
     "quantise",
-    "split_row",
+    "split_flattened",
     "with_categories",
 ]
 
@@ -88,7 +88,7 @@ class NoRoom(InferenceError):
     """Not enough memory for the model or its tensors; retry later."""
 
 
-class NoTime(InferenceError):
+class LoadTimeoutError(InferenceError):
     """Loading timed out because the model hangs or the device is slow or busy; retry with more time."""
 
 
@@ -96,7 +96,7 @@ class InvokeFailed(InferenceError):
     """The runtime reported an error during an inference."""
 
 
-class InputUnknown(InvokeFailed):
+class UnknownCategoryError(InvokeFailed):
     """The input has a category that the model does not know."""
 
 
@@ -157,12 +157,12 @@ class Backend(Protocol):
     @property
     def input(self) -> TensorInfo:
         """The flattened input that `invoke` accepts."""
-        return in_a_row(self.inputs)
+        return flattened_info(self.inputs)
 
     @property
     def output(self) -> TensorInfo:
         """The flattened output that `invoke` returns."""
-        return in_a_row(self.outputs)
+        return flattened_info(self.outputs)
 
     def tensor_names(self) -> list[tuple[str, str]]:
         """Return the file's (input name, output name) pairs; there are several if the file has aliases."""
@@ -174,7 +174,7 @@ class Backend(Protocol):
         quantised integers. The result is float32 with the shape of `output`, and the caller may keep it. Raises
         InvokeFailed.
         """
-        return join_row(self.run(split_row(features, self.inputs)), self.outputs)
+        return flatten_outputs(self.run(split_flattened(features, self.inputs)), self.outputs)
 
     def run(self, arrays: Sequence[Array]) -> list[Array]:
         """Run one inference on one array per input, and return one array per output.
@@ -211,7 +211,7 @@ def quantise(
     return into
 
 
-def in_a_row(tensors: Sequence[TensorInfo]) -> TensorInfo:
+def flattened_info(tensors: Sequence[TensorInfo]) -> TensorInfo:
     """Describe tensors as one flattened float32 vector, without text. A single numeric tensor is unchanged."""
     if len(tensors) == 1 and not tensors[0].is_text:
         return tensors[0]
@@ -219,7 +219,7 @@ def in_a_row(tensors: Sequence[TensorInfo]) -> TensorInfo:
     return TensorInfo((values,), "float32")
 
 
-def split_row(values: InputArray, tensors: Sequence[TensorInfo]) -> list[Array]:
+def split_flattened(values: InputArray, tensors: Sequence[TensorInfo]) -> list[Array]:
     """Split flattened values into one array per input. Integers are rounded; text inputs get sample text."""
     arrays: list[Array] = []
     row, start = values.reshape(-1), 0
@@ -252,9 +252,9 @@ def with_categories(values: InputArray, tensors: Sequence[TensorInfo]) -> InputA
     return row.reshape(values.shape)
 
 
-def join_row(arrays: Sequence[Array], tensors: Sequence[TensorInfo]) -> FloatArray:
+def flatten_outputs(arrays: Sequence[Array], tensors: Sequence[TensorInfo]) -> FloatArray:
     """Flatten the outputs into one vector. Each is truncated or zero-padded to its size in `tensors`."""
-    row = np.zeros(in_a_row(tensors).shape, np.float32)
+    row = np.zeros(flattened_info(tensors).shape, np.float32)
     values, start = row.reshape(-1), 0
     for array, tensor in zip(arrays, tensors, strict=True):
         if not tensor.is_text:

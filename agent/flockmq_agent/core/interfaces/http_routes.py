@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
-__all__ = ["HttpRoutes", "RouteAccess", "Rule"]
+__all__ = ["HttpRoutes", "RouteAccess", "RoutePolicy"]
 
 
 class RouteAccess(Enum):
@@ -46,14 +46,14 @@ class RouteAccess(Enum):
     ACT = Right.MANAGE
 
 
-class Rule(NamedTuple):
+class RoutePolicy(NamedTuple):
     """The access right and body limit that are checked before a route's handler is called."""
 
     access: RouteAccess = RouteAccess.READ
     body_bytes_max: int = BODY_BYTES_MAX
 
 
-_DEFAULT_POLICY: Final = Rule()
+_DEFAULT_POLICY: Final = RoutePolicy()
 """The policy for requests that match no route."""
 
 
@@ -68,7 +68,7 @@ class HttpRoutes:
         self.app = app
         self.durations: defaultdict[str, Histogram] = defaultdict(Histogram)
         """Request durations by path, measured from the end of the headers. Live streams are left out."""
-        self._policies: dict[web.AbstractRoute, Rule] = {}
+        self._policies: dict[web.AbstractRoute, RoutePolicy] = {}
 
     def add(
         self,
@@ -92,8 +92,8 @@ class HttpRoutes:
             access = RouteAccess.READ if method == "GET" else RouteAccess.ACT
         for name in (method, "HEAD") if method == "GET" else (method,):
             route = self.app.router.add_route(name, path, handler)
-            self._policies[route] = Rule(access, body_bytes_max)
+            self._policies[route] = RoutePolicy(access, body_bytes_max)
 
-    def rule(self, request: web.Request) -> Rule:
+    def rule(self, request: web.Request) -> RoutePolicy:
         """Return the policy of a request's route."""
         return self._policies.get(request.match_info.route, _DEFAULT_POLICY)

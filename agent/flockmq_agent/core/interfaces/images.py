@@ -12,13 +12,13 @@ if TYPE_CHECKING:
     import numpy as np
     import numpy.typing as npt
 
-__all__ = ["HasPictures", "PictureAccess", "Pictures", "Shot", "pictures_of"]
+__all__ = ["BestImage", "ImageAccess", "ImageProvider", "SensorImages", "images_of"]
 
-PictureAccess: TypeAlias = Literal["device", "fleet"]
+ImageAccess: TypeAlias = Literal["device", "fleet"]
 """Who may see images: only this device, or the whole fleet."""
 
 
-class Shot(NamedTuple):
+class BestImage(NamedTuple):
     """The best image of an object so far."""
 
     id: str
@@ -29,30 +29,30 @@ class Shot(NamedTuple):
 
 
 @runtime_checkable
-class Pictures(Protocol):
+class SensorImages(Protocol):
     """The images of one sensor. All methods return quickly."""
 
-    access: PictureAccess
+    access: ImageAccess
 
     def newest(self) -> npt.NDArray[np.uint8] | None:
         """Return the newest frame, RGB; None if there is none."""
 
-    def take(self) -> tuple[Sequence[Shot], frozenset[str]]:
+    def take(self) -> tuple[Sequence[BestImage], frozenset[str]]:
         """Return the shots that have improved since the last call, and the ids of all objects in sight."""
 
 
 @runtime_checkable
-class HasPictures(Protocol):
+class ImageProvider(Protocol):
     """A sensor that offers images. Optional."""
 
-    pictures: Pictures | None
+    pictures: SensorImages | None
     """None if the owner does not allow images to be kept or shown."""
 
 
-def pictures_of(sensors: Mapping[str, object]) -> dict[str, Pictures]:
+def images_of(sensors: Mapping[str, object]) -> dict[str, SensorImages]:
     """Return the image source of each sensor whose owner allows images, by sensor name."""
     return {
         name or UNNAMED: sensor.pictures
         for name, sensor in sensors.items()
-        if isinstance(sensor, HasPictures) and isinstance(sensor.pictures, Pictures)
+        if isinstance(sensor, ImageProvider) and isinstance(sensor.pictures, SensorImages)
     }

@@ -17,34 +17,34 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
     from flockmq_agent.core.interfaces.sensor import Observation
-    from flockmq_agent.core.problems.finding import Found
+    from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.world.outcomes import Outcome
     from flockmq_broker.topics.delivered import Delivered
 
 __all__ = [
-    "Batch",
-    "Counted",
-    "Current",
-    "Decided",
+    "BatchEvent",
+    "CountEvent",
+    "CurrentValues",
+    "DecisionEvent",
     "Drills",
-    "Judged",
-    "LinkChanged",
+    "ForecastScoredEvent",
+    "LinkChangedEvent",
     "Listeners",
-    "ModelRuns",
-    "Note",
-    "Observed",
-    "ObstaclePublished",
-    "OffersChanged",
+    "ModelActiveEvent",
+    "NoteEvent",
+    "ObservationEvent",
+    "ObstaclePublishedEvent",
+    "OffersChangedEvent",
     "Part",
-    "Reported",
-    "Runs",
-    "Silent",
+    "PartTasks",
+    "ReportEvent",
+    "SilentReadingsEvent",
 ]
 
 Listeners: TypeAlias = "Mapping[Any, Callable[..., None]]"
-Runs: TypeAlias = "Mapping[str, Callable[[], Awaitable[None]]]"
+PartTasks: TypeAlias = "Mapping[str, Callable[[], Awaitable[None]]]"
 Drills: TypeAlias = "Mapping[str, Callable[[str], None]]"
-Current: TypeAlias = "Iterable[tuple[str, bytes, int]]"
+CurrentValues: TypeAlias = "Iterable[tuple[str, bytes, int]]"
 
 
 class Part:
@@ -61,7 +61,7 @@ class Part:
     async def start(self) -> None:
         """Do the work that must finish before the device counts as started. The node is already running."""
 
-    def runs(self) -> Runs:
+    def runs(self) -> PartTasks:
         """Return the part's background tasks by log name. They begin after `start` and are cancelled before `stop`."""
         return {}
 
@@ -74,7 +74,7 @@ class Part:
         The state is a struct of `reports/fields.py`, or plain values.
         """
 
-    def problems(self) -> Iterable[Found]:
+    def problems(self) -> Iterable[ProblemFinding]:
         """Return the part's current problems, each with its remedy."""
         return ()
 
@@ -89,7 +89,7 @@ class Part:
         """
         return {}
 
-    def current(self, topic_filter: str) -> Current:  # noqa: ARG002 - for those that override it
+    def current(self, topic_filter: str) -> CurrentValues:  # noqa: ARG002 - for those that override it
         """Return topic, payload and QoS of the messages that a new subscriber receives besides retained values."""
         return ()
 
@@ -104,43 +104,43 @@ class Part:
         return {}
 
 
-class Event(msgspec.Struct, frozen=True):
+class PartEvent(msgspec.Struct, frozen=True):
     """Base class of the events between parts. A named tuple would take three times the memory for each event type."""
 
 
-class Batch(Event, frozen=True):
+class BatchEvent(PartEvent, frozen=True):
     """A batch of messages has been applied to the world."""
 
     messages: Sequence[Delivered]
     outcomes: Sequence[Outcome]
 
 
-class LinkChanged(Event, frozen=True):
+class LinkChangedEvent(PartEvent, frozen=True):
     """A link to a neighbour has gone up or down."""
 
     peer: str
     up: bool
 
 
-class Observed(Event, frozen=True):
+class ObservationEvent(PartEvent, frozen=True):
     """A sensor of this device has produced an observation."""
 
     observation: Observation
 
 
-class Silent(Event, frozen=True):
+class SilentReadingsEvent(PartEvent, frozen=True):
     """Lists the readings that this device's sensors have stopped producing. Emitted periodically."""
 
     readings: Sequence[str]
 
 
-class Counted(Event, frozen=True):
+class CountEvent(PartEvent, frozen=True):
     """A sensor of this device adds to the fleet's counters, or has seen new obstacles."""
 
     counts: Sequence[tuple[str, int]]
 
 
-class ObstaclePublished(Event, frozen=True):
+class ObstaclePublishedEvent(PartEvent, frozen=True):
     """An obstacle event of this device has been stored."""
 
     key: str
@@ -148,14 +148,14 @@ class ObstaclePublished(Event, frozen=True):
     published_ns: int
 
 
-class Decided(Event, frozen=True):
+class DecisionEvent(PartEvent, frozen=True):
     """The device's own model has produced a result."""
 
     latency_ns: int
     """Time from the capture of the reading to the result."""
 
 
-class Judged(Event, frozen=True):
+class ForecastScoredEvent(PartEvent, frozen=True):
     """A forecast was compared with the actual outcome. The errors are sums over `values` values."""
 
     error: float
@@ -163,7 +163,7 @@ class Judged(Event, frozen=True):
     values: int
 
 
-class ModelRuns(Event, frozen=True):
+class ModelActiveEvent(PartEvent, frozen=True):
     """A model version has started to run on this device."""
 
     name: str
@@ -171,17 +171,17 @@ class ModelRuns(Event, frozen=True):
     sha256: str
 
 
-class OffersChanged(Event, frozen=True):
+class OffersChangedEvent(PartEvent, frozen=True):
     """The models that this device serves to others have changed, so `Resources` must be published at once."""
 
 
-class Note(Event, frozen=True):
+class NoteEvent(PartEvent, frozen=True):
     """A line of text for the event list on the status page."""
 
     text: str
 
 
-class Reported(Event, frozen=True):
+class ReportEvent(PartEvent, frozen=True):
     """The device has published its status report, which happens every second."""
 
     report: Mapping[str, Any]

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from flockmq_agent.core.parts.base import Batch
-from flockmq_agent.core.problems.finding import Found
+from flockmq_agent.core.parts.base import BatchEvent
+from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.values.redaction import reason_of, traceback_of
 from flockmq_broker.topics.contract import READING_MS, TABLE, classify
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from flockmq_broker.services.rpc.calls import Calls
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["Home", "Parts"]
+__all__ = ["PartContext", "PartSupervisor"]
 
 logger = get_logger(__name__)
 
@@ -51,7 +51,7 @@ TASKS_S: Final = 5.0
 """How long `stop` waits for cancelled tasks. They normally end at once, unless a sensor has a bare `except`."""
 
 
-class Home(NamedTuple):
+class PartContext(NamedTuple):
     """The services passed to each part's constructor."""
 
     config: Config
@@ -64,7 +64,7 @@ class Home(NamedTuple):
     sensors: Mapping[str, Sensor]
     """The device's sensors by name. An unnamed sensor has the empty name."""
     observer: Observer | None
-    parts: Parts
+    parts: PartSupervisor
     """Gives access to the parts created earlier, and dispatches events."""
 
 
@@ -134,7 +134,7 @@ class _Guard:
         return None
 
 
-class Parts:
+class PartSupervisor:
     """Supervises the parts of one device. Most methods call the `Part` method of the same name on every part.
 
     Args:
@@ -200,8 +200,8 @@ class Parts:
             # Readings buffered during an outage are only for subscribers: rules and models must not treat them as new.
             batch = [message for message in batch if classify(message.topic).name != "sensor"]
         outcomes, listeners = self._world.apply_batch(batch, now_ns), self._listeners
-        if Batch in listeners:
-            self.tell(Batch(batch, outcomes))
+        if BatchEvent in listeners:
+            self.emit(BatchEvent(batch, outcomes))
         for message, outcome in zip(batch, outcomes, strict=True):
             for guard, listener in listeners.get(classify(message.topic).name, ()):
                 try:
@@ -209,7 +209,7 @@ class Parts:
                 except Exception as error:  # noqa: BLE001 - `with` would cost two calls for each message
                     guard.note(error)
 
-    def tell(self, event: object) -> None:
+    def emit(self, event: object) -> None:
         """Dispatch one of the events of `base.py` to its listeners."""
         for guard, listener in self._listeners.get(type(event), ()):
             try:
@@ -217,7 +217,7 @@ class Parts:
             except Exception as error:  # noqa: BLE001 - as above
                 guard.note(error)
 
-    def is_heard(self, event: type) -> bool:
+    def has_listeners(self, event: type) -> bool:
         """Return whether any part listens to this event type."""
         return event in self._listeners
 
@@ -227,9 +227,9 @@ class Parts:
             with guard as part:
                 part.report(report)
 
-    def problems(self) -> list[Found]:
+    def problems(self) -> list[ProblemFinding]:
         """Return the problems that the parts report, plus one for each part that has failed."""
-        collected: list[Found] = []
+        collected: list[ProblemFinding] = []
         for name, guard in self._guards.items():
             with guard as part:
                 collected += part.problems()
@@ -237,7 +237,7 @@ class Parts:
                 what = f"{name} has failed because of a bug, but keeps running"
                 do = "report the traceback in the device's log"
                 collected.append(
-                    Found("part", what, guard.reason, do, about=name, times=guard.failures)
+                    ProblemFinding("part", what, guard.reason, do, about=name, times=guard.failures)
                 )
         return collected
 

@@ -18,7 +18,7 @@ from flockmq_agent.core.reports.fields import DeviceReport
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from flockmq_agent.core.problems.finding import Found
+    from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.world.reducer import World
 
 __all__ = ["DeviceProblems", "free_share"]
@@ -42,7 +42,9 @@ class DeviceProblems:
         self._own: frozenset[tuple[str, str, str]] = frozenset()
         """Keys of the problems that only this device can detect."""
 
-    def look(self, report: dict[str, Any], of_parts: Iterable[Found] = ()) -> tuple[Problem, ...]:
+    def update(
+        self, report: dict[str, Any], of_parts: Iterable[ProblemFinding] = ()
+    ) -> tuple[Problem, ...]:
         """Check for problems and return them, worst first, including those that parts report in `of_parts`."""
         fields = msgspec.convert(report, DeviceReport)
         world, now_ns = self._world.snapshot(), self._clock()
@@ -50,12 +52,12 @@ class DeviceProblems:
         own = own_problems(fields, world.states(now_ns), was_linked=self._was_linked)
         named = [each._replace(device=each.device or world.device) for each in (*own, *of_parts)]
         self._own = frozenset((each.kind, each.device, each.about) for each in named)
-        self.now = self._list.look(
+        self.now = self._list.update(
             [*fleet_problems(world, now_ns, without=world.device), *named], now_ns / 1e9
         )
         return self.now
 
-    def to_tell(self) -> tuple[Problem, ...]:
+    def to_publish(self) -> tuple[Problem, ...]:
         """Return the problems that other devices cannot detect, for this device's resources message."""
         own = (each for each in self.now if (each.kind, each.device, each.about) in self._own)
         return tuple(own)[:PROBLEMS_SENT_MAX]

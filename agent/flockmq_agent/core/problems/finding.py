@@ -6,10 +6,10 @@ from typing import NamedTuple
 
 from flockmq_agent.contract.payloads.problem import BAD
 
-__all__ = ["Found"]
+__all__ = ["ProblemFinding"]
 
 
-class Found(NamedTuple):
+class ProblemFinding(NamedTuple):
     """A problem that is present now. The first fields are those of `Problem`."""
 
     kind: str

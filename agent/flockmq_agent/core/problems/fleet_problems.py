@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.interfaces.sensor import silent_sensors
-from flockmq_agent.core.problems.finding import Found
+from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ _MODEL_PROBLEMS: Final = frozenset({"failed", "held", "refused", "rolled-back"})
 """Model states that persist until an operator intervenes."""
 
 
-def fleet_problems(world: Snapshot, now_ns: int, *, without: str = "") -> Iterator[Found]:
+def fleet_problems(world: Snapshot, now_ns: int, *, without: str = "") -> Iterator[ProblemFinding]:
     """Yield the problems that are visible in the world, in no particular order.
 
     Args:
@@ -47,41 +47,41 @@ def fleet_problems(world: Snapshot, now_ns: int, *, without: str = "") -> Iterat
         for each in resources.problems:
             if each.kind == "device" and states.get(each.device) == "up":
                 continue  # the device has just come up
-            yield Found(
+            yield ProblemFinding(
                 each.kind, each.what, each.why, each.do, each.level, each.device or device, each.about, each.for_s,
             )  # fmt: skip
         for sensor in silent_sensors(resources.sensors):  # earlier releases report only the state
-            yield Found(
+            yield ProblemFinding(
                 "sensor", f"{sensor} is silent", f"its state is {resources.sensors[sensor]}",
                 f"`flockmq status` on {device} says more", device=device, about=sensor,
             )  # fmt: skip
     for device, about in world.resources.items():
         hot_c = about.message.temperature_c
         if hot_c is not None and hot_c > HOT_C and states.get(device) == "up":
-            yield Found(
+            yield ProblemFinding(
                 "heat", "the processor is too hot, and slows down", f"it has {hot_c:.0f} °C",
                 "give it a heat sink or some air", NOTE, device, after_s=60.0,
             )  # fmt: skip
     for (device, name), status in world.model_status.items():
         if status.state in _MODEL_PROBLEMS and states.get(device) != "stopped":
             runs = f"it still runs {status.running}" if status.running else "it runs none"
-            yield Found(
+            yield ProblemFinding(
                 "model", f"{name} version {status.version} is {status.state}, and {runs}", status.reason,
                 "publish a corrected version, or the previous one again", NOTE, device, name,
             )  # fmt: skip
 
 
-def _lost(world: Snapshot, states: Mapping[str, str], now_ns: int) -> Iterator[Found]:
+def _lost(world: Snapshot, states: Mapping[str, str], now_ns: int) -> Iterator[ProblemFinding]:
     for name in sorted(name for name, state in states.items() if state == "lost"):
         peer = world.peers.get(name)
-        yield Found(
+        yield ProblemFinding(
             "device", "is lost",
             do="check its power and network; if it will not return, use `flockmq fleet remove`",
             device=name, for_s=(now_ns - peer.heard_ns) / 1e9 if peer is not None else 0.0,
         )  # fmt: skip
     for name, state in states.items():
         if state == "unheard":
-            yield Found(
+            yield ProblemFinding(
                 "device", "is lost", "it was up before this device started",
                 "start it, or use `flockmq fleet remove` if it will not return", device=name, after_s=UNHEARD_S,
             )  # fmt: skip
@@ -93,14 +93,14 @@ def _duration_s(alert: Alert, heard_s: float) -> float:
     return by_clocks_s if heard_s < by_clocks_s < ALERT_AGE_MAX_S else heard_s
 
 
-def _alert(alert: Alert, for_s: float) -> Found:
+def _alert(alert: Alert, for_s: float) -> ProblemFinding:
     value = alert.value if isinstance(alert.value, str) else repr(alert.value).lower()
     what = f"{alert.rule}: {alert.name} {alert.field}".rstrip() + f" is {value}"
     if alert.limit:
         what += f", {alert.limit}"
     webhook = {"waiting": "its webhook does not answer yet", "done": "its webhook was called"}
     done = [alert.done, webhook.get(alert.webhook, "")]
-    return Found(
+    return ProblemFinding(
         "alert", what, f"the rule on {alert.by}: {', '.join(filter(None, done)) or 'nobody was told'}",
         "look there; the alert ends by itself",
         device=alert.device, about=f"{alert.rule}/{alert.name}", for_s=for_s,

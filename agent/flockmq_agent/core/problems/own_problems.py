@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.payloads.problem import BAD, FAILING, NOTE
 from flockmq_agent.core.interfaces.sensor import UNNAMED, WORKING_STATES
-from flockmq_agent.core.problems.finding import Found
-from flockmq_broker.security.identity.tls import UNFINISHED
-from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_broker.security.identity.tls import UNFINISHED_HANDSHAKES
+from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -45,7 +45,7 @@ _DELETE: Final = "delete unused topics by publishing an empty retained message"
 
 def own_problems(
     report: DeviceReport, states: Mapping[str, str], *, was_linked: bool = False
-) -> Iterator[Found]:
+) -> Iterator[ProblemFinding]:
     """Yield the problems of a device, in no particular order.
 
     Args:
@@ -60,7 +60,7 @@ def own_problems(
     for name, sensor in _sensors(report):
         yield from _sensor(name, sensor)
     for reading, silence in report.silent_readings.items():
-        yield Found(
+        yield ProblemFinding(
             "reading", f"{reading} is silent", f"it came every {silence.usual_s:.0f} s before",
             "check the power and network of the board or program that sends it",
             about=reading, for_s=silence.for_s,
@@ -68,7 +68,7 @@ def own_problems(
     yield from _models(report)
     for name, rule in report.rules.items():
         if rule.problem:
-            yield Found(
+            yield ProblemFinding(
                 "rule", f"rule {name} may not work", rule.problem,
                 "correct it in device.toml, or what it watches", NOTE, about=name, after_s=30.0,
             )  # fmt: skip
@@ -76,38 +76,40 @@ def own_problems(
     yield from _events(report)
 
 
-def _disk(report: DeviceReport) -> Iterator[Found]:
+def _disk(report: DeviceReport) -> Iterator[ProblemFinding]:
     if report.store_problem:
-        yield Found(
+        yield ProblemFinding(
             "storage", "nothing can be stored, so messages of QoS 1 and 2 are not acknowledged",
             report.store_problem,
             _FIX_DISK, FAILING,
         )  # fmt: skip
     elif report.disk_free is not None and report.disk_free < DISK_FREE_MIN:
-        yield Found(
+        yield ProblemFinding(
             "storage", "the disk is nearly full", f"{report.disk_free:.1%} of it is free",
             "delete what nobody needs, before messages are no longer stored", NOTE,
         )  # fmt: skip
     if report.damaged_files:
-        yield Found(
+        yield ProblemFinding(
             "damage", "damaged state files are kept", ", ".join(report.damaged_files),
             "the log says what was lost; delete them if nobody needs them", NOTE,
         )  # fmt: skip
     if report.history is not None and report.history.problem:
-        yield Found(
+        yield ProblemFinding(
             "history", "the history cannot be written", report.history.problem,
             "free some space; what is not written in an hour is lost",
         )  # fmt: skip
 
 
-def _links(report: DeviceReport, states: Mapping[str, str], *, was_linked: bool) -> Iterator[Found]:
+def _links(
+    report: DeviceReport, states: Mapping[str, str], *, was_linked: bool
+) -> Iterator[ProblemFinding]:
     if report.name_problem:
         why, _, do = report.name_problem.partition("; ")
-        yield Found("name", "two devices have the same name", why, do)
+        yield ProblemFinding("name", "two devices have the same name", why, do)
     linked = {link.name for link in report.links if link.established}
     expects = was_linked or report.known or report.hubs or report.discovery.seeds
     if not linked and (expects or report.dial_failures):
-        yield Found(
+        yield ProblemFinding(
             "alone", "no link to any other device",
             "; ".join(f"{name}: {why}" for name, why in report.dial_failures.items()),
             "check this device's network, and whether the others run", FAILING, after_s=ALONE_S,
@@ -117,50 +119,50 @@ def _links(report: DeviceReport, states: Mapping[str, str], *, was_linked: bool)
             yield from _unreachable(name, report.closed_links.get(name, failure), states.get(name))
     for link in report.links:
         if link.established and link.rtt_ms is not None and link.rtt_ms > SLOW_MS:
-            yield Found(
+            yield ProblemFinding(
                 "link", f"the link to {link.name} is slow", f"a round trip takes {link.rtt_ms:.0f} ms",
                 "check the network between the two, such as Wi-Fi reception", NOTE,
                 about=link.name, after_s=SLOW_S,
             )  # fmt: skip
     for hub in report.hubs:
         if not hub.connected:
-            yield Found(
+            yield ProblemFinding(
                 "hub", f"the hub {hub.name} is not connected", hub.last_failure,
                 "check that its broker runs, and its address under [[hub]]", about=hub.name, after_s=ALONE_S,
             )  # fmt: skip
     for bridge in report.bridges:
         if bridge.state not in {"active", "standby"}:
-            yield Found(
+            yield ProblemFinding(
                 "bridge", f"the bridge {bridge.name} is {bridge.state}", bridge.last_failure,
                 f"check that the broker on {bridge.address} runs, and its settings in device.toml",
                 about=bridge.name, after_s=ALONE_S,
             )  # fmt: skip
     if report.counters.get("steady_late_s", 0) > LATE_SHARE * report.uptime_s:
         late_s = report.counters["steady_late_s"]
-        yield Found(
+        yield ProblemFinding(
             "steady", "steady links are too slow",
             f"messages have waited in {late_s} of {report.uptime_s:.0f} s", _STEADY, NOTE,
         )  # fmt: skip
 
 
-def _unreachable(name: str, reason: str, state: str | None) -> Iterator[Found]:
+def _unreachable(name: str, reason: str, state: str | None) -> Iterator[ProblemFinding]:
     """Yield the problem, if any, for a device to which no link can be opened."""
     if state == "up":
-        yield Found(
+        yield ProblemFinding(
             "link", f"no direct link to {name}, so messages take a detour", reason,
             "check its address and port, and firewalls between the two", NOTE, about=name, after_s=DETOUR_S,
         )  # fmt: skip
     elif state != "stopped":
         what = "has not been heard yet" if state is None else "is lost"
-        yield Found(
+        yield ProblemFinding(
             "device", what, reason, "start it, or correct its address in device.toml",
             device=name, after_s=ALONE_S,
         )  # fmt: skip
 
 
-def _identity(report: DeviceReport) -> Iterator[Found]:
+def _identity(report: DeviceReport) -> Iterator[ProblemFinding]:
     if report.users_problem:
-        yield Found(
+        yield ProblemFinding(
             "users", "all passwords are refused", report.users_problem,
             "correct the file, or write it again with `flockmq user add`",
         )  # fmt: skip
@@ -170,19 +172,19 @@ def _identity(report: DeviceReport) -> Iterator[Found]:
     for notice in identity.expiring:
         what, _, do = notice.partition(": ")
         about = what.partition(" expire")[0]
-        yield Found("certificate", what, do=do, level=NOTE, about=about)
+        yield ProblemFinding("certificate", what, do=do, level=NOTE, about=about)
     if identity.standing == "revoked" or (
         identity.standing not in {"", "good"} and not identity.expiring
     ):
-        yield Found(
+        yield ProblemFinding(
             "certificate", f"this device's certificate is {identity.standing}", "others may refuse it",
             "enrol the device again with `flockmq fleet enroll`",
         )  # fmt: skip
 
 
-def _servers(report: DeviceReport) -> Iterator[Found]:
+def _servers(report: DeviceReport) -> Iterator[ProblemFinding]:
     if report.http is not None and report.http.problem:
-        yield Found(
+        yield ProblemFinding(
             "http", "the page and metrics cannot be reached", report.http.problem,
             "set another port under [http], or end the program that has it", NOTE,
         )  # fmt: skip
@@ -194,72 +196,72 @@ def _sensors(report: DeviceReport) -> Iterator[tuple[str, SensorState]]:
     yield from report.sensors.items()
 
 
-def _sensor(name: str, sensor: SensorState) -> Iterator[Found]:
+def _sensor(name: str, sensor: SensorState) -> Iterator[ProblemFinding]:
     if sensor.state not in {"", *WORKING_STATES}:
-        yield Found(
+        yield ProblemFinding(
             "sensor", f"{name} is silent", sensor.last_problem or f"it is {sensor.state}",
             f"check its power, cable and address; {_LOG}", about=name, for_s=sensor.quiet_s or 0,
         )  # fmt: skip
     elif sensor.state != "delivering" and sensor.quiet_s:
-        yield Found(
+        yield ProblemFinding(
             "sensor", f"{name} is silent since the start", sensor.last_problem or f"it is {sensor.state}",
             "check that it runs, and its settings in device.toml", about=name, for_s=sensor.quiet_s,
         )  # fmt: skip
 
 
-def _models(report: DeviceReport) -> Iterator[Found]:
+def _models(report: DeviceReport) -> Iterator[ProblemFinding]:
     if report.follows and report.follows not in report.models:
-        yield Found(
+        yield ProblemFinding(
             "model", f"model {report.follows}: no version is published", "",
             "create one with `flockmq model pack`, then use `flockmq model publish`", NOTE,
             about=report.follows, after_s=ALONE_S,
         )  # fmt: skip
     elif report.worker.problem:
-        yield Found(
+        yield ProblemFinding(
             "model", f"model {report.follows} gives no results", report.worker.problem,
             "correct [model] in device.toml, or what it reads", NOTE, about="results", after_s=60.0,
         )  # fmt: skip
     if report.worker.ended:
-        yield Found(
+        yield ProblemFinding(
             "model", "inference has ended because of a bug", report.worker.ended,
             "report the traceback in its log; restart the device if it stays so", about="worker",
         )  # fmt: skip
     if report.hourly is not None and report.hourly.problem:
-        yield Found(
+        yield ProblemFinding(
             "hourly", "no hourly counts are published", report.hourly.problem,
             "correct [[hourly]] in device.toml", NOTE,
         )  # fmt: skip
     for name, problem in report.hourly.values.items() if report.hourly is not None else ():
         if problem:
             do = "correct its entry under [[hourly]] in device.toml"
-            yield Found(
+            yield ProblemFinding(
                 "hourly", f"{name} is not counted", problem, do, NOTE, about=name, after_s=60.0
             )
 
 
-def full_tables(report: DeviceReport) -> Iterator[Found]:
+def full_tables(report: DeviceReport) -> Iterator[ProblemFinding]:
     """Yield a problem for each table that is full or has dropped entries."""
     for table, crowd in report.crowds.items():
         if crowd:
-            yield Found(
+            yield ProblemFinding(
                 "table", f"all places for {table} are taken", crowd,
                 "let it use fewer names; those that are used no more make room", NOTE, about=table,
             )  # fmt: skip
     if report.history is not None and report.history.left_out:
-        yield Found(
+        yield ProblemFinding(
             "table", f"the history has no place for {report.history.left_out} values",
             report.history.crowd, "let it send fewer; values that were silent for a day make room",
             NOTE, about="history",
         )  # fmt: skip
     for what, count in report.left_out.items():
-        yield Found(
+        yield ProblemFinding(
             "table", f"{what} takes too much memory", f"{count} values left out, the oldest first",
             "let that device publish on fewer topics, or less on each", NOTE, about=what, times=count,
         )  # fmt: skip
     yield from _retained(report)
 
 
-def _retained(report: DeviceReport) -> Iterator[Found]:
+def _retained(report: DeviceReport) -> Iterator[ProblemFinding]:
     retained = report.retained
     for name, share in retained.shares.items():
         if share.full:
@@ -268,18 +270,18 @@ def _retained(report: DeviceReport) -> Iterator[Found]:
                 f"{share.bytes_max / MIB:.0f} MiB in the whole fleet"
             )
             crowd = f"; {retained.crowd}" if retained.crowd and name == "programs" else ""
-            yield Found(
+            yield ProblemFinding(
                 "table", f"retained values of {name} are nearly full", used + crowd, _DELETE, NOTE,
                 about=f"retained {name}",
             )  # fmt: skip
     if retained.not_retained:
-        yield Found(
+        yield ProblemFinding(
             "not_retained", "no room to retain values, so only current subscribers received them",
             f"{retained.not_retained}, the last: {retained.last_not_retained}", _DELETE, BAD,
             times=retained.not_retained,
         )  # fmt: skip
     if retained.gave_way:
-        yield Found(
+        yield ProblemFinding(
             "gave_way", "retained values were deleted",
             f"{retained.gave_way}, as two parts of the fleet connected that had too many together",
             _DELETE, BAD, times=retained.gave_way,
@@ -310,10 +312,10 @@ _EVENTS: Final = (
 """For each kind of event: its counter in the report, the field that describes the last one, the text, and advice."""
 
 _LOSS_ADVICE: Final[dict[str, str]] = {
-    Cause.NOT_STORED: _FIX_DISK,
-    Cause.DAMAGED: "replace the disk if this happens again",
-    Cause.SOURCE_LACKS: "raise the sensor's keep, or log_mb in [store] of its device",
-    Cause.SOURCE_AWAY: "bring the sensor's device back sooner, or raise the bridge's keep",
+    LossCause.NOT_STORED: _FIX_DISK,
+    LossCause.DAMAGED: "replace the disk if this happens again",
+    LossCause.SOURCE_LACKS: "raise the sensor's keep, or log_mb in [store] of its device",
+    LossCause.SOURCE_AWAY: "bring the sensor's device back sooner, or raise the bridge's keep",
 }
 """Advice by cause, for message losses that are not the fault of the waiting client or bridge."""
 
@@ -324,7 +326,7 @@ def _loss_advice(report: DeviceReport, name: str, usual: str) -> str:
     return _LOSS_ADVICE.get(cause, usual)
 
 
-def _events(report: DeviceReport) -> Iterator[Found]:
+def _events(report: DeviceReport) -> Iterator[ProblemFinding]:
     """Yield a finding for each kind of event that has occurred at least once."""
     for counter, field, what, do in _EVENTS:
         last = getattr(report, field) if field else ""
@@ -332,10 +334,10 @@ def _events(report: DeviceReport) -> Iterator[Found]:
         if count or last:
             why = f"{count}, the last: {last}" if last and count else last or f"{count} times"
             advice = _loss_advice(report, last, do) if field == "last_dropped" else do
-            yield Found(counter, what, why, advice, NOTE, times=max(count, 1))
-    if losses := [each for each in report.delivery_log.lost if each.kind == Kind.BRIDGE]:
+            yield ProblemFinding(counter, what, why, advice, NOTE, times=max(count, 1))
+    if losses := [each for each in report.delivery_log.lost if each.kind == ReaderKind.BRIDGE]:
         loss = losses[0]
-        yield Found(
+        yield ProblemFinding(
             "bridge_lost", "messages dropped that waited for a bridge",
             f"{loss.messages} for {loss.name}, as {loss.cause}",
             _loss_advice(report, loss.name, "raise its keep, or log_mb in [store]"), NOTE,
@@ -350,20 +352,22 @@ def _events(report: DeviceReport) -> Iterator[Found]:
     for kind, what, counted, last in refusals:
         if counted:
             do = "find the device or program that sends them, and correct or update it"
-            yield Found(
+            yield ProblemFinding(
                 kind, what, _format_counts(counted, last), do, NOTE, times=sum(counted.values())
             )
     identity = report.identity
     counted = (
-        {why: times for why, times in identity.refused.items() if why not in UNFINISHED}
+        {why: times for why, times in identity.refused.items() if why not in UNFINISHED_HANDSHAKES}
         if identity
         else {}
     )
     if identity is not None and counted:
         last = (
-            "" if any(why in identity.last_refused for why in UNFINISHED) else identity.last_refused
+            ""
+            if any(why in identity.last_refused for why in UNFINISHED_HANDSHAKES)
+            else identity.last_refused
         )
-        yield Found(
+        yield ProblemFinding(
             "refused_certificates", "certificates refused", _format_counts(counted, last),
             "enrol that device again, or remove it", NOTE, times=sum(counted.values()),
         )  # fmt: skip

@@ -10,7 +10,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.payloads.problem import FOR_S_MAX, LEVELS, TEXT_CHARACTERS_MAX, Problem
-from flockmq_agent.core.problems.finding import Found
+from flockmq_agent.core.problems.finding import ProblemFinding
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -45,7 +45,7 @@ class ProblemList:
     def __init__(self) -> None:
         self._histories: dict[tuple[str, str, str], _ProblemHistory] = {}
 
-    def look(self, findings: Iterable[Found], now_s: float) -> tuple[Problem, ...]:
+    def update(self, findings: Iterable[ProblemFinding], now_s: float) -> tuple[Problem, ...]:
         """Record the current findings and return the problems to list, worst first.
 
         Args:
@@ -53,7 +53,7 @@ class ProblemList:
                 if it has none.
             now_s: Monotonic time.
         """
-        merged: dict[tuple[str, str, str], Found] = {}
+        merged: dict[tuple[str, str, str], ProblemFinding] = {}
         for each in findings:
             first = merged.setdefault(each.key, each)
             if not first.why and each.why:
@@ -70,7 +70,7 @@ class ProblemList:
         return _worst(_merge_lost_devices(problems))
 
 
-def problem_of(finding: Found, for_s: float = 0.0) -> Problem:
+def problem_of(finding: ProblemFinding, for_s: float = 0.0) -> Problem:
     """Convert a finding to its published form, with bounded fields."""
     return Problem(
         finding.kind[:32], finding.what[:TEXT_CHARACTERS_MAX], finding.level, finding.device,
@@ -98,7 +98,7 @@ def _merge_lost_devices(problems: list[Problem]) -> list[Problem]:
         return problems
     names = sorted(each.device for each in lost)
     more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
-    finding = Found(
+    finding = ProblemFinding(
         "devices", f"{len(names)} devices are lost", f"{', '.join(names[:NAMED_MAX])}{more}",
         "check the network first: it may be split",
     )  # fmt: skip
@@ -109,7 +109,7 @@ def _merge_lost_devices(problems: list[Problem]) -> list[Problem]:
 
 
 def _updated_history(
-    finding: Found, history: _ProblemHistory | None, now_s: float
+    finding: ProblemFinding, history: _ProblemHistory | None, now_s: float
 ) -> _ProblemHistory:
     """Return the history of a problem, updated with a new finding."""
     if history is None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_agent.core.problems.finding import Found
+from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.core.problems.own_problems import own_problems
 from flockmq_agent.core.problems.problem_list import ProblemList
 
@@ -21,7 +21,9 @@ def report_problems(report: DeviceReport) -> tuple[Problem, ...]:
         return report.problems
     states = {name: "up" if is_up else "lost" for name, is_up in report.peers.items()}
     lost = [
-        Found("device", "is lost", device=name) for name, state in states.items() if state == "lost"
+        ProblemFinding("device", "is lost", device=name)
+        for name, state in states.items()
+        if state == "lost"
     ]
     own = (
         each._replace(device=each.device or report.device) for each in own_problems(report, states)
@@ -29,4 +31,4 @@ def report_problems(report: DeviceReport) -> tuple[Problem, ...]:
     findings = [
         each._replace(after_s=0.0) for each in (*lost, *own) if each.after_s <= report.uptime_s
     ]
-    return ProblemList().look(findings, report.uptime_s)
+    return ProblemList().update(findings, report.uptime_s)

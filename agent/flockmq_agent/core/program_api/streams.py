@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from flockmq_broker.node.node import Node
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["Streams"]
+__all__ = ["MessageStreams"]
 
 
-class Streams:
+class MessageStreams:
     """The open streams of one node.
 
     Args:
@@ -86,7 +86,7 @@ class Streams:
             return stream
         clients, member = self._node.clients, stream.member
         place = f"@program/{session}/{topic_filter}"  # no client session has such a name
-        leave_place = clients.keep_place(place, topic_filter) if session else None
+        leave_place = clients.keep_membership(place, topic_filter) if session else None
         clients.shares.subscribe(member, topic_filter, 1)
 
         def leave() -> None:  # must not reference the stream
@@ -124,7 +124,7 @@ class Streams:
                 stream.offer(message, version)
 
     def _show(self, topic: str, payload: bytes, qos: int) -> None:
-        """Pass on a value that the site filter (`flockmq_broker/node/site_filter.py`) has changed for this node's programs only."""
+        """Pass on a value that the site filter (`node/site_filter.py`) has changed for this node's programs only."""
         message = Message(
             topic, payload, cast("QoS", qos), retained=False, origin=self._origin(topic)
         )

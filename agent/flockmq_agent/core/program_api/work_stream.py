@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.program_api.messages import QoS
     from flockmq_broker.node.node import Node
-    from flockmq_broker.server.clients.shared_subscriptions.program_member import End
+    from flockmq_broker.server.clients.shared_subscriptions.program_member import CompletionCallback
     from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
 
 __all__ = ["WorkStream", "call_soon"]
@@ -36,7 +36,7 @@ class Job(Message):
     """A work queue message above QoS 0, with a reference to the stream that it came from."""
 
     stream: ref[WorkStream]
-    end: End
+    end: CompletionCallback
     worker: ref[asyncio.Task[object]] | None = None
     """The task that received the job."""
     held_stream: WorkStream | None = None
@@ -166,7 +166,7 @@ class WorkStream(MessageStream):
         """Leave the jobs with open `with` blocks to other members, because the node is stopping."""
         self._in_progress = {id(job): job for job in self._without_block()}
 
-    def deliver(self, shared: SharedMessage, end: End | None) -> None:
+    def deliver(self, shared: SharedMessage, end: CompletionCallback | None) -> None:
         """Accept a message that the queue has assigned to this member."""
         topic, origin = shared.topic_field[2:].decode(), shared.message_id[0] or self._node.device
         qos = cast("QoS", shared.qos)
@@ -227,6 +227,8 @@ def _on_worker_end(stream: ref[WorkStream], task: asyncio.Task[object]) -> None:
         alive.worker_ended(task)
 
 
-def _deliver(stream: ref[WorkStream], message: SharedMessage, end: End | None) -> None:
+def _deliver(
+    stream: ref[WorkStream], message: SharedMessage, end: CompletionCallback | None
+) -> None:
     if (alive := stream()) is not None:
         alive.deliver(message, end)

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import PeerStatistics
     from flockmq_broker.node.node import NodeStatistics, RetainedStatistics
     from flockmq_broker.security.trust import Trust
-    from flockmq_broker.services.credentials import Credentials
+    from flockmq_broker.services.credentials import CredentialUpdater
 
 __all__ = ["SHARES", "device_report", "identity_report", "node_report"]
 
@@ -150,7 +150,7 @@ def device_report(statistics: NodeStatistics, world: World, uptime_s: float) -> 
     }
 
 
-def identity_report(trust: Trust, credentials: Credentials) -> IdentityState:
+def identity_report(trust: Trust, credentials: CredentialUpdater) -> IdentityState:
     """Return the state of the device's identity, and how many peers were rejected, by reason."""
     tags = credentials.tag_statistics
     return IdentityState(

@@ -17,7 +17,6 @@ __all__ = [
     "DeviceReport",
     "DiscoveryStatus",
     "Download",
-    "HelperStatus",
     "HistoryStatus",
     "HourlyStatus",
     "HttpStatus",
@@ -28,16 +27,17 @@ __all__ = [
     "LinkStatus",
     "ModelState",
     "NodeReport",
+    "OffloadedModelStatus",
+    "OffloadingStatus",
+    "RemoteWorkerStatus",
     "RetainedShare",
     "RetainedUse",
     "RuleStatus",
     "SensorState",
-    "ServedStatus",
+    "ServedModelStatus",
     "SilentReading",
     "TagsState",
-    "TogetherStatus",
     "TopologyStatus",
-    "WantedStatus",
     "WorkerStatus",
 ]
 
@@ -213,7 +213,7 @@ class HttpStatus(msgspec.Struct, frozen=True):
     """Refused inference requests, by reason."""
 
 
-class ServedStatus(msgspec.Struct, frozen=True):
+class ServedModelStatus(msgspec.Struct, frozen=True):
     """A model or stage that a device runs, for other devices or for its own stages."""
 
     version: str | None = None
@@ -225,7 +225,7 @@ class ServedStatus(msgspec.Struct, frozen=True):
     refused: dict[str, int] = {}
 
 
-class WantedStatus(msgspec.Struct, frozen=True):
+class OffloadedModelStatus(msgspec.Struct, frozen=True):
     """A model or stage that a device offloads to other devices."""
 
     devices: dict[str, float] = {}
@@ -233,7 +233,7 @@ class WantedStatus(msgspec.Struct, frozen=True):
     why_not: str = ""
 
 
-class HelperStatus(msgspec.Struct, frozen=True):
+class RemoteWorkerStatus(msgspec.Struct, frozen=True):
     """Results of the requests offloaded to one remote worker (a "helper")."""
 
     answered: int = 0
@@ -243,14 +243,14 @@ class HelperStatus(msgspec.Struct, frozen=True):
     reason: str = ""
 
 
-class TogetherStatus(msgspec.Struct, frozen=True):
+class OffloadingStatus(msgspec.Struct, frozen=True):
     """The state of inference offloading ("together"), as server and as client."""
 
-    serves: dict[str, ServedStatus] = {}
+    serves: dict[str, ServedModelStatus] = {}
     helped: dict[str, int] = {}
     """Number of answered requests, by requesting device."""
-    asks: dict[str, WantedStatus] = {}
-    helpers: dict[str, HelperStatus] = {}
+    asks: dict[str, OffloadedModelStatus] = {}
+    helpers: dict[str, RemoteWorkerStatus] = {}
     privacy_left: float | None = None
 
 
@@ -405,7 +405,7 @@ class DeviceReport(NodeReport, frozen=True):
     edge_tpu: str | None = None
     worker: WorkerStatus = WorkerStatus()
     learning: LearningState | None = None
-    together: TogetherStatus | None = None
+    together: OffloadingStatus | None = None
     """None if the device takes no part in inference offloading."""
     invalid: dict[str, int] = {}
     last_invalid: str = ""

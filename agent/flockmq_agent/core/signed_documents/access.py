@@ -9,10 +9,10 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager, AbstractContextManager
     from pathlib import Path
 
-__all__ = ["Connection", "FleetAccess", "Message"]
+__all__ = ["Connection", "FleetAccess", "ReceivedMessage"]
 
 
-class Message(Protocol):
+class ReceivedMessage(Protocol):
     """A message that a connection has received."""
 
     @property
@@ -28,7 +28,7 @@ class Connection(Protocol):
     """A connection to a broker that can subscribe, and publish at QoS 1."""
 
     @property
-    def messages(self) -> AsyncIterator[Message]:
+    def messages(self) -> AsyncIterator[ReceivedMessage]:
         """The messages of all subscriptions."""
 
     async def subscribe(self, *topic_filters: str) -> None:

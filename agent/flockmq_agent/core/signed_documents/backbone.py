@@ -37,14 +37,14 @@ from flockmq_broker.topics.topic_names import is_id
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 
-    from flockmq_agent.core.signed_documents.access import Connection, FleetAccess, Message
-    from flockmq_agent.core.signed_documents.kinds import Kind
+    from flockmq_agent.core.signed_documents.access import Connection, FleetAccess, ReceivedMessage
+    from flockmq_agent.core.signed_documents.kinds import DocumentKind
 
 __all__ = [
-    "AT_ONCE",
+    "IN_FLIGHT_MAX",
     "SAVED_AFTER",
-    "Sites",
-    "meet_sites",
+    "BackboneSession",
+    "open_backbone_session",
     "retain",
     "retained_at_backbone",
     "save",
@@ -56,7 +56,7 @@ WAIT_S: Final = 10.0
 ATTEMPTS: Final = 8
 """Maximum rounds of publishing. A further round is needed only if another operator published concurrently. The value is
 an estimate, not measured."""
-AT_ONCE: Final = 100
+IN_FLIGHT_MAX: Final = 100
 """Maximum number of unacknowledged publishes. 300 sites need 11,000 messages, and the broker may be 30 ms away."""
 SAVED_AFTER: Final = 300
 """Number of changes after which Mosquitto saves to disk, as configured by `flockmq fleet backbone`. 300 sites make this
@@ -66,7 +66,7 @@ SPREAD: Final = 1_000_000
 """Range of the random part of a counter: one second, in microseconds."""
 
 
-class Sites:
+class BackboneSession:
     """An operator's session at the backbone. Create it with `open_backbone_session`."""
 
     def __init__(
@@ -78,11 +78,11 @@ class Sites:
         self.signer = signer
         self.chosen = chosen
         """The target sites that the operator has named."""
-        self.heard: defaultdict[str, set[bytes]] = defaultdict(set)
+        self.observed: defaultdict[str, set[bytes]] = defaultdict(set)
         """By topic: the payloads that `read` has seen and that differ from `retained`."""
 
     @property
-    def are_all(self) -> bool:
+    def targets_all_sites(self) -> bool:
         """Whether the target sites are all the sites that the broker knows."""
         return set(self.chosen) == _sites_in(self.retained)
 
@@ -113,7 +113,7 @@ class Sites:
         for message in await _drain(self.client, *filters):
             received[message.topic] = message.payload
             if message.payload != self.retained.get(message.topic):
-                self.heard[message.topic].add(message.payload)
+                self.observed[message.topic].add(message.payload)
         return received
 
     async def publish(self, values: Mapping[str, bytes]) -> None:
@@ -139,21 +139,21 @@ class Sites:
             f"the broker does not keep what an operator publishes on {missing[0][0]}; see its access rules"
         )
 
-    def check_rivals(self, values: Mapping[str, bytes]) -> None:
+    def check_conflicts(self, values: Mapping[str, bytes]) -> None:
         """Raise `AgentError` if another operator has published concurrently, and that document wins."""
         for topic, payload in values.items():
-            self.signer.check_rivals(topic, payload, self.heard[topic] - {payload})
+            self.signer.check_conflicts(topic, payload, self.observed[topic] - {payload})
 
     def _newest(self, topic: str, own: bytes) -> bytes:
         """Return the payload with the highest counter among `own` and those observed on the topic."""
-        others = self.heard[topic] - {own}
+        others = self.observed[topic] - {own}
         return max(own, *others, key=partial(self.signer.counter, topic)) if others else own
 
 
 @asynccontextmanager
-async def meet_sites(
-    access: FleetAccess, kind: Kind, sites: Sequence[str], *filters: str
-) -> AsyncIterator[Sites]:
+async def open_backbone_session(
+    access: FleetAccess, kind: DocumentKind, sites: Sequence[str], *filters: str
+) -> AsyncIterator[BackboneSession]:
     """Connect to the backbone, read the signed documents there, and yield an operator's session.
 
     Args:
@@ -184,7 +184,7 @@ async def meet_sites(
                 f"the broker on {access} knows no site {', '.join(unknown) or 'at all'}; known are: "
                 f"{', '.join(sorted(known)) or 'none'}"
             )
-        yield Sites(client, retained, Signer(access.identity, retained), chosen)
+        yield BackboneSession(client, retained, Signer(access.identity, retained), chosen)
 
 
 def _sites_in(retained: Iterable[str]) -> set[str]:
@@ -204,8 +204,8 @@ async def retained_at_backbone(client: Connection, *filters: str) -> dict[str, b
 
 async def retain(client: Connection, values: Sequence[tuple[str, bytes]]) -> None:
     """Publish (topic, payload) pairs as retained values, IN_FLIGHT_MAX at a time."""
-    for at in range(0, len(values), AT_ONCE):
-        some = values[at : at + AT_ONCE]
+    for at in range(0, len(values), IN_FLIGHT_MAX):
+        some = values[at : at + IN_FLIGHT_MAX]
         await asyncio.gather(*(client.publish(*each, retained=True) for each in some))
 
 
@@ -218,13 +218,13 @@ async def save(client: Connection) -> None:
     await _drain(client)  # the broker answers only after saving
 
 
-async def _drain(client: Connection, *filters: str) -> list[Message]:
+async def _drain(client: Connection, *filters: str) -> list[ReceivedMessage]:
     """Subscribe, and return all messages received until the broker has sent its retained values."""
     for topic_filter in (*filters, _MARKER_TOPIC):
         await client.subscribe(topic_filter)
     marker = os.urandom(8).hex().encode()
     await client.publish(_MARKER_TOPIC, marker)  # a marker, echoed after the retained values
-    received: list[Message] = []
+    received: list[ReceivedMessage] = []
     try:
         async with asyncio.timeout(WAIT_S):
             async for message in client.messages:

@@ -17,7 +17,7 @@ from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_broker.base.errors import Refused, SecretUnusable
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.security.signing.model_envelope import SignatureInvalid
+from flockmq_broker.security.signing.model_envelope import ManifestSignatureError
 from flockmq_broker.topics.contract import classify, parse
 from flockmq_broker.topics.topic_names import outdone_topic
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.history import ManifestHistory, PastVersion
     from flockmq_broker.security.signing.model_trust import ModelTrust
 
-__all__ = ["Rivals", "are_rivals", "outdone_topic_of"]
+__all__ = ["ConflictTracker", "are_concurrent", "outdone_topic_of"]
 
 TASKS_MAX: Final = 64
 """Maximum number of superseded documents being stored or published at once. Human operators publish fewer."""
@@ -36,11 +36,11 @@ TASKS_MAX: Final = 64
 logger = get_logger(__name__)
 
 
-def are_rivals(topic: str, *payloads: bytes) -> bool:
+def are_concurrent(topic: str, *payloads: bytes) -> bool:
     """Return whether these published documents are concurrent: all of them replace the same predecessor."""
     try:
         return len({read_document(None, topic, each).version.replaces for each in payloads}) == 1
-    except SignatureInvalid:
+    except ManifestSignatureError:
         return False
 
 
@@ -51,7 +51,7 @@ def outdone_topic_of(topic: str) -> str:
     return outdone_topic(site=named["site"], kind=kind, name=named["name"])
 
 
-class Rivals:
+class ConflictTracker:
     """Records and announces one device's superseded documents of one kind.
 
     Args:
@@ -82,7 +82,7 @@ class Rivals:
         """Digests of the payloads already seen on `outdone/`, newest last."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
-        history.on_rival = self._on_conflict
+        history.on_conflict = self._on_conflict
 
     def start(self) -> None:
         """Start announcing superseded documents. Call this in the event loop."""
@@ -95,7 +95,7 @@ class Rivals:
             return
         try:
             device = read_document(None, topic, payload).device
-        except SignatureInvalid:
+        except ManifestSignatureError:
             return
         name = f"{device}/{ids['name']}" if device else ids["name"]
         if name in self._history.past():
@@ -110,8 +110,8 @@ class Rivals:
         topic = f"flock/v1/{self._here.site}/{kind}/{name}"
         try:
             version = read_document(self._trust, topic, payload).version
-            is_new = await asyncio.to_thread(self._history.store_outdone, name, version)
-        except (SignatureInvalid, SecretUnusable) as error:
+            is_new = await asyncio.to_thread(self._history.store_superseded, name, version)
+        except (ManifestSignatureError, SecretUnusable) as error:
             logger.warning("%s: cannot record superseded %s: %s", self._here.device, topic, error)
             return
         if is_new:

@@ -12,7 +12,7 @@ from flockmq_broker.base.runtime.tasks import start_task
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["LateWrites"]
+__all__ = ["WriteRetrier"]
 
 logger = get_logger(__name__)
 
@@ -20,7 +20,7 @@ RETRY_S: Final = 10.0
 """Interval between retries of a failed write. The value is an estimate, not measured."""
 
 
-class LateWrites:
+class WriteRetrier:
     """Retries failed writes in the background. Only the newest write for each name is kept."""
 
     def __init__(self) -> None:

@@ -6,10 +6,10 @@ import time
 from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.payloads.problem import NOTE
-from flockmq_agent.core.problems.finding import Found
-from flockmq_agent.core.signed_documents.conflicts import Rivals
+from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.core.signed_documents.conflicts import ConflictTracker
 from flockmq_agent.core.signed_documents.history import ManifestHistory
-from flockmq_agent.core.signed_documents.kinds import in_words
+from flockmq_agent.core.signed_documents.kinds import format_key
 from flockmq_agent.core.signed_documents.restorer import ManifestRestorer
 from flockmq_broker.base.errors import NotBelieved, Refused
 from flockmq_broker.base.logs import get_logger
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.core.signed_documents.history import PastVersion
-    from flockmq_agent.core.signed_documents.kinds import Kind
+    from flockmq_agent.core.signed_documents.kinds import DocumentKind
     from flockmq_agent.world.reducer import World
     from flockmq_broker.security.signing.model_trust import ModelTrust
 
@@ -43,7 +43,7 @@ class DeviceDocuments:
 
     def __init__(
         self,
-        kind: Kind,
+        kind: DocumentKind,
         here: LocalDevice,
         world: World,
         trust: ModelTrust | None,
@@ -56,21 +56,25 @@ class DeviceDocuments:
         self._note = note
         self.trust = trust
         self.history = ManifestHistory(state / kind.file, self._is_revoked)
-        self.rivals = Rivals(kind.name, here, self.history, trust, self._others, self._on_lost)
+        self.conflicts = ConflictTracker(
+            kind.name, here, self.history, trust, self._others, self._on_lost
+        )
         self._restorers: dict[str, ManifestRestorer] = {}
         """The restorer of each topic."""
         self._logged: set[tuple[str, str, str]] = set()
         """Keys of the current problems, which have already been logged."""
 
-    def problems(self, more: Iterable[Found] = ()) -> list[Found]:
+    def problems(self, more: Iterable[ProblemFinding] = ()) -> list[ProblemFinding]:
         """Return `more`, followed by a problem for each document of a revoked operator. Log each problem once."""
         kind, findings = self._kind, [*more]
         for key, last in self.history.of_revoked().items():
             what = kind.is_revoked.format(
-                by=last.operator, version=last.version, about=in_words(key)
+                by=last.operator, version=last.version, about=format_key(key)
             )
             do = f"let another operator run `{kind.command}`"
-            findings.append(Found("signed", what, do=do, level=NOTE, about=f"{kind.name} {key}"))
+            findings.append(
+                ProblemFinding("signed", what, do=do, level=NOTE, about=f"{kind.name} {key}")
+            )
         for each in findings:
             if each.key not in self._logged:
                 logger.warning("%s: %s: %s", self._node.device, each.what, each.do)
@@ -89,7 +93,7 @@ class DeviceDocuments:
 
     def close(self) -> None:
         """Cancel all pending publishes."""
-        self.rivals.close()
+        self.conflicts.close()
         for restorer in self._restorers.values():
             restorer.close()
 
@@ -101,7 +105,9 @@ class DeviceDocuments:
 
     def _on_lost(self, key: str, version: PastVersion) -> None:
         by = version.operator or "a program"
-        self._note(self._kind.has_lost.format(by=by, version=version.version, about=in_words(key)))
+        self._note(
+            self._kind.has_lost.format(by=by, version=version.version, about=format_key(key))
+        )
 
     def _others(self) -> int:
         return len(self._world.snapshot().alive(time.monotonic_ns()))

@@ -32,13 +32,13 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 __all__ = [
+    "CounterFloor",
     "FailedManifest",
-    "Floor",
-    "KeySeen",
     "ManifestHistory",
+    "OperatorKey",
     "PastVersion",
     "TriedVersion",
-    "did_not_know",
+    "is_concurrent_with",
 ]
 
 OPERATORS_MAX: Final = 64
@@ -55,7 +55,7 @@ PAST_MAX: Final = 32
 estimate, not measured."""
 
 
-class KeySeen(msgspec.Struct, frozen=True):
+class OperatorKey(msgspec.Struct, frozen=True):
     """The newest key seen from an operator."""
 
     number: int
@@ -64,7 +64,7 @@ class KeySeen(msgspec.Struct, frozen=True):
     """Serial number of the certificate for this key."""
 
 
-class Floor(msgspec.Struct, frozen=True):
+class CounterFloor(msgspec.Struct, frozen=True):
     """The highest counter seen in an operator's manifests."""
 
     counter: int
@@ -110,7 +110,7 @@ class TriedVersion(PastVersion, frozen=True):
     """Empty if the version did not fail, or its failure is no longer remembered."""
 
 
-def did_not_know(version: PastVersion, before: PastVersion) -> bool:
+def is_concurrent_with(version: PastVersion, before: PastVersion) -> bool:
     """Return whether `version` was certainly signed without knowledge of `before`, as in a split network.
 
     A gap between the counters is no proof, because this device may have been off.
@@ -131,9 +131,9 @@ class StartedTrial(msgspec.Struct, frozen=True):
 
 
 class _History(msgspec.Struct):
-    keys: Annotated[dict[str, KeySeen], Meta(max_length=OPERATORS_MAX)] = {}
+    keys: Annotated[dict[str, OperatorKey], Meta(max_length=OPERATORS_MAX)] = {}
     """The newest key of each operator."""
-    floors: dict[str, dict[str, Floor]] = {}
+    floors: dict[str, dict[str, CounterFloor]] = {}
     """The highest counter, by model and then by operator."""
     taken: dict[str, bytes] = {}
     """By model: the last accepted manifest, as published."""
@@ -163,16 +163,16 @@ class ManifestHistory:
         self._is_revoked = is_revoked
         self._history = self._stored = self._read()
         self._lock = threading.Lock()
-        self.on_rival: Callable[[str, bytes], None] = lambda _, __: None
+        self.on_conflict: Callable[[str, bytes], None] = lambda _, __: None
         """Called when an accepted manifest replaces a concurrent one, with the model's name and the replaced manifest.
         Runs in the thread that called `store_accepted`."""
 
     @property
-    def keys(self) -> Mapping[str, KeySeen]:
+    def keys(self) -> Mapping[str, OperatorKey]:
         """The newest key of each operator when a manifest was last stored."""
         return self._history.keys
 
-    def floor(self, model: str) -> Floor | None:
+    def floor(self, model: str) -> CounterFloor | None:
         """Return a model's highest counter, or None. If two manifests share it, return the greater digest."""
         floors = self._history.floors.get(model, {}).values()
         valid = (floor for floor in floors if not self._is_revoked(floor.serial))
@@ -212,8 +212,8 @@ class ManifestHistory:
     def store_accepted(
         self,
         model: str,
-        floor: Floor,
-        keys: Mapping[str, KeySeen],
+        floor: CounterFloor,
+        keys: Mapping[str, OperatorKey],
         payload: bytes,
         version: PastVersion,
         *,
@@ -258,10 +258,10 @@ class ManifestHistory:
             if counts_at_once:
                 self._history = new
             self._commit(new)
-        if past is not known and known and did_not_know(version, known[-1]):
-            self.on_rival(model, old.taken.get(model, b""))
+        if past is not known and known and is_concurrent_with(version, known[-1]):
+            self.on_conflict(model, old.taken.get(model, b""))
 
-    def store_outdone(self, model: str, version: PastVersion) -> bool:
+    def store_superseded(self, model: str, version: PastVersion) -> bool:
         """Insert a manifest that lost a conflict into the history, before the winner. Return False if known.
 
         Raises:
@@ -361,7 +361,7 @@ class ManifestHistory:
             return _History()
 
 
-def _latest(past: list[PastVersion], floors: Mapping[str, Floor]) -> list[PastVersion]:
+def _latest(past: list[PastVersion], floors: Mapping[str, CounterFloor]) -> list[PastVersion]:
     """Trim the history to PAST_MAX versions.
 
     Each operator's last version is evicted last, because the next counter must exceed it.

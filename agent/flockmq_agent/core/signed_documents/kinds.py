@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from flockmq_agent.contract.errors import AgentError, ModelUnusable, SettingUnusable
+from flockmq_agent.contract.errors import AgentError, ModelUnusable, SettingError
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC, VERSIONS_TOPIC
 from flockmq_broker.topics.contract import classify
 
-__all__ = ["MODEL", "SETTING", "Kind", "in_words", "key_of", "kind_of"]
+__all__ = ["MODEL", "SETTING", "DocumentKind", "format_key", "key_of", "kind_of"]
 
 
-class Kind(NamedTuple):
+class DocumentKind(NamedTuple):
     """The properties of one kind of signed document.
 
     The message templates may use the fields `{about}`, `{version}`, `{counter}`, `{site}` and `{by}`.
@@ -38,7 +38,7 @@ class Kind(NamedTuple):
     """The command that publishes a replacement."""
 
 
-MODEL: Final = Kind(
+MODEL: Final = DocumentKind(
     "model",
     "version",
     "manifests.json",
@@ -51,12 +51,12 @@ MODEL: Final = Kind(
     "version {version} of {about} is from {by}, who is revoked; devices that run it go on",
     "flockmq model publish",
 )
-SETTING: Final = Kind(
+SETTING: Final = DocumentKind(
     "setting",
     "setting",
     "settings.json",
     SETTINGS_TOPIC,
-    SettingUnusable,
+    SettingError,
     "it is {version}, with {counter}",
     "{by} has set {about} to {version} at the same time, which wins; set it again to replace that",
     "{by} set {about} to {version} at the same time as another value, which wins",
@@ -65,7 +65,7 @@ SETTING: Final = Kind(
 )
 
 
-def kind_of(topic: str) -> Kind:
+def kind_of(topic: str) -> DocumentKind:
     """Return the kind of the document on a topic."""
     return MODEL if classify(topic).name == "model" else SETTING
 
@@ -75,7 +75,7 @@ def key_of(topic: str) -> str:
     return "/".join(topic.split("/")[4:])
 
 
-def in_words(key: str) -> str:
+def format_key(key: str) -> str:
     """Format a document's key for messages: `speed`, or `speed for till-1`."""
     device, _, name = key.rpartition("/")
     return f"{name} for {device}" if device else name

@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from flockmq_agent.core.signed_documents.history import Floor, KeySeen, PastVersion
+from flockmq_agent.core.signed_documents.history import CounterFloor, OperatorKey, PastVersion
 from flockmq_broker.security.signing.model_envelope import (
-    SignatureInvalid,
+    ManifestSignatureError,
     manifest_in,
     one_line,
     read_envelope,
@@ -34,13 +34,19 @@ if TYPE_CHECKING:
     from flockmq_broker.security.signing.model_signature import ManifestSignature
     from flockmq_broker.security.signing.model_trust import ModelTrust
 
-__all__ = ["Document", "DocumentRefused", "Outdone", "SignedDocuments", "read_document"]
+__all__ = [
+    "Document",
+    "DocumentRefusedError",
+    "DocumentValidator",
+    "SupersededError",
+    "read_document",
+]
 
 VALUE_CHARACTERS: Final = 100
 """Maximum length of a setting's value in its history."""
 
 
-class DocumentRefused(Exception):
+class DocumentRefusedError(Exception):
     """A signed document is not accepted.
 
     Args:
@@ -54,7 +60,7 @@ class DocumentRefused(Exception):
         self.detail = detail
 
 
-class Outdone(DocumentRefused):
+class SupersededError(DocumentRefusedError):
     """Another document wins: it has a higher counter, or the same counter and a greater digest.
 
     Args:
@@ -113,7 +119,7 @@ def read_document(trust: ModelTrust | None, topic: str, payload: bytes) -> Docum
     try:
         head = _read_head(data)
     except (ValueError, RecursionError) as error:
-        raise SignatureInvalid("unreadable", one_line(error)) from None
+        raise ManifestSignatureError("unreadable", one_line(error)) from None
     value = bytes(head.value).decode()
     if len(value) > VALUE_CHARACTERS:
         value = f"{value[:VALUE_CHARACTERS]}…"
@@ -124,7 +130,7 @@ def read_document(trust: ModelTrust | None, topic: str, payload: bytes) -> Docum
     return Document(payload, data, version, signature, head.device)
 
 
-class SignedDocuments:
+class DocumentValidator:
     """Applies the validation rules to one device's documents of one kind.
 
     Args:
@@ -157,7 +163,7 @@ class SignedDocuments:
         version, floor = document.version, self._history.floor(name)
         if floor is not None and version.counter < floor.counter:
             detail = f"{version.counter} is below {floor.counter}, which was seen before"
-            raise Outdone("lower counter", detail)
+            raise SupersededError("lower counter", detail)
         is_tie = floor is not None and version.counter == floor.counter
         if floor is not None and is_tie and version.sha256 == floor.sha256:
             return True
@@ -167,10 +173,12 @@ class SignedDocuments:
             and version.sha256 < floor.sha256
             and not gives_way(floor.sha256)
         ):
-            raise Outdone("counter used twice", f"another one has {floor.counter}", floor.sha256)
+            raise SupersededError(
+                "counter used twice", f"another one has {floor.counter}", floor.sha256
+            )
         signature, trust = document.signature, self._trust
         if signature is not None and trust is not None and trust.is_superseded(signature):
-            raise DocumentRefused(
+            raise DocumentRefusedError(
                 "superseded key",
                 f"{version.operator} has signed with a newer key; if that is lost, run `flockmq fleet revoke "
                 f"{version.operator}`, and create a new identity",
@@ -185,9 +193,11 @@ class SignedDocuments:
                 a restart.
         """
         version, signature = document.version, document.signature
-        floor = Floor(version.counter, version.sha256, 0 if signature is None else signature.serial)
+        floor = CounterFloor(
+            version.counter, version.sha256, 0 if signature is None else signature.serial
+        )
         newest = {} if self._trust is None else self._trust.newest_keys()
-        keys = {operator: KeySeen(*each) for operator, each in newest.items()}
+        keys = {operator: OperatorKey(*each) for operator, each in newest.items()}
         self._history.store_accepted(
             name, floor, keys, document.payload, version, counts_at_once=counts_at_once
         )

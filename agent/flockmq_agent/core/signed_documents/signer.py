@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_agent.core.signed_documents.history import PastVersion
-from flockmq_agent.core.signed_documents.kinds import in_words, key_of, kind_of
+from flockmq_agent.core.signed_documents.kinds import format_key, key_of, kind_of
 from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.acl.permissions import needs_signature
 from flockmq_broker.security.identity.certificates import read_revocation_list
 from flockmq_broker.security.identity.folder import AUTHORITY_FILE
 from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.security.identity.member import CertificateInvalid
+from flockmq_broker.security.identity.member import InvalidCertificateError
 from flockmq_broker.security.identity.pem import read_authority
 from flockmq_broker.security.identity.revocations import split_lists
-from flockmq_broker.security.identity.revoked import Revoked
-from flockmq_broker.security.signing.model_envelope import SignatureInvalid, write_envelope
+from flockmq_broker.security.identity.revoked import RevokedSerials
+from flockmq_broker.security.signing.model_envelope import ManifestSignatureError, write_envelope
 from flockmq_broker.security.signing.model_key import ModelKey
 from flockmq_broker.security.signing.model_trust import ModelTrust
 from flockmq_broker.security.trust import Trust
@@ -62,10 +62,10 @@ def trust_of(identity: Path | None, retained: Mapping[str, bytes]) -> ModelTrust
     fleet = Trust(identity, system_moment).identity.fleet
     authority, serials = read_authority(identity / AUTHORITY_FILE), set[int]()
     for payload in {each for at, each in retained.items() if classify(at).name == "revocation"}:
-        with suppress(CertificateInvalid):
+        with suppress(InvalidCertificateError):
             for pem in split_lists(pem_in(payload)):
                 serials |= read_revocation_list(pem, authority)[1]
-    revoked = Revoked(serials)
+    revoked = RevokedSerials(serials)
     return ModelTrust(fleet, authority, lambda: revoked)
 
 
@@ -89,7 +89,7 @@ class Signer:
 
     def read(self, topic: str, payload: bytes) -> Document | None:
         """Verify and decode a document. Return None if it is not signed for this topic, or its signer is revoked."""
-        with suppress(SignatureInvalid):
+        with suppress(ManifestSignatureError):
             return read_document(self._trust, topic, payload)
         return None
 
@@ -146,7 +146,7 @@ class Signer:
         elif counter:
             found = f"a {kind.noun} published within the site has {counter}"
         raise kind.error(
-            f"--after {after}: that is not the current counter of {in_words(key_of(topic))}, since {found}; `flockmq "
+            f"--after {after}: that is not the current counter of {format_key(key_of(topic))}, since {found}; `flockmq "
             f"{kind.name} history` shows who published it"
         )
 
@@ -166,7 +166,7 @@ class Signer:
                     self._key.supersede(other, payload)
         return self._key.sign(data, classify(topic).name)
 
-    def check_rivals(self, topic: str, payload: bytes, others: Iterable[bytes]) -> None:
+    def check_conflicts(self, topic: str, payload: bytes, others: Iterable[bytes]) -> None:
         """Check that a published document has not lost against a concurrent one.
 
         A document that another operator has replaced knowingly is not a conflict.
@@ -180,9 +180,9 @@ class Signer:
             AgentError: Another operator has published concurrently, and that document wins.
         """
         own = read_document(None, topic, payload).version
-        rivals = [each for each in (self.read(topic, other) for other in others) if each]
-        winner = max(rivals, key=lambda each: each.version.order, default=None)
-        was_known = any(each.version.replaces == own.sha256 for each in rivals)
+        conflicts = [each for each in (self.read(topic, other) for other in others) if each]
+        winner = max(conflicts, key=lambda each: each.version.order, default=None)
+        was_known = any(each.version.replaces == own.sha256 for each in conflicts)
         if winner is not None and winner.version.order > own.order and not was_known:
             kind = kind_of(topic)
             raise kind.error(_format_message(kind.has_won, topic, winner))
@@ -191,7 +191,7 @@ class Signer:
 def _format_message(text: str, topic: str, document: Document) -> str:
     """Fill in a message template of a `DocumentKind`."""
     return text.format(
-        about=in_words(key_of(topic)),
+        about=format_key(key_of(topic)),
         version=document.version.version,
         counter=document.version.counter,
         site=parse(topic)["site"],

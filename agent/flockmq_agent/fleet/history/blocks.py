@@ -15,14 +15,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator, Mapping, Sequence
 
-__all__ = ["Summary", "merged", "pack", "unpack"]
+__all__ = ["ValueSummary", "merged", "pack", "unpack"]
 
 _ROW_BYTES: Final = 2 + 3 * 8
 _LEVEL: Final = 6
 """zlib's default level, which takes 30 us for an hour of one value."""
 
 
-class Summary(NamedTuple):
+class ValueSummary(NamedTuple):
     """The minimum, mean and maximum of a value over an interval."""
 
     low: float
@@ -30,15 +30,15 @@ class Summary(NamedTuple):
     high: float
 
 
-def merged(summaries: Sequence[Summary]) -> Summary:
+def merged(summaries: Sequence[ValueSummary]) -> ValueSummary:
     """Merge several summaries into one, with equal weights."""
     if len(summaries) == 1:
         return summaries[0]
     lows, means, highs = zip(*summaries, strict=True)
-    return Summary(min(lows), sum(means) / len(means), max(highs))
+    return ValueSummary(min(lows), sum(means) / len(means), max(highs))
 
 
-def pack(rows: Mapping[int, Summary]) -> bytes:
+def pack(rows: Mapping[int, ValueSummary]) -> bytes:
     """Encode summaries as a block. Keys must be below 65,536."""
     columns = [
         array("H", rows),
@@ -50,7 +50,9 @@ def pack(rows: Mapping[int, Summary]) -> bytes:
     return zlib.compress(b"".join(column.tobytes() for column in columns), _LEVEL)
 
 
-def unpack(block: bytes, wanted: Container[int] | None = None) -> Iterator[tuple[int, Summary]]:
+def unpack(
+    block: bytes, wanted: Container[int] | None = None
+) -> Iterator[tuple[int, ValueSummary]]:
     """Yield the (key, summary) pairs of a block, optionally only those with `wanted` keys.
 
     Raises:
@@ -70,4 +72,4 @@ def unpack(block: bytes, wanted: Container[int] | None = None) -> Iterator[tuple
         values.byteswap()
     for at, key in enumerate(keys):
         if wanted is None or key in wanted:
-            yield key, Summary(values[at], values[at + number], values[at + 2 * number])
+            yield key, ValueSummary(values[at], values[at + number], values[at + 2 * number])

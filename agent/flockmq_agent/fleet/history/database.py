@@ -17,7 +17,7 @@ import sqlite3
 from collections import defaultdict
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.fleet.history.blocks import Summary, merged, pack, unpack
+from flockmq_agent.fleet.history.blocks import ValueSummary, merged, pack, unpack
 from flockmq_agent.fleet.history.limits import (
     EVENTS_MAX,
     LOG_PAGES,
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Container, Iterator, Mapping, Sequence
     from pathlib import Path
 
-__all__ = ["HOUR", "HistoryFile", "Minute", "StoredEvent"]
+__all__ = ["HOUR", "HistoryFile", "MinuteRecord", "StoredEvent"]
 
 logger = get_logger(__name__)
 
@@ -65,12 +65,12 @@ class StoredEvent(NamedTuple):
     text: str
 
 
-class Minute(NamedTuple):
+class MinuteRecord(NamedTuple):
     """The values and events recorded in one minute."""
 
     at: int
     """Minutes since 1970."""
-    values: Mapping[str, Summary]
+    values: Mapping[str, ValueSummary]
     """The summary of each value, by path."""
     events: Sequence[StoredEvent]
 
@@ -165,7 +165,7 @@ class HistoryFile:
 
     # Writing.
 
-    def write(self, minute: Minute) -> None:
+    def write(self, minute: MinuteRecord) -> None:
         """Append a minute, and delete the oldest data if a limit is exceeded."""
         at = minute.at - minute.at % HOUR
         latest = self._connection.execute(
@@ -189,7 +189,7 @@ class HistoryFile:
                 ((hour, *event) for event in minute.events),
             )
 
-    def _with_slots(self, values: Mapping[str, Summary], hour: int) -> dict[int, Summary]:
+    def _with_slots(self, values: Mapping[str, ValueSummary], hour: int) -> dict[int, ValueSummary]:
         """Return the values keyed by slot. New values get a slot if one is free or can be freed."""
         added = [path for path in values if path not in self._slots]
         taken = set(self._slots.values())
@@ -227,7 +227,7 @@ class HistoryFile:
 
         The operation is idempotent: after an interruption it is repeated as a whole.
         """
-        summaries: defaultdict[int, defaultdict[int, list[Summary]]]
+        summaries: defaultdict[int, defaultdict[int, list[ValueSummary]]]
         summaries = defaultdict(lambda: defaultdict(list))
         for at, slot, summary in self._minutes():
             summaries[slot][at % HOUR].append(summary)
@@ -287,14 +287,14 @@ class HistoryFile:
 
     def read(
         self, paths: Collection[str], since: int, until: int, *, by_hour: bool = False
-    ) -> dict[str, dict[int, Summary]]:
+    ) -> dict[str, dict[int, ValueSummary]]:
         """Return the per-minute summaries of `paths` from `since` to `until`, in minutes since 1970.
 
         With `by_hour`, each finished hour is a single summary at the middle of the hour, which is 50 times faster to
         read.
         """
         slots = {self._slots[path]: path for path in paths if path in self._slots}
-        summaries: defaultdict[int, defaultdict[int, list[Summary]]]
+        summaries: defaultdict[int, defaultdict[int, list[ValueSummary]]]
         summaries = defaultdict(lambda: defaultdict(list))
         columns = "low, mean, high" if by_hour else "content"
         block = f"SELECT {columns} FROM block WHERE id = ?"  # noqa: S608 - one of two constants
@@ -305,7 +305,7 @@ class HistoryFile:
                 if row is None:
                     continue
                 if by_hour:
-                    summaries[slot][start + HOUR // 2].append(Summary(*row))
+                    summaries[slot][start + HOUR // 2].append(ValueSummary(*row))
                     continue
                 for at, summary in unpack(row[0]):
                     summaries[slot][start + at].append(summary)
@@ -325,7 +325,9 @@ class HistoryFile:
         newest = "SELECT at_ms, kind, level, text FROM event ORDER BY id DESC LIMIT ?"
         return [StoredEvent(*row) for row in self._connection.execute(newest, (EVENTS_MAX,))][::-1]
 
-    def _minutes(self, wanted: Container[int] | None = None) -> Iterator[tuple[int, int, Summary]]:
+    def _minutes(
+        self, wanted: Container[int] | None = None
+    ) -> Iterator[tuple[int, int, ValueSummary]]:
         """Yield (minute, slot, summary) for the minute rows of the latest hour."""
         for at, content in self._connection.execute("SELECT at, content FROM minute ORDER BY id"):
             for slot, summary in unpack(content, wanted):

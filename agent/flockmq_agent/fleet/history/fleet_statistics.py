@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["Pair", "Second", "pair_of", "pairs_up", "second_of"]
+__all__ = ["LatencySample", "Pair", "pair_of", "pairs_up", "second_of"]
 
 Pair: TypeAlias = tuple[str, str]
 """Two linked devices, in alphabetical order."""
 
 
-class Second(NamedTuple):
+class LatencySample(NamedTuple):
     """The latencies of one second, in milliseconds. A field is None if nothing was measured."""
 
     at_ms: int
@@ -25,7 +25,9 @@ class Second(NamedTuple):
     rtt_max: float | None
 
 
-def second_of(at_ms: int, decisions_ms: Iterable[float], rtts_ms: Iterable[float | None]) -> Second:
+def second_of(
+    at_ms: int, decisions_ms: Iterable[float], rtts_ms: Iterable[float | None]
+) -> LatencySample:
     """Return the latency percentiles of one second.
 
     Args:
@@ -35,7 +37,7 @@ def second_of(at_ms: int, decisions_ms: Iterable[float], rtts_ms: Iterable[float
     """
     decisions = sorted(decisions_ms)
     rtts = sorted(rtt_ms for rtt_ms in rtts_ms if rtt_ms is not None)
-    return Second(
+    return LatencySample(
         at_ms,
         _quantile(decisions, 0.5),
         _quantile(decisions, 0.99),

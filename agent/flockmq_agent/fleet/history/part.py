@@ -9,20 +9,20 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_agent.core.parts.base import Note, Part, Reported
-from flockmq_agent.fleet.history.recent_events import Journal
+from flockmq_agent.core.parts.base import NoteEvent, Part, ReportEvent
+from flockmq_agent.fleet.history.recent_events import EventJournal
 from flockmq_agent.world.outcomes import Outcome
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.topics import contract
 
 if TYPE_CHECKING:
-    from flockmq_agent.core.parts.base import Listeners, Runs
-    from flockmq_agent.core.parts.supervisor import Home
-    from flockmq_agent.fleet.history.recent_events import Event
-    from flockmq_agent.fleet.history.recorder import Recorder
+    from flockmq_agent.core.parts.base import Listeners, PartTasks
+    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.fleet.history.recent_events import JournalEvent
+    from flockmq_agent.fleet.history.recorder import HistoryRecorder
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["DeviceHistory"]
+__all__ = ["HistoryPart"]
 
 logger = get_logger(__name__)
 
@@ -30,28 +30,28 @@ LOAD_S: Final = 5.0
 """Timeout for loading stored events, which limits how long a slow disk delays new ones. An estimate, not measured."""
 
 
-class DeviceHistory(Part):
+class HistoryPart(Part):
     """Keeps the history of a device that has `[history]` or `[http]`."""
 
-    def __init__(self, home: Home) -> None:
-        config = home.config
-        self._world = world = home.world
-        self._wall_ms = home.here.now_ms
+    def __init__(self, context: PartContext) -> None:
+        config = context.config
+        self._world = world = context.world
+        self._wall_ms = context.here.now_ms
         self._is_loaded = config.history is None
-        self.journal = Journal()
-        self.recorder: Recorder | None = None
+        self.journal = EventJournal()
+        self.recorder: HistoryRecorder | None = None
         """None without `[history]`."""
         if config.history is not None:
-            from flockmq_agent.fleet.history.recorder import Recorder  # noqa: PLC0415 - few devices need it
+            from flockmq_agent.fleet.history.recorder import HistoryRecorder  # noqa: PLC0415 - few devices need it
 
             days, mb = config.history.days, config.history.mb
-            self.recorder = Recorder(Path(config.state), world, self._wall_ms, days, mb)
+            self.recorder = HistoryRecorder(Path(config.state), world, self._wall_ms, days, mb)
 
     def listens(self) -> Listeners:
         values = {kind: partial(self._on_value, kind) for kind in ("sensor", "inference")}
-        return {**values, Note: self._on_note, Reported: self._on_report}
+        return {**values, NoteEvent: self._on_note, ReportEvent: self._on_report}
 
-    def runs(self) -> Runs:
+    def runs(self) -> PartTasks:
         return {} if self._is_loaded else {"history": self._load}
 
     async def stop(self) -> None:
@@ -86,17 +86,17 @@ class DeviceHistory(Part):
             ids = contract.parse(message.topic)
             self.recorder.take(kind, ids["device"], ids["name"], message.payload)
 
-    def _on_report(self, reported: Reported) -> None:
+    def _on_report(self, reported: ReportEvent) -> None:
         """Update the journal and the recorder with each report."""
         if not self._is_loaded:
             return
-        self.journal.look(self._world.snapshot(), reported.report)
+        self.journal.update(self._world.snapshot(), reported.report)
         if self.recorder is not None:
             self.recorder.tick()
 
-    def _on_note(self, note: Note) -> None:
+    def _on_note(self, note: NoteEvent) -> None:
         self.journal.add("act", "note", note.text)
 
-    def _on_event(self, event: Event) -> None:
+    def _on_event(self, event: JournalEvent) -> None:
         assert self.recorder is not None, "only called with one"
         self.recorder.add_event(event.kind, event.level, event.text)

@@ -12,7 +12,7 @@ from collections import Counter, deque
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
 
 from flockmq_agent.core.interfaces.sensor import silent_sensors
-from flockmq_agent.fleet.history.fleet_statistics import Pair, Second, pairs_up, second_of
+from flockmq_agent.fleet.history.fleet_statistics import LatencySample, Pair, pairs_up, second_of
 from flockmq_agent.fleet.history.limits import EVENTS_MAX, NAMES_MAX, SECONDS_MAX
 
 if TYPE_CHECKING:
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.messages import ModelStatus
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["Event", "Journal"]
+__all__ = ["EventJournal", "JournalEvent"]
 
 Level: TypeAlias = Literal["good", "bad", "note"]
 
 
-class Event(NamedTuple):
+class JournalEvent(NamedTuple):
     """An entry in the journal, such as a lost device or a new alert."""
 
     number: int
@@ -51,7 +51,7 @@ class _Checkpoint(NamedTuple):
     at_ns: int
 
 
-class Journal:
+class EventJournal:
     """Keeps the recent events and latencies that one device has observed.
 
     Args:
@@ -60,11 +60,11 @@ class Journal:
 
     def __init__(self, clock: Callable[[], int] = time.monotonic_ns) -> None:
         self._clock = clock
-        self.events: deque[Event] = deque(maxlen=EVENTS_MAX)
-        self.seconds: deque[Second] = deque(maxlen=SECONDS_MAX)
+        self.events: deque[JournalEvent] = deque(maxlen=EVENTS_MAX)
+        self.seconds: deque[LatencySample] = deque(maxlen=SECONDS_MAX)
         self.figures: dict[str, Any] = {}
         """This device's own figures for the page: message rate, problems and links."""
-        self.on_event: Callable[[Event], None] | None = None
+        self.on_event: Callable[[JournalEvent], None] | None = None
         """Called with each new event."""
         self._number = 0
         self._checkpoint: _Checkpoint | None = None
@@ -72,7 +72,7 @@ class Journal:
     def add(self, kind: str, level: Level, text: str) -> None:
         """Add an event with the current time."""
         self._number += 1
-        event = Event(self._number, self._clock() // 1_000_000, kind, level, text)
+        event = JournalEvent(self._number, self._clock() // 1_000_000, kind, level, text)
         self.events.append(event)
         if self.on_event is not None:
             self.on_event(event)
@@ -82,9 +82,9 @@ class Journal:
         now_ms = self._clock() // 1_000_000
         for age_ms, kind, level, text in events:
             self._number += 1
-            self.events.append(Event(self._number, now_ms - age_ms, kind, level, text))
+            self.events.append(JournalEvent(self._number, now_ms - age_ms, kind, level, text))
 
-    def look(self, world: Snapshot, report: Mapping[str, Any]) -> None:
+    def update(self, world: Snapshot, report: Mapping[str, Any]) -> None:
         """Record latencies, and add events for everything that has changed since the last call.
 
         Args:

@@ -19,10 +19,10 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.messages import Inference, PayloadInvalid, decode, read_fields
-from flockmq_agent.contract.text.written_values import names_an_id, value_of
+from flockmq_agent.contract.text.written_values import is_id_field, value_of
 from flockmq_agent.core.reports.fields import HistoryStatus
-from flockmq_agent.fleet.history.blocks import Summary, merged
-from flockmq_agent.fleet.history.database import HOUR, HistoryFile, Minute, StoredEvent
+from flockmq_agent.fleet.history.blocks import ValueSummary, merged
+from flockmq_agent.fleet.history.database import HOUR, HistoryFile, MinuteRecord, StoredEvent
 from flockmq_agent.fleet.history.limits import (
     EVENTS_MAX,
     ITEMS_UNTIL,
@@ -32,7 +32,7 @@ from flockmq_agent.fleet.history.limits import (
     WAITING_MAX,
 )
 from flockmq_agent.world.values.paths import leaves, results_of
-from flockmq_broker.base.eviction import crowd_of
+from flockmq_broker.base.eviction import describe_common_prefix
 from flockmq_broker.base.files.disk_faults import is_damage, is_disk_fault, reason_of
 from flockmq_broker.base.logs import get_logger
 
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.world.reducer import World
 
-__all__ = ["FILE", "Recorder"]
+__all__ = ["FILE", "HistoryRecorder"]
 
 logger = get_logger(__name__)
 
@@ -72,11 +72,11 @@ class _Aggregate:
         elif value > self.high:
             self.high = value
 
-    def summary(self) -> Summary:
-        return Summary(float(self.low), self.total / self.number, float(self.high))
+    def summary(self) -> ValueSummary:
+        return ValueSummary(float(self.low), self.total / self.number, float(self.high))
 
 
-class Recorder:
+class HistoryRecorder:
     """Records the history of one device.
 
     Args:
@@ -101,7 +101,7 @@ class Recorder:
         self._sums: dict[tuple[str, str, str], dict[str, _Aggregate]] = {}
         """The aggregates of the current minute, by (kind, device, name) and then by field."""
         self._events: deque[StoredEvent] = deque(maxlen=EVENTS_MAX)
-        self._unwritten: deque[Minute] = deque(maxlen=WAITING_MAX)
+        self._unwritten: deque[MinuteRecord] = deque(maxlen=WAITING_MAX)
         self._paths: set[str] = set()
         """The paths of the values that have a slot in the history."""
         self._left_out: dict[str, int] = {}
@@ -128,7 +128,7 @@ class Recorder:
         """Record a reading that the world has just applied, or a model result if `kind` is `inference`."""
         sums = self._sums.setdefault((kind, device, name), {})
         for field, raw in _values(kind, payload):
-            is_text = isinstance(raw, str) and not names_an_id(field)
+            is_text = isinstance(raw, str) and not is_id_field(field)
             value: Any = value_of(raw) if is_text else raw
             is_number = isinstance(value, int | float) and -_LARGEST < value < _LARGEST
             if not is_number or field == OWN_TIME:
@@ -184,7 +184,7 @@ class Recorder:
         return HistoryStatus(
             values=len(self._paths),
             left_out=len(self._left_out),
-            crowd=crowd_of(self._paths) if self._left_out else "",
+            crowd=describe_common_prefix(self._paths) if self._left_out else "",
             problem=self._problem,
         )
 
@@ -213,13 +213,13 @@ class Recorder:
         }
         for name, total in self._world.snapshot().counts.items():
             if self._claim_slot(f"count/{name}"):
-                values[f"count/{name}"] = Summary(total, total, total)
+                values[f"count/{name}"] = ValueSummary(total, total, total)
         for (device, name), hourly in self._world.snapshot().hourly.items():
             if self._claim_slot(path := f"hourly/{device}/{name}/count"):
-                values[path] = Summary(hourly.count, hourly.count, hourly.count)
+                values[path] = ValueSummary(hourly.count, hourly.count, hourly.count)
         self._sums = {}
         if values or self._events:
-            self._unwritten.append(Minute(self._minute, values, tuple(self._events)))
+            self._unwritten.append(MinuteRecord(self._minute, values, tuple(self._events)))
             self._events.clear()
 
     async def _write(self) -> None:
@@ -248,7 +248,7 @@ class Recorder:
             self._fail(error)
             return [], set()
 
-    def _write_minute(self, minute: Minute) -> set[str] | None:
+    def _write_minute(self, minute: MinuteRecord) -> set[str] | None:
         """Write a minute and return the paths that have a history; None if the write failed."""
         try:
             file = self._opened(to_write=True)
@@ -265,7 +265,7 @@ class Recorder:
         since: int,
         until: int,
         by_hour: bool,  # noqa: FBT001 - an executor passes no names
-    ) -> dict[str, dict[int, Summary]]:
+    ) -> dict[str, dict[int, ValueSummary]]:
         try:
             return self._opened().read(paths, since, until, by_hour=by_hour)
         except (sqlite3.Error, OSError, ValueError) as error:
@@ -331,13 +331,13 @@ def _is_item(field: str) -> bool:
 
 
 def _downsample(
-    minutes: dict[int, Summary], now: int, step: int
+    minutes: dict[int, ValueSummary], now: int, step: int
 ) -> list[tuple[int, float, float, float]]:
     """Downsample to one point per `step` minutes.
 
     With steps of an hour or more, the latest hour keeps finer points, or the chart of a new value would be empty.
     """
-    steps: dict[tuple[int, int], list[Summary]] = {}
+    steps: dict[tuple[int, int], list[ValueSummary]] = {}
     for at, summary in minutes.items():
         size = _RECENT if step >= HOUR and at > now - HOUR else step
         steps.setdefault((at - at % size, size), []).append(summary)

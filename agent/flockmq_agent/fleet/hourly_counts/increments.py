@@ -16,7 +16,7 @@ from flockmq_agent.contract.text.written_values import value_of
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["NotCounted", "numbers_of", "risen"]
+__all__ = ["InvalidCountError", "numbers_of", "total_increase"]
 
 NUMBERS_MAX: Final = 64
 """Maximum length of an array of numbers in a reading. The value is an estimate, not measured."""
@@ -25,7 +25,7 @@ AT_ONCE_MAX: Final = 1_000_000
 total."""
 
 
-class NotCounted(ValueError):
+class InvalidCountError(ValueError):
     """A value cannot be used as a count. The message is one line with the reason."""
 
 
@@ -38,7 +38,7 @@ def numbers_of(value: object) -> tuple[int, ...]:
     if not isinstance(value, list | tuple):
         return (_number(value),)
     if len(value) > NUMBERS_MAX:
-        raise NotCounted(f"it has {len(value)} numbers; the limit is {NUMBERS_MAX}")
+        raise InvalidCountError(f"it has {len(value)} numbers; the limit is {NUMBERS_MAX}")
     return tuple(map(_number, value))
 
 
@@ -46,13 +46,13 @@ def _number(value: object) -> int:
     if isinstance(value, str):
         value = value_of(value)
     if not isinstance(value, int | float) or value != value // 1:
-        raise NotCounted(f"{value!r:.40} is not a whole number")
+        raise InvalidCountError(f"{value!r:.40} is not a whole number")
     if not 0 <= value <= COUNT_MAX:
-        raise NotCounted(f"{value} is below 0" if value < 0 else f"{value} is too large")
+        raise InvalidCountError(f"{value} is below 0" if value < 0 else f"{value} is too large")
     return int(value)
 
 
-def risen(before: Sequence[int] | None, now: Sequence[int]) -> int:
+def total_increase(before: Sequence[int] | None, now: Sequence[int]) -> int:
     """Return the sum of the increases between two readings. Decreases are ignored.
 
     Args:
@@ -64,15 +64,17 @@ def risen(before: Sequence[int] | None, now: Sequence[int]) -> int:
     """
     if before is None or len(before) != len(now):
         return 0
-    return at_once(sum(max(0, new - old) for old, new in zip(before, now, strict=True)))
+    return checked_increase(sum(max(0, new - old) for old, new in zip(before, now, strict=True)))
 
 
-def at_once(number: int) -> int:
+def checked_increase(number: int) -> int:
     """Check that the increase in one reading is plausible, and return it.
 
     Raises:
         InvalidCountError: The increase exceeds AT_ONCE_MAX.
     """
     if number > AT_ONCE_MAX:
-        raise NotCounted(f"count rose by {number} in one reading; the limit is {AT_ONCE_MAX}")
+        raise InvalidCountError(
+            f"count rose by {number} in one reading; the limit is {AT_ONCE_MAX}"
+        )
     return number

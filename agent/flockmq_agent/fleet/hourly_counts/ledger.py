@@ -25,7 +25,7 @@ from flockmq_broker.base.files.damaged_files import damaged_files, set_aside
 from flockmq_broker.base.files.secret_file import write_file
 from flockmq_broker.base.logs import get_logger
 
-__all__ = ["FILE", "Ledger", "Result"]
+__all__ = ["FILE", "HourlyLedger", "HourlyResult"]
 
 logger = get_logger(__name__)
 
@@ -41,7 +41,7 @@ Hour: TypeAlias = Annotated[int, Meta(ge=0)]
 """In hours since 1970, UTC."""
 
 
-class Result(msgspec.Struct, frozen=True):
+class HourlyResult(msgspec.Struct, frozen=True):
     """The messages to publish for one closed hour."""
 
     hour: Hour
@@ -60,11 +60,11 @@ class _State(msgspec.Struct):
     """By name, then by reading: the sensor's last numbers, the baseline for the next increase."""
     over: list[tuple[Hour, Hour]] = []
     """Sorted, inclusive ranges of closed hours."""
-    results: list[Result] = []
+    results: list[HourlyResult] = []
     """The results that may not have been published yet, and always the newest result, in order of closing."""
 
 
-class Ledger:
+class HourlyLedger:
     """The hourly ledger of one device.
 
     Args:
@@ -182,7 +182,7 @@ class Ledger:
         state = self._state
         messages = self._with_noise(state.hour, state.counts)
         seen = {name: each for name, each in messages.items() if name not in state.blind}
-        state.results.append(Result(state.hour, seen))
+        state.results.append(HourlyResult(state.hour, seen))
         del state.results[:-RESULTS_MAX]
         state.over = _with_hour(state.over, state.hour)
         state.hour, state.counts = 0, {}

@@ -18,24 +18,29 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_agent.contract.messages import PayloadInvalid, read_fields
 from flockmq_agent.contract.payloads.counted import Hourly
 from flockmq_agent.core.interfaces.sensor import UNNAMED, WORKING_STATES
-from flockmq_agent.core.parts.base import Counted, Part
+from flockmq_agent.core.parts.base import CountEvent, Part
 from flockmq_agent.core.privacy_noise import noise
 from flockmq_agent.core.reports.fields import HourlyStatus
-from flockmq_agent.fleet.hourly_counts.increments import NotCounted, at_once, numbers_of, risen
-from flockmq_agent.fleet.hourly_counts.ledger import FILE, Ledger
-from flockmq_agent.world.values.paths import lacking, parse_path, value_at
+from flockmq_agent.fleet.hourly_counts.increments import (
+    InvalidCountError,
+    checked_increase,
+    numbers_of,
+    total_increase,
+)
+from flockmq_agent.fleet.hourly_counts.ledger import FILE, HourlyLedger
+from flockmq_agent.world.values.paths import missing_field_text, parse_path, value_at
 from flockmq_broker.mesh.limits import CLOCK_SET_MS
 from flockmq_broker.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from flockmq_agent.core.parts.base import Listeners, Runs
-    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.core.parts.base import Listeners, PartTasks
+    from flockmq_agent.core.parts.supervisor import PartContext
     from flockmq_agent.world.values.paths import ValuePath
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["HourlyCounts"]
+__all__ = ["HourlyCountsPart"]
 
 HOUR_MS: Final = 3_600_000
 LOOK_S: Final = 1.0
@@ -50,16 +55,16 @@ CLOCK_UNSET: Final = "the clock is not set, so nothing is counted"
 LEFT_OUT: Final = f"the clock was ahead or {FILE} was damaged, so the present hour is left out"
 
 
-class HourlyCounts(Part):
+class HourlyCountsPart(Part):
     """The part that produces the hourly counts configured with `[[hourly]]`."""
 
-    def __init__(self, context: Home) -> None:
+    def __init__(self, context: PartContext) -> None:
         self._here = here = context.here
         self._world = context.world
         hourly = context.config.hourly
         self._hourly = {each.name: each for each in hourly}
         self._paths = {each.name: parse_path(each.count) for each in hourly}
-        self._ledger = Ledger(Path(context.config.state) / FILE, self._with_noise)
+        self._ledger = HourlyLedger(Path(context.config.state) / FILE, self._with_noise)
         self._silent: list[str] = []
         """Names of the counts whose sensors are all silent."""
         self._sent: set[int] = set()
@@ -71,15 +76,15 @@ class HourlyCounts(Part):
         """The topic prefix of this device's readings."""
 
     def listens(self) -> Listeners:
-        return {"sensor": self._on_reading, Counted: self._add}
+        return {"sensor": self._on_reading, CountEvent: self._add}
 
-    def runs(self) -> Runs:
+    def runs(self) -> PartTasks:
         return {"hourly counts": self._run}
 
     def names(self) -> Mapping[str, Collection[str]]:
         return {"hourly": self._hourly}
 
-    def _add(self, counted: Counted) -> None:
+    def _add(self, counted: CountEvent) -> None:
         """Count the sensors' increments to the fleet's counters. Decrements are ignored."""
         self._follow_clock()
         for counter, number in counted.counts:
@@ -151,18 +156,18 @@ class HourlyCounts(Part):
             value = value_at(fields, path.field)
             if value is None:
                 if path.name != "+" and self._problems[name]:
-                    self._problems[name] = f"{reading} {lacking(path.field, fields)}"
+                    self._problems[name] = f"{reading} {missing_field_text(path.field, fields)}"
                 continue
             try:
                 self._take(name, self._new(name, reading, numbers_of(value)))
-            except NotCounted as error:
+            except InvalidCountError as error:
                 self._problems[name] = f"{path.field} of {reading}: {error}"
 
     def _new(self, name: str, reading: str, numbers: tuple[int, ...]) -> int:
         """Return the number of new sightings in a reading. Raises InvalidCountError."""
         if self._hourly[name].each:
-            return at_once(sum(numbers))
-        return risen(self._ledger.replace(name, reading, numbers), numbers)
+            return checked_increase(sum(numbers))
+        return total_increase(self._ledger.replace(name, reading, numbers), numbers)
 
     def _take(self, name: str, number: int) -> None:
         self._problems[name] = ""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_agent.core.config.addresses import parse_address
 from flockmq_broker.node.node import Node
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services.discovery.neighbourhood import NeighbourhoodSettings
@@ -51,10 +51,10 @@ def identity_from(config: Config) -> TlsAt | None:
     tls = config.tls
     if tls is None:
         return None
-    from flockmq_broker.services.device_identity import identity_of  # noqa: PLC0415 - only with an identity
+    from flockmq_broker.services.device_identity import load_device_identity  # noqa: PLC0415 - only with an identity
 
-    folder, strength = Path(tls.identity), Strength(tls.tags)
-    return identity_of(
+    folder, strength = Path(tls.identity), TagStrength(tls.tags)
+    return load_device_identity(
         config.device,
         folder,
         tls.host,

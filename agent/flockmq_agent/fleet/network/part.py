@@ -7,7 +7,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any
 
-from flockmq_agent.core.parts.base import LinkChanged, Part, Reported
+from flockmq_agent.core.parts.base import LinkChangedEvent, Part, ReportEvent
 from flockmq_agent.core.reports.builder import identity_report
 from flockmq_agent.fleet.network.node_factory import neighbourhood_settings
 from flockmq_broker.services.discovery.introduction import DEVICE_TOPIC, introduction
@@ -15,44 +15,44 @@ from flockmq_broker.services.discovery.neighbourhood import Neighbourhood
 from flockmq_broker.services.tracing import serve_traces
 
 if TYPE_CHECKING:
-    from flockmq_agent.core.parts.base import Listeners, Runs
-    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.core.parts.base import Listeners, PartTasks
+    from flockmq_agent.core.parts.supervisor import PartContext
     from flockmq_agent.world.reducer import World
     from flockmq_broker.security.signing.bundle_tags import BundleAuthenticator
-    from flockmq_broker.services.credentials import Credentials
+    from flockmq_broker.services.credentials import CredentialUpdater
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["DeviceNetwork", "remove_revoked"]
+__all__ = ["NetworkPart", "remove_revoked"]
 
 
-class DeviceNetwork(Part):
+class NetworkPart(Part):
     """The part that manages a device's neighbours and credentials."""
 
-    def __init__(self, context: Home) -> None:
+    def __init__(self, context: PartContext) -> None:
         self._context = context
         config, tls = context.config, context.tls
         self.trust = tls.trust if tls is not None else None
-        self.credentials: Credentials | None = None
+        self.credentials: CredentialUpdater | None = None
         if tls is not None:
-            from flockmq_broker.services.credentials import Credentials  # noqa: PLC0415 - only with an identity
+            from flockmq_broker.services.credentials import CredentialUpdater  # noqa: PLC0415 - only with an identity
 
-            self.credentials = Credentials(context.node, tls.trust, config.site, tls.seals)
+            self.credentials = CredentialUpdater(context.node, tls.trust, config.site, tls.seals)
         host = config.broker.host if config.tls is None else config.tls.host
         self.neighbourhood = Neighbourhood(
             context.node, neighbourhood_settings(config), host, trust=self.trust
         )
-        context.node.watch_links(lambda peer, up: context.parts.tell(LinkChanged(peer, up)))
+        context.node.watch_links(lambda peer, up: context.parts.emit(LinkChangedEvent(peer, up)))
         serve_traces(context.node, context.calls, self._is_read)
 
     def listens(self) -> Listeners:
-        return {Reported: self._on_reported, "model": self._on_model}
+        return {ReportEvent: self._on_reported, "model": self._on_model}
 
     async def start(self) -> None:
         config = self._context.config
         self._context.here.publish_local(DEVICE_TOPIC, introduction(config.device, config.site))
         await self.neighbourhood.start()
 
-    def runs(self) -> Runs:
+    def runs(self) -> PartTasks:
         return {} if self.credentials is None else {"credentials": self.credentials.run}
 
     async def stop(self) -> None:
@@ -76,12 +76,12 @@ class DeviceNetwork(Part):
         if self.trust is not None and not message.payload:
             self._context.world.forget_deleted(message.topic)
 
-    def _on_reported(self, _: Reported) -> None:
+    def _on_reported(self, _: ReportEvent) -> None:
         tls, world = self._context.tls, self._context.world
         if tls is not None and tls.seals is not None:
             remove_revoked(world, tls.seals)
         states = world.snapshot().states(time.monotonic_ns())
-        self._context.node.set_all_there(are_there=set(states.values()) == {"up"})
+        self._context.node.set_all_devices_alive(are_alive=set(states.values()) == {"up"})
 
 
 def remove_revoked(world: World, seals: BundleAuthenticator) -> None:
@@ -93,7 +93,7 @@ def remove_revoked(world: World, seals: BundleAuthenticator) -> None:
     revoked = seals.revoked_devices()
     if not revoked:
         return
-    world.remove_statements(revoked)
+    world.remove_influence(revoked)
     status = world.snapshot().status
     for name in revoked & status.keys():
         if status[name].state != "up":

@@ -12,40 +12,40 @@ from msgspec.structs import astuple
 
 from flockmq_agent.contract.messages import Obstacle, PayloadInvalid, decode
 from flockmq_agent.core.parts.base import (
-    Decided,
-    Judged,
-    LinkChanged,
-    ModelRuns,
-    ObstaclePublished,
+    DecisionEvent,
+    ForecastScoredEvent,
+    LinkChangedEvent,
+    ModelActiveEvent,
+    ObstaclePublishedEvent,
     Part,
 )
 from flockmq_broker.topics import contract
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Drills, Listeners
-    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.core.parts.supervisor import PartContext
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["Observing"]
+__all__ = ["ObserverPart"]
 
 
-class Observing(Part):
+class ObserverPart(Part):
     """Passes events on to the observer of a device."""
 
-    def __init__(self, home: Home) -> None:
-        assert home.observer is not None
-        self._observer = home.observer
-        self._device = home.config.device
+    def __init__(self, context: PartContext) -> None:
+        assert context.observer is not None
+        self._observer = context.observer
+        self._device = context.config.device
 
     def listens(self) -> Listeners:
         observer = self._observer
         return {
             "obstacle": self._on_obstacle,
-            ObstaclePublished: lambda event: observer.obstacle_published(*astuple(event)),
-            Decided: lambda event: observer.decided(event.latency_ns),
-            Judged: lambda event: observer.forecast_judged(*astuple(event)),
-            ModelRuns: lambda event: observer.model_active(*astuple(event)),
-            LinkChanged: lambda link: observer.link_changed(
+            ObstaclePublishedEvent: lambda event: observer.obstacle_published(*astuple(event)),
+            DecisionEvent: lambda event: observer.decided(event.latency_ns),
+            ForecastScoredEvent: lambda event: observer.forecast_judged(*astuple(event)),
+            ModelActiveEvent: lambda event: observer.model_active(*astuple(event)),
+            LinkChangedEvent: lambda link: observer.link_changed(
                 link.peer, link.up, time.monotonic_ns()
             ),
         }

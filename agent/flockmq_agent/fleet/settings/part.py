@@ -8,30 +8,30 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
-from flockmq_agent.core.parts.base import Note, Part
+from flockmq_agent.core.parts.base import NoteEvent, Part
 from flockmq_agent.core.signed_documents.kinds import SETTING
 
 if TYPE_CHECKING:
-    from flockmq_agent.core.parts.base import Current, Listeners
-    from flockmq_agent.core.parts.supervisor import Home
-    from flockmq_agent.core.problems.finding import Found
-    from flockmq_agent.fleet.settings.store import Settings
+    from flockmq_agent.core.parts.base import CurrentValues, Listeners
+    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.problems.finding import ProblemFinding
+    from flockmq_agent.fleet.settings.store import SettingStore
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["DeviceSettings"]
+__all__ = ["SettingsPart"]
 
 
-class DeviceSettings(Part):
+class SettingsPart(Part):
     """The part that receives operators' settings and passes them to `SettingStore`."""
 
-    def __init__(self, context: Home) -> None:
+    def __init__(self, context: PartContext) -> None:
         self._here = context.here
         self._world = context.world
         tls = context.tls
         self._trust = tls.seals.models if tls is not None and tls.seals is not None else None
         self._state = Path(context.config.state)
-        self._note = lambda text: context.parts.tell(Note(text))
-        self._settings: Settings | None = None
+        self._note = lambda text: context.parts.emit(NoteEvent(text))
+        self._settings: SettingStore | None = None
 
     def listens(self) -> Listeners:
         settings = dict.fromkeys(("setting", "device-setting"), self._on_setting)
@@ -49,14 +49,14 @@ class DeviceSettings(Part):
             for topic, payload, _ in self._here.node.retained_entries(topics):
                 self._take(topic, payload)
 
-    def current(self, topic_filter: str) -> Current:
+    def current(self, topic_filter: str) -> CurrentValues:
         """Return the report of all settings to a client that subscribes to SETTINGS_TOPIC."""
         if topic_filter != SETTINGS_TOPIC:
             return []
         report = b"{}" if self._settings is None else self._settings.report()
         return [(SETTINGS_TOPIC, report, 1)]
 
-    def problems(self) -> list[Found]:
+    def problems(self) -> list[ProblemFinding]:
         return [] if self._settings is None else self._settings.problems()
 
     async def stop(self) -> None:
@@ -75,9 +75,11 @@ class DeviceSettings(Part):
         if self._settings is not None:
             self._settings.take(message.topic, message.payload)
 
-    def _loaded(self) -> Settings:
+    def _loaded(self) -> SettingStore:
         if self._settings is None:
-            from flockmq_agent.fleet.settings.store import Settings  # noqa: PLC0415 - most fleets have none
+            from flockmq_agent.fleet.settings.store import SettingStore  # noqa: PLC0415 - most fleets have none
 
-            self._settings = Settings(self._here, self._world, self._trust, self._state, self._note)
+            self._settings = SettingStore(
+                self._here, self._world, self._trust, self._state, self._note
+            )
         return self._settings

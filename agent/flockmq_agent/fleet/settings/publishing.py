@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from flockmq_agent.contract.errors import NoDevice, SettingUnusable
+from flockmq_agent.contract.errors import NoDevice, SettingError
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
-from flockmq_agent.core.signed_documents.backbone import meet_sites
+from flockmq_agent.core.signed_documents.backbone import open_backbone_session
 from flockmq_agent.core.signed_documents.kinds import SETTING
 from flockmq_agent.core.signed_documents.retained import fetch_retained, publish_retained
 from flockmq_agent.core.signed_documents.signer import SIGNED_TOPICS, Signer
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.signed_documents.access import FleetAccess
 
-__all__ = ["Change", "SetSetting", "publish_setting", "publish_setting_to_sites"]
+__all__ = ["SettingChange", "SettingResult", "publish_setting", "publish_setting_to_sites"]
 
 DEVICES: Final = "flock/v1/+/status/+"
 ANSWER_S: Final = 3.0
@@ -43,7 +43,7 @@ PAUSE_S: Final = 0.5
 DEVICES_SHOWN: Final = 10
 
 
-class Change(NamedTuple):
+class SettingChange(NamedTuple):
     """An operator's request to change a setting."""
 
     name: str
@@ -55,7 +55,7 @@ class Change(NamedTuple):
     """The single device that the setting applies to; empty for all devices."""
 
 
-class SetSetting(msgspec.Struct, omit_defaults=True):
+class SettingResult(msgspec.Struct, omit_defaults=True):
     """The machine-readable result of publishing a setting."""
 
     name: str
@@ -64,7 +64,7 @@ class SetSetting(msgspec.Struct, omit_defaults=True):
     device: str | None = None
 
 
-async def publish_setting(access: FleetAccess, change: Change) -> SetSetting:
+async def publish_setting(access: FleetAccess, change: SettingChange) -> SettingResult:
     """Publish a setting in one site, through any of its devices.
 
     Raises:
@@ -87,13 +87,15 @@ async def publish_setting(access: FleetAccess, change: Change) -> SetSetting:
     signer.check_after(topic, change.after)
     counter = signer.highest_counter(topic) + 1
     payload = await asyncio.to_thread(_sign, signer, topic, change, value, counter)
-    signer.check_rivals(topic, payload, await publish_retained(access, topic, payload, "setting"))
-    return SetSetting(change.name, fleet.site, counter, change.device or None)
+    signer.check_conflicts(
+        topic, payload, await publish_retained(access, topic, payload, "setting")
+    )
+    return SettingResult(change.name, fleet.site, counter, change.device or None)
 
 
 async def publish_setting_to_sites(
-    access: FleetAccess, change: Change, sites: Sequence[str]
-) -> list[SetSetting]:
+    access: FleetAccess, change: SettingChange, sites: Sequence[str]
+) -> list[SettingResult]:
     """Publish a setting to several sites at the backbone.
 
     Raises:
@@ -104,7 +106,7 @@ async def publish_setting_to_sites(
     """
     check_name(change.name)
     value = encode_value(change.value)
-    async with meet_sites(access, SETTING, sites) as session:
+    async with open_backbone_session(access, SETTING, sites) as session:
         topics = [
             setting_topic(site=site, name=change.name, device=change.device)
             for site in session.chosen
@@ -120,28 +122,28 @@ async def publish_setting_to_sites(
             for topic in topics
         }
         await session.publish(signed)
-        session.check_rivals(signed)
+        session.check_conflicts(signed)
     return [
-        SetSetting(change.name, site, counter, change.device or None) for site in session.chosen
+        SettingResult(change.name, site, counter, change.device or None) for site in session.chosen
     ]
 
 
 def _check_capacity(topics: Iterable[str], retained: Mapping[str, bytes]) -> None:
-    """Raise `SettingUnusable` if one of these settings is new and its site already has SETTINGS_MAX."""
+    """Raise `SettingError` if one of these settings is new and its site already has SETTINGS_MAX."""
     known = {each for each in retained if classify(each).name in {"setting", "device-setting"}}
     counts = Counter(parse(each)["site"] for each in known)
     for site in (parse(topic)["site"] for topic in topics if topic not in known):
         if counts[site] >= SETTINGS_MAX:
-            raise SettingUnusable(f"site {site} has {SETTINGS_MAX:,} settings already; {WHEN_FULL}")
+            raise SettingError(f"site {site} has {SETTINGS_MAX:,} settings already; {WHEN_FULL}")
 
 
-def _check_device(change: Change, site: str, retained: Mapping[str, bytes]) -> None:
-    """Raise `SettingUnusable` if the change names a device that the site does not have."""
+def _check_device(change: SettingChange, site: str, retained: Mapping[str, bytes]) -> None:
+    """Raise `SettingError` if the change names a device that the site does not have."""
     topics = (parse(topic) for topic in retained if classify(topic).name == "status")
     known = sorted(ids["device"] for ids in topics if ids["site"] == site)
     if change.device and change.device not in known:
         others = ", ".join(known[:DEVICES_SHOWN]) + (" and others" * (len(known) > DEVICES_SHOWN))
-        raise SettingUnusable(
+        raise SettingError(
             f"site {site} has no device {change.device[:40]!r}; it has: {others or 'none'}"
         )
 
@@ -168,7 +170,7 @@ async def _ask_for_devices(access: FleetAccess, site: str) -> dict[str, bytes]:
     return statuses
 
 
-def _sign(signer: Signer, topic: str, change: Change, value: bytes, counter: int) -> bytes:
+def _sign(signer: Signer, topic: str, change: SettingChange, value: bytes, counter: int) -> bytes:
     """Encode and sign a setting, and return the payload to publish."""
     site, now_ms, replaces = parse(topic)["site"], wall_ms(), signer.replaces(topic)
     setting = Setting(

@@ -14,9 +14,9 @@ from typing import Annotated, Any, Final, Literal, NoReturn
 import msgspec
 from msgspec import Meta
 
-from flockmq_agent.contract.errors import SettingUnusable
+from flockmq_agent.contract.errors import SettingError
 from flockmq_agent.contract.text.written_values import value_of
-from flockmq_agent.core.config.errors import number_meant
+from flockmq_agent.core.config.error_messages import normalised_number
 from flockmq_broker.topics.contract import COUNTER_MAX
 from flockmq_broker.topics.topic_names import Id, is_id
 
@@ -95,9 +95,9 @@ def read_setting(manifest: bytes) -> Setting:
         setting = _decode(manifest)
         setting.read()
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
-        raise SettingUnusable(f"this is not a valid setting: {error}") from None
+        raise SettingError(f"this is not a valid setting: {error}") from None
     if len(bytes(setting.value)) > VALUE_BYTES_MAX:
-        raise SettingUnusable(f"{setting.name} has more than {VALUE_BYTES_MAX} bytes")
+        raise SettingError(f"{setting.name} has more than {VALUE_BYTES_MAX} bytes")
     return setting
 
 
@@ -113,7 +113,7 @@ def check_name(name: str) -> None:
         "".join(c if c.isalnum() and c.isascii() else " " for c in name.lower()).split()
     )[:32]
     advice = f"; write {usable}" if is_id(usable) else ""
-    raise SettingUnusable(
+    raise SettingError(
         f"{name[:40]!r} is not a valid setting name: names have 1 to 32 of a-z, 0-9 and -{advice}"
     )
 
@@ -129,11 +129,11 @@ def encode_value(text: str) -> bytes:
         encoded = json.dumps(value, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
         data = encoded.encode()
     except RecursionError:
-        raise SettingUnusable("the value is nested too deep; make it flatter") from None
+        raise SettingError("the value is nested too deep; make it flatter") from None
     except ValueError as error:
-        raise SettingUnusable(f"the value is not JSON: {error}; {_advice(text)}") from None
+        raise SettingError(f"the value is not JSON: {error}; {_advice(text)}") from None
     if len(data) > VALUE_BYTES_MAX:
-        raise SettingUnusable(
+        raise SettingError(
             f"the value has {len(data):,} bytes, and a setting at most {VALUE_BYTES_MAX:,}; publish large data on a "
             "topic of its own, and its name as the setting"
         )
@@ -147,7 +147,7 @@ def _advice(text: str) -> str:
         return f"write {word.lower()}"
     if _COMMA.fullmatch(word):
         return "write a point before decimals, as in 30.5, and nothing between thousands"
-    if number := number_meant(word):
+    if number := normalised_number(word):
         return f"write {number}, or '\"{word}\"' for text"
     if word.startswith(("{", "[")):
         return """write "quotes" around names and texts, and for the shell '...' around the whole"""
@@ -171,7 +171,7 @@ def _read_strictly(text: str, *, is_typed: bool = False) -> Any:
         if number in {float("inf"), float("-inf")}:
             refuse(digits)
         if is_typed and isinstance(value_of(digits), str):
-            raise SettingUnusable(
+            raise SettingError(
                 f"""{digits} may be an id; write '"{digits}"' for text, or {number!r}"""
             )
         return number

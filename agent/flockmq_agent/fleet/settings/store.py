@@ -17,26 +17,26 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from flockmq_agent.contract.errors import SettingUnusable
+from flockmq_agent.contract.errors import SettingError
 from flockmq_agent.contract.local_topics import SETTING_TOPIC
 from flockmq_agent.contract.payloads.problem import NOTE
-from flockmq_agent.core.problems.finding import Found
-from flockmq_agent.core.signed_documents.deferred_writes import LateWrites
+from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.core.signed_documents.deferred_writes import WriteRetrier
 from flockmq_agent.core.signed_documents.device_documents import DeviceDocuments
 from flockmq_agent.core.signed_documents.history import PastVersion  # noqa: TC001 - msgspec reads the annotations
-from flockmq_agent.core.signed_documents.kinds import SETTING, in_words, key_of
+from flockmq_agent.core.signed_documents.kinds import SETTING, format_key, key_of
 from flockmq_agent.core.signed_documents.selection import (
-    DocumentRefused,
-    Outdone,
-    SignedDocuments,
+    DocumentRefusedError,
+    DocumentValidator,
+    SupersededError,
     read_document,
 )
 from flockmq_agent.fleet.settings.setting import SETTINGS_MAX, WHEN_FULL, Setting, read_setting
 from flockmq_broker.base.errors import Refused
-from flockmq_broker.base.eviction import crowd_of
+from flockmq_broker.base.eviction import describe_common_prefix
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.security.signing.model_envelope import SignatureInvalid
+from flockmq_broker.security.signing.model_envelope import ManifestSignatureError
 from flockmq_broker.topics.contract import classify
 from flockmq_broker.topics.topic_names import setting_topic
 
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_broker.security.signing.model_trust import ModelTrust
 
-__all__ = ["SETTINGS_MAX", "KnownSetting", "Settings"]
+__all__ = ["SETTINGS_MAX", "KnownSetting", "SettingStore"]
 
 logger = get_logger(__name__)
 
@@ -76,7 +76,7 @@ class _CurrentSetting(NamedTuple):
     payload: bytes
 
 
-class Settings:
+class SettingStore:
     """The settings of one device.
 
     Args:
@@ -101,9 +101,9 @@ class Settings:
         self._trust = trust
         self._note = note
         self._documents = DeviceDocuments(SETTING, here, world, trust, state, note)
-        self._documents.rivals.start()
+        self._documents.conflicts.start()
         self._history = self._documents.history
-        self._rules = SignedDocuments(self._history, trust)
+        self._rules = DocumentValidator(self._history, trust)
         self._current: dict[str, _CurrentSetting] = {}
         """The current settings, by `Setting.key` like all keys in this class. Settings for other devices are held too,
         for the history."""
@@ -112,7 +112,7 @@ class Settings:
         """Topics of the messages dropped from the full queue; bounded by the number of topics that the mesh retains."""
         self._task: asyncio.Task[None] | None = None
         """The task that processes the queue."""
-        self._late_writes = LateWrites()
+        self._late_writes = WriteRetrier()
         self._load_stored()
         if trust is not None:
             trust.on_revocation.append(self._on_revocation)
@@ -133,13 +133,20 @@ class Settings:
             known[key] = KnownSetting(setting.value, past.get(key, []), setting.counter)
         return msgspec.json.encode(dict(sorted(known.items())))
 
-    def problems(self) -> list[Found]:
+    def problems(self) -> list[ProblemFinding]:
         """Return problems for settings withdrawn because their operator is revoked, and for a full table."""
         found = self._documents.problems()
         if len(self._current) >= SETTINGS_MAX:
             what = "all places for settings are taken"
             found.append(
-                Found("table", what, crowd_of(self._current), WHEN_FULL, NOTE, about="settings")
+                ProblemFinding(
+                    "table",
+                    what,
+                    describe_common_prefix(self._current),
+                    WHEN_FULL,
+                    NOTE,
+                    about="settings",
+                )
             )
         return found
 
@@ -161,7 +168,7 @@ class Settings:
             floor = self._history.floor(key)
             for payload in self._history.taken(key):
                 with suppress(
-                    SettingUnusable, SignatureInvalid
+                    SettingError, ManifestSignatureError
                 ):  # the device's site may have changed
                     document = read_document(None, self._topic(key), payload)
                     if floor is not None and document.version.sha256 == floor.sha256:
@@ -180,7 +187,7 @@ class Settings:
     def _is_revoked(self, key: str, current: _CurrentSetting) -> bool:
         try:
             read_document(self._trust, self._topic(key), current.payload)
-        except SignatureInvalid as error:
+        except ManifestSignatureError as error:
             return error.reason == "operator revoked"
         return False
 
@@ -193,11 +200,11 @@ class Settings:
                 payload = self._node.retained_value(topic) or b""
             key = key_of(topic)
             if classify(topic).name == "outdone":  # queued, so that it follows the winning setting
-                self._documents.rivals.take(topic, payload)
+                self._documents.conflicts.take(topic, payload)
             elif payload:
                 try:
                     await self._apply(key, read_document(self._trust, topic, payload))
-                except (SettingUnusable, SignatureInvalid, DocumentRefused) as error:
+                except (SettingError, ManifestSignatureError, DocumentRefusedError) as error:
                     logger.warning("%s: setting %s: %s", self._node.device, key, error)
             elif self._trust is not None:  # the mesh has dropped a revoked operator's setting
                 self._restore(key, b"")
@@ -210,7 +217,7 @@ class Settings:
         """
         setting = read_setting(data)
         if (setting.site, setting.key) != (self._here.site, name):
-            raise SettingUnusable(f"it is for {setting.key} of site {setting.site}")
+            raise SettingError(f"it is for {setting.key} of site {setting.site}")
         return _CurrentSetting(setting, payload)
 
     async def _apply(self, key: str, document: Document) -> None:
@@ -225,16 +232,16 @@ class Settings:
             return
         try:
             self._rules.was_accepted(key, document)
-        except Outdone:
+        except SupersededError:
             self._restore(key, new.payload)
-            await self._documents.rivals.learn(key, new.payload)
+            await self._documents.conflicts.learn(key, new.payload)
             return
         if current is None and len(self._current) >= SETTINGS_MAX:
-            raise SettingUnusable(f"there are {SETTINGS_MAX} others already")
+            raise SettingError(f"there are {SETTINGS_MAX} others already")
         self._current[key] = new
         self._expose(key)
         who = document.version.operator or "a program"
-        self._note(f"{who} set {in_words(key)} to {new.setting.shown}")
+        self._note(f"{who} set {format_key(key)} to {new.setting.shown}")
         store = partial(self._rules.store, key, document, counts_at_once=True)
         await self._late_writes.write(key, store, f"setting {key} is lost at a restart")
 

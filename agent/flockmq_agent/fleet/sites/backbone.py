@@ -19,37 +19,37 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.core.signed_documents.conflicts import are_rivals, outdone_topic_of
+from flockmq_agent.core.signed_documents.conflicts import are_concurrent, outdone_topic_of
 from flockmq_agent.fleet.sites.gateway.mesh_view import MeshView
-from flockmq_agent.fleet.sites.gateway.model_rollout import Rollout
-from flockmq_agent.fleet.sites.gateway.outbox import Message
+from flockmq_agent.fleet.sites.gateway.model_rollout import VersionImporter
+from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
 from flockmq_agent.fleet.sites.gateway.protocol import (
-    Claim,
+    AdmitSigned,
     Command,
-    Enter,
+    DeviceDelivery,
     Gateway,
-    Hand,
     Publish,
+    PublishClaim,
     Subscribe,
     Synchronise,
     Unsubscribe,
 )
-from flockmq_agent.fleet.sites.gateway.rate_limit import Pace
+from flockmq_agent.fleet.sites.gateway.rate_limit import IngressLimit
 from flockmq_agent.fleet.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
 from flockmq_agent.inference.models.publishing.site_rollout import FILES_PREFIX
 from flockmq_broker.base.errors import FlockmqError, MalformedPacket, Refused
 from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.host_lookup import Lookup
+from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.bridge.client.mqtt_client import Backoff, BrokerRefuses, connect
+from flockmq_broker.bridge.client.mqtt_client import Backoff, BrokerRefusedError, connect
 from flockmq_broker.bridge.connection import BridgeStatistics
 from flockmq_broker.bridge.election.claim_topics import ClaimTopics
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.packet_connection import KEEP_ALIVE_S, UNSENT_HIGH_BYTES
 from flockmq_broker.mqtt.reason_texts import FAILURE
 from flockmq_broker.security.acl.permissions import needs_signature
-from flockmq_broker.security.authority.expiry import life_of
+from flockmq_broker.security.authority.expiry import validity_of
 from flockmq_broker.topics.contract import classify, place
 from flockmq_broker.topics.topic_names import is_publishable
 
@@ -57,15 +57,15 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine
     from random import Random
 
-    from flockmq_agent.core.config.tables.brokers import BackboneAt
+    from flockmq_agent.core.config.tables.brokers import BackboneSettings
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.world.reducer import World
     from flockmq_broker.bridge.client.mqtt_client import Client
-    from flockmq_broker.services.credentials import Credentials
+    from flockmq_broker.services.credentials import CredentialUpdater
     from flockmq_broker.services.rpc.calls import Calls
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["Backbone"]
+__all__ = ["BackboneConnection"]
 
 logger = get_logger(__name__)
 
@@ -85,7 +85,7 @@ UNSENT_BYTES_MAX: Final = 2 * UNSENT_HIGH_BYTES
 PACKET_IDS: Final = 65_535
 
 
-class Backbone:
+class BackboneConnection:
     """Connects this device to the backbone as a gateway.
 
     Args:
@@ -100,12 +100,12 @@ class Backbone:
 
     def __init__(
         self,
-        at: BackboneAt,
+        at: BackboneSettings,
         here: LocalDevice,
         world: World,
         calls: Calls,
         random: Random,
-        credentials: Credentials | None = None,
+        credentials: CredentialUpdater | None = None,
     ) -> None:
         self._at = at
         self._node = node = here.node
@@ -113,12 +113,12 @@ class Backbone:
         self._calls = calls
         self._credentials = credentials
         self._unsigned = 0
-        self._version_importer = Rollout(node, self._listen)
+        self._version_importer = VersionImporter(node, self._listen)
         self._versions: dict[str, tuple[bytes, asyncio.Task[None]]] = {}
         """By topic: the newest manifest being imported, and the task that fetches its files."""
         self._random = random
         self._address = at.address
-        self._lookup = Lookup(at.address.host, at.address.port)
+        self._lookup = HostLookup(at.address.host, at.address.port)
         self._claims = ClaimTopics(here.site, node.device, at.name)
         self._gateway = Gateway(
             node.device,
@@ -130,7 +130,7 @@ class Backbone:
         )
         self._client: Client | None = None
         """None while disconnected."""
-        self._ingress = Pace()
+        self._ingress = IngressLimit()
         self._packet_ids = count()
         self._required_packet_id = 0
         """Packet id of the required subscription to this site's own topics."""
@@ -159,14 +159,14 @@ class Backbone:
     def statistics(self) -> BridgeStatistics:
         """Return the state and counters, like those of other bridges."""
         gateway = self._gateway
-        state = "active" if gateway.takes_part else "standby"
-        if gateway.namesake:
+        state = "active" if gateway.is_exchanging else "standby"
+        if gateway.conflicting_gateway:
             state = "namesake"
         counters = {
             "out": self._sent,
             "in": self._received,
-            "out_skipped": gateway.telling.skipped,
-            "in_ignored": gateway.telling.invalid,
+            "out_skipped": gateway.exporter.skipped,
+            "in_ignored": gateway.exporter.invalid,
             "in_forbidden": self._unsigned,
         }
         return BridgeStatistics(
@@ -184,9 +184,10 @@ class Backbone:
         """Return why this gateway cannot exchange messages; empty if there is no problem."""
         if wrong := self._wrong_certificate():
             return wrong
-        if namesake := self._gateway.namesake:
+        if conflicting_gateway := self._gateway.conflicting_gateway:
             return (
-                f"another mesh has this site's name, with the gateway {namesake}; if that is yours, link it with "
+                f"another mesh has this site's name, with the gateway {conflicting_gateway}; "
+                "if that is yours, link it with "
                 f"{self._node.device}, else rename one of the sites"
             )
         return self._last_failure
@@ -224,7 +225,7 @@ class Backbone:
             except (OSError, ValueError, OverflowError) as error:
                 self._address = self._address.after(error)
                 self._log_failure(error_text(error))
-                was_refused = isinstance(error, BrokerRefuses)
+                was_refused = isinstance(error, BrokerRefusedError)
             if loop.time() - started_s >= STABLE_S_MIN:
                 backoff.reset()
             elif was_refused:
@@ -250,7 +251,7 @@ class Backbone:
             self._client, self._last_failure = client, ""
             fields = client.certificate()
             if fields and self._credentials is not None and self._at.by_certificate:
-                self._credentials.see_broker(life_of(fields))
+                self._credentials.set_backbone_validity(validity_of(fields))
             logger.info("%s: connected to the backbone at %s", self._node.device, self._lookup)
             self._gateway.connected(time.monotonic_ns())
             self._run_commands()
@@ -304,13 +305,13 @@ class Backbone:
     def _on_publish(self, flags: int, body: bytes, now_ns: int) -> None:
         try:
             topic, payload, _ = packets.parse_publish(flags, body)
-        except packets.UnfitPublish:
+        except packets.OversizedPublishError:
             return
         if topic.startswith(FILES_PREFIX):
-            self._version_importer.on_chunk(Message(topic, payload))
+            self._version_importer.on_chunk(SiteMessage(topic, payload))
         elif is_publishable(topic):
             self._received += 1
-            self._gateway.on_backbone(Message(topic, payload), now_ns)
+            self._gateway.on_backbone(SiteMessage(topic, payload), now_ns)
             self._run_commands()
 
     def writable(self) -> None:
@@ -361,11 +362,11 @@ class Backbone:
                     data.append(packets.encode_subscribe(packet_id, pairs))
                 case Unsubscribe(filters):
                     data.append(packets.encode_unsubscribe(self._packet_id(), filters))
-                case Hand(device, messages):
+                case DeviceDelivery(device, messages):
                     self._start(self._deliver(device, messages), f"messages for {device}")
-                case Claim(payload):
+                case PublishClaim(payload):
                     self._publish_claim(payload)
-                case Enter(message):
+                case AdmitSigned(message):
                     self._enter(message)
                 case Synchronise():
                     assert self._client is not None, "only a connected gateway wants this"
@@ -385,7 +386,7 @@ class Backbone:
         except Refused as error:
             logger.debug("%s: a claim was not published: %s", self._node.device, error)
 
-    def _enter(self, message: Message) -> None:
+    def _enter(self, message: SiteMessage) -> None:
         """Admit a message from the backbone into the mesh if an operator or the fleet's authority signed it."""
         topic, payload, _ = message
         if payload == self._node.retained_value(topic):
@@ -403,7 +404,7 @@ class Backbone:
             if is_newer and self._credentials.is_signed(topic, importing):
                 known = importing
             if _rank(topic, known) >= _rank(topic, payload):
-                if are_rivals(topic, known, payload):
+                if are_concurrent(topic, known, payload):
                     self._publish(outdone_topic_of(topic), payload)
                 return
             if classify(topic).name != "model":
@@ -445,7 +446,7 @@ class Backbone:
             self._gateway.synchronised(time.monotonic_ns())
             self._run_commands()
 
-    async def _deliver(self, device: str, messages: list[Message]) -> None:
+    async def _deliver(self, device: str, messages: list[SiteMessage]) -> None:
         """Deliver imported messages to a local device.
 
         A batch of only readings is not confirmed, because the next readings replace lost ones.
@@ -453,14 +454,14 @@ class Backbone:
         arrived = True
         try:
             body = msgspec.msgpack.encode(messages)
-            if all(message.may_get_lost for message in messages):
+            if all(message.is_best_effort for message in messages):
                 self._calls.tell(device, READINGS_SERVICE, body, deadline_ms=READINGS_MS)
             else:
                 await self._calls.call(device, SERVICE, body, binary=True, repeatable=True)
         except FlockmqError as error:
             logger.debug("%s: %s", self._node.device, error)
             arrived = False
-        self._gateway.asking.handed(device, time.monotonic_ns(), arrived=arrived)
+        self._gateway.importer.on_delivery_result(device, time.monotonic_ns(), arrived=arrived)
         self._run_commands()
 
 

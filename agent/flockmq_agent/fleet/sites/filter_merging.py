@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["without_overlaps"]
+__all__ = ["merge_overlapping"]
 
 
-def without_overlaps(filters: Iterable[str]) -> set[str]:
+def merge_overlapping(filters: Iterable[str]) -> set[str]:
     """Return non-overlapping filters that match at least all the topics that `filters` match."""
     merged: set[tuple[str, ...]] = set()
     for each in filters:

@@ -32,13 +32,13 @@ __all__ = [
     "AWAY_MS",
     "FILTERS_MAX",
     "FILTER_CHARACTERS_MAX",
-    "Summary",
-    "Wanted",
-    "asked_site",
+    "SiteSummary",
+    "SubscriptionInterest",
+    "decode_interest",
     "decode_summary",
-    "decode_wanted",
     "mark_clock",
     "read_clock",
+    "remote_site_of",
     "summary_topic",
     "wanted_by_topic",
 ]
@@ -63,7 +63,7 @@ Total = Annotated[int, Meta(ge=-COUNTER_MAX, le=COUNTER_MAX)]
 """A total in a summary. Prometheus and the page cannot represent larger numbers."""
 
 
-class Wanted(msgspec.Struct, frozen=True, omit_defaults=True):
+class SubscriptionInterest(msgspec.Struct, frozen=True, omit_defaults=True):
     """The topics of remote sites that a device or a site subscribes to."""
 
     filters: Annotated[
@@ -78,7 +78,7 @@ class Wanted(msgspec.Struct, frozen=True, omit_defaults=True):
     messages on the topics of remote sites."""
 
 
-class Summary(msgspec.Struct, frozen=True, omit_defaults=True):
+class SiteSummary(msgspec.Struct, frozen=True, omit_defaults=True):
     """The status of a site, as published to other sites and operators."""
 
     by: Id
@@ -103,7 +103,7 @@ class Summary(msgspec.Struct, frozen=True, omit_defaults=True):
     problems: Annotated[tuple[Text, ...], Meta(max_length=NAMES_MAX)] = ()
     """Descriptions of the problems that need an operator's attention."""
 
-    def with_part(self, other: Summary) -> Summary:
+    def merged_with(self, other: SiteSummary) -> SiteSummary:
         """Return this summary merged with the summary of the other partition of a split site."""
         found = len(set(self.missing) - set(other.missing))
         devices = {**self.devices, "up": self.devices.get("up", 0) + found}
@@ -133,11 +133,11 @@ class Summary(msgspec.Struct, frozen=True, omit_defaults=True):
         return now_ms - self.at_ms > AWAY_MS
 
 
-_wanted: Final = msgspec.json.Decoder(Wanted).decode
-_summary: Final = msgspec.json.Decoder(Summary).decode
+_wanted: Final = msgspec.json.Decoder(SubscriptionInterest).decode
+_summary: Final = msgspec.json.Decoder(SiteSummary).decode
 
 
-def decode_wanted(payload: bytes) -> Wanted | None:
+def decode_interest(payload: bytes) -> SubscriptionInterest | None:
     """Decode a subscription interest; return None if the payload is invalid."""
     try:
         wanted = _wanted(payload)
@@ -148,7 +148,7 @@ def decode_wanted(payload: bytes) -> Wanted | None:
     return wanted
 
 
-def decode_summary(payload: bytes) -> Summary | None:
+def decode_summary(payload: bytes) -> SiteSummary | None:
     """Decode a site summary; return None if the payload is invalid."""
     try:
         return _summary(payload)
@@ -185,7 +185,7 @@ def wanted_by_topic(site: str, asker: str, gateway: str) -> str:
     return _below(site, "wanted-by", asker, gateway)
 
 
-def asked_site(topic_filter: str, own: str) -> str | None:
+def remote_site_of(topic_filter: str, own: str) -> str | None:
     """Return the remote site that a filter names, `+` for ALL_SUMMARIES, or None if it names none.
 
     Any other filter with a wildcard at the site level refers to the local site only.

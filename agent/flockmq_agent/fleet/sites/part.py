@@ -19,45 +19,47 @@ from flockmq_broker.topics.topic_names import is_of_other_site, wanted_topic
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from flockmq_agent.core.parts.base import Current, Listeners, Runs
-    from flockmq_agent.core.parts.supervisor import Home
-    from flockmq_agent.fleet.network.part import DeviceNetwork
-    from flockmq_agent.fleet.sites.backbone import Backbone
-    from flockmq_agent.fleet.sites.gateway.outbox import Message
-    from flockmq_agent.fleet.sites.messages import Summary
-    from flockmq_agent.fleet.sites.remote_subscriptions import Elsewhere
+    from flockmq_agent.core.parts.base import CurrentValues, Listeners, PartTasks
+    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.fleet.network.part import NetworkPart
+    from flockmq_agent.fleet.sites.backbone import BackboneConnection
+    from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
+    from flockmq_agent.fleet.sites.messages import SiteSummary
+    from flockmq_agent.fleet.sites.remote_subscriptions import RemoteSites
 
-__all__ = ["DeviceSites"]
+__all__ = ["SitesPart"]
 
 
-class DeviceSites(Part):
+class SitesPart(Part):
     """The part that gives a device access to remote sites, and runs its gateway if one is configured."""
 
-    def __init__(self, context: Home) -> None:
+    def __init__(self, context: PartContext) -> None:
         self._here = here = context.here
         self._world = world = context.world
-        network: DeviceNetwork = context.parts.get("network")
+        network: NetworkPart = context.parts.get("network")
         inference = context.parts.get("inference")
         self._used: Sequence[str] = inference.elsewhere if inference is not None else ()
         """Topics of the remote readings that the device's model takes as input."""
-        self._remote: Elsewhere | None = None
+        self._remote: RemoteSites | None = None
         """None until a client subscribes to another site."""
         here.node.border.site = here.site
-        self._backbone: Backbone | None = None
+        self._backbone: BackboneConnection | None = None
         self._calls = context.calls
         at = next(
             (bridge.backbone(network.trust) for bridge in context.config.bridge if bridge.sites),
             None,
         )
         if at is not None:
-            from flockmq_agent.fleet.sites.backbone import Backbone  # noqa: PLC0415 - most devices are no gateways
+            from flockmq_agent.fleet.sites.backbone import BackboneConnection  # noqa: PLC0415 - most devices are no gateways
 
             random = Random()  # noqa: S311 - jitter, nothing secret
-            self._backbone = Backbone(at, here, world, self._calls, random, network.credentials)
+            self._backbone = BackboneConnection(
+                at, here, world, self._calls, random, network.credentials
+            )
         here.node.clients.watch_subscriptions(self._on_subscribed)
 
     def listens(self) -> Listeners:
-        return {"wanted": lambda *_: self._here.node.border.look()}
+        return {"wanted": lambda *_: self._here.node.border.refresh()}
 
     async def start(self) -> None:
         """Restore the remote subscriptions of persistent sessions."""
@@ -68,7 +70,7 @@ class DeviceSites(Part):
         if self._used or self._backbone is not None or node.retained_value(wanted):
             self._remote_sites().refresh()  # also withdraws interests from before the restart
 
-    def runs(self) -> Runs:
+    def runs(self) -> PartTasks:
         return {} if self._backbone is None else {"gateway": self._backbone.run}
 
     async def stop(self) -> None:
@@ -78,11 +80,11 @@ class DeviceSites(Part):
         if self._remote is not None:
             self._remote.close()
 
-    def current(self, topic_filter: str) -> Current:
+    def current(self, topic_filter: str) -> CurrentValues:
         """Return topic, payload and QoS of the cached remote values that match a new subscription."""
         return () if self._remote is None else self._remote.current(topic_filter)
 
-    def watch(self, site: str, receive: Callable[[list[Message]], None]) -> None:
+    def watch(self, site: str, receive: Callable[[list[SiteMessage]], None]) -> None:
         """Pass all messages of a remote site to `receive` until `unwatch`, starting with the cached values."""
         self._remote_sites().watch(site, receive)
 
@@ -90,7 +92,7 @@ class DeviceSites(Part):
         """Cancel the subscription that `watch` made."""
         self._remote_sites().unwatch(site)
 
-    async def summaries(self) -> dict[str, Summary]:
+    async def summaries(self) -> dict[str, SiteSummary]:
         """Return the newest summary of each site."""
         return await self._remote_sites().summaries()
 
@@ -104,11 +106,11 @@ class DeviceSites(Part):
             loop = asyncio.get_running_loop()
             loop.call_soon(self._remote_sites().refresh)
 
-    def _remote_sites(self) -> Elsewhere:
+    def _remote_sites(self) -> RemoteSites:
         if self._remote is None:
-            from flockmq_agent.fleet.sites.remote_subscriptions import Elsewhere  # noqa: PLC0415 - most devices need no other site
+            from flockmq_agent.fleet.sites.remote_subscriptions import RemoteSites  # noqa: PLC0415 - most devices need no other site
 
-            self._remote = Elsewhere(
+            self._remote = RemoteSites(
                 self._here,
                 self._calls,
                 self._world,

@@ -19,10 +19,10 @@ from flockmq_broker.topics.delivered import Delivered
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from flockmq_agent.fleet.sites.gateway.outbox import Message
+    from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["OtherSite"]
+__all__ = ["RemoteSiteView"]
 
 PAUSE_NS: Final = 3_000 * MS
 """The view's clock freezes after this long without a heartbeat. Each device sends a heartbeat at least every three
@@ -33,7 +33,7 @@ SILENT_NS: Final = 10_000 * MS
 """A site without a heartbeat for this long is reported as silent. A new gateway takes over within five seconds."""
 
 
-class OtherSite:
+class RemoteSiteView:
     """The view of one remote site. It implements the parts of `World` and `Node` that a page uses.
 
     Args:
@@ -119,7 +119,7 @@ class OtherSite:
         if not self._heard_ns:
             self._world = self._next
 
-    def receive(self, messages: list[Message]) -> None:
+    def receive(self, messages: list[SiteMessage]) -> None:
         """Apply messages from the remote site, and pass them on to subscribers."""
         now_ns, batch = self._now_ns(), []
         is_heard = False

@@ -17,32 +17,32 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.fleet.sites.gateway.outbox import Message
-from flockmq_agent.fleet.sites.gateway.state_cache import Latest
+from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
+from flockmq_agent.fleet.sites.gateway.state_cache import LastValueCache
 from flockmq_agent.fleet.sites.messages import (
     ALL_SUMMARIES,
     FILTER_CHARACTERS_MAX,
     FILTERS_MAX,
     PREFIX,
-    Wanted,
-    asked_site,
+    SubscriptionInterest,
     decode_summary,
+    remote_site_of,
 )
 from flockmq_broker.base.errors import NotBelieved, Refused
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.node.site_filter import SITE_LEVELS, must_repeat
+from flockmq_broker.node.site_filter import SITE_LEVELS, is_announcement_due
 from flockmq_broker.topics.topic_names import is_publishable, wanted_topic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from flockmq_agent.core.parts.local_device import LocalDevice
-    from flockmq_agent.fleet.sites.messages import Summary
+    from flockmq_agent.fleet.sites.messages import SiteSummary
     from flockmq_agent.world.reducer import World
     from flockmq_broker.services.rpc.calls import Calls, Request
 
-__all__ = ["READINGS_SERVICE", "SERVICE", "Elsewhere"]
+__all__ = ["READINGS_SERVICE", "SERVICE", "RemoteSites"]
 
 logger = get_logger(__name__)
 
@@ -61,7 +61,7 @@ UNREADABLE_MAX: Final = 100
 measured."""
 
 
-class Elsewhere:
+class RemoteSites:
     """One device's subscriptions to remote sites, with a cache of the received values.
 
     Args:
@@ -89,8 +89,8 @@ class Elsewhere:
         self._node = here.node
         self._site = here.site
         self._topic = wanted_topic(site=here.site, device=here.device)
-        self._cache = Latest()
-        self._watchers: dict[str, Callable[[list[Message]], None]] = {}
+        self._cache = LastValueCache()
+        self._watchers: dict[str, Callable[[list[SiteMessage]], None]] = {}
         """By site: the callback that receives all messages of that site."""
         self._filters: tuple[str, ...] | None = None
         """The filters last published as this device's interest; None if none were published in this boot."""
@@ -111,7 +111,7 @@ class Elsewhere:
         if self._polling is None or self._polling.done():
             self._polling = start_task(self._poll_until_idle(), f"{self._node.device} other sites")
 
-    async def summaries(self) -> dict[str, Summary]:
+    async def summaries(self) -> dict[str, SiteSummary]:
         """Return the newest summary of each site. The first call subscribes and waits; later calls renew that."""
         loop = asyncio.get_running_loop()
         is_new = self._summaries_until_s <= loop.time()
@@ -126,7 +126,7 @@ class Elsewhere:
                 summaries[message.topic.split("/")[2]] = summary
         return summaries
 
-    def watch(self, site: str, receive: Callable[[list[Message]], None]) -> None:
+    def watch(self, site: str, receive: Callable[[list[SiteMessage]], None]) -> None:
         """Pass all messages of a remote site to `receive` until `unwatch`, starting with the cached values."""
         self._watchers[site] = receive
         receive(list(self._cache.matching(f"{PREFIX}{site}/#", time.monotonic_ns())))
@@ -144,7 +144,7 @@ class Elsewhere:
 
     def current(self, topic_filter: str) -> Iterator[tuple[str, bytes, int]]:
         """Yield topic, payload and QoS of the cached values that match a new subscription."""
-        if asked_site(topic_filter, self._site) is None:
+        if remote_site_of(topic_filter, self._site) is None:
             return
         for message in self._cache.current(topic_filter, time.monotonic_ns()):
             yield message.topic, message.payload, message.qos
@@ -168,11 +168,11 @@ class Elsewhere:
         wanted = [
             each
             for each in dict.fromkeys(asked)
-            if len(each) <= FILTER_CHARACTERS_MAX and asked_site(each, self._site) is not None
+            if len(each) <= FILTER_CHARACTERS_MAX and remote_site_of(each, self._site) is not None
         ]
         filters = tuple(wanted[:FILTERS_MAX])
         published_clock = self._node.retained_clock(self._topic)
-        repeats = self._is_gateway and must_repeat(published_clock, self._node.clock())
+        repeats = self._is_gateway and is_announcement_due(published_clock, self._node.clock())
         if filters == self._filters and not repeats:
             return
         if len(wanted) > FILTERS_MAX:
@@ -186,7 +186,7 @@ class Elsewhere:
         generation = self._generation + bool(set(self._filters or ()) - set(filters))
         if filters or self._is_gateway:
             since = f"{self._node.incarnation:x}-{generation}" if filters else ""
-            payload = msgspec.json.encode(Wanted(filters, since, self._is_gateway))
+            payload = msgspec.json.encode(SubscriptionInterest(filters, since, self._is_gateway))
         try:
             if repeats or payload != (self._node.retained_value(self._topic) or b""):
                 self._node.publish_nowait(self._topic, payload, qos=1, retained=True)
@@ -201,10 +201,10 @@ class Elsewhere:
         if request.sender not in self._node.border.gateways:
             raise NotBelieved(f"{request.sender} is not a gateway of this site")
         now_ns = time.monotonic_ns()
-        watched: dict[str, list[Message]] = {}
-        for message in msgspec.msgpack.decode(request.payload, type=list[Message]):
+        watched: dict[str, list[SiteMessage]] = {}
+        for message in msgspec.msgpack.decode(request.payload, type=list[SiteMessage]):
             topic, payload, _ = message
-            site, is_summary = asked_site(topic, self._site), _is_summary(topic)
+            site, is_summary = remote_site_of(topic, self._site), _is_summary(topic)
             if not (site or is_summary) or not is_publishable(topic):
                 continue
             if is_summary and payload and decode_summary(payload) is None:
@@ -213,7 +213,7 @@ class Elsewhere:
             if not self._cache.put(message, now_ns):
                 continue
             if topic in self._used:
-                self._world.hear_elsewhere(topic, payload, now_ns)
+                self._world.apply_remote_reading(topic, payload, now_ns)
             if site in self._watchers:
                 watched.setdefault(site, []).append(message)
             named = SITE_LEVELS - is_summary  # `flock/v1/+/summary` means all sites

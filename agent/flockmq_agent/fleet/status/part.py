@@ -11,50 +11,52 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flockmq_agent.contract.local_topics import STATUS_TOPIC
-from flockmq_agent.core.parts.base import Part, Reported
+from flockmq_agent.core.parts.base import Part, ReportEvent
 from flockmq_agent.core.problems.device_problems import DeviceProblems, free_share
 from flockmq_agent.core.reports.builder import device_report
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.messages import Resources
-    from flockmq_agent.core.parts.base import Runs
-    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.core.parts.base import PartTasks
+    from flockmq_agent.core.parts.supervisor import PartContext
 
-__all__ = ["DeviceReports"]
+__all__ = ["StatusPart"]
 
 STATUS_S: Final = 1.0
 """Interval between two reports."""
 
 
-class DeviceReports(Part):
+class StatusPart(Part):
     """Collects and publishes the report of one device."""
 
-    def __init__(self, home: Home) -> None:
-        self._home = home
+    def __init__(self, context: PartContext) -> None:
+        self._context = context
         self._created_s = time.monotonic()
-        self.known = DeviceProblems(home.world)
+        self.known = DeviceProblems(context.world)
         """The problems that the device knows of."""
 
-    def runs(self) -> Runs:
+    def runs(self) -> PartTasks:
         return {"status": self._publish}
 
     def resources(self, resources: Resources) -> Resources:
-        return msgspec.structs.replace(resources, problems=self.known.to_tell())
+        return msgspec.structs.replace(resources, problems=self.known.to_publish())
 
     def collect(self) -> dict[str, Any]:
         """Return the whole report."""
-        home = self._home
+        context = self._context
         uptime_s = time.monotonic() - self._created_s
-        report: dict[str, Any] = device_report(home.node.statistics(), home.world, uptime_s)
-        home.parts.report(report)
+        report: dict[str, Any] = device_report(context.node.statistics(), context.world, uptime_s)
+        context.parts.report(report)
         report = msgspec.to_builtins(report, enc_hook=str)
-        report["disk_free"] = free_share(home.config.state)
-        report["problems"] = msgspec.to_builtins(self.known.look(report, home.parts.problems()))
+        report["disk_free"] = free_share(context.config.state)
+        report["problems"] = msgspec.to_builtins(
+            self.known.update(report, context.parts.problems())
+        )
         return report
 
     async def _publish(self) -> None:
         while True:
             report = self.collect()
-            self._home.here.publish_local(STATUS_TOPIC, report)
-            self._home.parts.tell(Reported(report))
+            self._context.here.publish_local(STATUS_TOPIC, report)
+            self._context.parts.emit(ReportEvent(report))
             await asyncio.sleep(STATUS_S)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.world.reducer import World
 
-__all__ = ["OBSTACLES_COUNT", "Counts"]
+__all__ = ["OBSTACLES_COUNT", "FleetCounters"]
 
 logger = get_logger(__name__)
 
@@ -44,7 +44,7 @@ class _PendingCount:
     """A corrected total from a user, which is applied before `ups` and `downs`."""
 
 
-class Counts:
+class FleetCounters:
     """The fleet-wide counters that one device contributes to.
 
     Args:

@@ -12,9 +12,9 @@ from flockmq.version import version
 from flockmq_agent.contract.limits import RELEASE_CHARACTERS_MAX
 from flockmq_agent.contract.local_topics import COUNT_TOPIC, REMOVE_TOPIC, REMOVED_TOPIC
 from flockmq_agent.contract.messages import Heartbeat, Resources
-from flockmq_agent.core.parts.base import Counted, LinkChanged, OffersChanged, Part
+from flockmq_agent.core.parts.base import CountEvent, LinkChangedEvent, OffersChangedEvent, Part
 from flockmq_agent.core.reports.process_usage import CpuMeter, rss_mb, temperature_c
-from flockmq_agent.fleet.telemetry.counters import Counts
+from flockmq_agent.fleet.telemetry.counters import FleetCounters
 from flockmq_agent.fleet.telemetry.link_topics import LinkTopics
 from flockmq_agent.fleet.telemetry.presence import Presence
 from flockmq_agent.fleet.telemetry.removal import (
@@ -26,11 +26,11 @@ from flockmq_agent.world.liveness import heartbeat_seconds
 from flockmq_broker.topics import topic_names
 
 if TYPE_CHECKING:
-    from flockmq_agent.core.parts.base import Listeners, Runs
-    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.core.parts.base import Listeners, PartTasks
+    from flockmq_agent.core.parts.supervisor import PartContext
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["PeriodicPublisher"]
+__all__ = ["TelemetryPart"]
 
 HEARTBEAT_S: Final = 1.0
 """The interval of heartbeats in a small fleet (flockmq_agent/world/liveness.py)."""
@@ -51,25 +51,25 @@ COUNT_ALONE_FROM_S: Final = 15.0
 """Uptime after which counts are published even if no other device was found. An estimate, not measured."""
 
 
-class PeriodicPublisher(Part):
+class TelemetryPart(Part):
     """Publishes one device's periodic messages, from its status `up` to its status `down`."""
 
-    def __init__(self, home: Home) -> None:
-        self._here = here = home.here
-        self._node = node = home.node
+    def __init__(self, context: PartContext) -> None:
+        self._here = here = context.here
+        self._node = node = context.node
         self._site, self._device = here.site, here.device
-        self._world = world = home.world
-        self._parts = home.parts
-        self._is_secured = home.tls is not None
-        self._has_rules = bool(home.config.rule)
+        self._world = world = context.world
+        self._parts = context.parts
+        self._is_secured = context.tls is not None
+        self._has_rules = bool(context.config.rule)
         self._presence = Presence(self._device, lambda: node.incarnation, node.rise_above)
         self._links = LinkTopics(here, world)
         self._links_up: set[str] = set()
         self._links_lost: dict[str, None] = dict.fromkeys(
-            each.name for each in home.config.neighbour
+            each.name for each in context.config.neighbour
         )
         """Neighbours without a link, which this device declares lost if they are silent."""
-        self._counts = Counts(here, world)
+        self._counts = FleetCounters(here, world)
         self._sequence = 0
         self._seconds_silent = 0
         """Seconds since this device's last heartbeat."""
@@ -88,15 +88,15 @@ class PeriodicPublisher(Part):
     def listens(self) -> Listeners:
         return {
             "local": self._on_local,
-            LinkChanged: self._on_link,
-            Counted: lambda counted: self._counts.add(counted.counts),
-            OffersChanged: lambda _: self._publish_resources(),
+            LinkChangedEvent: self._on_link,
+            CountEvent: lambda counted: self._counts.add(counted.counts),
+            OffersChangedEvent: lambda _: self._publish_resources(),
         }
 
     async def start(self) -> None:
         self._publish_status("up")
 
-    def runs(self) -> Runs:
+    def runs(self) -> PartTasks:
         return {"periodic messages": self._run}
 
     async def stop(self) -> None:
@@ -116,7 +116,7 @@ class PeriodicPublisher(Part):
         elif message.topic.startswith(COUNT_TOPIC):
             self._counts.correct(message.topic, message.payload)
 
-    def _on_link(self, link: LinkChanged) -> None:
+    def _on_link(self, link: LinkChangedEvent) -> None:
         peer = link.peer
         if link.up:
             self._links_up.add(peer)

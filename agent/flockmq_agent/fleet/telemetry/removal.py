@@ -10,7 +10,7 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from flockmq_agent.actions.home_assistant.topics.part import home_assistant_topics
-from flockmq_agent.contract.messages import CLASSES, OF_A_DEVICE
+from flockmq_agent.contract.messages import CLASSES, DEVICE_OWNED_CLASSES
 from flockmq_broker.topics import topic_names
 
 if TYPE_CHECKING:
@@ -86,7 +86,7 @@ def delete_former_alerts(here: LocalDevice, world: Snapshot, own_rules: set[str]
 
 def _named(world: Snapshot, site: str, device: str) -> Iterator[tuple[str, str, str]]:
     """Yield (topic class, name, topic) for everything that a device has published under names it chose."""
-    for topic_class in OF_A_DEVICE:
+    for topic_class in DEVICE_OWNED_CLASSES:
         for of, name in getattr(world, CLASSES[topic_class].field):
             if of == device:
                 yield topic_class, name, f"flock/v1/{site}/{topic_class}/{device}/{name}"

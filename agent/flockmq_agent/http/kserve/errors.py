@@ -6,10 +6,10 @@ from enum import Enum
 
 from flockmq_agent.http.kserve.limits import TEXT_MAX
 
-__all__ = ["InferenceRefused", "Reason"]
+__all__ = ["InferenceErrorCode", "InferenceRefusedError"]
 
 
-class Reason(Enum):
+class InferenceErrorCode(Enum):
     """Why a request was refused. Each value is the HTTP status and the name of the gRPC status code."""
 
     UNKNOWN = (404, "NOT_FOUND")
@@ -22,9 +22,9 @@ class Reason(Enum):
     UNSUPPORTED = (501, "UNIMPLEMENTED")
 
 
-class InferenceRefused(Exception):
+class InferenceRefusedError(Exception):
     """A request was refused or has failed. The text is human-readable and is sent to the client."""
 
-    def __init__(self, reason: Reason, text: str) -> None:
+    def __init__(self, reason: InferenceErrorCode, text: str) -> None:
         super().__init__(text[:TEXT_MAX])
         self.reason = reason

@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Any, Protocol
 import grpc
 
 from flockmq_agent.http.client import HttpClient, name_and_password
-from flockmq_agent.http.kserve.errors import InferenceRefused, Reason
+from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_broker.base.errors import NotAdmitted
 from flockmq_broker.base.files.secret_file import read_secret
 from flockmq_broker.security.acl.rights import Right, may
 from flockmq_broker.security.identity.certificates import verify_member
 from flockmq_broker.security.identity.folder import AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE
-from flockmq_broker.security.identity.member import CertificateInvalid
+from flockmq_broker.security.identity.member import InvalidCertificateError
 from flockmq_broker.security.identity.pem import read_authority, read_pem
-from flockmq_broker.server.admission.logins import ConnectRefused
+from flockmq_broker.server.admission.logins import ClientRefusedError
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from flockmq_broker.node.node import Node
     from flockmq_broker.security.trust import Trust
 
-__all__ = ["Access", "MemberAccess", "ProgramAccess"]
+__all__ = ["GrpcAccess", "MemberAccess", "ProgramAccess"]
 
 
-class Access(Protocol):
+class GrpcAccess(Protocol):
     """An authentication and authorisation policy for gRPC calls."""
 
     def credentials(self) -> Any:
@@ -42,7 +42,7 @@ class Access(Protocol):
         """
 
 
-class ProgramAccess(Access):
+class ProgramAccess(GrpcAccess):
     """Admits programs on this machine under the rules of the device's plain MQTT port.
 
     If that port requires a user name and password, they are sent as in HTTP: `authorization: Basic ...`.
@@ -66,15 +66,17 @@ class ProgramAccess(Access):
         sender = asyncio.Transport({"peername": ("127.0.0.1", 0)})
         try:
             admitted = await admission.admit(name, password, sender)
-        except ConnectRefused:
+        except ClientRefusedError:
             text = "a user's name and password are required, as for HTTP"
-            raise InferenceRefused(Reason.UNAUTHENTICATED, text) from None
+            raise InferenceRefusedError(InferenceErrorCode.UNAUTHENTICATED, text) from None
         client = HttpClient(admitted, self._node.device, admission.trust is not None)
         if infers and not client.has(Right.INFER):
-            raise InferenceRefused(Reason.FORBIDDEN, f"{client.name} may only read")
+            raise InferenceRefusedError(
+                InferenceErrorCode.FORBIDDEN, f"{client.name} may only read"
+            )
 
 
-class MemberAccess(Access):
+class MemberAccess(GrpcAccess):
     """Admits fleet members over mutual TLS. Their certificates are validated on every call.
 
     Args:
@@ -100,10 +102,10 @@ class MemberAccess(Access):
         try:
             certificate, _ = verify_member(ssl.PEM_cert_to_DER_cert(pem.decode()), self._authority)
             who = self._trust.admit_member(certificate, "gRPC").identity
-        except (CertificateInvalid, NotAdmitted) as error:
-            raise InferenceRefused(Reason.UNAUTHENTICATED, str(error)) from None
+        except (InvalidCertificateError, NotAdmitted) as error:
+            raise InferenceRefusedError(InferenceErrorCode.UNAUTHENTICATED, str(error)) from None
         if infers and not may(who, Right.INFER, self._trust.identity.name, secured=True):
-            raise InferenceRefused(Reason.FORBIDDEN, f"{who.name} may only read")
+            raise InferenceRefusedError(InferenceErrorCode.FORBIDDEN, f"{who.name} may only read")
 
     def _renewed(self) -> Any:
         """Return the new TLS configuration if the certificate has changed. A gRPC thread calls this per handshake."""

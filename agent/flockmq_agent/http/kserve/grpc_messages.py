@@ -10,7 +10,7 @@ from typing import Any, Final
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.message import DecodeError
 
-from flockmq_agent.http.kserve.errors import InferenceRefused, Reason
+from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_agent.http.kserve.limits import FIELDS_MAX, PLAIN_BYTES_MAX
 
 __all__ = ["SERVICE", "message", "read_message"]
@@ -150,7 +150,9 @@ def read_message(name: str, data: bytes) -> Any:
             _check_size(data)
         return message(name).FromString(data)
     except (DecodeError, IndexError, ValueError):
-        raise InferenceRefused(Reason.INVALID, f"the {name} cannot be read") from None
+        raise InferenceRefusedError(
+            InferenceErrorCode.INVALID, f"the {name} cannot be read"
+        ) from None
 
 
 def _check_size(data: bytes) -> None:
@@ -172,7 +174,7 @@ def _check_size(data: bytes) -> None:
         fields += 1
         if fields > FIELDS_MAX or plain_bytes > PLAIN_BYTES_MAX:
             most = f"{FIELDS_MAX} fields, and {PLAIN_BYTES_MAX} bytes besides raw_input_contents"
-            raise InferenceRefused(Reason.INVALID, f"a request has at most {most}")
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, f"a request has at most {most}")
         at = begin + length
 
 

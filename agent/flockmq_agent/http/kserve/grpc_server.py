@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any, Final
 import grpc
 
 from flockmq_agent.core.config.addresses import Address
-from flockmq_agent.http.kserve.errors import InferenceRefused, Reason
+from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_agent.http.kserve.grpc_messages import SERVICE, message, read_message
 from flockmq_agent.http.kserve.limits import CALLS_MAX, DIMENSIONS_MAX, MESSAGE_BYTES_MAX, STOP_S
-from flockmq_agent.http.kserve.tensors import GivenTensor, as_bytes, datatype_of
+from flockmq_agent.http.kserve.tensors import RequestTensor, as_bytes, datatype_of
 from flockmq_agent.http.port_opener import PortOpener
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Awaitable, Callable
 
-    from flockmq_agent.http.kserve.grpc_access import Access
+    from flockmq_agent.http.kserve.grpc_access import GrpcAccess
     from flockmq_agent.http.kserve.service import OpenInference
 
 __all__ = ["GrpcServer"]
@@ -58,7 +58,7 @@ class GrpcServer:
         access: Decides who may call.
     """
 
-    def __init__(self, service: OpenInference, host: str, port: int, access: Access) -> None:
+    def __init__(self, service: OpenInference, host: str, port: int, access: GrpcAccess) -> None:
         self._service = service
         self._access = access
         self._host = host
@@ -137,7 +137,7 @@ class GrpcServer:
             try:
                 await self._access.check(context, infers=name == "ModelInfer")
                 return await answer(read_message(f"{name}Request", data))
-            except InferenceRefused as refusal:
+            except InferenceRefusedError as refusal:
                 self._service.refused[refusal.reason] += 1
                 _, code = refusal.reason.value
                 await context.abort(grpc.StatusCode[code], str(refusal))
@@ -210,7 +210,7 @@ class _Unsupported(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has 
         return grpc.stream_stream_rpc_method_handler(refuse)
 
 
-def _inputs(request: Any) -> list[GivenTensor]:
+def _inputs(request: Any) -> list[RequestTensor]:
     """Return a request's inputs, whose data is in `raw_input_contents` or in each tensor's `contents`.
 
     Raises:
@@ -219,9 +219,9 @@ def _inputs(request: Any) -> list[GivenTensor]:
     raw = request.raw_input_contents
     if raw and len(raw) != len(request.inputs):
         text = f"{len(request.inputs)} inputs, but raw contents for {len(raw)}"
-        raise InferenceRefused(Reason.INVALID, text)
+        raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
     return [
-        GivenTensor(
+        RequestTensor(
             tensor.name,
             tensor.datatype,
             tuple(tensor.shape[: DIMENSIONS_MAX + 1]),

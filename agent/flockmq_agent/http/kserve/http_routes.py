@@ -20,23 +20,23 @@ from msgspec import Meta
 
 from flockmq_agent.core.interfaces.http_routes import RouteAccess
 from flockmq_agent.http.bodies import body_of
-from flockmq_agent.http.kserve.errors import InferenceRefused, Reason
+from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_agent.http.kserve.limits import BODY_BYTES_MAX, JSON_BYTES_MAX, NUMBERS_MAX
 from flockmq_agent.http.kserve.tensors import (
     AS_BYTES,
-    GivenTensor,
+    RequestTensor,
     as_bytes,
     datatype_of,
 )
 from flockmq_agent.inference.engine.limits import TENSORS_MAX
-from flockmq_broker.base.errors import TextUnusable
+from flockmq_broker.base.errors import TextFileError
 from flockmq_broker.base.files.text_file import decode_characters
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
-    from flockmq_agent.http.kserve.service import Inferred, OpenInference
+    from flockmq_agent.http.kserve.service import InferenceResponse, OpenInference
 
 __all__ = ["InferenceRoutes"]
 
@@ -119,7 +119,7 @@ class InferenceRoutes:
         async def handle(request: web.Request) -> web.Response:
             try:
                 return await answer(request)
-            except InferenceRefused as refusal:
+            except InferenceRefusedError as refusal:
                 self._service.refused[refusal.reason] += 1
                 status, _ = refusal.reason.value
                 return web.json_response({"error": str(refusal)}, status=status)
@@ -137,7 +137,9 @@ class InferenceRoutes:
     async def _server_ready(self, request: web.Request) -> web.Response:
         del request
         if not self._service.is_server_ready():
-            raise InferenceRefused(Reason.BUSY, "the models of this device are not ready")
+            raise InferenceRefusedError(
+                InferenceErrorCode.BUSY, "the models of this device are not ready"
+            )
         return web.json_response({"ready": True})
 
     async def _model(self, request: web.Request) -> web.Response:
@@ -146,7 +148,7 @@ class InferenceRoutes:
     async def _ready(self, request: web.Request) -> web.Response:
         name, version = _model_of(request)
         if not self._service.is_ready(name, version):
-            raise InferenceRefused(Reason.UNKNOWN, f"{name!r:.40} is not ready")
+            raise InferenceRefusedError(InferenceErrorCode.UNKNOWN, f"{name!r:.40} is not ready")
         return web.json_response({"name": name, "ready": True})
 
     async def _infer(self, request: web.Request) -> web.Response:
@@ -156,7 +158,9 @@ class InferenceRoutes:
         parsed = self._request_of_bytes(name, version, data) if is_tensor else _read_request(head)
         outputs = parsed.outputs or ()
         if any((output.parameters or {}).get("classification") for output in outputs):
-            raise InferenceRefused(Reason.UNSUPPORTED, "classification is not supported")
+            raise InferenceRefusedError(
+                InferenceErrorCode.UNSUPPORTED, "classification is not supported"
+            )
         if not _wants_bytes(parsed, outputs[0].name if outputs else ""):
             self._check_output_size(name, version)
         inferred = await self._service.infer(
@@ -182,7 +186,7 @@ class InferenceRoutes:
         model_input, *others = self._service.describe(name, version)["inputs"]
         if others or -1 in model_input["shape"]:
             text = f"{name} needs a request with JSON, which names its inputs and their shapes"
-            raise InferenceRefused(Reason.INVALID, text)
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         whole: Parameters = {"binary_data_size": len(data)}
         tensor = _Input(
             model_input["name"],
@@ -202,8 +206,8 @@ class InferenceRoutes:
         _check_size(name, sum(abs(math.prod(output["shape"])) for output in outputs))
 
     async def _unsupported(self, request: web.Request) -> web.Response:
-        raise InferenceRefused(
-            Reason.UNSUPPORTED,
+        raise InferenceRefusedError(
+            InferenceErrorCode.UNSUPPORTED,
             f"{request.path} is not part of the Open Inference Protocol, and not supported",
         )
 
@@ -248,7 +252,7 @@ def _split_body(request: web.Request, body: bytes) -> tuple[bytes, bytes]:
         return body, b""
     if re.fullmatch("[0-9]{1,9}", length) is None or int(length) > len(body):
         text = f"{HEAD_LENGTH} is {length!r:.40}, and the body has {len(body)} bytes"
-        raise InferenceRefused(Reason.INVALID, text)
+        raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
     return body[: int(length)], body[int(length) :]
 
 
@@ -260,20 +264,22 @@ def _read_request(head: bytes) -> _Request:
     """
     if len(head) > JSON_BYTES_MAX:
         text = f"the request has {len(head)} bytes of JSON, and at most {JSON_BYTES_MAX} are read; {AS_BYTES}"
-        raise InferenceRefused(Reason.INVALID, text)
+        raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
     if head.startswith(_GZIP):
         text = "the request is compressed; say so with the header Content-Encoding: gzip"
-        raise InferenceRefused(Reason.INVALID, text)
+        raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
     try:
         return msgspec.json.decode(decode_characters(head, "the request"), type=_Request)
-    except TextUnusable as error:
+    except TextFileError as error:
         text = f"{error}; to send a tensor alone as bytes, add the header {HEAD_LENGTH}: 0"
-        raise InferenceRefused(Reason.INVALID, text) from None
+        raise InferenceRefusedError(InferenceErrorCode.INVALID, text) from None
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
-        raise InferenceRefused(Reason.INVALID, f"the request cannot be read: {error}") from None
+        raise InferenceRefusedError(
+            InferenceErrorCode.INVALID, f"the request cannot be read: {error}"
+        ) from None
 
 
-def _inputs(parsed: _Request, data: bytes) -> list[GivenTensor]:
+def _inputs(parsed: _Request, data: bytes) -> list[RequestTensor]:
     """Return a request's inputs. The binary inputs are concatenated in `data`.
 
     Raises:
@@ -283,17 +289,17 @@ def _inputs(parsed: _Request, data: bytes) -> list[GivenTensor]:
     for tensor in parsed.inputs:
         size = (tensor.parameters or {}).get("binary_data_size")
         if size is None:
-            tensors.append(GivenTensor(tensor.name, tensor.datatype, tensor.shape, tensor.data))
+            tensors.append(RequestTensor(tensor.name, tensor.datatype, tensor.shape, tensor.data))
             continue
         if not isinstance(size, int) or not 0 <= size <= len(data) - begin:
             text = f"input {tensor.name} has {size!r:.40} bytes, and {len(data) - begin} are left"
-            raise InferenceRefused(Reason.INVALID, text)
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         part = data[begin : begin + size]
         begin += size
-        tensors.append(GivenTensor(tensor.name, tensor.datatype, tensor.shape, part))
+        tensors.append(RequestTensor(tensor.name, tensor.datatype, tensor.shape, part))
     if begin != len(data):
         text = f"{len(data) - begin} bytes belong to no input; each needs binary_data_size"
-        raise InferenceRefused(Reason.INVALID, text)
+        raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
     return tensors
 
 
@@ -301,7 +307,7 @@ def _check_size(name: str, size: int) -> None:
     """Check that outputs are small enough to be written as JSON numbers. Raises InferenceRefusedError."""
     if size > NUMBERS_MAX:
         text = f"{name} returns {size} values, and at most {NUMBERS_MAX} are written as numbers; {AS_BYTES}"
-        raise InferenceRefused(Reason.INVALID, text)
+        raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
 
 
 def _wants_bytes(parsed: _Request, name: str) -> bool:
@@ -311,7 +317,7 @@ def _wants_bytes(parsed: _Request, name: str) -> bool:
     return bool(wanted[0].get("binary_data", usual) if wanted else usual)
 
 
-def _answer(parsed: _Request, inferred: Inferred) -> tuple[bytes, dict[str, str]]:
+def _answer(parsed: _Request, inferred: InferenceResponse) -> tuple[bytes, dict[str, str]]:
     """Return the body and the headers of a response. Raises InferenceRefusedError."""
     binary = {name: _wants_bytes(parsed, name) for name in inferred.outputs}
     numbers = [values.size for name, values in inferred.outputs.items() if not binary[name]]

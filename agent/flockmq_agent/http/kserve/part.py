@@ -18,24 +18,24 @@ from flockmq_agent.http.kserve.service import OpenInference
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
-    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.core.parts.supervisor import PartContext
     from flockmq_agent.core.reports.fields import HttpStatus
     from flockmq_agent.http.kserve.grpc_server import GrpcServer
 
-__all__ = ["DeviceOpenInference"]
+__all__ = ["KServePart"]
 
 
-class DeviceOpenInference(Part):
+class KServePart(Part):
     """The Open Inference Protocol endpoints of a device that has `[http]` and takes part in offloading.
 
     Raises:
         ConfigError: gRPC is configured, but not installed.
     """
 
-    def __init__(self, home: Home) -> None:
-        runner = home.parts.get("inference").shared_inference.runner
-        self._service = OpenInference(home.here, runner)
-        self._grpc = _grpc_server(home, self._service)
+    def __init__(self, context: PartContext) -> None:
+        runner = context.parts.get("inference").shared_inference.runner
+        self._service = OpenInference(context.here, runner)
+        self._grpc = _grpc_server(context, self._service)
 
     @property
     def grpc_port(self) -> int:
@@ -62,13 +62,13 @@ class DeviceOpenInference(Part):
         InferenceRoutes(self._service).add_to(routes)
 
 
-def _grpc_server(home: Home, service: OpenInference) -> GrpcServer | None:
+def _grpc_server(context: PartContext, service: OpenInference) -> GrpcServer | None:
     """Return the gRPC server; None if it is not configured.
 
     Raises:
         ConfigError: grpcio is not installed.
     """
-    config, http = home.config, home.config.http
+    config, http = context.config, context.config.http
     if http is None or http.grpc_port is None:
         return None
     # Without this setting, gRPC logs a line for each process that the device starts.
@@ -81,8 +81,8 @@ def _grpc_server(home: Home, service: OpenInference) -> GrpcServer | None:
             f"grpc_port in [http] needs gRPC, which is not installed ({error}); pip install 'flockmq[grpc]'"
         ) from None
     if is_loopback(http.host):
-        return GrpcServer(service, http.host, http.grpc_port, ProgramAccess(home.node))
-    assert home.tls is not None, "device.toml was checked"
+        return GrpcServer(service, http.host, http.grpc_port, ProgramAccess(context.node))
+    assert context.tls is not None, "device.toml was checked"
     assert config.tls is not None, "device.toml was checked"
-    access = MemberAccess(Path(config.tls.identity), home.tls.trust)
+    access = MemberAccess(Path(config.tls.identity), context.tls.trust)
     return GrpcServer(service, http.host, http.grpc_port, access)

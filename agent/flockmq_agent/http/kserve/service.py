@@ -12,45 +12,45 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq.version import version
-from flockmq_agent.http.kserve.errors import InferenceRefused, Reason
+from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_agent.http.kserve.limits import DEADLINE_S, DEADLINE_S_MAX
 from flockmq_agent.http.kserve.tensors import FLOAT, datatype_of
 from flockmq_agent.inference.models.manifest import NOT_SHARED
 from flockmq_agent.inference.offload.published_models import PublishedModels
-from flockmq_agent.inference.offload.runner import Job
-from flockmq_agent.inference.offload.serving.served_model import Refusal
-from flockmq_agent.inference.offload.wire.tensors import Form, Packed
+from flockmq_agent.inference.offload.runner import InferenceJob
+from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
+from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from flockmq_agent.core.interfaces.backend import Array
     from flockmq_agent.core.parts.local_device import LocalDevice
-    from flockmq_agent.http.kserve.tensors import GivenTensor
+    from flockmq_agent.http.kserve.tensors import RequestTensor
     from flockmq_agent.inference.models.manifest import Manifest, Tensor, TensorForm
-    from flockmq_agent.inference.offload.runner import Runner
+    from flockmq_agent.inference.offload.runner import JobRunner
     from flockmq_agent.inference.offload.serving.served_model import ServedModel
-    from flockmq_agent.inference.offload.wire.messages import Failure, Step
+    from flockmq_agent.inference.offload.wire.messages import Failure, StageReport
 
-__all__ = ["EXTENSIONS", "Inferred", "OpenInference"]
+__all__ = ["EXTENSIONS", "InferenceResponse", "OpenInference"]
 
 EXTENSIONS: Final = ("binary_tensor_data",)
 PLATFORM: Final = "flockmq"
 
-_REASONS: Final[dict[Failure, Reason]] = {
-    "unknown": Reason.BUSY,  # the fleet has the model, but no device runs it now
-    "busy": Reason.BUSY,
-    "late": Reason.LATE,
-    "invalid": Reason.INVALID,
-    "failed": Reason.FAILED,
-    "unreachable": Reason.BUSY,
+_REASONS: Final[dict[Failure, InferenceErrorCode]] = {
+    "unknown": InferenceErrorCode.BUSY,  # the fleet has the model, but no device runs it now
+    "busy": InferenceErrorCode.BUSY,
+    "late": InferenceErrorCode.LATE,
+    "invalid": InferenceErrorCode.INVALID,
+    "failed": InferenceErrorCode.FAILED,
+    "unreachable": InferenceErrorCode.BUSY,
 }
 
 PROGRAMS: Final = "/programs"
 """The caller id of all HTTP and gRPC clients. No device can have this name."""
 
 
-class Inferred(NamedTuple):
+class InferenceResponse(NamedTuple):
     """The response to an inference request."""
 
     model: str
@@ -69,12 +69,12 @@ class OpenInference:
         runner: Runs the inference jobs.
     """
 
-    def __init__(self, here: LocalDevice, runner: Runner) -> None:
+    def __init__(self, here: LocalDevice, runner: JobRunner) -> None:
         self._node = here.node
         self._runner = runner
         self._published = PublishedModels(here)
         self._release = version()
-        self.refused: Counter[Reason] = Counter()
+        self.refused: Counter[InferenceErrorCode] = Counter()
         """Number of refused requests by reason, over HTTP and gRPC."""
 
     def server(self) -> dict[str, Any]:
@@ -94,7 +94,7 @@ class OpenInference:
         """Return whether a model can be used now."""
         try:
             self.describe(name, version)
-        except InferenceRefused:
+        except InferenceRefusedError:
             return False
         if not self._manifest(name, version).plain:
             return self._local_model(name) is not None
@@ -127,10 +127,10 @@ class OpenInference:
         self,
         name: str,
         version: str,
-        inputs: Sequence[GivenTensor],
+        inputs: Sequence[RequestTensor],
         outputs: Sequence[str],
         timeout_us: object,
-    ) -> Inferred:
+    ) -> InferenceResponse:
         """Run a model.
 
         Args:
@@ -151,12 +151,12 @@ class OpenInference:
         unknown = next((wanted for wanted in outputs if wanted not in names.values()), None)
         if unknown is not None:
             text = f"{name} has no output {unknown!r:.60}; its output is {_either(names.values())}"
-            raise InferenceRefused(Reason.INVALID, text)
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         output = outputs[0] if outputs else names[given.name]
-        form = Form.of(manifest.inputs[0])
-        packed = Packed(form, values=given.values())
+        form = WireTensorInfo.of(manifest.inputs[0])
+        packed = PackedTensor(form, values=given.values())
         now_s = time.monotonic()
-        job = Job(
+        job = InferenceJob(
             packed, now_s + _timeout_s(timeout_us), now_s, model=name, own=False, caller=PROGRAMS
         )
         if version:  # otherwise any version may answer, since devices update one after another
@@ -164,38 +164,40 @@ class OpenInference:
         try:
             result = await self._runner.run(job)
             values = result.values(manifest.outputs[0].shape)
-        except Refusal as refusal:
-            raise InferenceRefused(_REASONS[refusal.failure], refusal.reason) from None
+        except JobRefusedError as refusal:
+            raise InferenceRefusedError(_REASONS[refusal.failure], refusal.reason) from None
         version = result.steps[-1].version
-        return Inferred(name, version, {output: values}, _parameters(result.steps, result.kind))
+        return InferenceResponse(
+            name, version, {output: values}, _parameters(result.steps, result.kind)
+        )
 
     async def _infer_named(
         self,
         manifest: Manifest,
-        inputs: Sequence[GivenTensor],
+        inputs: Sequence[RequestTensor],
         outputs: Sequence[str],
         timeout_s: float,
-    ) -> Inferred:
+    ) -> InferenceResponse:
         """Run a model that is not plain, which is only possible locally. Raises InferenceRefusedError."""
         assert manifest.tensors is not None
         name, known = manifest.name, [each.name for each in manifest.tensors.outputs]
         unknown = next((wanted for wanted in outputs if wanted not in known), None)
         if unknown is not None:
             text = f"{name} has no output {unknown!r:.60}; its outputs are {', '.join(known)}"
-            raise InferenceRefused(Reason.INVALID, text)
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         served = self._local_model(name)
         if served is None:
             text = (
                 f"{name} runs only where [share] names it, and not on this device now; {NOT_SHARED}"
             )
-            raise InferenceRefused(Reason.BUSY, text)
+            raise InferenceRefusedError(InferenceErrorCode.BUSY, text)
         given = {each.name: each.array() for each in inputs}
         try:
             result, step = await served.run_named(given, time.monotonic() + timeout_s)
-        except Refusal as refusal:
-            raise InferenceRefused(_REASONS[refusal.failure], refusal.reason) from None
+        except JobRefusedError as refusal:
+            raise InferenceRefusedError(_REASONS[refusal.failure], refusal.reason) from None
         wanted = {each: result.outputs[each] for each in outputs or known}
-        return Inferred(name, step.version, wanted, _parameters((step,), "full"))
+        return InferenceResponse(name, step.version, wanted, _parameters((step,), "full"))
 
     def _local_model(self, name: str) -> ServedModel | None:
         """Return a model that this device runs and shares, even if it cannot be offloaded to it; otherwise None."""
@@ -212,14 +214,16 @@ class OpenInference:
         manifest = served.manifest if served is not None and not served.stage else None
         manifest = manifest or self._published.manifest(name)
         if manifest is None:
-            raise InferenceRefused(Reason.UNKNOWN, f"the fleet has no model {name!r:.40}")
+            raise InferenceRefusedError(
+                InferenceErrorCode.UNKNOWN, f"the fleet has no model {name!r:.40}"
+            )
         if version and version != manifest.version:
             text = f"{name} has the version {manifest.version}, not {version!r:.40}"
-            raise InferenceRefused(Reason.UNKNOWN, text)
+            raise InferenceRefusedError(InferenceErrorCode.UNKNOWN, text)
         return manifest
 
 
-def _only_input(manifest: Manifest, inputs: Sequence[GivenTensor]) -> GivenTensor:
+def _only_input(manifest: Manifest, inputs: Sequence[RequestTensor]) -> RequestTensor:
     """Validate and return the single input of a plain model.
 
     Raises:
@@ -229,14 +233,14 @@ def _only_input(manifest: Manifest, inputs: Sequence[GivenTensor]) -> GivenTenso
     name = _either(names)
     if len(inputs) != 1:
         text = f"{manifest.name} takes one input, {name}, not {len(inputs)}"
-        raise InferenceRefused(Reason.INVALID, text)
+        raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
     given = inputs[0]
     if given.name not in names:
         text = f"{manifest.name} has no input {given.name!r:.60}; its input is {name}"
-        raise InferenceRefused(Reason.INVALID, text)
+        raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
     if given.shape != wanted.shape:
         text = f"input {given.name} has the shape {list(wanted.shape)}, not {list(given.shape)}"
-        raise InferenceRefused(Reason.INVALID, text)
+        raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
     return given
 
 
@@ -272,7 +276,7 @@ def _name(tensor: Tensor, kind: str) -> str:
     return tensor.name or kind
 
 
-def _parameters(steps: Sequence[Step], kind: str) -> dict[str, str | float]:
+def _parameters(steps: Sequence[StageReport], kind: str) -> dict[str, str | float]:
     """Return the response parameters: the answering device and runtime, and the total timings."""
     return {
         "kind": kind,

@@ -17,7 +17,7 @@ import msgspec
 import numpy as np
 
 from flockmq_agent.core.interfaces.backend import is_finite
-from flockmq_agent.http.kserve.errors import InferenceRefused, Reason
+from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_agent.http.kserve.limits import NUMBER_CHARACTERS_MAX, NUMBERS_MAX
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import FloatArray
 
-__all__ = ["AS_BYTES", "DATATYPES", "FLOAT", "TEXT", "GivenTensor", "as_bytes", "datatype_of"]
+__all__ = ["AS_BYTES", "DATATYPES", "FLOAT", "TEXT", "RequestTensor", "as_bytes", "datatype_of"]
 
 FLOAT: Final = "FP32"
 TEXT: Final = "BYTES"
@@ -74,7 +74,7 @@ def as_bytes(values: npt.NDArray[Any]) -> bytes:
     return np.ascontiguousarray(values, values.dtype.newbyteorder("<")).tobytes()
 
 
-class GivenTensor(NamedTuple):
+class RequestTensor(NamedTuple):
     """An input tensor as a client sent it. Check its name and shape against the model before decoding its values."""
 
     name: str
@@ -91,13 +91,15 @@ class GivenTensor(NamedTuple):
         """
         if self.datatype == TEXT:
             text = f"input {self.name} is {TEXT}, and the model takes numbers; send {FLOAT}"
-            raise InferenceRefused(Reason.INVALID, text)
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         floats = self.array()
         if floats.dtype != np.float32:
             with np.errstate(over="ignore"):
                 floats = floats.astype(np.float32)
         if not is_finite(floats):
-            raise InferenceRefused(Reason.INVALID, f"input {self.name} contains NaN or infinity")
+            raise InferenceRefusedError(
+                InferenceErrorCode.INVALID, f"input {self.name} contains NaN or infinity"
+            )
         return floats
 
     def array(self) -> npt.NDArray[Any]:
@@ -108,14 +110,14 @@ class GivenTensor(NamedTuple):
         """
         if min(self.shape, default=0) < 0:
             text = f"input {self.name} has the shape {list(self.shape)}; send lengths from 0 on"
-            raise InferenceRefused(Reason.INVALID, text)
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         if self.datatype == TEXT:
             return np.array(self._texts(), object).reshape(self.shape)
         kind = DATATYPES.get(self.datatype)
         if kind is None:
             known = ", ".join([*DATATYPES, TEXT])
             text = f"input {self.name} has the type {self.datatype!r:.40}, which is not supported; use one of {known}"
-            raise InferenceRefused(Reason.INVALID, text)
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         data: Any = self.data
         from_data = self._from_bytes if isinstance(data, bytes) else self._from_numbers
         values = from_data(data, kind)
@@ -126,7 +128,7 @@ class GivenTensor(NamedTuple):
         size = math.prod(self.shape)
         if size > NUMBERS_MAX:
             text = f"input {self.name} has {size} texts, and at most {NUMBERS_MAX} are read; send several requests"
-            raise InferenceRefused(Reason.INVALID, text)
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         try:
             if isinstance(self.data, msgspec.Raw):
                 texts = _texts_of_json(self.data, len(self.shape))
@@ -136,11 +138,11 @@ class GivenTensor(NamedTuple):
                 texts = [bytes(part).decode() for part in parts]
         except ValueError as error:  # includes msgspec's errors and UnicodeDecodeError
             text = f"input {self.name} is not an array of texts in UTF-8: {error}"
-            raise InferenceRefused(Reason.INVALID, text) from None
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, text) from None
         if len(texts) != size:
             shape = list(self.shape)
             text = f"input {self.name} has {len(texts)} texts, which do not fit its shape {shape}"
-            raise InferenceRefused(Reason.INVALID, text)
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         return texts
 
     def _from_bytes(self, data: bytes, kind: np.dtype[Any]) -> npt.NDArray[Any]:
@@ -148,7 +150,7 @@ class GivenTensor(NamedTuple):
         if len(data) != size_bytes:
             shape = list(self.shape)
             text = f"input {self.name} has {len(data)} bytes, but {self.datatype} of shape {shape} has {size_bytes}"
-            raise InferenceRefused(Reason.INVALID, text)
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         return np.frombuffer(data, kind)
 
     def _from_numbers(
@@ -157,25 +159,25 @@ class GivenTensor(NamedTuple):
         size = math.prod(self.shape)
         if size > NUMBERS_MAX:
             text = f"input {self.name} has {size} values, and at most {NUMBERS_MAX} are read as numbers; {AS_BYTES}"
-            raise InferenceRefused(Reason.INVALID, text)
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         if isinstance(data, msgspec.Raw) and len(data) > NUMBER_CHARACTERS_MAX * (size + 1):
             text = f"input {self.name} has {len(data)} characters for {size} values"
-            raise InferenceRefused(Reason.INVALID, text)
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         try:
             numbers = msgspec.json.decode(data) if isinstance(data, msgspec.Raw) else data
             values = np.asarray(numbers)
             _check_numbers(values, kind)
         except (ValueError, RecursionError) as error:
             text = f"input {self.name} is not an array of {self.datatype}: {error}"
-            raise InferenceRefused(Reason.INVALID, text) from None
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, text) from None
         if values.ndim > 1 and _lengths(values.shape) != _lengths(self.shape):
             text = (
                 f"input {self.name} has data of shape {list(values.shape)}, not {list(self.shape)}"
             )
-            raise InferenceRefused(Reason.INVALID, text)
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         if values.size != size:
             text = f"input {self.name} has {values.size} values, which do not fit its shape {list(self.shape)}"
-            raise InferenceRefused(Reason.INVALID, text)
+            raise InferenceRefusedError(InferenceErrorCode.INVALID, text)
         return values
 
 

@@ -14,7 +14,7 @@ from prometheus_client.registry import Collector
 
 from flockmq_agent.http.metrics.agent_metrics import report_metrics, world_metrics
 from flockmq_agent.http.metrics.families import histograms
-from flockmq_agent.http.metrics.latencies import Latencies
+from flockmq_agent.http.metrics.latencies import LatencyHistograms
 from flockmq_agent.http.metrics.node_metrics import identity_metrics, node_metrics
 
 if TYPE_CHECKING:
@@ -26,10 +26,10 @@ if TYPE_CHECKING:
     from flockmq_broker.base.values.histogram import Histogram
     from flockmq_broker.node.node import Node
 
-__all__ = ["Metrics"]
+__all__ = ["MetricsCollector"]
 
 
-class Metrics(Collector):
+class MetricsCollector(Collector):
     """Collects and serves the metrics of one device.
 
     Args:
@@ -49,7 +49,7 @@ class Metrics(Collector):
         self._node = node
         self._world = world
         self._report = report
-        self._more = (Latencies(node, world.site).collect, *more)
+        self._more = (LatencyHistograms(node, world.site).collect, *more)
         self._durations: dict[str, Histogram] = {}
         self._registry = CollectorRegistry()
         self._registry.register(self)

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from flockmq_agent.http.metrics.families import Families
     from flockmq_broker.node.node import Delivered, Node
 
-__all__ = ["Latencies"]
+__all__ = ["LatencyHistograms"]
 
 
 class _Inference(msgspec.Struct):
@@ -25,7 +25,7 @@ class _Inference(msgspec.Struct):
     latency_ms: float
 
 
-class Latencies:
+class LatencyHistograms:
     """The histograms of one device.
 
     Args:

@@ -28,7 +28,7 @@ CLOCK_OFF_MS: Final = 10_000
 """Clock offset above which a device's clock is reported as wrong. Resources messages may be in transit this long."""
 
 
-class Section(Generic[KeyT, ValueT]):
+class ViewSection(Generic[KeyT, ValueT]):
     """The page's records for one map of the world.
 
     Args:
@@ -84,15 +84,15 @@ class FleetView:
         """When a lost or stopped device was last heard, in monotonic milliseconds."""
         self._clock_ms = 0.0
         """The offset of the hybrid clock from monotonic time."""
-        self._sections: dict[str, Section[Any, Any]] = {
-            "resources": Section(self._resources),
-            "links": Section(_link),
-            "obstacles": Section(_obstacle, OBSTACLES_MAX),
-            "models": Section(_model),
-            "running": Section(_running),
-            "decisions": Section(_decision),
-            "readings": Section(_reading),
-            "measurements": Section(_reading),
+        self._sections: dict[str, ViewSection[Any, Any]] = {
+            "resources": ViewSection(self._resources),
+            "links": ViewSection(_link),
+            "obstacles": ViewSection(_obstacle, OBSTACLES_MAX),
+            "models": ViewSection(_model),
+            "running": ViewSection(_running),
+            "decisions": ViewSection(_decision),
+            "readings": ViewSection(_reading),
+            "measurements": ViewSection(_reading),
         }
 
     @property

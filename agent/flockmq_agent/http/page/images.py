@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from aiohttp import web
 
-from flockmq_agent.core.config.addresses import AddressInvalid, parse_address
+from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.interfaces.http_routes import RouteAccess
 from flockmq_agent.http.client import client_of
 from flockmq_agent.http.page.requests import check_reader
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
-    from flockmq_agent.sensors.images.part import DevicePictures
+    from flockmq_agent.sensors.images.part import ImagesPart
     from flockmq_broker.node.node import Delivered, Node
 
 __all__ = ["PictureRoutes"]
@@ -54,7 +54,7 @@ class PictureRoutes:
     """
 
     def __init__(
-        self, node: Node, site: str, own: DevicePictures | None, proxy_names: Iterable[str] = ()
+        self, node: Node, site: str, own: ImagesPart | None, proxy_names: Iterable[str] = ()
     ) -> None:
         self._device = node.device
         self._site = site
@@ -115,7 +115,7 @@ class PictureRoutes:
         cameras.sort(key=lambda camera: (camera["device"], camera["sensor"]))
         return web.json_response({"cameras": cameras, "kept": kept})
 
-    def _allowed(self, request: web.Request, sensor: str) -> DevicePictures:
+    def _allowed(self, request: web.Request, sensor: str) -> ImagesPart:
         """Return this device's images if the client may see those of `sensor`.
 
         Raises:
@@ -132,7 +132,7 @@ class PictureRoutes:
             )
         return self._own
 
-    def _may_see(self, request: web.Request, own: DevicePictures, sensor: str) -> bool:
+    def _may_see(self, request: web.Request, own: ImagesPart, sensor: str) -> bool:
         return own.sensors[sensor].access == "fleet" or self._is_local(request)
 
     def _is_local(self, request: web.Request) -> bool:
@@ -140,7 +140,7 @@ class PictureRoutes:
         try:
             peer = ipaddress.ip_address((request.remote or "").partition("%")[0])
             name = parse_address(request.host).host.lower().rstrip(".")
-        except (ValueError, AddressInvalid):
+        except (ValueError, AddressError):
             return False
         is_forwarded = any(header in request.headers for header in FORWARDED)
         mapped = getattr(peer, "ipv4_mapped", None) or peer

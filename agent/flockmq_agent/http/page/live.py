@@ -39,17 +39,17 @@ from flockmq_broker.mesh.clock import wall_ms_of
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from flockmq_agent.fleet.history.recent_events import Journal
-    from flockmq_agent.fleet.sites.remote_site import OtherSite
+    from flockmq_agent.fleet.history.recent_events import EventJournal
+    from flockmq_agent.fleet.sites.remote_site import RemoteSiteView
 
-__all__ = ["Live"]
+__all__ = ["LiveFeed"]
 
 _MESSAGE_BYTES_MAX: Final = 1_024
 """Size limit of incoming messages. Pages send none."""
 _encode: Final = msgspec.json.Encoder().encode
 
 
-class _Page:
+class _PageQueue:
     """The send queue of one open page."""
 
     def __init__(self, transport: asyncio.Transport | None) -> None:
@@ -68,7 +68,7 @@ class _Page:
         self.ready.set()
 
 
-class Live:
+class LiveFeed:
     """The live feed of one site.
 
     Args:
@@ -80,16 +80,16 @@ class Live:
 
     def __init__(
         self,
-        world: World | OtherSite,
+        world: World | RemoteSiteView,
         clock: Callable[[], int],
-        journal: Journal,
+        journal: EventJournal,
         on_watched: Callable[[bool], None],
     ) -> None:
         self._world = world
         self._clock = clock
         self._journal = journal
         self._on_watched = on_watched
-        self._pages: dict[_Page, None] = {}
+        self._pages: dict[_PageQueue, None] = {}
         self._task: asyncio.Task[None] | None = None
         self._view = FleetView()
         self._full: bytes | None = None
@@ -112,7 +112,7 @@ class Live:
             compress=False, heartbeat=PING_S, max_msg_size=_MESSAGE_BYTES_MAX
         )
         await socket.prepare(request)
-        page = _Page(request.transport)
+        page = _PageQueue(request.transport)
         self._open(page)
         sending = start_task(self._send(socket, page), "live page")
         try:
@@ -132,7 +132,7 @@ class Live:
 
     # Internals.
 
-    def _open(self, page: _Page) -> None:
+    def _open(self, page: _PageQueue) -> None:
         if not self._pages:
             self._on_watched(True)  # noqa: FBT003 - as the callbacks of the node
             self._view = FleetView()
@@ -141,7 +141,7 @@ class Live:
         self._update()  # bring the view up to date for the full frame
         page.ready.set()
 
-    def _close(self, page: _Page) -> None:
+    def _close(self, page: _PageQueue) -> None:
         del self._pages[page]
         if not self._pages and self._task is not None:
             self._task.cancel()
@@ -155,7 +155,7 @@ class Live:
             self._update()
             self._spent_s += time.thread_time()
 
-    async def _send(self, socket: web.WebSocketResponse, page: _Page) -> None:
+    async def _send(self, socket: web.WebSocketResponse, page: _PageQueue) -> None:
         try:
             while True:
                 await page.ready.wait()

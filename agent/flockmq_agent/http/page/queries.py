@@ -12,19 +12,19 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 
 from flockmq_agent.http.page.limits import ANSWER_S, ANSWERS_MAX, BRANCHES_MAX, ROWS_MAX
-from flockmq_agent.http.page.readings import AskReadings, find_readings
+from flockmq_agent.http.page.readings import ReadingsQuery, find_readings
 from flockmq_broker.topics.topic_names import check_topic_filter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from flockmq_agent.http.page.topics import Topics
+    from flockmq_agent.http.page.topics import TopicTree
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["Answers", "AskTopics", "AskValue"]
+__all__ = ["SiteQueries", "TopicsQuery", "ValueQuery"]
 
 
-class AskTopics(msgspec.Struct, frozen=True):
+class TopicsQuery(msgspec.Struct, frozen=True):
     """A query for topics."""
 
     below: Annotated[tuple[str, ...], msgspec.Meta(max_length=BRANCHES_MAX)] = ("",)
@@ -35,7 +35,7 @@ class AskTopics(msgspec.Struct, frozen=True):
     """Maximum number of topics returned for each branch."""
 
 
-class AskValue(msgspec.Struct):
+class ValueQuery(msgspec.Struct):
     """A query for the value of one topic."""
 
     topic: str
@@ -43,7 +43,7 @@ class AskValue(msgspec.Struct):
     """Whether to return a long value in full."""
 
 
-class Answers:
+class SiteQueries:
     """Answers the queries of all open pages of one site.
 
     Args:
@@ -56,7 +56,7 @@ class Answers:
     def __init__(
         self,
         snapshot: Callable[[], Snapshot],
-        topics: Topics,
+        topics: TopicTree,
         recorded: Callable[[], Collection[str]] = tuple,
         writers: Callable[[str], list[str]] = lambda _: [],
     ) -> None:
@@ -64,7 +64,7 @@ class Answers:
         self._topics = topics
         self._recorded = recorded
         self._writers = writers
-        self._cache: dict[AskTopics | AskReadings, tuple[float, bytes]] = {}
+        self._cache: dict[TopicsQuery | ReadingsQuery, tuple[float, bytes]] = {}
         """Cached answers with their expiry times, by query."""
 
     @property
@@ -77,7 +77,7 @@ class Answers:
         self._cache.clear()
         self._topics.watch(watched)
 
-    async def answer(self, ask: AskTopics | AskReadings) -> bytes:
+    async def answer(self, ask: TopicsQuery | ReadingsQuery) -> bytes:
         """Answer a query as JSON, from the cache if another page has just made the same query.
 
         Raises:
@@ -85,7 +85,7 @@ class Answers:
         """
         until_s, answer = self._cache.get(ask, (0.0, b""))
         if until_s < time.monotonic():
-            if isinstance(ask, AskReadings):
+            if isinstance(ask, ReadingsQuery):
                 now_ns = time.monotonic_ns()
                 readings = await find_readings(self._snapshot(), ask, now_ns, self._recorded())
                 answer = msgspec.json.encode(readings)
@@ -97,14 +97,14 @@ class Answers:
                 del self._cache[next(iter(self._cache))]
         return answer
 
-    def value(self, ask: AskValue) -> bytes:
+    def value(self, ask: ValueQuery) -> bytes:
         """Return the newest value of a topic as JSON."""
         value = self._topics.value(ask.topic, whole=ask.whole)
         if value is not None:
             value["clients"] = self._writers(ask.topic)
         return msgspec.json.encode(value)
 
-    async def _find(self, ask: AskTopics) -> bytes:
+    async def _find(self, ask: TopicsQuery) -> bytes:
         if not ask.find:
             levels = [self._topics.below(branch, ask.rows) for branch in ask.below]
             return msgspec.json.encode(levels)

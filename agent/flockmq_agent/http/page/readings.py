@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["AskReadings", "find_readings"]
+__all__ = ["ReadingsQuery", "find_readings"]
 
 KINDS: Final = ("sensor", "inference", "hourly", "count")
 _TIMES: Final = frozenset({OWN_TIME, "from_ms"})
@@ -30,7 +30,7 @@ _EXACT_MAX: Final = 2**53
 """Larger integers are sent as strings, because browsers would round them."""
 
 
-class AskReadings(msgspec.Struct, frozen=True):
+class ReadingsQuery(msgspec.Struct, frozen=True):
     """A query for readings."""
 
     find: str = ""
@@ -46,7 +46,7 @@ class AskReadings(msgspec.Struct, frozen=True):
 
 
 async def find_readings(
-    world: Snapshot, ask: AskReadings, now_ns: int, recorded: Collection[str] = ()
+    world: Snapshot, ask: ReadingsQuery, now_ns: int, recorded: Collection[str] = ()
 ) -> dict[str, Any]:
     """Return the values that match a query.
 

@@ -16,27 +16,27 @@ from aiohttp import web
 from flockmq_agent.core.problems.fleet_problems import fleet_problems
 from flockmq_agent.core.problems.problem_list import ProblemList
 from flockmq_agent.fleet.history.fleet_statistics import second_of
-from flockmq_agent.fleet.history.recent_events import Journal
-from flockmq_agent.fleet.sites.remote_site import OtherSite
+from flockmq_agent.fleet.history.recent_events import EventJournal
+from flockmq_agent.fleet.sites.remote_site import RemoteSiteView
 from flockmq_agent.http.page.limits import SITES_MAX
-from flockmq_agent.http.page.live import Live
-from flockmq_agent.http.page.queries import Answers
-from flockmq_agent.http.page.topics import Topics
+from flockmq_agent.http.page.live import LiveFeed
+from flockmq_agent.http.page.queries import SiteQueries
+from flockmq_agent.http.page.topics import TopicTree
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.topics.topic_names import is_id
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_agent.fleet.sites.part import DeviceSites
+    from flockmq_agent.fleet.sites.part import SitesPart
 
-__all__ = ["OtherPage", "OtherSites"]
+__all__ = ["RemoteSitePage", "RemoteSitePages"]
 
 LOOK_S: Final = 1.0
 """Interval between checks for new events, the same as for a device's own page."""
 
 
-class OtherPage:
+class RemoteSitePage:
     """The state that all open pages of one remote site share.
 
     Args:
@@ -45,17 +45,17 @@ class OtherPage:
         clock: Returns the hybrid clock.
     """
 
-    def __init__(self, name: str, sites: DeviceSites, clock: Callable[[], int]) -> None:
+    def __init__(self, name: str, sites: SitesPart, clock: Callable[[], int]) -> None:
         self.name = name
         self._sites = sites
-        self._site = OtherSite(name, sites.current, time.monotonic_ns, clock)
-        self._journal = Journal()
+        self._site = RemoteSiteView(name, sites.current, time.monotonic_ns, clock)
+        self._journal = EventJournal()
         self._problems = ProblemList()
         self._is_silent = False
         self._polling: asyncio.Task[None] | None = None
         """The polling task, which runs while a page is open."""
-        self.answers = Answers(self._site.snapshot, Topics(self._site))
-        self.live = Live(self._site, clock, self._journal, self._watch)
+        self.answers = SiteQueries(self._site.snapshot, TopicTree(self._site))
+        self.live = LiveFeed(self._site, clock, self._journal, self._watch)
 
     def _watch(self, watched: bool) -> None:  # noqa: FBT001 - a callback
         self.answers.watch(watched)
@@ -97,18 +97,18 @@ class OtherPage:
             }
             for ends, heard in world.links.items()
         ]
-        problems = self._problems.look(fleet_problems(world, now_ns), now_ns / 1e9)
+        problems = self._problems.update(fleet_problems(world, now_ns), now_ns / 1e9)
         report: dict[str, Any] = {
             "problems": msgspec.to_builtins(problems),
             "counters": {"delivered": site.received},
             "last_problem": "",
             "links": links,
         }
-        journal.look(world, report)
+        journal.update(world, report)
         journal.figures["links"] = {}  # the page would take these for the serving device's links
 
 
-class OtherSites:
+class RemoteSitePages:
     """The pages of all remote sites on one device.
 
     Args:
@@ -117,14 +117,14 @@ class OtherSites:
         clock: Returns the hybrid clock.
     """
 
-    def __init__(self, own: str, sites: DeviceSites | None, clock: Callable[[], int]) -> None:
+    def __init__(self, own: str, sites: SitesPart | None, clock: Callable[[], int]) -> None:
         self._own = own
         self._sites = sites
         self._clock = clock
-        self._pages: dict[str, OtherPage] = {}
+        self._pages: dict[str, RemoteSitePage] = {}
         """The pages by site, least recently requested first."""
 
-    def find(self, request: web.Request) -> OtherPage | None:
+    def find(self, request: web.Request) -> RemoteSitePage | None:
         """Return the page of the remote site that a request selects; None for the device's own site.
 
         Raises:
@@ -140,7 +140,7 @@ class OtherSites:
         page = self._pages.pop(name, None)
         if page is None:
             self._evict_if_full()
-            page = OtherPage(name, self._sites, self._clock)
+            page = RemoteSitePage(name, self._sites, self._clock)
         self._pages[name] = page
         return page
 

@@ -26,22 +26,22 @@ from flockmq_agent.fleet.history.limits import MINUTES_MAX, PATHS_MAX, POINTS_MA
 from flockmq_agent.http.bodies import body_of
 from flockmq_agent.http.client import HttpClient, client_of
 from flockmq_agent.http.page.limits import PUBLISH_BYTES_MAX
-from flockmq_agent.http.page.queries import AskTopics, AskValue
-from flockmq_agent.http.page.readings import AskReadings
+from flockmq_agent.http.page.queries import TopicsQuery, ValueQuery
+from flockmq_agent.http.page.readings import ReadingsQuery
 from flockmq_broker.base.errors import NotBelieved, Refused, StoreFailed
 from flockmq_broker.topics.topic_names import TopicError, check_topic_name
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
     from flockmq_agent.core.parts.base import Drills
-    from flockmq_agent.fleet.history.recent_events import Journal
-    from flockmq_agent.fleet.history.recorder import Recorder
-    from flockmq_agent.http.page.queries import Answers
-    from flockmq_agent.http.page.remote_sites import OtherSites
-    from flockmq_agent.http.page.rollbacks import Rollbacks
+    from flockmq_agent.fleet.history.recent_events import EventJournal
+    from flockmq_agent.fleet.history.recorder import HistoryRecorder
+    from flockmq_agent.http.page.queries import SiteQueries
+    from flockmq_agent.http.page.remote_sites import RemoteSitePages
+    from flockmq_agent.http.page.rollbacks import RollbackRunner
     from flockmq_broker.node.node import Node
 
-__all__ = ["Requests", "check_reader"]
+__all__ = ["PageRequests", "check_reader"]
 
 QueryT = TypeVar("QueryT")
 
@@ -81,7 +81,7 @@ class _DrillRequest(msgspec.Struct):
     """The device or model that the fault affects."""
 
 
-class Requests:
+class PageRequests:
     """Handles the API requests of all pages of one device.
 
     Args:
@@ -97,12 +97,12 @@ class Requests:
     def __init__(
         self,
         node: Node,
-        answers: Answers,
-        others: OtherSites,
-        journal: Journal,
+        answers: SiteQueries,
+        others: RemoteSitePages,
+        journal: EventJournal,
         drills: Drills,
-        rollbacks: Rollbacks | None = None,
-        recorder: Recorder | None = None,
+        rollbacks: RollbackRunner | None = None,
+        recorder: HistoryRecorder | None = None,
     ) -> None:
         self._node = node
         self._answers = answers
@@ -131,13 +131,13 @@ class Requests:
         routes.add("POST", "/page/drill", self._drill)
 
     async def _list_topics(self, request: web.Request) -> web.Response:
-        return await self._answer(request, AskTopics)
+        return await self._answer(request, TopicsQuery)
 
     async def _list_readings(self, request: web.Request) -> web.Response:
-        return await self._answer(request, AskReadings)
+        return await self._answer(request, ReadingsQuery)
 
     async def _answer(
-        self, request: web.Request, kind: type[AskTopics | AskReadings]
+        self, request: web.Request, kind: type[TopicsQuery | ReadingsQuery]
     ) -> web.Response:
         answers, ask = self._query(request, kind)
         try:
@@ -146,7 +146,7 @@ class Requests:
             raise web.HTTPBadRequest(text=f"{error}\n") from None
 
     async def _show_value(self, request: web.Request) -> web.Response:
-        answers, ask = self._query(request, AskValue)
+        answers, ask = self._query(request, ValueQuery)
         return _json(answers.value(ask))
 
     async def _list_backlogs(self, request: web.Request) -> web.Response:
@@ -166,7 +166,7 @@ class Requests:
         series = await self._recorder.read(ask.paths, ask.minutes, ask.points)
         return _json(msgspec.json.encode(series))
 
-    def _query(self, request: web.Request, kind: type[QueryT]) -> tuple[Answers, QueryT]:
+    def _query(self, request: web.Request, kind: type[QueryT]) -> tuple[SiteQueries, QueryT]:
         """Decode a query and find its site. A page must be open, because topics are collected only then."""
         check_reader(client_of(request))
         other = self._others.find(request)

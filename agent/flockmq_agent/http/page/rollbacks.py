@@ -19,16 +19,16 @@ from flockmq_broker.topics.topic_names import is_id
 if TYPE_CHECKING:
     from aiohttp import web
 
-    from flockmq_agent.fleet.history.recent_events import Journal
+    from flockmq_agent.fleet.history.recent_events import EventJournal
     from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
     from flockmq_broker.node.node import Node
 
-__all__ = ["Outcome", "Rollbacks"]
+__all__ = ["RollbackOutcome", "RollbackRunner"]
 
 STOPPED: Final = "the device stops, and nothing was published"
 
 
-class Outcome(NamedTuple):
+class RollbackOutcome(NamedTuple):
     """The result of a rollback."""
 
     succeeded: bool
@@ -36,7 +36,7 @@ class Outcome(NamedTuple):
     """One line for display."""
 
 
-class Rollbacks:
+class RollbackRunner:
     """Runs the rollbacks of one device, one at a time.
 
     Args:
@@ -45,14 +45,14 @@ class Rollbacks:
         journal: Records the outcome of each rollback.
     """
 
-    def __init__(self, node: Node, operator: OperatorIdentity, journal: Journal) -> None:
+    def __init__(self, node: Node, operator: OperatorIdentity, journal: EventJournal) -> None:
         self._operator = operator
         self._journal = journal
         self._access = NodeAccess(node, operator.folder)
-        self._task: asyncio.Task[Outcome] | None = None
+        self._task: asyncio.Task[RollbackOutcome] | None = None
         self._is_stopped = False
 
-    async def run(self, who: str, model: str, replaces: str) -> Outcome:
+    async def run(self, who: str, model: str, replaces: str) -> RollbackOutcome:
         """Publish the previous version of a model.
 
         Args:
@@ -66,7 +66,7 @@ class Rollbacks:
         elif self._task is not None and not self._task.done():
             problem = "another rollback is running; wait for its end"
         if problem:
-            return self._note(who, model, Outcome(succeeded=False, text=problem))
+            return self._note(who, model, RollbackOutcome(succeeded=False, text=problem))
         self._task = asyncio.create_task(self._run(who, model, replaces))
         return await asyncio.shield(self._task)
 
@@ -78,13 +78,13 @@ class Rollbacks:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
-    async def _run(self, who: str, model: str, replaces: str) -> Outcome:
+    async def _run(self, who: str, model: str, replaces: str) -> RollbackOutcome:
         try:
-            outcome = Outcome(succeeded=True, text=await self._roll_back(model, replaces))
+            outcome = RollbackOutcome(succeeded=True, text=await self._roll_back(model, replaces))
         except asyncio.CancelledError:
-            outcome = Outcome(succeeded=False, text=STOPPED)
+            outcome = RollbackOutcome(succeeded=False, text=STOPPED)
         except (FlockmqError, OSError) as error:
-            outcome = Outcome(succeeded=False, text=str(error))
+            outcome = RollbackOutcome(succeeded=False, text=str(error))
         return self._note(who, model, outcome)
 
     async def _roll_back(self, model: str, replaces: str) -> str:
@@ -101,7 +101,7 @@ class Rollbacks:
             _, lines = await publishing
         return "; ".join(lines)
 
-    def _note(self, who: str, model: str, outcome: Outcome) -> Outcome:
+    def _note(self, who: str, model: str, outcome: RollbackOutcome) -> RollbackOutcome:
         what = f"{model[:32]} back: {outcome.text}"
         if outcome.succeeded:
             self._journal.add("act", "note", f"{who} rolled {what}")

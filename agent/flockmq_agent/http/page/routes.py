@@ -23,34 +23,34 @@ from flockmq_agent.http.client import HttpClient, client_of
 from flockmq_agent.http.connections import HttpConnection
 from flockmq_agent.http.page.files import PageFiles
 from flockmq_agent.http.page.limits import TICKET_S, TICKETS_MAX
-from flockmq_agent.http.page.live import Live
-from flockmq_agent.http.page.queries import Answers
-from flockmq_agent.http.page.remote_sites import OtherSites
-from flockmq_agent.http.page.requests import Requests, check_reader
-from flockmq_agent.http.page.topics import Topics
+from flockmq_agent.http.page.live import LiveFeed
+from flockmq_agent.http.page.queries import SiteQueries
+from flockmq_agent.http.page.remote_sites import RemoteSitePages
+from flockmq_agent.http.page.requests import PageRequests, check_reader
+from flockmq_agent.http.page.topics import TopicTree
 from flockmq_broker.security.acl.rights import Right
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
     from flockmq_agent.core.parts.base import Drills
-    from flockmq_agent.fleet.history.recent_events import Journal
-    from flockmq_agent.fleet.history.recorder import Recorder
-    from flockmq_agent.fleet.sites.part import DeviceSites
-    from flockmq_agent.http.page.rollbacks import Rollbacks
+    from flockmq_agent.fleet.history.recent_events import EventJournal
+    from flockmq_agent.fleet.history.recorder import HistoryRecorder
+    from flockmq_agent.fleet.sites.part import SitesPart
+    from flockmq_agent.http.page.rollbacks import RollbackRunner
     from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
     from flockmq_agent.world.reducer import World
     from flockmq_broker.node.node import Node
 
-__all__ = ["Page"]
+__all__ = ["LivePage"]
 
 
 class _Ticket(NamedTuple):
     client: HttpClient
     until_s: float
-    live: Live
+    live: LiveFeed
 
 
-class Page:
+class LivePage:
     """The live page of one device.
 
     Args:
@@ -68,11 +68,11 @@ class Page:
         self,
         node: Node,
         world: World,
-        journal: Journal,
-        recorder: Recorder | None = None,
+        journal: EventJournal,
+        recorder: HistoryRecorder | None = None,
         drills: Drills | None = None,
         operator: OperatorIdentity | None = None,
-        sites: DeviceSites | None = None,
+        sites: SitesPart | None = None,
         *,
         learns: bool = False,
     ) -> None:
@@ -81,19 +81,19 @@ class Page:
         self._learns = learns
         self._drills = tuple(drills or ())
         self.journal = journal
-        self._rollbacks: Rollbacks | None = None
+        self._rollbacks: RollbackRunner | None = None
         if operator is not None:
-            from flockmq_agent.http.page.rollbacks import Rollbacks  # noqa: PLC0415 - few devices need it
+            from flockmq_agent.http.page.rollbacks import RollbackRunner  # noqa: PLC0415 - few devices need it
 
-            self._rollbacks = Rollbacks(node, operator, self.journal)
+            self._rollbacks = RollbackRunner(node, operator, self.journal)
         self._records = recorder is not None
         recorded = tuple if recorder is None else recorder.paths
-        answers = Answers(world.snapshot, Topics(node), recorded, node.writers_of)
-        self._others = OtherSites(world.site, sites, node.clock)
-        self._requests = Requests(
+        answers = SiteQueries(world.snapshot, TopicTree(node), recorded, node.writers_of)
+        self._others = RemoteSitePages(world.site, sites, node.clock)
+        self._requests = PageRequests(
             node, answers, self._others, self.journal, drills or {}, self._rollbacks, recorder
         )
-        self._live = Live(world, node.clock, self.journal, answers.watch)
+        self._live = LiveFeed(world, node.clock, self.journal, answers.watch)
         self._tickets: dict[str, _Ticket] = {}
 
     def add_to(self, routes: HttpRoutes) -> None:

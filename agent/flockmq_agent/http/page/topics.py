@@ -30,10 +30,10 @@ from flockmq_broker.topics.topic_names import topic_matcher
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_agent.fleet.sites.remote_site import OtherSite
+    from flockmq_agent.fleet.sites.remote_site import RemoteSiteView
     from flockmq_broker.node.node import Delivered, Node
 
-__all__ = ["Topics"]
+__all__ = ["TopicTree"]
 
 _AFTER_SLASH: Final = chr(ord("/") + 1)
 _OBSTACLE: Final = "/obstacle/"
@@ -52,7 +52,7 @@ class _Value(NamedTuple):
     retained: bool
 
 
-class Topics:
+class TopicTree:
     """The topic tree of one device, or of a remote site.
 
     Args:
@@ -61,7 +61,7 @@ class Topics:
     """
 
     def __init__(
-        self, node: Node | OtherSite, clock: Callable[[], int] = time.monotonic_ns
+        self, node: Node | RemoteSiteView, clock: Callable[[], int] = time.monotonic_ns
     ) -> None:
         self._node = node
         self._clock = clock

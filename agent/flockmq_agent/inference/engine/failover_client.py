@@ -36,7 +36,7 @@ from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import Busy, ClientStatistics, NoModel, WorkerLost
 from flockmq_agent.inference.engine.runtimes.edgetpu import plugged_in
-from flockmq_agent.inference.engine.worker.fork_server.shared import SharedTemplate
+from flockmq_agent.inference.engine.worker.fork_server.shared import SharedForkServer
 from flockmq_broker.base.logs import get_logger
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
     Check = Callable[[InferenceClient, ModelInfo], Awaitable[str]]
 
-__all__ = ["FailoverClient", "LoadedVersion", "ModelFile", "Watcher"]
+__all__ = ["FailoverClient", "InferenceWatcher", "LoadedVersion", "ModelFile"]
 
 logger = get_logger(__name__)
 
@@ -93,7 +93,7 @@ class LoadedVersion(NamedTuple):
     """Checks the Edge TPU file once the accelerator has loaded it. Returns the problem, or an empty string."""
 
 
-class Watcher(Protocol):
+class InferenceWatcher(Protocol):
     """Observer of the active version's inferences and failures."""
 
     def add_inference(self, kind: Kind, invoke_ns: int) -> None:
@@ -140,7 +140,7 @@ class FailoverClient:
             invoke_timeout_s=min(INVOKE_TIMEOUT_S, self._limits.invoke_timeout_s),
             restart_backoff_max_s=OPEN_BACKOFF_S,
         )
-        self._fork_server: SharedTemplate | None = None
+        self._fork_server: SharedForkServer | None = None
         self._serving: LoadedVersion | None = None
         self._fallback: LoadedVersion | None = None
         self._clients: list[InferenceClient] = []
@@ -155,7 +155,7 @@ class FailoverClient:
         self._tpu_retry_at_s = 0.0
         self._changed = asyncio.Event()
         self._supervision: asyncio.Task[None] | None = None
-        self.watcher: Watcher | None = None
+        self.watcher: InferenceWatcher | None = None
         """Observer of the active version's results."""
         self.reason = "" if edge_tpu is not None else "edge_tpu is off"
         """Why the Edge TPU is not in use; empty if it is."""
@@ -170,7 +170,7 @@ class FailoverClient:
     async def start(self) -> None:
         """Check that workers can be started, and supervise the Edge TPU. Raises RuntimeUnavailable, WorkerLost."""
         self._fork_server = (
-            SharedTemplate.hold()
+            SharedForkServer.hold()
         )  # keeps the fork server running until the first version arrives
         try:
             await self._end(await self._worker())

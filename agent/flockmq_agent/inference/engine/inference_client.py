@@ -24,14 +24,14 @@ import numpy as np
 from flockmq_agent.core.interfaces.backend import (
     InferenceError,
     InvokeFailed,
+    LoadTimeoutError,
     ModelRejected,
     NoRoom,
-    NoTime,
     OutputNotFinite,
-    in_a_row,
+    flatten_outputs,
+    flattened_info,
     is_finite,
-    join_row,
-    split_row,
+    split_flattened,
 )
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.model_kinds import Kind
@@ -48,7 +48,7 @@ from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
 from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs, arrays_of, read_outputs
 from flockmq_agent.inference.engine.tensors.shared_arrays import SharedArrays
 from flockmq_agent.inference.engine.worker import protocol as wire
-from flockmq_agent.inference.engine.worker.fork_server.shared import SharedTemplate
+from flockmq_agent.inference.engine.worker.fork_server.shared import SharedForkServer
 from flockmq_agent.inference.engine.worker.process import WorkerProcess
 from flockmq_agent.inference.engine.worker.process_exit import KILLED, LATE
 from flockmq_agent.inference.engine.worker.protocol import Verb
@@ -106,7 +106,7 @@ class InferenceClient:
         """Longest plausible inference time: the worker's alarm, in whole seconds, would have killed it after that."""
         self._load_s = 0.0
         """How long the last load took."""
-        self._fork_server: SharedTemplate
+        self._fork_server: SharedForkServer
         self._memory: BinaryIO | None = None
         self._worker: WorkerProcess | None = None
         self._worker_changed = asyncio.Event()
@@ -147,7 +147,7 @@ class InferenceClient:
         """Start the worker. Raises RuntimeUnavailable, WorkerLost."""
         self._memory = wire.nameless_file()
         self._arrays = SharedArrays(self._memory.fileno(), self._limits.tensor_bytes_max)
-        self._fork_server = SharedTemplate.hold()
+        self._fork_server = SharedForkServer.hold()
         try:
             self._worker = await self._start_worker(self._memory)
         except BaseException:
@@ -242,7 +242,7 @@ class InferenceClient:
             if self._settings.pixels is None and not is_finite(into):
                 raise InputRefused("the features contain NaN or infinity")
             if not model.plain:
-                return filled, await self._run(worker, model, split_row(into, model.inputs))
+                return filled, await self._run(worker, model, split_flattened(into, model.inputs))
             self._inferences_failed += 1  # decremented again on success
             answer = await worker.request(Verb.INVOKE, self._limits.invoke_s(self._load_s))
             if answer.verb is not Verb.DONE or answer.value > self._invoke_ns_max:
@@ -299,7 +299,7 @@ class InferenceClient:
             raise WorkerLost(reason) from problem
         self._note_success()
         names = [tensor.name for tensor in model.outputs]
-        row = join_row(outputs, model.outputs)
+        row = flatten_outputs(outputs, model.outputs)
         return InferenceResult(
             row, answer.value, model, None, dict(zip(names, outputs, strict=True))
         )
@@ -358,7 +358,10 @@ class InferenceClient:
                     answer = await self._ask_to_load(worker, file, len(model), kind)
                     size = min(answer.value, wire.DESCRIPTION_BYTES_MAX)
                     loaded = wire.unpack_loaded(os.pread(self._memory.fileno(), size, 0))
-                    flat_input, flat_output = in_a_row(loaded.inputs), in_a_row(loaded.outputs)
+                    flat_input, flat_output = (
+                        flattened_info(loaded.inputs),
+                        flattened_info(loaded.outputs),
+                    )
                     if loaded.plain:
                         self._input, self._output = wire.map_tensors(
                             self._memory.fileno(),
@@ -380,7 +383,7 @@ class InferenceClient:
                             f"the worker {problem.reason} while loading the model, as happens if memory runs out"
                         ) from problem
                     if problem.reason.startswith(LATE):
-                        raise NoTime(
+                        raise LoadTimeoutError(
                             f"the worker {problem.reason} while loading the model"
                         ) from problem
                     raise ModelRejected(

@@ -60,7 +60,7 @@ class InferenceLimits:
     """Time-out for starting the fork server, and for a worker to find its runtime. Warm starts take 0.2 s and 0.01 s
     (measured); a cold start from an SD card under load is tens of times slower. An estimate with a margin."""
 
-    template_timeout_s: float = 2.0
+    fork_server_timeout_s: float = 2.0
     """Time-out for the fork server to fork a worker or to report a worker's exit status. 1 ms is typical (measured). An
     estimate with a margin: this time-out plus the start of a new fork server is well within `recovery_wait_s`."""
 

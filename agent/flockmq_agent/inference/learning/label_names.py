@@ -11,7 +11,7 @@ from typing import Final
 
 from flockmq_agent.contract.limits import LABEL_CHARACTERS_MAX
 
-__all__ = ["key_of", "name_problem", "tidied"]
+__all__ = ["label_key", "name_problem", "normalise_label"]
 
 
 JOINERS: Final = dict.fromkeys(map(ord, "\u200c\u200d"))
@@ -20,13 +20,13 @@ KEYS_MAX: Final = 4_096
 """Size of the cache of label keys: 200 devices with 20 labels each. An estimate."""
 
 
-def tidied(name: str) -> str:
+def normalise_label(name: str) -> str:
     """Return a name in Unicode NFC, without extra spaces."""
     return " ".join(unicodedata.normalize("NFC", name).split())
 
 
 @lru_cache(KEYS_MAX)
-def key_of(name: str) -> str:
+def label_key(name: str) -> str:
     """Return a label's comparison key, which ignores case, spacing and Unicode encoding."""
     folded = unicodedata.normalize("NFKC", name).translate(JOINERS).casefold()
     return " ".join(unicodedata.normalize("NFKC", folded).split())
@@ -34,7 +34,7 @@ def key_of(name: str) -> str:
 
 def name_problem(name: str) -> str:
     """Return why a normalised name is not a valid label; empty if it is valid."""
-    if not key_of(name):
+    if not label_key(name):
         return "the label is empty; name what the last seconds showed"
     if len(name) > LABEL_CHARACTERS_MAX:
         return f"the label has {len(name)} characters; {LABEL_CHARACTERS_MAX} are possible"

@@ -29,7 +29,7 @@ __all__ = [
     "FEATURES_MAX",
     "MAKER_LABELS_MAX",
     "VALUES_MAX",
-    "LabelFileInvalid",
+    "LabelFileError",
     "LabelSpace",
     "Vector",
 ]
@@ -56,7 +56,7 @@ _DIRECTION: Final = 1e6
 """Scale that makes |u| exceed 1 for all non-zero features, so that only their direction matters."""
 
 
-class LabelFileInvalid(ValueError):
+class LabelFileError(ValueError):
     """The bytes are not a valid label file. The message is one line with the reason."""
 
 
@@ -143,18 +143,18 @@ class LabelSpace:
         try:
             file = msgspec.msgpack.decode(data, type=_File)
         except (ValueError, RecursionError) as error:
-            raise LabelFileInvalid(f"it is no file of labels: {error}") from None
+            raise LabelFileError(f"it is no file of labels: {error}") from None
         if file.format != FORMAT:
-            raise LabelFileInvalid(
+            raise LabelFileError(
                 f"its format is {file.format}, and this release reads {FORMAT}; update flockmq"
             )
         offset, matrix = _array(file.offset), _array(file.matrix)
         rows = len(matrix) // len(offset) if len(offset) else 0
         if not 1 <= rows <= VALUES_MAX or len(matrix) != rows * len(offset):
-            raise LabelFileInvalid("its matrix does not fit its offset")
+            raise LabelFileError("its matrix does not fit its offset")
         means = {name: _array(mean) for name, mean in file.means.items()}
         if any(len(mean) != rows for mean in means.values()):
-            raise LabelFileInvalid("a label does not fit its matrix")
+            raise LabelFileError("a label does not fit its matrix")
         return cls(offset, matrix.reshape(rows, len(offset)), means)
 
     @classmethod
@@ -236,8 +236,8 @@ def _bytes(values: Vector) -> bytes:
 def _array(data: bytes) -> Vector:
     """Decode an array of a label file. Raises LabelFileError."""
     if len(data) % 4:
-        raise LabelFileInvalid("an array is cut off")
+        raise LabelFileError("an array is cut off")
     values = np.frombuffer(data, "<f4").astype(np.float32)
     if not np.isfinite(values).all():
-        raise LabelFileInvalid("a value is no finite number")
+        raise LabelFileError("a value is no finite number")
     return values

@@ -26,13 +26,13 @@ from flockmq_agent.contract.local_topics import LABEL_TOPIC
 from flockmq_agent.contract.payloads.lesson import EXAMPLES_MAX, LABELS_MAX, Lesson
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.core.reports.fields import LearningState
-from flockmq_agent.inference.engine.tensors.recorded_inputs import copy_of, fill_again
+from flockmq_agent.inference.engine.tensors.recorded_inputs import copy_input, restore_input
 from flockmq_agent.inference.learning.examples import BYTES_MAX, ExampleFolder, StoredLesson
-from flockmq_agent.inference.learning.label_names import key_of, name_problem, tidied
-from flockmq_agent.inference.learning.label_space import FEATURES_MAX, LabelFileInvalid, LabelSpace
+from flockmq_agent.inference.learning.label_names import label_key, name_problem, normalise_label
+from flockmq_agent.inference.learning.label_space import FEATURES_MAX, LabelFileError, LabelSpace
 from flockmq_agent.inference.learning.local_lessons import OwnLesson, OwnLessons, fewer_recognised
 from flockmq_agent.inference.learning.recent_inputs import SECONDS_MAX, RecentInputs
-from flockmq_agent.inference.learning.votes import MAKER, OWN, Votes
+from flockmq_agent.inference.learning.votes import MAKER, OWN, LabelVotes
 from flockmq_agent.inference.models.errors import TransferError
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.base.logs import get_logger
@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.rollout.follower import ModelFollower
     from flockmq_agent.world.reducer import World
 
-__all__ = ["SECONDS", "Learner", "Taught"]
+__all__ = ["SECONDS", "Learner", "TeachingResult"]
 
 logger = get_logger(__name__)
 
@@ -66,7 +66,7 @@ POLL_S: Final = 5.0
 """Interval at which the running version is checked if there are no readings."""
 
 
-class Taught(NamedTuple):
+class TeachingResult(NamedTuple):
     """The result of teaching or forgetting a label: the label and the number of examples."""
 
     label: str
@@ -119,7 +119,7 @@ class Learner:
         """The digests of that version's model files."""
         self._space: LabelSpace | None = None
         self._space_id = ""
-        self._votes = Votes()
+        self._votes = LabelVotes()
         self._accepted: dict[str, Lesson] = {}
         """The accepted lesson of each other device."""
         self._ignored: dict[str, str] = {}
@@ -135,9 +135,9 @@ class Learner:
 
     # Called for each reading.
 
-    def keep_input(self, given: Any) -> None:
+    def save_input(self, given: Any) -> None:
         """Save a copy of the input that the model is about to run on."""
-        self._input = copy_of(given)
+        self._input = copy_input(given)
 
     def recognise(self, decision: Decision[Any]) -> str:
         """Return a result's label, or an empty string. Publish the label to local clients if it has changed."""
@@ -147,7 +147,7 @@ class Learner:
             self._here.publish_local(f"{LABEL_TOPIC}{self._name}", {"label": label})
         return label
 
-    def may_tell(self, label: str) -> bool:
+    def may_publish(self, label: str) -> bool:
         """Return whether a label may be published to other devices. Locally taught labels require `share`."""
         return self._config.share or self._own.about(label) is None
 
@@ -175,7 +175,7 @@ class Learner:
 
     # Called for user requests.
 
-    async def teach(self, label: str, seconds: float = SECONDS, by: str = "") -> Taught:
+    async def teach(self, label: str, seconds: float = SECONDS, by: str = "") -> TeachingResult:
         """Learn a label from the inputs of the last seconds.
 
         Args:
@@ -186,12 +186,12 @@ class Learner:
         Raises:
             NotTaught: There was no reading in that period, the label is invalid, or the lesson cannot be stored.
         """
-        label = tidied(label)
+        label = normalise_label(label)
         if problem := name_problem(label):
             raise NotTaught(problem)
         if not 0 < seconds <= SECONDS_MAX:
             raise NotTaught(f"a lesson reaches back up to {SECONDS_MAX:.0f} s, not {seconds:g}")
-        by = "".join(filter(str.isprintable, tidied(by)))[:TEACHER_CHARACTERS_MAX]
+        by = "".join(filter(str.isprintable, normalise_label(by)))[:TEACHER_CHARACTERS_MAX]
         async with self._changing:
             seen = self._recent.since(time.monotonic_ns() - round(seconds * 1e9))
             if not seen:
@@ -207,32 +207,34 @@ class Learner:
             lesson = OwnLesson(stored, [each.vector for each in seen])
             self._own.change(label, [*kept, lesson])
             await self._teach_own()
-        return Taught(label, len(seen))
+        return TeachingResult(label, len(seen))
 
-    async def forget(self, label: str) -> Taught:
+    async def forget(self, label: str) -> TeachingResult:
         """Delete this device's own lessons for a label.
 
         Raises:
             NotTaught: The device was not taught this label, or the disk cannot be written.
         """
         async with self._changing:
-            found = [each for each in self._stored if key_of(each.label) == key_of(label)]
+            found = [each for each in self._stored if label_key(each.label) == label_key(label)]
             if not found:
-                known = {key_of(each.label): each.label for each in self._stored}
+                known = {label_key(each.label): each.label for each in self._stored}
                 raise NotTaught(
-                    f"nobody has taught this device {tidied(label)!r}; it was taught: "
+                    f"nobody has taught this device {normalise_label(label)!r}; it was taught: "
                     + (", ".join(sorted(known.values())) or "nothing")
                 )
             try:
                 await run_to_completion(asyncio.to_thread(self._examples.remove, found))
             except OSError as error:
                 raise NotTaught(f"{error.filename} cannot be deleted: {error.strerror}") from None
-            self._stored = [each for each in self._stored if key_of(each.label) != key_of(label)]
+            self._stored = [
+                each for each in self._stored if label_key(each.label) != label_key(label)
+            ]
             self._own.change(label, [])
             await self._teach_own()
-        return Taught(found[-1].label, sum(each.examples for each in found))
+        return TeachingResult(found[-1].label, sum(each.examples for each in found))
 
-    def look(self) -> None:
+    def wake(self) -> None:
         """Wake the background task, because a lesson from another device has arrived."""
         self._changed.set()
 
@@ -305,7 +307,7 @@ class Learner:
         manifest = active.manifest
         try:
             space = await self._space_of(manifest)
-        except (LabelFileInvalid, TransferError, ValueError) as error:
+        except (LabelFileError, TransferError, ValueError) as error:
             self._problem = f"the labels of version {manifest.version}: {error}"
             await asyncio.sleep(POLL_S)  # back off before the next attempt
             return
@@ -328,7 +330,7 @@ class Learner:
         self._space_id = space.id(manifest.variants[0].content.sha256)
         self._recent.clear()
         self._accepted.clear()
-        self._votes = Votes()
+        self._votes = LabelVotes()
         self._votes.teach(MAKER, space.means)
         self._problem = ""
         await self._teach_own()
@@ -373,7 +375,7 @@ class Learner:
             by_name = isinstance(given, dict)
             infer: Any = self._client.infer_named if by_name else self._client.infer_filled
             try:
-                _, result = await infer(partial(fill_again, given))
+                _, result = await infer(partial(restore_input, given))
                 vectors.append(space.vector(self._features(result)))
             except (InferenceError, ValueError) as error:
                 problem = str(error)
@@ -391,8 +393,8 @@ class Learner:
         Raises:
             NotTaught: A storage limit is reached, or the disk cannot be written.
         """
-        mine = [each for each in self._stored if key_of(each.label) == key_of(label)]
-        if not mine and len({key_of(each.label) for each in self._stored}) >= LABELS_MAX:
+        mine = [each for each in self._stored if label_key(each.label) == label_key(label)]
+        if not mine and len({label_key(each.label) for each in self._stored}) >= LABELS_MAX:
             raise NotTaught(f"this device was taught {LABELS_MAX} labels; let it forget one first")
         try:
             stored = self._examples.add(label, by, self._here.now_ms(), given)
@@ -462,7 +464,7 @@ class Learner:
             means = {
                 label: np.frombuffer(each.mean, "<f2").astype(np.float32)
                 for name, each in lesson.labels.items()
-                if not name_problem(label := tidied(name))
+                if not name_problem(label := normalise_label(name))
             }
             self._votes.teach(device, means)
             await asyncio.sleep(0)  # a device that joins receives all lessons at once

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import numpy as np
 
 from flockmq_agent.contract.payloads.lesson import EXAMPLES_MAX, LabelMean
-from flockmq_agent.inference.learning.label_names import key_of
-from flockmq_agent.inference.learning.votes import MAKER, OWN, Votes
+from flockmq_agent.inference.learning.label_names import label_key
+from flockmq_agent.inference.learning.votes import MAKER, OWN, LabelVotes
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -76,18 +76,18 @@ class OwnLessons:
     def __init__(self, lessons: Iterable[OwnLesson] = ()) -> None:
         by_key: dict[str, list[OwnLesson]] = {}
         for each in lessons:
-            by_key.setdefault(key_of(each.stored.label), []).append(each)
+            by_key.setdefault(label_key(each.stored.label), []).append(each)
         self._labels = {key: OwnLabel(found) for key, found in by_key.items()}
 
     def change(self, label: str, lessons: Sequence[OwnLesson]) -> None:
         """Replace the lessons for a label. An empty sequence removes the label."""
-        self._labels.pop(key_of(label), None)
+        self._labels.pop(label_key(label), None)
         if lessons:
-            self._labels[key_of(label)] = OwnLabel(lessons)
+            self._labels[label_key(label)] = OwnLabel(lessons)
 
     def about(self, label: str) -> OwnLabel | None:
         """Return the entry for a label in any spelling; None if it was not taught."""
-        return self._labels.get(key_of(label))
+        return self._labels.get(label_key(label))
 
     def means(self) -> dict[str, Vector]:
         """Return the mean of each label."""
@@ -101,7 +101,7 @@ class OwnLessons:
             if each.learnt >= SHARED_FROM
         }
 
-    def test(self, votes: Votes) -> Iterator[None]:
+    def test(self, votes: LabelVotes) -> Iterator[None]:
         """Count the recognised test examples of each label, yielding after each label."""
         for key, label in [*self._labels.items()]:
             label.recognised = sum(_recognised(votes, key, label))
@@ -113,7 +113,7 @@ class OwnLessons:
         Args:
             maker: The means that the model's maker ships.
         """
-        votes = Votes()
+        votes = LabelVotes()
         votes.teach(MAKER, maker)
         votes.teach(OWN, self.means())
         # Sort the labels, since the results of two versions are compared pairwise.
@@ -124,9 +124,9 @@ class OwnLessons:
         ]
 
 
-def _recognised(votes: Votes, key: str, label: OwnLabel) -> list[bool]:
+def _recognised(votes: LabelVotes, key: str, label: OwnLabel) -> list[bool]:
     found = map(votes.nearest, label.tested)
-    return [nearest is not None and key_of(nearest.label) == key for nearest in found]
+    return [nearest is not None and label_key(nearest.label) == key for nearest in found]
 
 
 def fewer_recognised(now: Sequence[bool], before: Sequence[bool]) -> str:

@@ -14,29 +14,29 @@ from flockmq_agent.core.parts.base import Part
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from flockmq_agent.core.parts.base import Current, Listeners
-    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.core.parts.base import CurrentValues, Listeners
+    from flockmq_agent.core.parts.supervisor import PartContext
     from flockmq_agent.inference.learning.learner import Learner
     from flockmq_agent.inference.learning.requests import TeachingRequests
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["NO_LEARNING", "DeviceLearning"]
+__all__ = ["NO_LEARNING", "LearningPart"]
 
 NO_LEARNING: Final = "to teach this device labels, add [learn] to its device.toml"
 
 
-class DeviceLearning(Part):
+class LearningPart(Part):
     """Connects a device's learner to local MQTT and HTTP clients, and to lessons from other devices."""
 
-    def __init__(self, home: Home) -> None:
-        self._home = home
+    def __init__(self, context: PartContext) -> None:
+        self._context = context
         self.learner: Learner | None = None
         self._requests: TeachingRequests | None = None
-        if home.config.learn is not None:
+        if context.config.learn is not None:
             from flockmq_agent.inference.learning.requests import TeachingRequests  # noqa: PLC0415 - few devices need it
 
-            self.learner = learner = home.parts.get("inference").learn(home.config.learn)
-            self._requests = TeachingRequests(learner, home.here)
+            self.learner = learner = context.parts.get("inference").learn(context.config.learn)
+            self._requests = TeachingRequests(learner, context.here)
 
     def listens(self) -> Listeners:
         return {"local": self._on_local, "lesson": self._on_lesson}
@@ -46,10 +46,10 @@ class DeviceLearning(Part):
             await self._requests.close()
 
     def names(self) -> Mapping[str, Collection[str]]:
-        learn, model = self._home.config.learn, self._home.config.model
+        learn, model = self._context.config.learn, self._context.config.model
         return {"lesson": (model.name,)} if model and learn and learn.share else {}
 
-    def current(self, topic_filter: str) -> Current:
+    def current(self, topic_filter: str) -> CurrentValues:
         if topic_filter == LABELS_TOPIC:
             known = self.learner.report() if self.learner else {"problem": NO_LEARNING}
             yield LABELS_TOPIC, orjson.dumps(known), 1
@@ -58,10 +58,10 @@ class DeviceLearning(Part):
         if message.topic != TEACH_TOPIC:
             return
         if self._requests is None:
-            self._home.here.publish_local(TAUGHT_TOPIC, {"problem": NO_LEARNING})
+            self._context.here.publish_local(TAUGHT_TOPIC, {"problem": NO_LEARNING})
         else:
             self._requests.take(message.payload)
 
     def _on_lesson(self, *_: object) -> None:
         if self.learner is not None:
-            self.learner.look()
+            self.learner.wake()

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.inference.learning.label_space import Vector
 
-__all__ = ["SECONDS_MAX", "RecentInputs", "Seen"]
+__all__ = ["SECONDS_MAX", "RecentInput", "RecentInputs"]
 
 SECONDS_MAX: Final = 60.0
 """Maximum age of a buffered input. People do not remember the exact timing of older events."""
@@ -24,7 +24,7 @@ LESSON_BYTES_MAX: Final = 4 * 1024 * 1024
 """Maximum size of one lesson, so that eight lessons with large images can be stored."""
 
 
-class Seen(NamedTuple):
+class RecentInput(NamedTuple):
     """A buffered model input, with its label vector."""
 
     at_ns: int
@@ -38,13 +38,13 @@ class RecentInputs:
     """The inputs of the last seconds."""
 
     def __init__(self) -> None:
-        self._inputs: deque[Seen] = deque()
+        self._inputs: deque[RecentInput] = deque()
         self._size_bytes = 0
 
     def add(self, at_ns: int, given: Any, vector: Vector) -> None:
         """Add an input, and evict the oldest inputs that exceed the age or size limit."""
         arrays = given.values() if isinstance(given, dict) else (given,)
-        entry = Seen(at_ns, given, vector, sum(np.asarray(each).nbytes for each in arrays))
+        entry = RecentInput(at_ns, given, vector, sum(np.asarray(each).nbytes for each in arrays))
         self._inputs.append(entry)
         self._size_bytes += entry.size_bytes
         oldest_ns = at_ns - round(SECONDS_MAX * 1e9)
@@ -58,7 +58,7 @@ class RecentInputs:
         self._inputs.clear()
         self._size_bytes = 0
 
-    def since(self, at_ns: int) -> Sequence[Seen]:
+    def since(self, at_ns: int) -> Sequence[RecentInput]:
         """Return the inputs since `at_ns`, evenly subsampled if there are too many for one lesson."""
         entries = [entry for entry in self._inputs if entry.at_ns >= at_ns]
         if not entries:

@@ -15,7 +15,7 @@ from msgspec import Meta
 
 from flockmq_agent.contract.errors import NotTaught
 from flockmq_agent.contract.local_topics import TAUGHT_TOPIC
-from flockmq_agent.inference.learning.learner import SECONDS, Taught
+from flockmq_agent.inference.learning.learner import SECONDS, TeachingResult
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice
@@ -94,7 +94,7 @@ class TeachingRequests:
         else:
             self._answer(TeachingAnswer(id=request.id, label=done.label, examples=done.examples))
 
-    async def _do(self, request: TeachingRequest) -> Taught:
+    async def _do(self, request: TeachingRequest) -> TeachingResult:
         if request.forget:
             return await self._learner.forget(request.label)
         return await self._learner.teach(request.label, request.seconds, request.by)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 
-from flockmq_agent.inference.learning.label_names import key_of
+from flockmq_agent.inference.learning.label_names import label_key
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.inference.learning.label_space import Vector
 
-__all__ = ["MAKER", "OWN", "OWN_VOTES", "Nearest", "Votes", "weighted_median"]
+__all__ = ["MAKER", "OWN", "OWN_VOTES", "LabelVotes", "NearestLabel", "weighted_median"]
 
 MAKER: Final = "/maker"
 OWN: Final = "/own"
@@ -34,14 +34,14 @@ OWN_VOTES: Final = 4.0
 lessons are better than those of all other devices."""
 
 
-class Nearest(NamedTuple):
+class NearestLabel(NamedTuple):
     """The label whose mean is nearest."""
 
     label: str
     distance: float
 
 
-class Votes:
+class LabelVotes:
     """The teachers' votes on the labels of one model, and the nearest-mean classifier that results from them."""
 
     def __init__(self) -> None:
@@ -64,13 +64,13 @@ class Votes:
     def teach(self, teacher: str, means: Mapping[str, Vector]) -> None:
         """Replace all label means of one teacher."""
         before = self._taught.pop(teacher, {})
-        now = {key_of(name): mean for name, mean in means.items()}
+        now = {label_key(name): mean for name, mean in means.items()}
         if now:
             self._taught[teacher] = now
         for key in before:
             self._spellings[key].pop(teacher, None)
         for name in means:
-            self._spellings.setdefault(key_of(name), {})[teacher] = name
+            self._spellings.setdefault(label_key(name), {})[teacher] = name
         # Recompute all of the teacher's labels, since their weights depend on how many labels it teaches.
         self._changed |= before.keys() | now.keys()
         others = self._taught.keys() - {MAKER, OWN}
@@ -101,7 +101,7 @@ class Votes:
             self._is_current = True
         return False
 
-    def nearest(self, vector: Vector, *, now: bool = False) -> Nearest | None:
+    def nearest(self, vector: Vector, *, now: bool = False) -> NearestLabel | None:
         """Return the label whose mean is nearest to a vector; None if there are no labels.
 
         Args:
@@ -113,7 +113,7 @@ class Votes:
         if not self._names:
             return None
         best = int(np.argmin(self._squares - 2 * (self._rows @ vector)))
-        return Nearest(self._names[best], float(np.linalg.norm(self._rows[best] - vector)))
+        return NearestLabel(self._names[best], float(np.linalg.norm(self._rows[best] - vector)))
 
     def _aggregate(self, key: str) -> None:
         found = [(who, taught[key]) for who, taught in self._taught.items() if key in taught]

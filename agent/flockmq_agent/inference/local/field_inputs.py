@@ -27,15 +27,20 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.inference.engine.results import InputRefused
-from flockmq_agent.inference.engine.tensors.named_arrays import checked, flat, renamed, wrong_names
+from flockmq_agent.inference.engine.tensors.named_arrays import (
+    coerce_value,
+    describe_name_mismatch,
+    flatten_value,
+    match_keras_name,
+)
 from flockmq_agent.inference.local.windows import (
     VALUES_MAX,
     LastReadings,
-    SpacedReadings,
+    ResampledReadings,
     Window,
-    message_of,
+    topic_suffix_of,
 )
-from flockmq_agent.world.values.paths import PathInvalid, ValuePath, near, parse_path
+from flockmq_agent.world.values.paths import ValuePath, ValuePathError, parse_path, similar_paths
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -58,7 +63,7 @@ DEVICE: Final = "{device}"
 """Placeholder for this device's id in a constant string."""
 
 
-class Newest(NamedTuple):
+class LatestValue(NamedTuple):
     """Input source that yields the latest value at a path."""
 
     path: ValuePath
@@ -66,7 +71,7 @@ class Newest(NamedTuple):
     """Strings that replace false and true; empty to keep the booleans."""
 
 
-Part: TypeAlias = Newest | Window | float | str
+InputSource: TypeAlias = LatestValue | Window | float | str
 """A source of values for one input: the latest value at a path, a window of readings, or a constant."""
 
 
@@ -79,7 +84,7 @@ class ValueFields:
 
     horizon_s = 0.0
 
-    def __init__(self, inputs: Mapping[str, Sequence[Part]]) -> None:
+    def __init__(self, inputs: Mapping[str, Sequence[InputSource]]) -> None:
         self._inputs = inputs
         self.paths = tuple(dict.fromkeys(_paths(inputs)))
         self._world: Snapshot | None = None
@@ -105,8 +110,8 @@ class ValueFields:
         if tensors is self._fitted:
             return
         self._fitted = None
-        self._inputs = renamed(self._inputs, tensors)
-        wrong = wrong_names(self._inputs, tensors)
+        self._inputs = match_keras_name(self._inputs, tensors)
+        wrong = describe_name_mismatch(self._inputs, tensors)
         if wrong:
             raise InputRefused(wrong)
         self._tensors = {tensor.name: tensor for tensor in tensors}
@@ -137,7 +142,7 @@ class ValueFields:
         for name, parts in self._inputs.items():
             for path in _paths({name: parts}):
                 if next(path.find(world, now_ns), None) is None:
-                    others = ", ".join(islice(near(path, world), NEAR_MAX))
+                    others = ", ".join(islice(similar_paths(path, world), NEAR_MAX))
                     return (
                         f"inputs.{name}: there is no value at {path}; publish one, or correct the path"
                         + (f", since there is {others}" if others else "")
@@ -148,21 +153,21 @@ class ValueFields:
         """Return the age of the oldest value that the last call of `inputs` used."""
         return self._oldest_ns
 
-    def _values(self, name: str, part: Part, now_ns: int, *, alone: bool = False) -> Any:
+    def _values(self, name: str, part: InputSource, now_ns: int, *, alone: bool = False) -> Any:
         """Return the values of one input source. Raises InputRefused."""
         if isinstance(part, Window):
             values = part.values(self._tensors.get(name), alone=alone)
             self._note_age(f"a reading in the window of {part.paths[0]}", part.age_ns(now_ns))
             return values
-        if not isinstance(part, Newest):
+        if not isinstance(part, LatestValue):
             return [part]
         path = part.path
         found = None if self._world is None else next(path.find(self._world, now_ns), None)
         setting, is_text = f"inputs.{name}", name in self._texts
-        values = flat(setting, path, None if found is None else found.value, part.names)
+        values = flatten_value(setting, path, None if found is None else found.value, part.names)
         if found is not None:
             self._note_age(str(path), found.age_ns or 0)
-        return [checked(setting, path, value, is_text=is_text) for value in values]
+        return [coerce_value(setting, path, value, is_text=is_text) for value in values]
 
     def _note_age(self, name: str, age_ns: int) -> None:
         if age_ns > self._oldest_ns:
@@ -172,11 +177,13 @@ class ValueFields:
 class WindowFields(ValueFields):
     """Features with sliding windows, which must see every message and not only the latest values."""
 
-    def __init__(self, inputs: Mapping[str, Sequence[Part]]) -> None:
+    def __init__(self, inputs: Mapping[str, Sequence[InputSource]]) -> None:
         super().__init__(inputs)
         parts = [part for parts in inputs.values() for part in parts]
         self._windows = [part for part in parts if isinstance(part, Window)]
-        self._newest = {message_of(part.path) for part in parts if isinstance(part, Newest)}
+        self._newest = {
+            topic_suffix_of(part.path) for part in parts if isinstance(part, LatestValue)
+        }
         """Topics, without the site prefix, of which only the latest value is used."""
 
     def hear(self, messages: Sequence[Delivered], world: Snapshot) -> bool:
@@ -191,13 +198,13 @@ class WindowFields(ValueFields):
         return runs or any(sampled)
 
 
-def _paths(inputs: Mapping[str, Sequence[Part]]) -> Iterator[ValuePath]:
+def _paths(inputs: Mapping[str, Sequence[InputSource]]) -> Iterator[ValuePath]:
     """Yield the paths of all values."""
     for parts in inputs.values():
         for part in parts:
             if isinstance(part, Window):
                 yield from part.paths
-            elif isinstance(part, Newest):
+            elif isinstance(part, LatestValue):
                 yield part.path
 
 
@@ -235,7 +242,7 @@ def _is_window(part: object) -> bool:
     return isinstance(part, dict) and "last" in part
 
 
-def _read_parts(name: str, parts: list[Any], device: str, values_max: int) -> list[Part]:
+def _read_parts(name: str, parts: list[Any], device: str, values_max: int) -> list[InputSource]:
     """Parse the sources of one input. Raises ConfigError."""
     setting = f"[model]: inputs.{name}"
     known = all(isinstance(part, str | dict) for part in parts)
@@ -245,7 +252,7 @@ def _read_parts(name: str, parts: list[Any], device: str, values_max: int) -> li
             f"or {name} = {{ value = 21.5 }}"
         )
     return [
-        Newest(_read_path(setting, part))
+        LatestValue(_read_path(setting, part))
         if isinstance(part, str)
         else _read_table(name, part, device, values_max)
         for part in parts
@@ -256,7 +263,7 @@ def _read_path(setting: str, text: str) -> ValuePath:
     """Parse a path that must select a single value. Raises ConfigError."""
     try:
         path = parse_path(text)
-    except PathInvalid as error:
+    except ValuePathError as error:
         raise ConfigError(f"{setting}: {error}") from None
     if "+" in {path.device, path.name}:
         raise ConfigError(
@@ -265,7 +272,7 @@ def _read_path(setting: str, text: str) -> ValuePath:
     return path
 
 
-def _read_table(name: str, table: dict[str, Any], device: str, values_max: int) -> Part:
+def _read_table(name: str, table: dict[str, Any], device: str, values_max: int) -> InputSource:
     """Parse an input source that is written as a TOML table. Raises ConfigError."""
     setting = f"[model]: inputs.{name}"
     if _is_window(table):
@@ -279,7 +286,7 @@ def _read_table(name: str, table: dict[str, Any], device: str, values_max: int) 
                 f"{setting}: add last, the number of readings, or on and off, the names of true and false, as in "
                 f"{NAMES_EXAMPLE}"
             )
-        return Newest(_read_path(setting, table["of"]), names)
+        return LatestValue(_read_path(setting, table["of"]), names)
     _check_keys(setting, table, "value")
     value = table["value"]
     if isinstance(value, str):
@@ -322,7 +329,7 @@ def _read_window(shown: str, setting: str, table: dict[str, Any], values_max: in
             f"{setting}: last is {last!r:.40}; write how many readings the model takes, from 1 to {most}"
         )
     if every_s is None:
-        if len({message_of(path) for path in read}) > 1:
+        if len({topic_suffix_of(path) for path in read}) > 1:
             raise ConfigError(
                 f"{setting}: {read[0]} and the others come in different messages; add every_s, the seconds between two "
                 "rows, such as every_s = 1"
@@ -337,4 +344,4 @@ def _read_window(shown: str, setting: str, table: dict[str, Any], values_max: in
         raise ConfigError(
             f"{setting}: every_s is {every_s!r:.40}; write seconds from 0.001 to {STEP_S_MAX}, or leave it out"
         )
-    return SpacedReadings(shown, read, int(last), values_max, names, every_ns=int(every_s * 1e9))
+    return ResampledReadings(shown, read, int(last), values_max, names, every_ns=int(every_s * 1e9))

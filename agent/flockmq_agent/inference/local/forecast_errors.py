@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.core.interfaces.features import Judge
-from flockmq_agent.inference.engine.tensors.recorded_inputs import copy_of, fill_again
+from flockmq_agent.inference.engine.tensors.recorded_inputs import copy_input, restore_input
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -69,12 +69,12 @@ class VersionErrors:
         self._next: _ShadowInput | None = None
         self._arrived = asyncio.Event()
 
-    def keep_input(self, given: Any) -> None:
+    def save_input(self, given: Any) -> None:
         """Save a copy of the next input, if the previous version must also run on it."""
         if self._follower.compared is None:
             self._given = None
         else:
-            self._given = copy_of(given)
+            self._given = copy_input(given)
 
     def add_forecast(
         self,
@@ -143,7 +143,7 @@ class VersionErrors:
                     continue  # another version was published
                 infer: Any = client.infer_named if self._by_name else client.infer_filled
                 try:
-                    _, result = await infer(partial(fill_again, pending.given))
+                    _, result = await infer(partial(restore_input, pending.given))
                 except InferenceError:
                     continue  # shadow results are only compared, so a failure is harmless
                 self._add(version, pending.at_s, pending.now, result.output.ravel().tolist())

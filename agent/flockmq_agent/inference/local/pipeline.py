@@ -30,7 +30,7 @@ from flockmq_agent.core.interfaces.features import (
     UsesOtherSites,
 )
 from flockmq_agent.core.interfaces.sensor import Observation
-from flockmq_agent.core.parts.base import Decided, Judged
+from flockmq_agent.core.parts.base import DecisionEvent, ForecastScoredEvent
 from flockmq_agent.core.reports.fields import ModelState, WorkerStatus
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits, LoopLimits
@@ -40,7 +40,7 @@ from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY, EdgeTpu
 from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs, arrays_of
 from flockmq_agent.inference.engine.tensors.outputs import named_outputs, published_outputs
 from flockmq_agent.inference.local.forecast_errors import VersionErrors
-from flockmq_agent.inference.loop import ByName, Decision, Filled, InferenceLoop
+from flockmq_agent.inference.loop import Decision, InferenceLoop, InputAge, NamedInputAdapter
 from flockmq_agent.world.outcomes import Outcome
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.completion import run_to_completion
@@ -54,13 +54,13 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.models import LearnConfig, ModelConfig
     from flockmq_agent.core.config.tables.offload import AskConfig
     from flockmq_agent.core.interfaces.backend import FloatArray, TensorInfo
-    from flockmq_agent.core.parts.base import Batch
+    from flockmq_agent.core.parts.base import BatchEvent
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.learning.learner import Learner
     from flockmq_agent.inference.models.manager import DeviceModels
-    from flockmq_agent.inference.offload.client import SharedClient
-    from flockmq_agent.inference.offload.service import SharedInference
+    from flockmq_agent.inference.offload.client import OffloadingClient
+    from flockmq_agent.inference.offload.service import OffloadManager
     from flockmq_agent.world.reducer import World
     from flockmq_agent.world.values.paths import ValuePath
 
@@ -199,17 +199,17 @@ class OwnModel:
         )
         return self.learner
 
-    def ask_others(self, shared: SharedInference, ask: AskConfig) -> None:
+    def enable_offloading(self, shared: OffloadManager, ask: AskConfig) -> None:
         """Route this model's inferences through the offloading plan that `[ask]` selects."""
         client = shared.client(ask, self._client, self._describe, self._features)
         self._loop = self._make_loop(client)
 
     def _make_loop(
-        self, client: FailoverClient | SharedClient
+        self, client: FailoverClient | OffloadingClient
     ) -> InferenceLoop[_AcceptedObservation]:
         if self._by_name is None:
             return InferenceLoop(client, self._fill, self._on_decision, limits=self._limits)
-        named = ByName(client)
+        named = NamedInputAdapter(client)
         return InferenceLoop(named, self._fill_named, self._on_decision, limits=self._limits)
 
     async def run(self) -> None:
@@ -255,7 +255,7 @@ class OwnModel:
         """Stop the worker; cancel `run` first."""
         await self._client.stop()
 
-    def hear(self, batch: Batch) -> None:
+    def hear(self, batch: BatchEvent) -> None:
         """Run the model if one of the values at `paths` is in a batch that the world has applied."""
         messages = [
             message
@@ -298,7 +298,7 @@ class OwnModel:
         if outcome is not None:
             judged = self._judge.came(_second(observation), outcome)
             if judged is not None:
-                self._tell(Judged(*judged))
+                self._tell(ForecastScoredEvent(*judged))
             if self._errors is not None:
                 self._errors.came(_second(observation), outcome)
         if self._client.in_use is not None:
@@ -415,7 +415,7 @@ class OwnModel:
             self._fitting_features.fit(tensors)
         return self._by_name.inputs()
 
-    def _fill_named(self, noted: _AcceptedObservation, into: NamedInputs) -> Filled:
+    def _fill_named(self, noted: _AcceptedObservation, into: NamedInputs) -> InputAge:
         try:
             if self.paths:
                 self._features.note(noted.observation, self._world.snapshot())
@@ -427,9 +427,9 @@ class OwnModel:
         except Exception as error:
             raise InputRefused(reason_of(error)) from error
         oldest = self._fitting_features.oldest if self._fitting_features is not None else ""
-        return Filled(noted.observation.captured_ns, age_ns, oldest)
+        return InputAge(noted.observation.captured_ns, age_ns, oldest)
 
-    def _fill(self, noted: _AcceptedObservation, into: FloatArray) -> Filled:
+    def _fill(self, noted: _AcceptedObservation, into: FloatArray) -> InputAge:
         info = self._client.in_use
         if info is not None and info.takes_text:
             raise InputRefused(NEEDS_NAMES)
@@ -439,14 +439,14 @@ class OwnModel:
         except Exception as error:
             raise InputRefused(reason_of(error)) from error
         self._keep_input(into)
-        return Filled(noted.observation.captured_ns, age_ns)
+        return InputAge(noted.observation.captured_ns, age_ns)
 
     def _keep_input(self, given: Any) -> None:
         for each in (self._errors, self.learner):
             if each is not None:
-                each.keep_input(given)
+                each.save_input(given)
 
-    def _describe(self, filled: tuple[_AcceptedObservation, Filled]) -> InputOrigin:
+    def _describe(self, filled: tuple[_AcceptedObservation, InputAge]) -> InputOrigin:
         noted, ages = filled
         second, horizon_s = _second(noted.observation), self._features.horizon_s
         return InputOrigin(ages.captured_ns, ages.state_age_ns, second, horizon_s)
@@ -457,7 +457,7 @@ class OwnModel:
         tick_s = _second(observation)
         if outcome is not None:
             self._add_forecast(decision, outcome)
-        self._tell(Decided(decision.latency_ns))
+        self._tell(DecisionEvent(decision.latency_ns))
         label = self.learner.recognise(decision) if self.learner is not None else ""
         version = self.follower.version_of(decision.model.sha256)
         if version is None:
@@ -465,7 +465,7 @@ class OwnModel:
         provenance = decision.provenance
         if provenance is not None and provenance.published:
             return
-        may_tell = self.learner is None or self.learner.may_tell(label)
+        may_publish = self.learner is None or self.learner.may_publish(label)
         outputs, left_out = named_outputs(decision.outputs, decision.model.outputs)
         if left_out != self._left_out:
             self._left_out = left_out
@@ -488,9 +488,9 @@ class OwnModel:
             else "",
             kind=provenance.kind if provenance is not None else "full",
             outputs=outputs,
-            label=label if may_tell else "",
+            label=label if may_publish else "",
         )
-        if label and not may_tell:
+        if label and not may_publish:
             self._world.own_labels[self._name] = message.at_ms, label
         self._here.publish(self._results_topic, message)
 

@@ -18,7 +18,7 @@ import numpy as np
 
 from flockmq_agent.contract.messages import PayloadInvalid, read_fields
 from flockmq_agent.inference.engine.results import InputIncomplete, InputRefused
-from flockmq_agent.inference.engine.tensors.named_arrays import checked, flat
+from flockmq_agent.inference.engine.tensors.named_arrays import coerce_value, flatten_value
 from flockmq_agent.world.values.paths import value_at
 
 if TYPE_CHECKING:
@@ -31,10 +31,10 @@ if TYPE_CHECKING:
 __all__ = [
     "VALUES_MAX",
     "LastReadings",
-    "SpacedReadings",
+    "ResampledReadings",
     "Window",
-    "arranged",
-    "message_of",
+    "reshape_window",
+    "topic_suffix_of",
 ]
 
 VALUES_MAX: Final = 65_536
@@ -76,7 +76,7 @@ class Window:
         self._setting = setting
         self._values_max = values_max
         self._names = names
-        self._topic = message_of(paths[0])
+        self._topic = topic_suffix_of(paths[0])
         """Topic, without the site prefix, that carries all values. Only used without resampling."""
         self._rows: deque[_Row] = deque(maxlen=last)
         self._problem = ""
@@ -113,7 +113,7 @@ class Window:
         if (
             tensor is not None and alone
         ):  # check the shape first: waiting would not fix a wrong `last`
-            arranged(self._setting, np.empty((self.last, width), bool), tensor)
+            reshape_window(self._setting, np.empty((self.last, width), bool), tensor)
         if len(self._rows) < self.last:
             raise InputIncomplete(
                 f"{self._setting}: {len(self._rows)} of {self.last} readings are there; the model waits for the others"
@@ -124,7 +124,9 @@ class Window:
             self._coerce(is_text=is_text)
             rows = np.array([row.values for row in self._rows], object if is_text else None)
         return (
-            arranged(self._setting, rows, tensor) if tensor is not None and alone else rows.ravel()
+            reshape_window(self._setting, rows, tensor)
+            if tensor is not None and alone
+            else rows.ravel()
         )
 
     def age_ns(self, now_ns: int) -> int:
@@ -139,7 +141,7 @@ class Window:
             paths = self.paths if len(row.values) == len(self.paths) else repeat(self.paths[0])
             try:
                 values = tuple(
-                    checked(self._setting, path, value, is_text=is_text)
+                    coerce_value(self._setting, path, value, is_text=is_text)
                     for path, value in zip(paths, row.values, strict=False)
                 )
                 valid.append(row._replace(values=values))
@@ -167,7 +169,7 @@ class Window:
         """Return the values of a row. Raises InputRefused."""
         row: list[Any] = []
         for path, value in zip(self.paths, found, strict=True):
-            for each in flat(self._setting, path, value, self._names):
+            for each in flatten_value(self._setting, path, value, self._names):
                 if isinstance(each, str) and len(each) > TEXT_CHARACTERS_MAX:
                     raise InputRefused(
                         f"{self._setting}: {path} is a text of {len(each)} characters, and a window takes "
@@ -199,7 +201,7 @@ class LastReadings(Window):
         return True
 
 
-class SpacedReadings(Window):
+class ResampledReadings(Window):
     """Window with the latest values at fixed time steps, for sensors that may report at different rates.
 
     Args:
@@ -268,12 +270,12 @@ class SpacedReadings(Window):
         self._add(self._held, max([0, *ages]), at_ns)
 
 
-def message_of(path: ValuePath) -> str:
+def topic_suffix_of(path: ValuePath) -> str:
     """Return the topic that carries a path's value, without the site prefix."""
     return path.topic_filter("+").removeprefix(TOPICS)
 
 
-def arranged(setting: str, rows: Array, tensor: TensorInfo) -> Array:
+def reshape_window(setting: str, rows: Array, tensor: TensorInfo) -> Array:
     """Reshape a window to the model's input: time-major, channel-major, flat, or one batch row per reading.
 
     Raises:

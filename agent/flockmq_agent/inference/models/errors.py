@@ -18,13 +18,13 @@ from __future__ import annotations
 from typing import ClassVar
 
 __all__ = [
-    "ContentDamaged",
-    "ContentMissing",
-    "DeltaRefused",
+    "ContentDamagedError",
+    "ContentMissingError",
+    "ContentStoreFullError",
+    "ContentTooLargeError",
+    "DeltaRefusedError",
     "DiskFailed",
-    "RetryLater",
-    "StoreFull",
-    "TooLarge",
+    "RetryLaterError",
     "TransferError",
 ]
 
@@ -35,7 +35,7 @@ class TransferError(Exception):
     reason: ClassVar[str] = "transfer"
 
 
-class RetryLater(Exception):
+class RetryLaterError(Exception):
     """A step must be retried.
 
     Args:
@@ -47,13 +47,13 @@ class RetryLater(Exception):
         self.pause_s = pause_s
 
 
-class TooLarge(TransferError):
+class ContentTooLargeError(TransferError):
     """The content is larger than this device can store."""
 
     reason = "too-large"
 
 
-class StoreFull(TransferError):
+class ContentStoreFullError(TransferError):
     """The protected files leave too little space in the store."""
 
     reason = "store-full"
@@ -65,19 +65,19 @@ class DiskFailed(TransferError):
     reason = "disk"
 
 
-class ContentMissing(TransferError):
+class ContentMissingError(TransferError):
     """The content is not in the store."""
 
     reason = "missing"
 
 
-class ContentDamaged(TransferError):
+class ContentDamagedError(TransferError):
     """The bytes do not match their digest."""
 
     reason = "digest"
 
 
-class DeltaRefused(TransferError):
+class DeltaRefusedError(TransferError):
     """A delta cannot be applied."""
 
     reason = "delta"

@@ -14,20 +14,20 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_agent.contract.payloads.problem import NOTE
-from flockmq_agent.core.parts.base import ModelRuns
-from flockmq_agent.core.problems.finding import Found
+from flockmq_agent.core.parts.base import ModelActiveEvent
+from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.models.content import sha256_of
-from flockmq_agent.inference.models.manifest import ManifestInvalid, read_manifest, status_name
+from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest, status_name
 from flockmq_agent.inference.models.packages.library import ModelLibrary
-from flockmq_agent.inference.models.rollout.acceptance import ManifestRefused
+from flockmq_agent.inference.models.rollout.acceptance import ManifestRefusedError
 from flockmq_agent.inference.models.rollout.canaries.selection import BAD, RUNNING
 from flockmq_agent.inference.models.rollout.follower import ModelFollower
 from flockmq_agent.inference.models.rollout.follower_context import FleetStatus, FollowerContext
 from flockmq_agent.inference.models.rollout.upload_receiver import UploadReceiver
 from flockmq_agent.inference.models.transfer.transfers import Transfers
-from flockmq_broker.security.authority.expiry import Life
+from flockmq_broker.security.authority.expiry import ValidityPeriod
 from flockmq_broker.security.signing.model_envelope import (
-    SignatureInvalid,
+    ManifestSignatureError,
     manifest_in,
     read_envelope,
 )
@@ -42,12 +42,15 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.failover_client import FailoverClient
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.models.packages.package_folder import PackageFolder
-    from flockmq_agent.inference.models.rollout.acceptance import Acceptance, AcceptedManifest
+    from flockmq_agent.inference.models.rollout.acceptance import (
+        AcceptedManifest,
+        ManifestValidator,
+    )
     from flockmq_agent.inference.models.transfer.content_store import ContentStore
     from flockmq_agent.world.reducer import World
     from flockmq_broker.services.rpc.calls import Calls
 
-    Accepts = Callable[[str, str], Acceptance]
+    Accepts = Callable[[str, str], ManifestValidator]
 
 __all__ = ["DeviceModels", "find_holders"]
 
@@ -76,7 +79,7 @@ def find_holders(
         return running
     versions = set()
     for payload in published:
-        with contextlib.suppress(SignatureInvalid, ManifestInvalid):
+        with contextlib.suppress(ManifestSignatureError, InvalidManifestError):
             data = manifest_in(read_envelope(payload))
             if any(content.sha256 == sha256 for content in read_manifest(data).contents):
                 versions.add(sha256_of(data))
@@ -128,7 +131,7 @@ class DeviceModels:
         """The followers, by the topic of their manifest."""
         self.status_names: set[str] = set()
         """The names on `model-status/` of the models and stages that this device tracks."""
-        self._checks: dict[str, Acceptance] = {}
+        self._checks: dict[str, ManifestValidator] = {}
         """By model: the validator for uploads."""
         self._protected: dict[str, tuple[str, ...]] = {}
         """By name on `model-status/`: the protected files of all models and stages except the model of `[model]`."""
@@ -186,7 +189,7 @@ class DeviceModels:
             for follower in followers:
                 follower.on_manifest(payload)
 
-    def expiring(self) -> Iterator[Found]:
+    def expiring(self) -> Iterator[ProblemFinding]:
         """Yield a problem for each running version that expires soon.
 
         A new device, or one that has lost its disk, would then refuse that version.
@@ -197,9 +200,9 @@ class DeviceModels:
             if active is None or active.payload != self._here.node.retained_value(topic):
                 continue
             manifest = active.manifest
-            life = Life(manifest.made_ms, manifest.expires_ms)
+            life = ValidityPeriod(manifest.made_ms, manifest.expires_ms)
             if life.expires_soon(now_ms):
-                yield Found(
+                yield ProblemFinding(
                     "signed", f"version {manifest.version} of {manifest.name} {life.left(now_ms)}",
                     "devices that run it go on, but others then refuse it",
                     "run `flockmq model publish` with its package again", NOTE, about=topic,
@@ -216,11 +219,11 @@ class DeviceModels:
         Raises:
             ManifestRefusedError: This device tracks no such model, or would not accept the manifest.
         """
-        refused = ManifestRefused("another model's", "this device follows no model")
+        refused = ManifestRefusedError("another model's", "this device follows no model")
         for check in self._checks.values():
             try:
                 return check.check_manifest(payload)
-            except ManifestRefused as error:
+            except ManifestRefusedError as error:
                 if refused.reason == "another model's":
                     refused = error
         raise refused
@@ -257,5 +260,5 @@ class DeviceModels:
         )
         is_published = self._here.publish(topic, status)
         if status.state in RUNNING:
-            self._tell(ModelRuns(status.name, status.version, status.sha256))
+            self._tell(ModelActiveEvent(status.name, status.version, status.sha256))
         return not is_published

@@ -50,12 +50,12 @@ __all__ = [
     "Delta",
     "Detection",
     "Draft",
+    "InvalidManifestError",
     "Manifest",
-    "ManifestInvalid",
-    "Needs",
-    "Rollout",
+    "RolloutPolicy",
     "Sample",
     "Stage",
+    "StageRequirements",
     "Tensor",
     "TensorForm",
     "Tensors",
@@ -106,7 +106,7 @@ NOT_SHARED: Final = "devices share only models with one input and one output of 
 """The reason why a model that is not plain cannot be offloaded to other devices."""
 
 
-class ManifestInvalid(ValueError):
+class InvalidManifestError(ValueError):
     """The bytes are not a valid manifest. The message is one line with the reason."""
 
 
@@ -192,7 +192,7 @@ class Sample(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-class Rollout(msgspec.Struct, frozen=True, kw_only=True):
+class RolloutPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """How a version is rolled out."""
 
     canary_share: Share = 0.0
@@ -224,7 +224,7 @@ class Delta(msgspec.Struct, frozen=True, kw_only=True):
     content: Content
 
 
-class Needs(msgspec.Struct, frozen=True, kw_only=True):
+class StageRequirements(msgspec.Struct, frozen=True, kw_only=True):
     """The requirements that a device must meet to run a stage."""
 
     accelerator: Literal["", "edgetpu", "gpu"] = ""
@@ -243,7 +243,7 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
     variants: Annotated[tuple[Variant, ...], Meta(min_length=1, max_length=3)]
     """At most one variant of each kind."""
     sample: Sample
-    needs: Needs = Needs()
+    needs: StageRequirements = StageRequirements()
 
     def __post_init__(self) -> None:
         """Refuse contradictions."""
@@ -287,7 +287,7 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     variants: Annotated[tuple[Variant, ...], Meta(min_length=1, max_length=3)]
     """At most one variant of each kind."""
     sample: Sample
-    rollout: Rollout = Rollout()
+    rollout: RolloutPolicy = RolloutPolicy()
     deltas: Annotated[tuple[Delta, ...], Meta(max_length=DELTAS_MAX)] = ()
     stages: Annotated[tuple[Stage, ...], Meta(max_length=STAGES_MAX)] = ()
     """The stages in execution order; empty if the model was not cut."""
@@ -324,7 +324,7 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def labels(self) -> Content | None:
-        """The file of labels (`flockmq_agent/inference/learning/label_space.py`), if the model's outputs are features."""
+        """The file of labels (`learning/label_space.py`), if the model's outputs are features."""
         return None if isinstance(self.labels_file, msgspec.UnsetType) else self.labels_file
 
     @property
@@ -395,12 +395,12 @@ def manifest_of_stage(manifest: AnyDraft, stage: Stage) -> AnyDraft:
     )
 
 
-def needs_of(manifest: Manifest) -> Needs:
+def needs_of(manifest: Manifest) -> StageRequirements:
     """Return the requirements of a manifest. Only the manifest of a stage has any."""
     for stage in manifest.stages:
         if stage.variants == manifest.variants:
             return stage.needs
-    return Needs()
+    return StageRequirements()
 
 
 def manifest_from_draft(
@@ -481,12 +481,12 @@ def read_manifest(data: bytes) -> Manifest:
         InvalidManifestError: The bytes are not a valid manifest.
     """
     if len(data) > MANIFEST_BYTES_MAX:
-        raise ManifestInvalid(f"{len(data)} bytes; the limit is {MANIFEST_BYTES_MAX}")
+        raise InvalidManifestError(f"{len(data)} bytes; the limit is {MANIFEST_BYTES_MAX}")
     try:
         data.decode()  # msgspec does not check the text of fields that it skips
         return _read(data)
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
-        raise ManifestInvalid(one_line(error)[:200]) from None
+        raise InvalidManifestError(one_line(error)[:200]) from None
 
 
 def encode_manifest(manifest: Manifest) -> bytes:

@@ -11,9 +11,9 @@ import numpy as np
 from flockmq_agent.core.interfaces.backend import is_finite
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs, arrays_of
-from flockmq_agent.inference.offload.scheduling.latency_estimate import UsualTime
-from flockmq_agent.inference.offload.strategies.query import Question
-from flockmq_agent.inference.offload.wire.messages import Purpose
+from flockmq_agent.inference.offload.scheduling.latency_estimate import LatencyEstimate
+from flockmq_agent.inference.offload.strategies.base import OffloadQuery
+from flockmq_agent.inference.offload.wire.messages import DelegatedDecision
 
 if TYPE_CHECKING:
     import asyncio
@@ -24,14 +24,14 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.failover_client import FailoverClient
     from flockmq_agent.inference.engine.results import InferenceResult
     from flockmq_agent.inference.models.manifest import Manifest
-    from flockmq_agent.inference.offload.strategies.query import Plan
+    from flockmq_agent.inference.offload.strategies.base import OffloadPlan
 
-__all__ = ["SharedClient"]
+__all__ = ["OffloadingClient"]
 
 M = TypeVar("M")
 
 
-class SharedClient:
+class OffloadingClient:
     """Answers inferences with an offloading plan, which combines remote workers and the device's own model.
 
     Args:
@@ -47,7 +47,7 @@ class SharedClient:
         self,
         own: FailoverClient,
         manifest: Callable[[], Manifest | None],
-        plan: Plan,
+        plan: OffloadPlan,
         deadline_ms: int,
         origin: Callable[[Any], InputOrigin],
         decide_at: str | None = None,
@@ -58,7 +58,7 @@ class SharedClient:
         self._deadline_s = deadline_ms / 1000
         self._origin = origin
         self._decide_at = decide_at
-        self._usual = UsualTime()
+        self._usual = LatencyEstimate()
         self._probe: asyncio.Future[InferenceResult] | None = None
         """The last probe: a run of the local model that only measures its current latency."""
 
@@ -79,14 +79,14 @@ class SharedClient:
         origin = self._origin(filled)
         purpose = None
         if self._decide_at is not None:
-            purpose = Purpose(
+            purpose = DelegatedDecision(
                 at=self._decide_at,
                 tick_s=origin.tick_s,
                 horizon_s=origin.horizon_s,
                 state_age_ms=origin.state_age_ns / 1e6,
             )
         now_s = time.monotonic()
-        query = Question(
+        query = OffloadQuery(
             manifest,
             info,
             values,

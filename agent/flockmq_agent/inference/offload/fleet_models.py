@@ -11,9 +11,9 @@ import numpy as np
 from flockmq_agent.contract.errors import NoAnswer
 from flockmq_agent.core.interfaces.backend import is_finite
 from flockmq_agent.inference.models.manifest import NOT_SHARED
-from flockmq_agent.inference.offload.runner import Job
-from flockmq_agent.inference.offload.serving.served_model import Refusal
-from flockmq_agent.inference.offload.wire.tensors import Form, Packed
+from flockmq_agent.inference.offload.runner import InferenceJob
+from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
+from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo
 
 if TYPE_CHECKING:
     import numpy.typing as npt
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.offload.published_models import PublishedModels
-    from flockmq_agent.inference.offload.runner import Runner
+    from flockmq_agent.inference.offload.runner import JobRunner
 
 __all__ = ["Answered", "SharedModels"]
 
@@ -47,7 +47,7 @@ class SharedModels:
         runner: Runs the jobs.
     """
 
-    def __init__(self, published: PublishedModels, runner: Runner) -> None:
+    def __init__(self, published: PublishedModels, runner: JobRunner) -> None:
         self._published = published
         self._runner = runner
         self._started_s = time.monotonic()
@@ -78,7 +78,7 @@ class SharedModels:
         if not manifest.plain:
             raise NoAnswer(f"{name} cannot be asked: {NOT_SHARED}")
         self.asked[name] = None
-        form = Form.of(manifest.inputs[0])
+        form = WireTensorInfo.of(manifest.inputs[0])
         try:
             given = np.asarray(values)
             with np.errstate(over="ignore"):
@@ -88,16 +88,16 @@ class SharedModels:
         if given.shape != form.shape:
             raise NoAnswer(f"{name} takes a tensor of shape {form.shape}, not {given.shape}")
         if form.dtype != "float32" and given.dtype == form.dtype:
-            packed = Packed(form, given.tobytes())
+            packed = PackedTensor(form, given.tobytes())
         else:
             if not is_finite(numbers):
                 raise NoAnswer(f"the input for {name} contains NaN or infinity")
-            packed = Packed(form, values=numbers)
-        job = Job(packed, due_s, time.monotonic(), model=name)
+            packed = PackedTensor(form, values=numbers)
+        job = InferenceJob(packed, due_s, time.monotonic(), model=name)
         try:
             result = await self._runner.run(job)
             output = result.values(manifest.outputs[0].shape)
-        except Refusal as refusal:
+        except JobRefusedError as refusal:
             raise NoAnswer(f"no answer from {name}: {refusal.reason}") from None
         return Answered(output, result.steps[-1].device)
 

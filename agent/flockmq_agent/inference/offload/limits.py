@@ -8,7 +8,7 @@ HEAD_BYTES_MAX: Final = 8 * 1024
 """Maximum size of the JSON header before a tensor. With eight stages and their timings it needs 1 KB."""
 
 # Selecting a remote worker
-HELPERS_MAX: Final = 256
+REMOTE_WORKERS_MAX: Final = 256
 """Maximum number of remote workers whose statistics are kept. A device uses only the few fastest."""
 REFRESH_S: Final = 0.5
 """Interval at which the offers of other devices are read. They are published every 5 s."""

@@ -20,8 +20,8 @@ import msgspec
 import numpy as np
 
 from flockmq_agent.core.privacy_noise import noise
-from flockmq_agent.inference.offload.serving.served_model import Refusal
-from flockmq_agent.inference.offload.wire.tensors import Packed
+from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
+from flockmq_agent.inference.offload.wire.tensors import PackedTensor
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.base.files.secret_file import write_file
 from flockmq_broker.base.logs import get_logger
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.config.tables.offload import PrivacyConfig
 
-__all__ = ["Budget", "Privacy"]
+__all__ = ["Privacy", "PrivacyBudget"]
 
 logger = get_logger(__name__)
 
@@ -49,7 +49,7 @@ class _Spent(msgspec.Struct):
     epsilon: float = 0.0
 
 
-class Budget:
+class PrivacyBudget:
     """The persistent daily privacy budget (epsilon) of a device.
 
     Args:
@@ -118,7 +118,7 @@ class Privacy:
         budget: The daily privacy budget.
     """
 
-    def __init__(self, config: PrivacyConfig, budget: Budget) -> None:
+    def __init__(self, config: PrivacyConfig, budget: PrivacyBudget) -> None:
         self._epsilon = config.epsilon
         self._scale = config.hides / config.epsilon
         self._problem = config.problem
@@ -137,7 +137,7 @@ class Privacy:
             return self.budget.unknown or SPENT
         return ""
 
-    async def protect(self, packed: Packed) -> Packed:
+    async def protect(self, packed: PackedTensor) -> PackedTensor:
         """Return a tensor with noise.
 
         Raises:
@@ -147,7 +147,7 @@ class Privacy:
         if why_not == FLOATS and not self._warned:
             self._warn(why_not)
         if why_not or not await self.budget.spend(self._epsilon):
-            raise Refusal("failed", why_not or self.budget.problem or SPENT)
+            raise JobRefusedError("failed", why_not or self.budget.problem or SPENT)
         # Use a thread, since an image of 300 x 300 pixels takes 60 ms.
         return await asyncio.to_thread(_with_noise, packed, self._scale)
 
@@ -156,12 +156,12 @@ class Privacy:
         logger.warning("nothing leaves this device for inference: %s", why_not)
 
 
-def _with_noise(packed: Packed, scale: float) -> Packed:
+def _with_noise(packed: PackedTensor, scale: float) -> PackedTensor:
     kind = np.dtype(packed.form.dtype)
     values = np.frombuffer(packed.data, kind)
     bounds = np.iinfo(kind)
     noisy = np.clip(values + noise(values.size, scale), bounds.min, bounds.max)
-    return Packed(packed.form, noisy.astype(kind).tobytes())
+    return PackedTensor(packed.form, noisy.astype(kind).tobytes())
 
 
 def _copy_of(path: Path) -> Path:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_agent.inference.models.manifest import ManifestInvalid, read_manifest
+from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest
 from flockmq_broker.security.signing.model_envelope import (
-    SignatureInvalid,
+    ManifestSignatureError,
     manifest_in,
     read_envelope,
 )
@@ -59,7 +59,7 @@ class PublishedModels:
         if known is None or known[0] != payload:
             try:
                 known = payload, read_manifest(manifest_in(read_envelope(payload)))
-            except (ManifestInvalid, SignatureInvalid):
+            except (InvalidManifestError, ManifestSignatureError):
                 return None
             self._manifests[name] = known
         return known[1]

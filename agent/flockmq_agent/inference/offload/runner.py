@@ -15,16 +15,21 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.messages import Inference
 from flockmq_agent.inference.engine.tensors.outputs import published_outputs
-from flockmq_agent.inference.offload.limits import HELPERS_MAX, REFRESH_S
-from flockmq_agent.inference.offload.serving.served_model import Refusal, ServedModel
+from flockmq_agent.inference.offload.limits import REFRESH_S, REMOTE_WORKERS_MAX
+from flockmq_agent.inference.offload.serving.served_model import JobRefusedError, ServedModel
 from flockmq_agent.inference.offload.wire.messages import (
     SERVICE,
-    Answer,
+    DelegatedDecision,
+    InferenceAnswer,
     InferenceRequest,
-    Purpose,
-    Step,
+    StageReport,
 )
-from flockmq_agent.inference.offload.wire.tensors import Packed, TensorInvalid, join, split
+from flockmq_agent.inference.offload.wire.tensors import (
+    InvalidTensorError,
+    PackedTensor,
+    join,
+    split,
+)
 from flockmq_broker.base.errors import CallError, CallFailed, CallTimeout, Refused
 from flockmq_broker.mesh.limits import UNICAST_LIFETIME_MAX_MS
 from flockmq_broker.topics import topic_names
@@ -35,12 +40,15 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.inference.offload.privacy import Privacy
-    from flockmq_agent.inference.offload.scheduling.remote_workers import Helper, Helpers
+    from flockmq_agent.inference.offload.scheduling.remote_workers import (
+        RemoteWorker,
+        RemoteWorkerSelector,
+    )
     from flockmq_agent.inference.offload.wire.messages import AnswerKind
     from flockmq_agent.world.reducer import World
     from flockmq_broker.services.rpc.calls import Calls, Request
 
-__all__ = ["Job", "Result", "Runner"]
+__all__ = ["InferenceJob", "JobResult", "JobRunner"]
 
 LATE_MS: Final = 20.0
 LATE_FACTOR: Final = 3.0
@@ -53,10 +61,10 @@ TRIES_MAX: Final = 3
 """Maximum number of workers that are tried for one stage. By then most deadlines have passed."""
 
 
-class Job(NamedTuple):
+class InferenceJob(NamedTuple):
     """An inference request, as seen by the device that currently handles it."""
 
-    packed: Packed
+    packed: PackedTensor
     due_s: float
     """When the answer is due, on the monotonic clock."""
     captured_s: float
@@ -72,7 +80,7 @@ class Job(NamedTuple):
     """The device that sent the job; empty for this device. Cached answers are reused only for the same caller."""
     here: int = 0
     """Number of upcoming stages that must run on this device."""
-    purpose: Purpose | None = None
+    purpose: DelegatedDecision | None = None
     output_shape: tuple[int, ...] | None = None
     """The shape of the answer, if `stages` fix it."""
 
@@ -82,11 +90,11 @@ class Job(NamedTuple):
         return self.stages[0] if self.stages else self.model
 
 
-class Result(NamedTuple):
+class JobResult(NamedTuple):
     """The result of a job: the output tensor, and a report on each stage."""
 
-    packed: Packed
-    steps: tuple[Step, ...]
+    packed: PackedTensor
+    steps: tuple[StageReport, ...]
     kind: AnswerKind
 
     def values(self, shape: tuple[int, ...] | None = None) -> FloatArray:
@@ -97,13 +105,13 @@ class Result(NamedTuple):
         """
         if shape not in {None, self.packed.form.shape}:
             shapes = f"{self.packed.form.shape}, not {shape}"
-            raise Refusal(
+            raise JobRefusedError(
                 "failed", f"{self.steps[-1].device} answered with a tensor of shape {shapes}"
             )
         return self.packed.values()
 
 
-class Runner:
+class JobRunner:
     """Runs this device's jobs, and serves the requests of other devices.
 
     Args:
@@ -120,7 +128,7 @@ class Runner:
         here: LocalDevice,
         calls: Calls,
         world: World,
-        selector: Helpers,
+        selector: RemoteWorkerSelector,
         served: Sequence[ServedModel],
         privacy: Privacy | None = None,
     ) -> None:
@@ -154,7 +162,9 @@ class Runner:
                 return each if own or not each.why_not else None
         return None
 
-    def ranked(self, wanted: str, size_bytes: int, without: Sequence[str] = ()) -> list[Helper]:
+    def ranked(
+        self, wanted: str, size_bytes: int, without: Sequence[str] = ()
+    ) -> list[RemoteWorker]:
         """Return the remote workers that offer an id or a name, lowest expected latency first."""
         now_s = time.monotonic()
         self._refresh(now_s)
@@ -162,13 +172,13 @@ class Runner:
             wanted, size_bytes, now_s, round_trips_ms=self._round_trips_ms, without=without
         )
 
-    async def run(self, job: Job) -> Result:
+    async def run(self, job: InferenceJob) -> JobResult:
         """Run all stages of a job, locally or remotely.
 
         Raises:
             JobRefusedError: No device produced an answer.
         """
-        steps: tuple[Step, ...] = ()
+        steps: tuple[StageReport, ...] = ()
         kind: AnswerKind = "full"
         while True:
             served = self.served(job.wanted, own=job.own)
@@ -180,12 +190,12 @@ class Runner:
                     return remote._replace(steps=steps + remote.steps)
             if served is None:
                 where = f"{self._device} does not run" if job.here else "no device answers for"
-                raise Refusal("unknown", f"{where} {job.wanted[:32]}")
+                raise JobRefusedError("unknown", f"{where} {job.wanted[:32]}")
             try:
                 packed, step, cached = await served.run(
                     job.packed, job.due_s, own=job.own, caller=job.caller
                 )
-            except Refusal as refusal:
+            except JobRefusedError as refusal:
                 remote = None
                 if refusal.failure == "busy" and not job.here:
                     remote = await self._try_remote_workers(job, None)
@@ -197,11 +207,11 @@ class Runner:
             if len(job.stages) < 2:
                 if job.purpose is not None and job.purpose.at == self._device:
                     self._publish(job, job.purpose, served.model, packed, step)
-                return Result(packed, steps, kind)
+                return JobResult(packed, steps, kind)
             here = max(0, job.here - 1)
             job = job._replace(packed=packed, stages=job.stages[1:], here=here)
 
-    async def run_elsewhere(self, job: Job) -> Result:
+    async def run_remotely(self, job: InferenceJob) -> JobResult:
         """Run a job on remote workers only.
 
         Raises:
@@ -209,10 +219,12 @@ class Runner:
         """
         remote = await self._try_remote_workers(job, None)
         if remote is None:
-            raise Refusal("unknown", f"no other device runs {job.wanted[:32]}")
+            raise JobRefusedError("unknown", f"no other device runs {job.wanted[:32]}")
         return remote
 
-    async def ask(self, worker: Helper, job: Job, *, alone: bool = True) -> Result:
+    async def ask(
+        self, worker: RemoteWorker, job: InferenceJob, *, alone: bool = True
+    ) -> JobResult:
         """Send a job to one remote worker.
 
         Args:
@@ -236,7 +248,7 @@ class Runner:
             purpose=job.purpose,
         )
         body = join(request, job.packed.data)
-        self._selector.on_asked(device)
+        self._selector.on_request_sent(device)
         try:
             reply = await self._calls.call(
                 device,
@@ -248,25 +260,25 @@ class Runner:
                 repeatable=True,
                 reroute=alone,
             )
-            answer, data = split(reply, Answer)
+            answer, data = split(reply, InferenceAnswer)
         except Refused as error:
             self._selector.on_cancelled(device)
-            raise Refusal("busy", str(error)) from None
+            raise JobRefusedError("busy", str(error)) from None
         except CallTimeout:
             self._give_up(worker, sent_s)
-            raise Refusal("late", f"{device}: no answer within {left_ms:.0f} ms") from None
-        except (CallError, TensorInvalid) as error:
+            raise JobRefusedError("late", f"{device}: no answer within {left_ms:.0f} ms") from None
+        except (CallError, InvalidTensorError) as error:
             if isinstance(error, CallFailed) and error.kind == "busy":
                 self._selector.on_refusal(device, 0, time.monotonic())
-                raise Refusal("busy", str(error)) from None
+                raise JobRefusedError("busy", str(error)) from None
             self._selector.on_failure(device, str(error), time.monotonic())
-            raise Refusal("unreachable", f"{device}: {error}") from None
+            raise JobRefusedError("unreachable", f"{device}: {error}") from None
         except asyncio.CancelledError:
             self._give_up(worker, sent_s)
             raise
         return self._accept_answer(worker, job, answer, data, time.monotonic() - sent_s)
 
-    def _give_up(self, worker: Helper, sent_s: float) -> None:
+    def _give_up(self, worker: RemoteWorker, sent_s: float) -> None:
         """Abandon a request. The worker counts as failed only if it had enough time, whatever the deadline was."""
         now_s = time.monotonic()
         took_ms = (now_s - sent_s) * 1000
@@ -277,8 +289,13 @@ class Runner:
             self._selector.on_cancelled(worker.device)
 
     def _accept_answer(
-        self, worker: Helper, job: Job, answer: Answer, data: bytes, took_s: float
-    ) -> Result:
+        self,
+        worker: RemoteWorker,
+        job: InferenceJob,
+        answer: InferenceAnswer,
+        data: bytes,
+        took_s: float,
+    ) -> JobResult:
         """Validate an answer, update the worker's statistics, and return the result.
 
         Raises:
@@ -292,21 +309,23 @@ class Runner:
                 self._selector.on_cancelled(device)
             else:
                 self._selector.on_failure(device, answer.reason or "it sent no answer", now_s)
-            raise Refusal(answer.failure or "failed", f"{device}: {answer.reason}")
+            raise JobRefusedError(answer.failure or "failed", f"{device}: {answer.reason}")
         try:
-            packed = _checked(Packed(answer.tensor, data), job.output_shape)
-        except TensorInvalid as error:
+            packed = _checked(PackedTensor(answer.tensor, data), job.output_shape)
+        except InvalidTensorError as error:
             self._selector.on_failure(device, str(error), now_s)
-            raise Refusal("failed", f"{device}: {error}") from None
+            raise JobRefusedError("failed", f"{device}: {error}") from None
         first = answer.steps[0]
         overhead_ms = max(0.0, took_s * 1000 - first.waited_ms - first.ran_ms)
         self._selector.on_answer(device, worker.offer.name, overhead_ms, answer.waiting, now_s)
-        return Result(packed, answer.steps, answer.kind)
+        return JobResult(packed, answer.steps, answer.kind)
 
-    async def _try_remote_workers(self, job: Job, served: ServedModel | None) -> Result | None:
+    async def _try_remote_workers(
+        self, job: InferenceJob, served: ServedModel | None
+    ) -> JobResult | None:
         """Try remote workers in order of expected latency. Return None if the stage should run locally."""
         tried: list[str] = []
-        refusal: Refusal | None = None
+        refusal: JobRefusedError | None = None
         at = job.purpose.at if job.purpose is not None and len(job.stages) < 2 else ""
         if at == self._device:
             return None
@@ -327,14 +346,14 @@ class Runner:
                 alone = bool(at) or (not others and len(tried) == 1)
                 reserving = _with_reserve(job, worker) if others else job
                 return await self.ask(worker, reserving, alone=alone)
-            except Refusal as error:
+            except JobRefusedError as error:
                 refusal = error
                 if error.failure == "invalid":
                     break
         if served is None and refusal is not None:
             # "failed" would make the requester blame this device instead of the next worker.
             if refusal.failure == "failed":
-                raise Refusal("unreachable", refusal.reason)
+                raise JobRefusedError("unreachable", refusal.reason)
             raise refusal
         return None
 
@@ -363,13 +382,13 @@ class Runner:
         now_s = time.monotonic()
         try:
             request, data = split(call.payload, InferenceRequest)
-        except TensorInvalid as error:
-            return join(Refusal("invalid", str(error)).answer())
+        except InvalidTensorError as error:
+            return join(JobRefusedError("invalid", str(error)).answer())
         if request.purpose is not None:  # the published latency needs current round-trip times
             self._refresh(now_s)
         age_s = (request.age_ms + self._round_trips_ms.get(call.sender, 0.0) / 2) / 1000
-        job = Job(
-            Packed(request.tensor, data),
+        job = InferenceJob(
+            PackedTensor(request.tensor, data),
             now_s + request.left_ms / 1000,
             now_s - age_s,
             request.stages,
@@ -383,18 +402,25 @@ class Runner:
         served = self.served(job.wanted, own=False)
         if served is None:
             reason = f"{self._device} does not run {job.wanted[:32]}"
-            return join(Refusal("unknown", reason).answer())
+            return join(JobRefusedError("unknown", reason).answer())
         try:
             result = await self.run(job)
-        except Refusal as refusal:
+        except JobRefusedError as refusal:
             return join(refusal.answer(served.waiting))
-        if call.sender not in self.helped and len(self.helped) >= HELPERS_MAX:
+        if call.sender not in self.helped and len(self.helped) >= REMOTE_WORKERS_MAX:
             self.helped.pop(next(iter(self.helped)))
         self.helped[call.sender] = self.helped.get(call.sender, 0) + 1
-        answer = Answer(result.packed.form, result.steps, result.kind, served.waiting)
+        answer = InferenceAnswer(result.packed.form, result.steps, result.kind, served.waiting)
         return join(answer, result.packed.data)
 
-    def _publish(self, job: Job, purpose: Purpose, name: str, packed: Packed, step: Step) -> None:
+    def _publish(
+        self,
+        job: InferenceJob,
+        purpose: DelegatedDecision,
+        name: str,
+        packed: PackedTensor,
+        step: StageReport,
+    ) -> None:
         """Publish a delegated decision for which this device has run the last stage."""
         message = Inference(
             name=name,
@@ -410,19 +436,19 @@ class Runner:
         self._here.publish(topic, message)
 
 
-def _checked(packed: Packed, shape: tuple[int, ...] | None) -> Packed:
+def _checked(packed: PackedTensor, shape: tuple[int, ...] | None) -> PackedTensor:
     """Validate and return the tensor of a remote answer.
 
     Raises:
         InvalidTensorError: The tensor cannot be decoded, or does not have the given shape.
     """
     if shape not in {None, packed.form.shape}:
-        raise TensorInvalid(f"a tensor of shape {packed.form.shape}, not {shape}")
+        raise InvalidTensorError(f"a tensor of shape {packed.form.shape}, not {shape}")
     packed.values()
     return packed
 
 
-def _with_reserve(job: Job, worker: Helper) -> Job:
+def _with_reserve(job: InferenceJob, worker: RemoteWorker) -> InferenceJob:
     """Return the job with an earlier deadline, leaving time to try another device if this worker is silent."""
     now_s = time.monotonic()
     enough_s = (LATE_MS + LATE_FACTOR * worker.expected_ms) / 1000
@@ -430,7 +456,7 @@ def _with_reserve(job: Job, worker: Helper) -> Job:
     return job._replace(due_s=min(due_s, job.due_s))
 
 
-def _left_ms(job: Job) -> float:
+def _left_ms(job: InferenceJob) -> float:
     """Return the time until a job's deadline, capped at the maximum lifetime of a call.
 
     Raises:
@@ -438,5 +464,5 @@ def _left_ms(job: Job) -> float:
     """
     left_ms = (job.due_s - time.monotonic()) * 1000
     if left_ms < 1:
-        raise Refusal("late", "the deadline has passed")
+        raise JobRefusedError("late", "the deadline has passed")
     return min(left_ms, UNICAST_LIFETIME_MAX_MS)

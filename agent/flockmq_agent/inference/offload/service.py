@@ -18,26 +18,37 @@ import msgspec
 
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.core.interfaces.features import KnowsDoubt
-from flockmq_agent.core.reports.fields import ServedStatus, TogetherStatus, WantedStatus
+from flockmq_agent.core.reports.fields import (
+    OffloadedModelStatus,
+    OffloadingStatus,
+    ServedModelStatus,
+)
 from flockmq_agent.core.reports.process_usage import battery_percent, memory_free_mb
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
 from flockmq_agent.inference.engine.runtimes.onnx import GPU
-from flockmq_agent.inference.offload.client import SharedClient
+from flockmq_agent.inference.offload.client import OffloadingClient
 from flockmq_agent.inference.offload.fleet_models import SharedModels
-from flockmq_agent.inference.offload.privacy import FILE, Budget, Privacy
+from flockmq_agent.inference.offload.privacy import FILE, Privacy, PrivacyBudget
 from flockmq_agent.inference.offload.published_models import PublishedModels
-from flockmq_agent.inference.offload.runner import Runner
-from flockmq_agent.inference.offload.scheduling.demand import Wanted, describe, wanted_by
-from flockmq_agent.inference.offload.scheduling.remote_workers import Helpers, Penalties
+from flockmq_agent.inference.offload.runner import JobRunner
+from flockmq_agent.inference.offload.scheduling.remote_workers import (
+    RemoteWorkerSelector,
+    SelectionPenalties,
+)
+from flockmq_agent.inference.offload.scheduling.status import (
+    OffloadTarget,
+    describe,
+    offload_targets,
+)
 from flockmq_agent.inference.offload.serving.second_worker import SecondWorker
 from flockmq_agent.inference.offload.serving.served_model import ServedModel
-from flockmq_agent.inference.offload.strategies.experts import Experts
-from flockmq_agent.inference.offload.strategies.lowest_latency import Soonest
-from flockmq_agent.inference.offload.strategies.staged import InStages
-from flockmq_agent.inference.offload.strategies.student_first import StudentFirst, margin_doubt
-from flockmq_agent.inference.offload.strategies.voting import Voting
+from flockmq_agent.inference.offload.strategies.experts import ExpertsPlan
+from flockmq_agent.inference.offload.strategies.lowest_latency import LowestLatencyPlan
+from flockmq_agent.inference.offload.strategies.staged import StagedPlan
+from flockmq_agent.inference.offload.strategies.student_first import StudentFirstPlan, margin_doubt
+from flockmq_agent.inference.offload.strategies.voting import VotingPlan
 from flockmq_broker.base.logs import get_logger
 
 if TYPE_CHECKING:
@@ -52,12 +63,12 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
     from flockmq_agent.inference.models.rollout.follower import ModelFollower
-    from flockmq_agent.inference.offload.scheduling.remote_workers import Helper
-    from flockmq_agent.inference.offload.strategies.query import Plan
+    from flockmq_agent.inference.offload.scheduling.remote_workers import RemoteWorker
+    from flockmq_agent.inference.offload.strategies.base import OffloadPlan
     from flockmq_agent.world.reducer import World
     from flockmq_broker.services.rpc.calls import Calls
 
-__all__ = ["SharedInference"]
+__all__ = ["OffloadManager"]
 
 logger = get_logger(__name__)
 
@@ -69,7 +80,7 @@ START_RETRY_S: Final = 30.0
 """Delay before retrying a worker that failed to start. Missing memory or a missing runtime may become available."""
 
 
-class SharedInference:
+class OffloadManager:
     """Owns the served models, the job runner and the offloading client of one device.
 
     Args:
@@ -95,7 +106,7 @@ class SharedInference:
         self._main = main
         self._main_name = config.model.name if config.model is not None else ""
         self._ask = config.ask
-        self._client: SharedClient | None = None
+        self._client: OffloadingClient | None = None
         """The offloading client of the device's own model."""
         self._clients: list[FailoverClient] = []
         self.runs: dict[str, Callable[[], Awaitable[None]]] = {}
@@ -104,18 +115,20 @@ class SharedInference:
         self._served: list[ServedModel] = []
         if config.share is not None:
             self._serve_others(config.share)
-        penalties, privacy = Penalties(), None
+        penalties, privacy = SelectionPenalties(), None
         if config.ask is not None:
             self._serve_itself(config.ask)
-            penalties = Penalties(config.ask.battery_penalty_ms, config.ask.heat_penalty_ms)
+            penalties = SelectionPenalties(
+                config.ask.battery_penalty_ms, config.ask.heat_penalty_ms
+            )
             protect = config.ask.privacy
             if protect is not None:
                 path = Path(config.state) / FILE
-                budget = Budget(path, protect.epsilon_per_day, here.now_ms)
+                budget = PrivacyBudget(path, protect.epsilon_per_day, here.now_ms)
                 privacy = Privacy(protect, budget)
         self._privacy = privacy
-        self.helpers = Helpers(penalties)
-        self.runner = Runner(here, calls, world, self.helpers, self._served, privacy)
+        self.helpers = RemoteWorkerSelector(penalties)
+        self.runner = JobRunner(here, calls, world, self.helpers, self._served, privacy)
         self.models = SharedModels(PublishedModels(here), self.runner)
         """The interface through which this device's sensors and programs run models by name."""
 
@@ -138,7 +151,7 @@ class SharedInference:
         own: FailoverClient,
         origin: Callable[[Any], InputOrigin],
         features: Features,
-    ) -> SharedClient:
+    ) -> OffloadingClient:
         """Create the offloading client, with the plan that `[ask]` selects.
 
         Args:
@@ -147,20 +160,22 @@ class SharedInference:
             origin: Returns the capture time and age of an input, given the result of `fill`.
             features: The model's features, which may provide an uncertainty measure.
         """
-        plan: Plan
+        plan: OffloadPlan
         if ask.stages:
-            plan = InStages(self.runner, ask.stages)
+            plan = StagedPlan(self.runner, ask.stages)
         elif ask.voters > 1:
-            plan = Voting(self.runner, self.helpers, ask.voters, ask.combine)
+            plan = VotingPlan(self.runner, self.helpers, ask.voters, ask.combine)
         elif ask.teacher is not None:
             doubt = features.doubt if isinstance(features, KnowsDoubt) else margin_doubt
-            plan = StudentFirst(self._device, self.runner, ask.teacher, ask.teacher_share, doubt)
+            plan = StudentFirstPlan(
+                self._device, self.runner, ask.teacher, ask.teacher_share, doubt
+            )
         elif ask.gate is not None:
-            plan = Experts(self.runner, ask.gate, ask.experts, ask.experts_at_once)
+            plan = ExpertsPlan(self.runner, ask.gate, ask.experts, ask.experts_at_once)
         else:
-            plan = Soonest(self.runner)
+            plan = LowestLatencyPlan(self.runner)
 
-        self._client = SharedClient(
+        self._client = OffloadingClient(
             own, self._manifest, plan, ask.deadline_ms, origin, ask.decide_at
         )
         return self._client
@@ -181,17 +196,17 @@ class SharedInference:
             serves=offers,
         )
 
-    def report(self) -> TogetherStatus:
+    def report(self) -> OffloadingStatus:
         """Return the offloading status: served models, requested models, remote workers and privacy budget."""
         own_ms = self._client.own_ms if self._client is not None else 0.0
-        wanted = [Wanted(name, name, dtype=self._dtype(name)) for name in self.models.asked]
+        wanted = [OffloadTarget(name, name, dtype=self._dtype(name)) for name in self.models.asked]
         if self._ask is not None:
             active = self._active(self._main)
             manifest = active.manifest if active is not None else None
-            wanted += wanted_by(self._ask, manifest, own_ms)
-        return TogetherStatus(
+            wanted += offload_targets(self._ask, manifest, own_ms)
+        return OffloadingStatus(
             serves={
-                served.name: ServedStatus(
+                served.name: ServedModelStatus(
                     version=served.manifest.version if served.manifest is not None else None,
                     why_not=served.why_not,
                     runtime=served.runtime,
@@ -219,14 +234,16 @@ class SharedInference:
         manifest = self.models.manifest(name)
         return manifest.inputs[0].dtype if manifest is not None and manifest.plain else ""
 
-    def _describe(self, wanted: Wanted) -> WantedStatus:
+    def _describe(self, wanted: OffloadTarget) -> OffloadedModelStatus:
         """Return the remote workers for a target, and the reason if it is not offloaded."""
         why_not = self._privacy.why_not(wanted.dtype) if self._privacy is not None else ""
         return (
-            WantedStatus(devices={}, why_not=why_not) if why_not else describe(wanted, self._ranked)
+            OffloadedModelStatus(devices={}, why_not=why_not)
+            if why_not
+            else describe(wanted, self._ranked)
         )
 
-    def _ranked(self, wanted: str) -> list[Helper]:
+    def _ranked(self, wanted: str) -> list[RemoteWorker]:
         return self.runner.ranked(wanted, 0)
 
     def _serve_others(self, share: ShareConfig) -> None:

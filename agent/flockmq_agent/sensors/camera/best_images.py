@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
-from flockmq_agent.core.interfaces.images import PictureAccess, Shot
+from flockmq_agent.core.interfaces.images import BestImage, ImageAccess
 from flockmq_agent.sensors.camera.detection.letterbox import Masks, resized
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.options import Points
     from flockmq_agent.sensors.camera.tracking.tracker import Track
 
-__all__ = ["CameraPictures"]
+__all__ = ["CameraImages"]
 
 IMPROVEMENT_MIN: Final = 1.1
 """Factor by which an image must beat the previous best, since each costs 10 ms to encode."""
@@ -31,7 +31,7 @@ EDGE: Final = 0.01
 CUT_OFF: Final = 0.1
 
 
-class CameraPictures:
+class CameraImages:
     """The images of one camera; see `agent.interfaces.pictures.SensorImages`.
 
     Args:
@@ -39,7 +39,7 @@ class CameraPictures:
         masks: Polygons to black out.
     """
 
-    def __init__(self, access: PictureAccess, masks: Sequence[Points]) -> None:
+    def __init__(self, access: ImageAccess, masks: Sequence[Points]) -> None:
         self.access = access
         self._masks = Masks(masks)
         self._newest: Frame | None = None
@@ -69,11 +69,12 @@ class CameraPictures:
         """See `SensorImages.newest`."""
         return None if self._newest is None else self._for_display(self._newest)
 
-    def take(self) -> tuple[Sequence[Shot], frozenset[str]]:
+    def take(self) -> tuple[Sequence[BestImage], frozenset[str]]:
         """See `SensorImages.take`."""
         improved, self._improved = self._improved, {}
         shots = [
-            Shot(name, kind, self._for_display(frame)) for name, (kind, frame) in improved.items()
+            BestImage(name, kind, self._for_display(frame))
+            for name, (kind, frame) in improved.items()
         ]
         return shots, frozenset(self._quality)
 

@@ -16,8 +16,8 @@ from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.sensors.camera.capture.opencv import prepared
 from flockmq_agent.sensors.camera.capture.reader import Frame
 from flockmq_agent.sensors.camera.detection.letterbox import Masks
-from flockmq_agent.sensors.camera.detection.local_detector import OwnDetector
-from flockmq_agent.sensors.camera.geometry.polygons import closed, has
+from flockmq_agent.sensors.camera.detection.local_detector import LocalDetector
+from flockmq_agent.sensors.camera.geometry.polygons import contains_point, sides_of
 from flockmq_agent.sensors.camera.tracking.regions import foot_of
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.base.files.secret_file import write_file
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.geometry.polygons import Point
     from flockmq_agent.sensors.camera.options import Options
 
-__all__ = ["Found", "draw", "find_objects", "read_photo", "write_photo"]
+__all__ = ["PhotoResult", "draw", "find_objects", "read_photo", "write_photo"]
 
 PHOTO_BYTES_MAX: Final = 64 * 1024 * 1024
 """Maximum size of a photo: more than any camera's JPEG."""
@@ -43,7 +43,7 @@ OBJECT, ZONE, LINE, WHITE = (0, 130, 0), (190, 100, 0), (0, 0, 210), (255, 255, 
 FONT: Final = cv2.FONT_HERSHEY_SIMPLEX
 
 
-class Found(NamedTuple):
+class PhotoResult(NamedTuple):
     """The result of running a camera's model on a photo."""
 
     objects: list[tuple[Detection, tuple[str, ...]]]
@@ -75,13 +75,13 @@ def read_photo(path: Path) -> Picture:
     return cast("Picture", photo)
 
 
-async def find_objects(options: Options, photo: Picture) -> Found:
+async def find_objects(options: Options, photo: Picture) -> PhotoResult:
     """Run a camera's own model on a photo.
 
     Raises:
         SensorError: The settings cannot be used, or the model does not run.
     """
-    detector = OwnDetector(options)
+    detector = LocalDetector(options)
     starting = asyncio.create_task(detector.start())
     try:
         while not starting.done():
@@ -104,15 +104,18 @@ async def find_objects(options: Options, photo: Picture) -> Found:
     frame = Frame(picture, captured_ns=0, aspect=photo.shape[1] / photo.shape[0])
     found = detector.model.read(result.outputs, takes, frame, options.score_min)
     height, width = size
-    zones = {name: closed(zone) for name, zone in options.zones.items()}
+    zones = {name: sides_of(zone) for name, zone in options.zones.items()}
     objects = [
-        (each, tuple(name for name, zone in zones.items() if has(zone, foot_of(each.box))))
+        (
+            each,
+            tuple(name for name, zone in zones.items() if contains_point(zone, foot_of(each.box))),
+        )
         for each in found
     ]
-    return Found(objects, width, height, result.invoke_ns / 1e6)
+    return PhotoResult(objects, width, height, result.invoke_ns / 1e6)
 
 
-def draw(photo: Picture, options: Options, found: Found) -> Picture:
+def draw(photo: Picture, options: Options, found: PhotoResult) -> Picture:
     """Return a copy of the photo, annotated with masks, zones, lines and objects."""
     drawn = np.ascontiguousarray(Masks(options.masks).apply(photo))
     height, width = drawn.shape[:2]

@@ -12,13 +12,12 @@ import time
 from collections import Counter
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_agent.apps.traffic.features import APPROACHES
-from flockmq_agent.contract.payloads.junction import reading_of_counts
+from flockmq_agent.contract.payloads.junction import APPROACHES, reading_of_counts
 from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, Observation, Sighting
 from flockmq_agent.sensors.camera.tracking.regions import Regions
 from flockmq_agent.sensors.camera.tracking.speeds import SpeedMeter
 from flockmq_agent.sensors.camera.tracking.tracker import Tracker
-from flockmq_broker.base.eviction import Regulars
+from flockmq_broker.base.eviction import EvictionPolicy
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -57,7 +56,7 @@ class Scene:
         """The number of crossings since the start, by (line, direction)."""
         self._wanted: tuple[str, ...] = ()
         """Kinds that readings always count."""
-        self._kinds: Regulars = Regulars(KINDS_MAX)
+        self._kinds: EvictionPolicy = EvictionPolicy(KINDS_MAX)
         """The kinds that readings count, including kinds that were seen earlier."""
         self._began_ns = time.monotonic_ns()
         self._frames = 0

@@ -22,12 +22,12 @@ from weakref import WeakSet
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.interfaces.sensor import Observation, SensorReport
 from flockmq_agent.inference.engine.limits import LoopLimits
-from flockmq_agent.inference.loop import Decision, Filled, InferenceLoop
-from flockmq_agent.sensors.camera.best_images import CameraPictures
+from flockmq_agent.inference.loop import Decision, InferenceLoop, InputAge
+from flockmq_agent.sensors.camera.best_images import CameraImages
 from flockmq_agent.sensors.camera.capture.reader import Capture, Frame
 from flockmq_agent.sensors.camera.capture.source import SourceKind, source_of
 from flockmq_agent.sensors.camera.detection.letterbox import Masks
-from flockmq_agent.sensors.camera.detection.local_detector import OwnDetector
+from flockmq_agent.sensors.camera.detection.local_detector import LocalDetector
 from flockmq_agent.sensors.camera.detection.remote_detector import SharedDetector
 from flockmq_agent.sensors.camera.options import Options, read_camera_options
 from flockmq_agent.sensors.camera.scene import Scene
@@ -124,9 +124,9 @@ class CameraSensor:
         self._detector = make_detector(options)
         self._scene = Scene(options)
         self._masks = Masks(options.masks)
-        self.pictures: CameraPictures | None = None
+        self.pictures: CameraImages | None = None
         if options.pictures != "off":
-            self.pictures = CameraPictures(options.pictures, options.masks)
+            self.pictures = CameraImages(options.pictures, options.masks)
         self._loop: InferenceLoop[Frame] = InferenceLoop(
             self._detector,
             self._fill,
@@ -168,7 +168,7 @@ class CameraSensor:
         self._scene.name = name
 
     def keep_field(self, reading: str, field: str) -> None:
-        """See `ForgetsFields.keep_field`."""
+        """See `DynamicFieldSensor.keep_field`."""
         self._scene.keep_field(reading, field)
 
     def use(self, models: SharedModels) -> None:
@@ -226,9 +226,9 @@ class CameraSensor:
                 await asyncio.gather(deciding, return_exceptions=True)
             await self._detector.stop()
 
-    def _fill(self, frame: Frame, into: InputArray) -> Filled:
+    def _fill(self, frame: Frame, into: InputArray) -> InputAge:
         self._detector.model.fill(self._masks.apply(frame.picture), into)
-        return Filled(frame.captured_ns, state_age_ns=0)
+        return InputAge(frame.captured_ns, state_age_ns=0)
 
     def _decided(self, decision: Decision[Frame]) -> None:
         self._decided_s = time.monotonic()
@@ -255,7 +255,7 @@ _CAMERAS: Final[WeakSet[CameraSensor]] = WeakSet()
 
 def make_detector(options: Options) -> Detector:
     """Return the local or offloading detector that the options select. Raises SensorError."""
-    own = OwnDetector(options) if options.model else None
+    own = LocalDetector(options) if options.model else None
     if options.detector is not None:
         return SharedDetector(options.detector, options, own)
     assert own is not None, "make() has checked the options"

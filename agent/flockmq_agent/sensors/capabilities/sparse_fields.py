@@ -2,11 +2,11 @@
 
 from typing import Protocol, runtime_checkable
 
-__all__ = ["ForgetsFields"]
+__all__ = ["DynamicFieldSensor"]
 
 
 @runtime_checkable
-class ForgetsFields(Protocol):
+class DynamicFieldSensor(Protocol):
     """A sensor whose readings lack some fields after a restart, so that alerts on them would never end. Optional."""
 
     def keep_field(self, reading: str, field: str) -> None:

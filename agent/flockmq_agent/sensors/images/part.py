@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.config.device_config import HistoryConfig
-from flockmq_agent.core.interfaces.images import pictures_of
+from flockmq_agent.core.interfaces.images import images_of
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.problems.finding import Found
+from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.sensors.images.limits import (
     BYTES_MAX,
     HELD_MAX,
@@ -32,7 +32,7 @@ from flockmq_agent.sensors.images.limits import (
     SENT_SIDE_MAX,
     SIDE_MAX,
 )
-from flockmq_agent.sensors.images.store import Album
+from flockmq_agent.sensors.images.store import ImageStore
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.topics.topic_names import picture_topic
 
@@ -42,12 +42,12 @@ if TYPE_CHECKING:
     import numpy as np
     import numpy.typing as npt
 
-    from flockmq_agent.core.interfaces.images import Pictures
-    from flockmq_agent.core.parts.base import Runs
-    from flockmq_agent.core.parts.supervisor import Home
-    from flockmq_agent.sensors.images.store import Kept
+    from flockmq_agent.core.interfaces.images import SensorImages
+    from flockmq_agent.core.parts.base import PartTasks
+    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.sensors.images.store import StoredImage
 
-__all__ = ["DevicePictures"]
+__all__ = ["ImagesPart"]
 
 logger = get_logger(__name__)
 
@@ -67,23 +67,23 @@ class _PendingImage:
     since_s: float
 
 
-class DevicePictures(Part):
+class ImagesPart(Part):
     """The images of a device that has at least one sensor with images."""
 
-    def __init__(self, home: Home) -> None:
-        self.sensors = pictures_of(home.sensors)
-        kept = home.config.history or HistoryConfig()
-        folder = Path(home.config.state) / FOLDER
-        self._album = Album(folder, kept.pictures_mb * 1_000_000, kept.days)
-        self._here = home.here
-        self._wall_ms = home.here.now_ms
+    def __init__(self, context: PartContext) -> None:
+        self.sensors = images_of(context.sensors)
+        kept = context.config.history or HistoryConfig()
+        folder = Path(context.config.state) / FOLDER
+        self._album = ImageStore(folder, kept.pictures_mb * 1_000_000, kept.days)
+        self._here = context.here
+        self._wall_ms = context.here.now_ms
         self._thread = ThreadPoolExecutor(1, "pictures")
         self._first_ms: dict[tuple[str, str], int] = {}
         """By sensor and id: when the first image of each object in sight was taken."""
         self._pending: dict[tuple[str, str], _PendingImage] = {}
         self._problem = ""
 
-    def runs(self) -> Runs:
+    def runs(self) -> PartTasks:
         return {"pictures": self._run}
 
     async def stop(self) -> None:
@@ -94,10 +94,10 @@ class DevicePictures(Part):
         access = {name: pictures.access for name, pictures in self.sensors.items()}
         report["pictures"] = {"sensors": access, "problem": self._problem}
 
-    def problems(self) -> Iterator[Found]:
+    def problems(self) -> Iterator[ProblemFinding]:
         if self._problem:
             do = "free some space, or make the state folder writable"
-            yield Found("pictures", "pictures are missing", self._problem, do, NOTE)
+            yield ProblemFinding("pictures", "pictures are missing", self._problem, do, NOTE)
 
     async def _run(self) -> None:
         """Store and publish images until cancelled."""
@@ -119,7 +119,7 @@ class DevicePictures(Part):
         pictures = self.sensors.get(sensor)
         return await self._encode(pictures.newest(), SIDE_MAX, BYTES_MAX) if pictures else None
 
-    async def kept(self) -> list[Kept]:
+    async def kept(self) -> list[StoredImage]:
         """List the newest stored images of objects."""
         result = await self._in_thread(self._album.kept)
         return (result or [])[:LISTED_MAX]
@@ -129,7 +129,7 @@ class DevicePictures(Part):
         result: bytes | None = await self._in_thread(self._album.read, name)
         return result
 
-    async def _poll_sensor(self, name: str, pictures: Pictures) -> None:
+    async def _poll_sensor(self, name: str, pictures: SensorImages) -> None:
         """Collect a sensor's improved images, and write the images that have waited for long enough."""
         shots, in_sight = pictures.take()
         now_s = time.monotonic()

@@ -17,14 +17,14 @@ from flockmq_broker.security.identity.limits import DAY_MS
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["NAME", "Album", "Kept"]
+__all__ = ["NAME", "ImageStore", "StoredImage"]
 
 NAME: Final = r"\d{13}_[a-z0-9-]{1,32}_[a-z0-9-]{1,32}_[a-z0-9-]{1,32}\.jpg"
 _BLOCK: Final = 4096
 """The disk's block size; a file occupies whole blocks."""
 
 
-class Kept(NamedTuple):
+class StoredImage(NamedTuple):
     """The metadata of a stored image."""
 
     name: str
@@ -35,7 +35,7 @@ class Kept(NamedTuple):
     kind: str
 
 
-class Album:
+class ImageStore:
     """The stored images of one device.
 
     Args:
@@ -72,12 +72,12 @@ class Album:
         except FileNotFoundError:
             return None
 
-    def kept(self) -> list[Kept]:
+    def kept(self) -> list[StoredImage]:
         """List all stored images, the newest first."""
         found = []
         for path in self._files():
             at_ms, sensor, kind, _ = path.stem.split("_")
-            found.append(Kept(path.name, int(at_ms), sensor, kind))
+            found.append(StoredImage(path.name, int(at_ms), sensor, kind))
         return found[::-1]
 
     def forget_aged(self, now_ms: int) -> None:

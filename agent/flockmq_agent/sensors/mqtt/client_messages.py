@@ -18,20 +18,20 @@ if TYPE_CHECKING:
     from flockmq_broker.node.node import Node
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["ClientMessages", "HearsClients"]
+__all__ = ["ClientMessages", "ClientSubscriber"]
 
 OWN_PREFIXES: Final = ("flock/", "local/flockmq/")
 """Prefixes of the topics on which the device itself publishes."""
 
 
 @runtime_checkable
-class HearsClients(Protocol):
+class ClientSubscriber(Protocol):
     """A sensor that reads messages of this device's clients. Optional."""
 
     client_filters: Sequence[str]
     """The topic filters that the sensor subscribes to."""
 
-    def hear_client(self, number: int, topic: str, payload: bytes) -> None:
+    def on_client_message(self, number: int, topic: str, payload: bytes) -> None:
         """Process a message that matches the filter with index `number`. Called once for each matching filter."""
 
 
@@ -44,7 +44,7 @@ class ClientMessages:
     """
 
     def __init__(
-        self, node: Node, sensors: Iterable[tuple[HearsClients, Callable[[str, str], None]]]
+        self, node: Node, sensors: Iterable[tuple[ClientSubscriber, Callable[[str, str], None]]]
     ) -> None:
         self._node = node
         self._sensors = list(sensors)
@@ -82,7 +82,7 @@ class ClientMessages:
                 for (sensor_index, number), *_ in matches:
                     sensor, reject = self._sensors[sensor_index]
                     try:
-                        sensor.hear_client(number, message.topic, message.payload)
+                        sensor.on_client_message(number, message.topic, message.payload)
                     except Exception as error:  # noqa: BLE001 - a user's sensor may raise anything
                         reject("message", f"{message.topic}: {reason_of(error)}")
         if self._old:

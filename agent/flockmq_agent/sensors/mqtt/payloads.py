@@ -23,8 +23,8 @@ from flockmq_agent.contract.text.long_numbers import read_json
 from flockmq_agent.contract.text.printable import one_line
 from flockmq_agent.contract.text.written_values import (
     Notation,
-    names_an_id,
-    says_nothing,
+    is_id_field,
+    is_placeholder,
     value_of,
 )
 from flockmq_agent.world.values.paths import fields_in, value_at
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 __all__ = [
     "VALUE",
     "FieldNotations",
-    "PayloadUnclear",
+    "ForeignPayloadError",
     "parsed",
     "values_in",
     "values_of",
@@ -57,7 +57,7 @@ SHOWN_CHARACTERS_MAX: Final = 40
 _NOTHING: Final = object()
 
 
-class PayloadUnclear(ValueError):
+class ForeignPayloadError(ValueError):
     """A payload yields no reading. The message says why, and what to do."""
 
 
@@ -86,7 +86,7 @@ class FieldNotations:
         """
         if decimal == "none":
             return text
-        if names_an_id(place):
+        if is_id_field(place):
             return None if value_of(text) is None else text
         known = self._notations.get((topic, place))
         notation = known or Notation(decimal)
@@ -101,14 +101,14 @@ class FieldNotations:
                 self._doubt = f'{place} is {text}, which {doubt}; write decimal = "," or "."'
                 return text
         value = value_of(text, notation)
-        if notation.has_numbers and isinstance(value, str) and not says_nothing(text):
+        if notation.has_numbers and isinstance(value, str) and not is_placeholder(text):
             self._doubt = (
                 f"{place} was a number before, but {_shown(text)} is not, and stays text; if it has ids, write "
                 'decimal = "none"'
             )
         return value
 
-    def take_doubt(self) -> str:
+    def pop_ambiguity(self) -> str:
         """Return and clear the warning about a value that stayed text because it is ambiguous; empty if none did."""
         doubt, self._doubt = self._doubt, ""
         return doubt
@@ -151,7 +151,7 @@ def values_in(
     """Return the fields of a reading from a parsed payload; see `values_of`. `read` parses each field's text."""
     if not isinstance(content, dict):
         if fields:
-            raise PayloadUnclear(
+            raise ForeignPayloadError(
                 f"{_shown(content)} is no JSON object; write field instead of fields"
             )
         content = {field or VALUE: content}
@@ -159,14 +159,14 @@ def values_in(
         content = _selected(content, fields or {field: field})
     values: dict[str, Any] = _clean(content, READING_LEVELS_MAX, "", read)
     if not values:
-        raise PayloadUnclear("it has no value (null or NaN); check the sensor behind it")
+        raise ForeignPayloadError("it has no value (null or NaN); check the sensor behind it")
     return values
 
 
 def parsed(payload: bytes, *, has_name: bool) -> Any:
     """Return the JSON value, or the plain text if it is a number or `has_name`. Raises ForeignPayloadError."""
     if len(payload) > PAYLOAD_BYTES_MAX:
-        raise PayloadUnclear(
+        raise ForeignPayloadError(
             f"it has {len(payload):,} bytes, and a reading at most {PAYLOAD_BYTES_MAX:,}; choose another topic"
         )
     try:
@@ -174,7 +174,7 @@ def parsed(payload: bytes, *, has_name: bool) -> Any:
             payload.removeprefix(BOM_UTF8).decode().strip(" \t\r\n\0")
         )  # some boards send C's terminating zero
     except UnicodeDecodeError:
-        raise PayloadUnclear(
+        raise ForeignPayloadError(
             "it is no text in UTF-8; send it in that encoding, or choose another topic"
         ) from None
     if text[:1] in {"{", "["}:
@@ -183,11 +183,11 @@ def parsed(payload: bytes, *, has_name: bool) -> Any:
         with suppress(orjson.JSONDecodeError):
             return orjson.loads(text)
     if not has_name and isinstance(value_of(text), str) and not Notation().doubt(text):
-        raise PayloadUnclear(
+        raise ForeignPayloadError(
             f"{_shown(text)} is neither JSON nor a number; to publish it as text, name it with field"
         )
     if len(text) > TEXT_CHARACTERS_MAX:
-        raise PayloadUnclear(
+        raise ForeignPayloadError(
             f"it is a text of {len(text):,} characters, and a value has at most {TEXT_CHARACTERS_MAX}; "
             "choose another topic"
         )
@@ -205,9 +205,9 @@ def _parsed_json(text: str) -> Any:
             re.sub(r"(?<=[:,\[])\s*-?(nan|inf)\s*(?=[,}\]])", "null", text, flags=re.IGNORECASE)
         )
     except RecursionError:
-        raise PayloadUnclear("it is nested too deep; choose another topic") from None
+        raise ForeignPayloadError("it is nested too deep; choose another topic") from None
     except ValueError:
-        raise PayloadUnclear(
+        raise ForeignPayloadError(
             f"it is no valid JSON ({problem}); correct the program that sends it"
         ) from None
 
@@ -221,7 +221,7 @@ def _selected(content: dict[str, Any], fields: Mapping[str, str]) -> dict[str, A
             values[name] = value
     if not values:
         places = " or ".join(list(fields.values())[:SHOWN_MAX])
-        raise PayloadUnclear(
+        raise ForeignPayloadError(
             f"it has no {places}; correct fields, since it has {fields_in(content)}"
         )
     return values
@@ -236,7 +236,7 @@ def _clean(value: Any, levels: int, place: str, read: Callable[[str, str], Any])
     if not isinstance(value, dict | list):
         return value
     if not levels:
-        raise PayloadUnclear(
+        raise ForeignPayloadError(
             f"it is nested deeper than {READING_LEVELS_MAX} levels; choose values with fields"
         )
     if isinstance(value, list):

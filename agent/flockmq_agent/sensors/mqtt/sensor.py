@@ -31,19 +31,19 @@ from flockmq_agent.core.config.sensor_options import read_options
 from flockmq_agent.core.interfaces.sensor import Observation, SensorReport
 from flockmq_agent.sensors.mqtt.payloads import (
     FieldNotations,
-    PayloadUnclear,
+    ForeignPayloadError,
     parsed,
     values_in,
 )
 from flockmq_agent.world.values.paths import fields_in, value_at
-from flockmq_broker.base.eviction import Regulars
+from flockmq_broker.base.eviction import EvictionPolicy
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.topics.topic_names import TopicError, check_topic_filter
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping, Sequence
 
-__all__ = ["Mapped", "MqttSensor", "Options", "make"]
+__all__ = ["MqttSensor", "Options", "ReadingMapping", "make"]
 
 logger = get_logger(__name__)
 
@@ -73,7 +73,7 @@ _FIELD: Final = re.compile(r"\{\D")
 """Matches the start of a placeholder for a payload field."""
 
 
-class Mapped(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class ReadingMapping(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """One entry of `readings`: maps the messages on a topic to a reading."""
 
     topic: Annotated[str, Meta(min_length=1)]
@@ -91,7 +91,7 @@ class Mapped(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The keys in `[sensor]` of this sensor."""
 
-    readings: Annotated[tuple[Mapped, ...], Meta(min_length=1, max_length=MAPPINGS_MAX)]
+    readings: Annotated[tuple[ReadingMapping, ...], Meta(min_length=1, max_length=MAPPINGS_MAX)]
     """The mappings from topics to readings."""
 
 
@@ -102,7 +102,7 @@ def make(device: str, options: Mapping[str, Any]) -> MqttSensor:
         SensorError: An option is invalid.
     """
     del device
-    chosen = read_options(options, Options, "docs/sensors.md", {"readings": Mapped})
+    chosen = read_options(options, Options, "docs/sensors.md", {"readings": ReadingMapping})
     for number, mapped in enumerate(chosen.readings, 1):
         problem = _problem(mapped)
         if problem:
@@ -110,7 +110,7 @@ def make(device: str, options: Mapping[str, Any]) -> MqttSensor:
     return MqttSensor(chosen.readings)
 
 
-def _problem(mapped: Mapped) -> str:
+def _problem(mapped: ReadingMapping) -> str:
     """Return what is wrong with a mapping; empty if nothing is."""
     try:
         check_topic_filter(mapped.topic)
@@ -142,12 +142,12 @@ class MqttSensor:
     ttl_ms = 60_000
     """Required by `Sensor`, but this sensor reports no obstacles."""
 
-    def __init__(self, readings: tuple[Mapped, ...]) -> None:
+    def __init__(self, readings: tuple[ReadingMapping, ...]) -> None:
         self._mappings = readings
         self.client_filters: Sequence[str] = [mapped.topic for mapped in readings]
         self._sources: dict[str, tuple[int, str]] = {}
         """By reading: the index of its mapping, and the topic that it comes from."""
-        self._eviction: Regulars = Regulars(READINGS_MAX)
+        self._eviction: EvictionPolicy = EvictionPolicy(READINGS_MAX)
         self._ids: dict[str, deque[str]] = {}
         """By reading: the most recent ids in its payloads, without consecutive repeats."""
         self._waiting: deque[Observation] = deque(maxlen=WAITING_MAX)
@@ -175,7 +175,7 @@ class MqttSensor:
                 if not yielded % SLICE:
                     await asyncio.sleep(0)
 
-    def hear_client(self, number: int, topic: str, payload: bytes) -> None:
+    def on_client_message(self, number: int, topic: str, payload: bytes) -> None:
         """Process a message that matches a filter; see `ClientSubscriber.on_client_message`."""
         if not payload:
             return  # a retained value was deleted
@@ -185,13 +185,13 @@ class MqttSensor:
             content = parsed(payload, has_name=bool(mapped.field))
             read = partial(self._notations.value_of, topic, mapped.decimal)
             values = values_in(content, mapped.fields, mapped.field, read)
-            if self._notations.take_doubt():  # a later field may have resolved the ambiguity
+            if self._notations.pop_ambiguity():  # a later field may have resolved the ambiguity
                 values = values_in(content, mapped.fields, mapped.field, read)
             name = self._name(number, topic, content)
-        except PayloadUnclear as error:
+        except ForeignPayloadError as error:
             self._refuse(topic, str(error))
             return
-        if doubt := self._notations.take_doubt():
+        if doubt := self._notations.pop_ambiguity():
             self._note_problem(topic, f"{doubt} in entry {number + 1} of readings")
         if len(self._waiting) == WAITING_MAX:
             self._counters["dropped"] += 1
@@ -218,11 +218,13 @@ class MqttSensor:
         mapped, source = self._mappings[number], (number, topic)
         name = as_id(_text_of_name(mapped, topic, content), self._name_characters)
         if not name:
-            raise PayloadUnclear(f"name {mapped.name} has no letter or digit here; write another")
+            raise ForeignPayloadError(
+                f"name {mapped.name} has no letter or digit here; write another"
+            )
         known = self._sources.get(name, source)
         now_ns = time.monotonic_ns()
         if known < source and now_ns - self._eviction.last_used(name) < REPLACED_NS:
-            raise PayloadUnclear(_name_clash_text(name, known, source))
+            raise ForeignPayloadError(_name_clash_text(name, known, source))
         if known > source:
             self._note_problem(known[1], _name_clash_text(name, source, known))
         self._sources[name] = source
@@ -235,7 +237,7 @@ class MqttSensor:
         return name
 
     def _check_mixed_ids(
-        self, name: str, mapped: Mapped, topic: str, content: dict[str, Any]
+        self, name: str, mapped: ReadingMapping, topic: str, content: dict[str, Any]
     ) -> None:
         """Warn if a reading mixes several devices, which shows as an id that returns after another id.
 
@@ -271,7 +273,7 @@ def _name_clash_text(name: str, first: tuple[int, str], other: tuple[int, str]) 
     return f"the reading {name} comes from {first[1]}{entry} already; give one of them another name"
 
 
-def _text_of_name(mapped: Mapped, topic: str, content: Any) -> str:
+def _text_of_name(mapped: ReadingMapping, topic: str, content: Any) -> str:
     """Fill in the placeholders of a mapping's `name` from a matching topic and its parsed payload.
 
     Raises:
@@ -288,7 +290,7 @@ def _text_of_name(mapped: Mapped, topic: str, content: Any) -> str:
             return matched[int(place) - 1]
         value = value_at(content, place)
         if value is None or isinstance(value, dict | list):
-            raise PayloadUnclear(
+            raise ForeignPayloadError(
                 f"it has no {place} for name {mapped.name}; correct name, since it has {fields_in(content)}"
             )
         return str(value)

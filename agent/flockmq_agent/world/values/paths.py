@@ -34,20 +34,20 @@ __all__ = [
     "FLEET",
     "LEAVES_MAX",
     "RESULTS_MAX",
-    "Entry",
-    "Found",
-    "PathInvalid",
+    "PathEntry",
+    "PathMatch",
     "Steps",
     "ValuePath",
+    "ValuePathError",
     "entries",
     "entry",
     "fields_in",
-    "holding",
-    "lacking",
     "leaves",
-    "near",
+    "mapping_of_kind",
+    "missing_field_text",
     "parse_path",
     "results_of",
+    "similar_paths",
     "value_at",
     "walk",
 ]
@@ -74,11 +74,11 @@ Steps: TypeAlias = tuple[str | int, ...]
 """The location of a nested value: field names and array indices."""
 
 
-class PathInvalid(ValueError):
+class ValuePathError(ValueError):
     """A text is not a valid value path. The message is one sentence with the remedy."""
 
 
-class Found(NamedTuple):
+class PathMatch(NamedTuple):
     """A value that a path matches at one moment."""
 
     device: str
@@ -91,7 +91,7 @@ class Found(NamedTuple):
     """Time since the message arrived; None for a retained value, which is valid until it is replaced."""
 
 
-class Entry(NamedTuple):
+class PathEntry(NamedTuple):
     """A message in the world, with the device and name under which paths address it."""
 
     device: str
@@ -139,17 +139,19 @@ class ValuePath(NamedTuple):
         """Return whether the path matches this device and name."""
         return self.device in {"+", device} and self.name in {"+", name}
 
-    def find(self, world: Snapshot, now_ns: int) -> Iterator[Found]:
+    def find(self, world: Snapshot, now_ns: int) -> Iterator[PathMatch]:
         """Yield the values that the path currently matches, in the order in which they first appeared."""
         for device, name, message, heard_ns in self._entries(world):
             value = value_at(message, self.field)
             if value is not None:
-                yield Found(device, name, value, None if heard_ns is None else now_ns - heard_ns)
+                yield PathMatch(
+                    device, name, value, None if heard_ns is None else now_ns - heard_ns
+                )
 
-    def _entries(self, world: Snapshot) -> Iterable[Entry]:
+    def _entries(self, world: Snapshot) -> Iterable[PathEntry]:
         """Return the matching messages. A path without `+` needs only one lookup."""
         if self.kind in _NAMED and "+" not in {self.device, self.name}:
-            held = holding(world, self.kind).get((self.device, self.name))
+            held = mapping_of_kind(world, self.kind).get((self.device, self.name))
             return () if held is None else (entry(self.kind, (self.device, self.name), held),)
         return (each for each in entries(world, self.kind) if self.matches(each[0], each[1]))
 
@@ -163,12 +165,12 @@ def parse_path(text: str) -> ValuePath:
     text = text.strip()
     shown = text if len(text) <= 64 else f"{text[:64]}..."
     if len(text) > PATH_CHARACTERS_MAX:
-        raise PathInvalid(f"{shown} is longer than {PATH_CHARACTERS_MAX} characters; shorten it")
+        raise ValuePathError(f"{shown} is longer than {PATH_CHARACTERS_MAX} characters; shorten it")
     kind = text.partition("/")[0]
     if kind == "flock":
-        raise PathInvalid(f"{shown} is a whole topic; write only what follows flock/v1/SITE/")
+        raise ValuePathError(f"{shown} is a whole topic; write only what follows flock/v1/SITE/")
     if kind not in _KINDS:
-        raise PathInvalid(
+        raise ValuePathError(
             f'{shown} begins with "{kind[:32]}"; begin with one of {", ".join(_KINDS)}'
         )
     form = f"{kind}/{CLASSES[kind].path}"
@@ -178,17 +180,17 @@ def parse_path(text: str) -> ValuePath:
     )
     levels = text.split("/", slashes)[1:]
     if "#" in levels:
-        raise PathInvalid(f"{shown} has a #; write + for any device or name, and then the field")
+        raise ValuePathError(f"{shown} has a #; write + for any device or name, and then the field")
     if len(levels) != form.count("/"):
-        raise PathInvalid(f"{shown} has {len(levels) + 1} levels; write {form}")
+        raise ValuePathError(f"{shown} has {len(levels) + 1} levels; write {form}")
     field = "" if kind == "count" else levels.pop()
     for level in levels:
         if level != "+" and not is_id(level):
-            raise PathInvalid(
+            raise ValuePathError(
                 f'{shown}: "{level}" is no name; write 1 to 32 characters of a-z, 0-9 and -, or + for any'
             )
     if kind != "count" and ("+" in field.split(".") or "" in field.split(".")):
-        raise PathInvalid(
+        raise ValuePathError(
             f"{shown} does not name a field; write {form}, with dots for nested fields"
         )
     if kind == "count":
@@ -196,13 +198,13 @@ def parse_path(text: str) -> ValuePath:
     return ValuePath(kind, levels[0], levels[1] if kind in _NAMED else kind, field)
 
 
-def entries(world: Snapshot, kind: str) -> Iterator[Entry]:
+def entries(world: Snapshot, kind: str) -> Iterator[PathEntry]:
     """Yield all messages of a kind that have values."""
-    for key, held in holding(world, kind).items():
+    for key, held in mapping_of_kind(world, kind).items():
         yield entry(kind, key, held)
 
 
-def holding(world: Snapshot, kind: str) -> Mapping[Any, Any]:
+def mapping_of_kind(world: Snapshot, kind: str) -> Mapping[Any, Any]:
     """Return the snapshot's mapping for one kind of message. Only `entry` interprets its keys.
 
     An unchanged message is the same object in successive snapshots, and so is an unchanged mapping.
@@ -211,13 +213,13 @@ def holding(world: Snapshot, kind: str) -> Mapping[Any, Any]:
     return found
 
 
-def entry(kind: str, key: Any, held: Any) -> Entry:
+def entry(kind: str, key: Any, held: Any) -> PathEntry:
     """Convert one item of `mapping_of_kind` to a `PathEntry`."""
     if kind == "count":
-        return Entry(FLEET, key, held, None)
+        return PathEntry(FLEET, key, held, None)
     device, name = key if kind in _NAMED else (key, kind)
     heard_ns: int | None = getattr(held, "heard_ns", None)
-    return Entry(device, name, held if heard_ns is None else held.message, heard_ns)
+    return PathEntry(device, name, held if heard_ns is None else held.message, heard_ns)
 
 
 def leaves(message: Any, *, items: bool = False) -> Iterator[tuple[str, Any]]:
@@ -254,7 +256,7 @@ def walk(value: Any, items_max: int = -1, steps: Steps = ()) -> Iterator[tuple[S
         yield from walk(each, items_max, (*steps, step))
 
 
-def near(path: ValuePath, world: Snapshot) -> Iterator[str]:
+def similar_paths(path: ValuePath, world: Snapshot) -> Iterator[str]:
     """Yield existing paths to suggest for a path that matches nothing.
 
     The suggestions come from the same message if it exists, else from the same device, else from any device.
@@ -267,7 +269,7 @@ def near(path: ValuePath, world: Snapshot) -> Iterator[str]:
             yield str(path._replace(device=device, name=name, field=field))
 
 
-def lacking(field: str, message: Any) -> str:
+def missing_field_text(field: str, message: Any) -> str:
     """Return a text which says that a message lacks a field, and lists the fields that it has."""
     return f"has no {field}; it has {fields_in(message)}"
 

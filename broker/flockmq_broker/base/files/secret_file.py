@@ -15,7 +15,7 @@ import stat
 from shlex import quote
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_broker.base.errors import SecretMissing, SecretUnusable, TextUnusable
+from flockmq_broker.base.errors import SecretMissing, SecretUnusable, TextFileError
 from flockmq_broker.base.files.journal import sync_directory
 from flockmq_broker.base.files.os_errors import why_unwritable
 from flockmq_broker.base.files.text_file import decode_characters
@@ -89,7 +89,7 @@ def _text(content: bytes) -> str | None:
     """Return a secret as text; None if it has characters that cannot be typed, so it is binary."""
     try:
         text = decode_characters(content, "it")
-    except TextUnusable:
+    except TextFileError:
         return None
     return text if "".join(text.split()).isprintable() else None
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import codecs
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.base.errors import TextUnusable
+from flockmq_broker.base.errors import TextFileError
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -34,7 +34,7 @@ def read_text(path: Path, what: str, *, bytes_max: int) -> str:
     with path.open("rb") as file:
         data = file.read(bytes_max + 1)
     if len(data) > bytes_max:
-        raise TextUnusable(f"{what} {path} has more than {bytes_max} bytes; is it another file?")
+        raise TextFileError(f"{what} {path} has more than {bytes_max} bytes; is it another file?")
     return decode_text(data, f"{what} {path}")
 
 
@@ -57,11 +57,11 @@ def decode_characters(data: bytes, where: str) -> str:
         text = data.decode("utf-16" if data.startswith(_UTF_16) else "utf-8-sig")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        raise TextUnusable(f"{where} is not UTF-8 text (line {line}); save it as UTF-8") from None
+        raise TextFileError(f"{where} is not UTF-8 text (line {line}); save it as UTF-8") from None
     if data and not text:
-        raise TextUnusable(f"{where} is empty except for a byte-order mark")
+        raise TextFileError(f"{where} is empty except for a byte-order mark")
     if "\0" in text:
-        raise TextUnusable(
+        raise TextFileError(
             f"{where} contains zero bytes, so it is not text, or UTF-16 without a byte-order mark; save it as UTF-8"
         )
     return text

@@ -24,14 +24,14 @@ if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable
 
-__all__ = ["Lookup"]
+__all__ = ["HostLookup"]
 
 SILENT_S: Final = 1.0
 """An address that stayed silent for this long is tried last next time. Attempts that are cancelled sooner were probably
 just no longer needed."""
 
 
-class Lookup:
+class HostLookup:
     """Resolves and connects to one host and port."""
 
     def __init__(self, host: str, port: int) -> None:

@@ -8,7 +8,7 @@ from typing import Any, Final, TypeAlias, TypeGuard
 
 from flockmq_broker.base.values.json_text import write_json
 
-__all__ = ["Payload", "is_written", "json_value", "payload_bytes"]
+__all__ = ["Payload", "is_bytes_or_text", "json_value", "payload_bytes"]
 
 Payload: TypeAlias = (
     bytes | bytearray | memoryview | str | float | Mapping[str, Any] | Sequence[Any]
@@ -17,7 +17,7 @@ Payload: TypeAlias = (
 _SHOWN_MAX: Final = 40
 
 
-def is_written(payload: object) -> TypeGuard[bytes | bytearray | memoryview | str]:
+def is_bytes_or_text(payload: object) -> TypeGuard[bytes | bytearray | memoryview | str]:
     """Return whether a payload is already bytes or text."""
     return isinstance(payload, bytes | bytearray | memoryview | str)
 

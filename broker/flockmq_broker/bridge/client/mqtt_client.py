@@ -37,9 +37,9 @@ if TYPE_CHECKING:
     from random import Random
     from ssl import SSLContext
 
-    from flockmq_broker.base.runtime.host_lookup import Lookup
+    from flockmq_broker.base.runtime.host_lookup import HostLookup
 
-__all__ = ["Backoff", "BrokerAddress", "BrokerRefuses", "Client", "Handler", "connect"]
+__all__ = ["Backoff", "BrokerAddress", "BrokerRefusedError", "Client", "Handler", "connect"]
 
 CONNECT_TIMEOUT_S: Final = 5.0
 """Timeout from dialling to CONNACK. Third-party brokers are often far away, behind a mobile network. The value is an
@@ -91,14 +91,14 @@ class BrokerAddress(NamedTuple):
 
     def after(self, error: Exception) -> BrokerAddress:
         """Return the address for the next attempt: with another password if this one was refused."""
-        refused = isinstance(error, BrokerRefuses) and error.code in LOGIN_REFUSED
+        refused = isinstance(error, BrokerRefusedError) and error.code in LOGIN_REFUSED
         if not refused or not self.other_passwords:
             return self
         password, *others = self.other_passwords
         return self._replace(password=password, other_passwords=(*others, self.password))
 
 
-class BrokerRefuses(ConnectionError):
+class BrokerRefusedError(ConnectionError):
     """The broker refused CONNECT. The codes are in table 3.1 of MQTT 3.1.1, and from 0x80 on in MQTT 5."""
 
     def __init__(self, code: int, reason: str = "") -> None:
@@ -262,7 +262,7 @@ class Client(PacketConnection):
         else:
             self.connack = read_connack(body)
         if self.connack.reason_code:
-            self.fail(BrokerRefuses(self.connack.reason_code, self.connack.reason))
+            self.fail(BrokerRefusedError(self.connack.reason_code, self.connack.reason))
             return
         self._accepted = True
         self._keep_alive()
@@ -337,7 +337,7 @@ class Client(PacketConnection):
 
 
 async def connect(
-    lookup: Lookup, tls: SSLContext | None, connect_packet: bytes, handler: Handler
+    lookup: HostLookup, tls: SSLContext | None, connect_packet: bytes, handler: Handler
 ) -> Client:
     """Return a connection that the broker has accepted.
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.files.secret_file import read_private
-from flockmq_broker.security.identity.member import CertificateInvalid
+from flockmq_broker.security.identity.member import InvalidCertificateError
 from flockmq_broker.security.identity.pem import (
     CERTIFICATE,
     PRIVATE_KEY,
@@ -137,7 +137,7 @@ def foreign_context(
     else:
         try:
             context.load_verify_locations(cadata=read_pem(authority, CERTIFICATE).decode())
-        except (CertificateInvalid, ssl.SSLError) as error:
+        except (InvalidCertificateError, ssl.SSLError) as error:
             raise SecretUnusable(
                 f"ca_file {authority} contains no certificate: {error}; it must be PEM, which begins with "
                 "-----BEGIN CERTIFICATE"
@@ -153,11 +153,11 @@ def _load_certificate(context: ssl.SSLContext, certificate: Path, key: Path) -> 
     secret = read_private(key, "private_key_file", bytes_max=PEM_BYTES_MAX)
     try:
         private_key = pem_blocks(secret, PRIVATE_KEY)
-    except CertificateInvalid as error:
+    except InvalidCertificateError as error:
         raise SecretUnusable(f"private_key_file {key}: {error}") from None
     try:
         load_certificate(context, read_pem(certificate, CERTIFICATE) + private_key)
-    except (CertificateInvalid, ssl.SSLError) as error:
+    except (InvalidCertificateError, ssl.SSLError) as error:
         reason = (getattr(error, "reason", None) or str(error)).replace("_", " ")
         raise SecretUnusable(
             f"certificate_file {certificate} and private_key_file {key} do not match: {reason}"

@@ -23,11 +23,11 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
-from flockmq_broker.bridge.filters import Filters  # noqa: TC001 - msgspec reads the annotation
-from flockmq_broker.bridge.outbound.sent_clocks import Ranges  # noqa: TC001 - msgspec reads the annotation
+from flockmq_broker.bridge.filters import BridgeFilterSets  # noqa: TC001 - msgspec reads the annotation
+from flockmq_broker.bridge.outbound.sent_clocks import ClockRanges  # noqa: TC001 - msgspec reads the annotation
 from flockmq_broker.mesh.limits import MS
 
-__all__ = ["Claim", "Claims"]
+__all__ = ["Claim", "GatewayElection"]
 
 CLAIM_MS: Final = 3_000
 """Lifetime of a claim. It equals the lifetime of the claim topic in the topic contract."""
@@ -50,10 +50,10 @@ class Claim(msgspec.Struct, frozen=True, omit_defaults=True):
     connected: bool
     behind_ms: Annotated[int, msgspec.Meta(ge=0)] | None = None
     """Age of the oldest message that the gateway has yet to send; None from releases up to 0.3.0."""
-    sent: Ranges = {}
+    sent: ClockRanges = {}
     has_all: bool = False
     """Whether `sent` covers all streams, not only the streams that have advanced recently."""
-    filters: Filters | None = None
+    filters: BridgeFilterSets | None = None
     """The gateway's filters. Included only while it receives claims from another device."""
 
 
@@ -61,7 +61,7 @@ _decode: Final = msgspec.json.Decoder(Claim).decode
 _encode: Final = msgspec.json.Encoder().encode
 
 
-class Claims:
+class GatewayElection:
     """One gateway's view of the election: the claims of other gateways, and its own role.
 
     Args:
@@ -179,15 +179,15 @@ class Claims:
         *,
         connected: bool,
         behind_ms: int = 0,
-        sent: Ranges | None = None,
+        sent: ClockRanges | None = None,
         has_all: bool = False,
-        filters: Filters | None = None,
+        filters: BridgeFilterSets | None = None,
     ) -> bytes:
         """Return this device's claim; see `Claim`."""
         state: Final = "active" if self.active else "standby"
         return _encode(Claim(state, connected, behind_ms, sent or {}, has_all, filters))
 
-    def resign(self, sent: Ranges | None = None) -> bytes:
+    def resign(self, sent: ClockRanges | None = None) -> bytes:
         """Return this device's final claim, after which another device takes over at once."""
         self.active = False
         return _encode(Claim("gone", connected=False, sent=sent or {}))

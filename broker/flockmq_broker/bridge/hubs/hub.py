@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.host_lookup import Lookup
+from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.bridge.client.mqtt_client import Backoff, Client, connect
 from flockmq_broker.bridge.hubs.packet_sizes import HubSizes
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
     from flockmq_broker.bridge.hubs.owner import HubOwner
     from flockmq_broker.bridge.hubs.session import SessionOutcome
-    from flockmq_broker.server.links.padding import Rhythm
+    from flockmq_broker.server.links.padding import ConstantRatePacer
 
 __all__ = ["Hub", "HubAt", "HubStatistics"]
 
@@ -121,7 +121,7 @@ class HubPipe:
         if self._session is not None:
             self._hub.close_session(self._session)
 
-    def keep_rhythm(self, rhythm: Rhythm) -> bool:  # noqa: ARG002 - as in `Pipe`
+    def use_constant_rate(self, rhythm: ConstantRatePacer) -> bool:  # noqa: ARG002 - as in `Pipe`
         """Decline constant-rate padding by returning False: the hub sees the frames anyway."""
         return False
 
@@ -147,7 +147,7 @@ class Hub:
         self._address = at.address
         self._owner = owner
         self._random = random
-        self._lookup = Lookup(at.address.host, at.address.port)
+        self._lookup = HostLookup(at.address.host, at.address.port)
         self._client: Client | None = None
         """None while not connected."""
         self.sizes = HubSizes()
@@ -255,7 +255,7 @@ class Hub:
         if kind in {packets.PUBLISH, packets.OVERSIZED}:
             try:
                 topic, payload, _ = packets.parse_publish(flags, body)
-            except packets.UnfitPublish:
+            except packets.OversizedPublishError:
                 self._counters["refused"] += 1
             else:
                 self._on_publish(topic.split("/"), payload)

@@ -28,9 +28,13 @@ from collections import Counter, deque
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from flockmq_broker.base.errors import MalformedPacket, Refused, StoreFailed, TooLong
-from flockmq_broker.bridge.echo import Echoes
+from flockmq_broker.bridge.echo import EchoFilter
 from flockmq_broker.bridge.filters import without_covered
-from flockmq_broker.bridge.inbound.duplicates import Copies, identifier_of, without_identifiers
+from flockmq_broker.bridge.inbound.duplicates import (
+    OverlapDeduplicator,
+    identifier_of,
+    without_identifiers,
+)
 from flockmq_broker.bridge.retained.properties import are_equal, without_times
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.expiry import reduce_expiry
@@ -43,9 +47,9 @@ if TYPE_CHECKING:
 
     from flockmq_broker.bridge.client.mqtt_client import Client
     from flockmq_broker.bridge.filters import BridgeFilters
-    from flockmq_broker.bridge.outbound.sender import Outward
+    from flockmq_broker.bridge.outbound.sender import OutwardForwarder
 
-__all__ = ["Inward", "InwardOwner"]
+__all__ = ["InwardForwarder", "InwardOwner"]
 
 RETRY_S: Final = 0.05
 """Time until a message that the mesh has refused is published again."""
@@ -110,7 +114,7 @@ class _Incoming(NamedTuple):
     """Whether this is a redelivery (DUP) of a message from before the retained values were reconciled."""
 
 
-class Inward:
+class InwardForwarder:
     """Publishes the messages that arrive on one connection.
 
     Args:
@@ -126,7 +130,7 @@ class Inward:
         self,
         filters: BridgeFilters,
         owner: InwardOwner,
-        outward: Outward,
+        outward: OutwardForwarder,
         via: int,
         may_publish: Callable[[str], bool],
         note_old: Callable[[int], None] = lambda _: None,
@@ -148,8 +152,8 @@ class Inward:
         self._via = via
         self._may_publish = may_publish
         self._note_old = note_old
-        self._echoes = Echoes()
-        self._copies = Copies()
+        self._echoes = EchoFilter()
+        self._copies = OverlapDeduplicator()
         self._subscribing = 0
         """Number of SUBSCRIBE packets that the broker has not accepted yet."""
         self._last_hashes: dict[str, int] = {}
@@ -226,7 +230,7 @@ class Inward:
         for message in self._incoming:
             if message.retained:
                 self._last_hashes.pop(message.topic, None)  # the mesh does not have this value
-        self._copies = Copies()
+        self._copies = OverlapDeduplicator()
         self._incoming.clear()
         self._incoming_bytes = 0
         self._unacknowledged.clear()
@@ -270,7 +274,7 @@ class Inward:
             topic, payload, packet_id, properties = _parse(
                 flags, body, mqtt5=mqtt5 and not oversized
             )
-        except packets.UnfitPublish as error:
+        except packets.OversizedPublishError as error:
             topic, packet_id, is_too_long = error.topic, error.packet_id, True
         if is_too_long:
             payload = properties = b""
@@ -458,7 +462,7 @@ def _parse(flags: int, body: bytes, *, mqtt5: bool) -> tuple[str, bytes, int, by
         raise MalformedPacket("a message with a higher QoS than subscribed")
     try:
         return packets.read_publish(flags, body, NO_ALIASES.resolve if mqtt5 else None)
-    except packets.UnfitPublish:
+    except packets.OversizedPublishError:
         raise
     except MalformedPacket:
         # If the bridge disconnected because of a topic or length, the broker would send the message again for ever. So

@@ -21,18 +21,18 @@ from itertools import islice, takewhile
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.bridge.outbound.send_queue import IN_FLIGHT_MAX, Ticket
+from flockmq_broker.bridge.outbound.send_queue import IN_FLIGHT_MAX, SendTicket
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.storage.delivery_log.losses import Cause
+from flockmq_broker.storage.delivery_log.losses import LossCause
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_broker.bridge.outbound.gaps import Fetch, Gaps
-    from flockmq_broker.bridge.outbound.progress import Progress
-    from flockmq_broker.storage.delivery_log.entry import Entry
+    from flockmq_broker.bridge.outbound.gaps import GapFetch, GapFiller
+    from flockmq_broker.bridge.outbound.progress import GatewayProgress
+    from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.log import DeliveryLog
-    from flockmq_broker.storage.delivery_log.reader import Reader
+    from flockmq_broker.storage.delivery_log.reader import LogReader
 
 __all__ = ["Backlog"]
 
@@ -62,7 +62,11 @@ class Backlog:
     """
 
     def __init__(
-        self, log: DeliveryLog, reader: Reader, progress: Progress, gaps: Gaps | None = None
+        self,
+        log: DeliveryLog,
+        reader: LogReader,
+        progress: GatewayProgress,
+        gaps: GapFiller | None = None,
     ) -> None:
         self.reader = reader
         self.is_kept = gaps is not None
@@ -76,17 +80,17 @@ class Backlog:
         self._log = log
         self._progress = progress
         self._read_to = reader.position
-        self.head: deque[Ticket] = deque()
+        self.head: deque[SendTicket] = deque()
         """The read-ahead buffer: messages that were read but not taken yet."""
         self._head_bytes = 0
-        self.taken: deque[Ticket] = deque()
+        self.taken: deque[SendTicket] = deque()
         """Messages that were taken, but that the log position has not passed yet."""
         self._can_read = asyncio.Event()
-        reader.takes_unlogged = self._take_unlogged
+        reader.offer_unlogged = self._take_unlogged
 
     async def run(self, on_read: Callable[[], None]) -> None:
         """Read ahead until cancelled, calling `on_read` after each read."""
-        self.reader.takes_logged = self._take_logged
+        self.reader.offer_logged = self._take_logged
         while True:
             while self._is_full():
                 self._can_read.clear()
@@ -126,7 +130,7 @@ class Backlog:
         taken_to = self._taken_to
         return taken_to < position and taken_to < self.reader.end
 
-    def peek(self) -> list[Ticket]:
+    def peek(self) -> list[SendTicket]:
         """Return some of the next messages that no gateway has sent; empty if none is available now."""
         head = self.head
         while head and (free_slots := TAKEN_MAX - len(self.taken)) > 0:
@@ -138,7 +142,7 @@ class Backlog:
                 return list(takewhile(_POSITION, islice(head, min(free_slots, IN_FLIGHT_MAX))))
             else:
                 entries = map(_ENTRY, islice(head, free_slots))
-                count = self._progress.leave_to_another(entries, is_kept=self.is_kept)
+                count = self._progress.skip_reported(entries, is_kept=self.is_kept)
             if not count:
                 return [head[0]]
             for ticket in islice(head, count):
@@ -156,13 +160,13 @@ class Backlog:
         if not self._can_read.is_set() and not self._is_full():
             self._can_read.set()
 
-    def note_if_too_old(self, ticket: Ticket, keep_s: float) -> bool:
+    def note_if_too_old(self, ticket: SendTicket, keep_s: float) -> bool:
         """Return whether a message has waited longer than `keep_s`. If so, record it as lost."""
         age_ms = time.monotonic_ns() // MS - ticket.logged_ms
-        if not 0 < keep_s * 1000 < age_ms or self._log.entries.clock.is_doubted:
+        if not 0 < keep_s * 1000 < age_ms or self._log.entries.clock.may_be_wrong:
             return False
         at_ms = self._log.entries.clock.now_ms() - age_ms
-        self._log.lose(self.reader.kind, self.reader.name, 1, (at_ms, at_ms), Cause.TOO_OLD)
+        self._log.lose(self.reader.kind, self.reader.name, 1, (at_ms, at_ms), LossCause.TOO_OLD)
         return True
 
     def put_back(self) -> None:
@@ -171,14 +175,14 @@ class Backlog:
         while self.taken:
             ticket = self.taken.pop()
             self.head.appendleft(
-                Ticket(ticket.entry, ticket.logged_ms, ticket.read_ms, ticket.fetch)
+                SendTicket(ticket.entry, ticket.logged_ms, ticket.read_ms, ticket.fetch)
             )
             self._head_bytes += len(ticket.entry.payload)
 
     def settle(self) -> None:
         """Advance the log position past the messages that are done."""
         reader, taken = self.reader, self.taken
-        done: list[Ticket] = []
+        done: list[SendTicket] = []
         while taken and taken[0].is_done:
             done.append(taken.popleft())
         if done:
@@ -186,7 +190,7 @@ class Backlog:
         if reader.waiting and not self.head and not self.taken and self._read_to >= reader.end:
             reader.lose_rest(self._read_to)
 
-    def _move_past(self, done: list[Ticket]) -> None:
+    def _move_past(self, done: list[SendTicket]) -> None:
         reader, before_bytes = self.reader, self.reader.waiting_bytes
         reader.advance([ticket.entry for ticket in done if ticket.entry.position])
         if self._gaps:
@@ -220,14 +224,16 @@ class Backlog:
         """The position before which all messages are taken."""
         return self.head[0].entry.position if self.head else self._read_to
 
-    def _add(self, entries: list[Entry], fetch: Fetch | None = None) -> None:
+    def _add(self, entries: list[LogEntry], fetch: GapFetch | None = None) -> None:
         now_ms, wall_ms = time.monotonic_ns() // MS, self._log.entries.clock.now_ms()
         for entry in entries:
             # An entry from before a reboot may seem to be from the future.
-            self.head.append(Ticket(entry, now_ms - max(0, wall_ms - entry.at_ms), now_ms, fetch))
+            self.head.append(
+                SendTicket(entry, now_ms - max(0, wall_ms - entry.at_ms), now_ms, fetch)
+            )
             self._head_bytes += len(entry.payload)
 
-    def _take_logged(self, entries: list[Entry]) -> bool:
+    def _take_logged(self, entries: list[LogEntry]) -> bool:
         """Buffer newly logged entries directly, unless older entries must come first.
 
         Retained entries are read from the log later instead, once their value is on hold.
@@ -239,13 +245,13 @@ class Backlog:
             return False
         now_ms = time.monotonic_ns() // MS
         for entry in entries:
-            self.head.append(Ticket(entry, now_ms, now_ms))
+            self.head.append(SendTicket(entry, now_ms, now_ms))
             self._head_bytes += len(entry.payload)
         self._read_to = entries[-1].position + 1
         self.on_new()
         return True
 
-    def _take_unlogged(self, entry: Entry) -> bool:
+    def _take_unlogged(self, entry: LogEntry) -> bool:
         """Buffer a message that the log could not store, unless it would overtake others or the buffer is full."""
         is_full = len(self.head) >= UNLOGGED_MAX or self._head_bytes >= UNLOGGED_BYTES_MAX
         if is_full or self._read_to < self.reader.end:

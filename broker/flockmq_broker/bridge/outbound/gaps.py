@@ -23,19 +23,23 @@ from flockmq_broker.mesh.events import Gap
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.bundle import Position  # noqa: TC001 - msgspec reads the annotation
 from flockmq_broker.mqtt.properties import parse_message_properties
-from flockmq_broker.storage.delivery_log.losses import Cause
-from flockmq_broker.storage.delivery_log.readings_call import LANE, Found, Wanted
+from flockmq_broker.storage.delivery_log.losses import LossCause
+from flockmq_broker.storage.delivery_log.readings_call import (
+    LANE,
+    ReadingsRequest,
+    ReadingsResponse,
+)
 from flockmq_broker.topics.contract import classify, parse
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from flockmq_broker.mesh.events import Event
-    from flockmq_broker.storage.delivery_log.entry import Entry
+    from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.log import DeliveryLog
-    from flockmq_broker.storage.delivery_log.reader import Reader
+    from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["CALL_S", "Fetch", "Gaps"]
+__all__ = ["CALL_S", "GapFetch", "GapFiller"]
 
 logger = get_logger(__name__)
 
@@ -68,12 +72,12 @@ class _StoredGap(msgspec.Struct, array_like=True):
     """The gap comes before the log entry at this position."""
 
 
-class Fetch:
+class GapFetch:
     """The state of a gap that is being filled."""
 
     def __init__(self, missed: _StoredGap) -> None:
         self.missed = missed
-        self.wanted: Wanted | None = Wanted(missed.after, missed.upto)
+        self.wanted: ReadingsRequest | None = ReadingsRequest(missed.after, missed.upto)
         """The next request; None once all readings are fetched."""
         self.unfinished = 0
         """Number of readings that are fetched but not done."""
@@ -81,7 +85,7 @@ class Fetch:
         """When the gap was queued, on the monotonic clock."""
 
 
-class Gaps:
+class GapFiller:
     """Fills the gaps of one backlog.
 
     Args:
@@ -94,7 +98,7 @@ class Gaps:
     def __init__(
         self,
         log: DeliveryLog,
-        reader: Reader,
+        reader: LogReader,
         call: Callable[[str, bytes], Awaitable[bytes]],
         is_wanted: Callable[[str], bool],
     ) -> None:
@@ -102,7 +106,7 @@ class Gaps:
         self._reader = reader
         self._call = call
         self._is_wanted = is_wanted
-        self.all = [Fetch(each) for each in reader.read_notes(list[_StoredGap]) or ()]
+        self.all = [GapFetch(each) for each in reader.read_notes(list[_StoredGap]) or ()]
         """The open gaps, in position order."""
         for each in self.all:  # after a restart, positions without an entry may be reused
             each.missed.position = min(each.missed.position, reader.end)
@@ -113,11 +117,11 @@ class Gaps:
             now_ms = self._log.entries.clock.now_ms()
             missed = _StoredGap(event.origin, event.after, event.upto, now_ms, _AWAY)
             if len(self.all) >= GAPS_MAX:
-                self._lose(missed, missed.after, missed.upto, Cause.SOURCE_AWAY)
+                self._lose(missed, missed.after, missed.upto, LossCause.SOURCE_AWAY)
             else:
-                self._enqueue(Fetch(missed))
+                self._enqueue(GapFetch(missed))
 
-    def next_before(self, position: int) -> Fetch | None:
+    def next_before(self, position: int) -> GapFetch | None:
         """Return the first gap that has to be read before the entry at a position."""
         due = (each for each in self.all if each.wanted and 0 < each.missed.position <= position)
         return next(due, None)
@@ -127,7 +131,7 @@ class Gaps:
         now_ms = time.monotonic_ns() // MS
         return max((now_ms - each.since_ms for each in self.all if each.missed.position), default=0)
 
-    async def read(self, fetch: Fetch) -> list[Entry]:
+    async def read(self, fetch: GapFetch) -> list[LogEntry]:
         """Return the next readings of a gap, which may be none. Call `on_done` for each."""
         for _ in range(ATTEMPTS):
             assert fetch.wanted is not None, "`next_before` has returned it"
@@ -143,7 +147,7 @@ class Gaps:
         self._store()
         return []
 
-    def on_done(self, fetch: Fetch, entry: Entry) -> None:
+    def on_done(self, fetch: GapFetch, entry: LogEntry) -> None:
         """Record that the oldest fetched reading of a gap is done. Its bundle may contain more readings."""
         fetch.unfinished -= 1
         fetch.missed.after = entry.incarnation, entry.bundle - 1
@@ -160,28 +164,28 @@ class Gaps:
                 if wanted is None:
                     continue
                 is_old = clock.now_ms() - missed.at_ms > self._reader.keep_s * 1000
-                if is_old and not clock.is_doubted:
-                    self._lose(missed, wanted.after, missed.upto, Cause.SOURCE_AWAY)
+                if is_old and not clock.may_be_wrong:
+                    self._lose(missed, wanted.after, missed.upto, LossCause.SOURCE_AWAY)
                     fetch.wanted = None
                     self._store()
                 elif await self._request(missed.origin, wanted) is not None:
                     self.all.remove(fetch)
                     self._enqueue(fetch)
 
-    def _enqueue(self, fetch: Fetch) -> None:
+    def _enqueue(self, fetch: GapFetch) -> None:
         """Queue a gap behind all pending messages."""
         fetch.missed.position, fetch.since_ms = self._reader.end, time.monotonic_ns() // MS
         self.all.append(fetch)
         self._store()
         self._reader.wake()
 
-    async def _request(self, origin: str, wanted: Wanted) -> Found | None:
+    async def _request(self, origin: str, wanted: ReadingsRequest) -> ReadingsResponse | None:
         try:
             answer = await self._call(origin, msgspec.msgpack.encode(wanted))
-            response = msgspec.msgpack.decode(answer, type=Found)
+            response = msgspec.msgpack.decode(answer, type=ReadingsResponse)
         except (FlockmqError, ValueError, RecursionError) as error:
             if isinstance(error, CallFailed) and error.kind == "no-service":
-                return Found([], 0, wanted.after, 0)
+                return ReadingsResponse([], 0, wanted.after, 0)
             logger.debug("no readings from %s: %s", origin, error)
             return None
         if any(each.bundle < 0 for each in response.entries) or min(response.oldest or (0,)) < 0:
@@ -189,14 +193,16 @@ class Gaps:
         has_advanced = response.entries and response.position > wanted.position
         return response if has_advanced or not response.position else None
 
-    def _to_entries(self, fetch: Fetch, wanted: Wanted, response: Found) -> list[Entry]:
+    def _to_entries(
+        self, fetch: GapFetch, wanted: ReadingsRequest, response: ReadingsResponse
+    ) -> list[LogEntry]:
         """Convert an answer to local log entries, keeping only readings that the source could have published."""
         missed, after = fetch.missed, wanted.after
         lost_upto = missed.upto
         if response.oldest is not None:
             lost_upto = min(lost_upto, (response.oldest[0], response.oldest[1] - 1))
         if lost_upto > after and lost_upto[1]:
-            self._lose(missed, after, lost_upto, Cause.SOURCE_LACKS)
+            self._lose(missed, after, lost_upto, LossCause.SOURCE_LACKS)
             after = lost_upto
             missed.after = missed.after if fetch.unfinished else lost_upto
         now_ms = self._log.entries.clock.now_ms()
@@ -207,12 +213,14 @@ class Gaps:
             entry.origin, entry.qos, entry.retained = missed.origin, 1, False
         if response.entries:
             after = response.entries[-1].incarnation, response.entries[-1].bundle - 1
-        fetch.wanted = Wanted(after, missed.upto, response.position) if response.position else None
+        fetch.wanted = (
+            ReadingsRequest(after, missed.upto, response.position) if response.position else None
+        )
         fetch.unfinished += len(entries)
         self._store()
         return entries
 
-    def _is_reading(self, entry: Entry, origin: str) -> bool:
+    def _is_reading(self, entry: LogEntry, origin: str) -> bool:
         return (
             classify(entry.topic).name == "sensor"
             and parse(entry.topic)["device"] == origin
@@ -220,7 +228,7 @@ class Gaps:
             and self._reader.wants(entry.topic, 1, 0)
         )
 
-    def _lose(self, missed: _StoredGap, after: Position, upto: Position, cause: Cause) -> None:
+    def _lose(self, missed: _StoredGap, after: Position, upto: Position, cause: LossCause) -> None:
         """Record the loss of a range of bundles, counting one reading for each, which is the minimum."""
         bundles = min(upto[1] - after[1] * (after[0] == upto[0]), LOST_MAX)
         reader, times_ms = self._reader, (0, missed.at_ms)

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from flockmq_broker.bridge.filters import BridgeFilters
 from flockmq_broker.bridge.outbound.send_queue import IN_FLIGHT_MAX
-from flockmq_broker.bridge.outbound.sent_clocks import STREAMS_MAX, Ranges, SentClocks
+from flockmq_broker.bridge.outbound.sent_clocks import STREAMS_MAX, ClockRanges, SentClocks
 from flockmq_broker.mesh.wire.pieces import is_large
 from flockmq_broker.storage.delivery_log.continuity import ALONE
 from flockmq_broker.topics.contract import classify
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from flockmq_broker.bridge.filters import Filter
-    from flockmq_broker.storage.delivery_log.entry import Entry
+    from flockmq_broker.storage.delivery_log.entry import LogEntry
 
-__all__ = ["Progress"]
+__all__ = ["GatewayProgress"]
 
-UNTOLD_MAX: Final = 200
+UNREPORTED_MAX: Final = 200
 """Maximum number of sent but unreported messages. If this gateway dies, the others repeat these and those in flight."""
 OTHERS_MAX: Final = 8
 """Number of most recently reporting gateways whose ranges are remembered; more than one is unusual."""
@@ -44,7 +44,7 @@ _Key: TypeAlias = tuple[str, int, int, int]
 """A message's origin, incarnation, stream number (without the `keep` bit), and run."""
 
 
-def _key_of(entry: Entry) -> _Key:
+def _key_of(entry: LogEntry) -> _Key:
     is_repaired = entry.qos > 0 or is_large(entry.payload)
     number = classify(entry.topic).priority * 8 + entry.retained * 2 + is_repaired
     return entry.origin, entry.incarnation, number, entry.run
@@ -69,10 +69,10 @@ class _OtherGateway:
         """By stream: the end of the local log when the stream was last reported."""
 
 
-class Progress:
+class GatewayProgress:
     """Tracks what this gateway and the others have sent. `stored` is the result of `ranges` before the restart."""
 
-    def __init__(self, stored: Ranges) -> None:
+    def __init__(self, stored: ClockRanges) -> None:
         self._own = SentClocks()
         self._own.merge(stored)
         self._open: dict[str, tuple[int, int, int]] = {}
@@ -93,7 +93,7 @@ class Progress:
         """Whether a claim of another gateway has arrived since the start."""
         return bool(self._others)
 
-    def on_sent(self, entries: list[Entry], *, is_kept: bool) -> None:
+    def on_sent(self, entries: list[LogEntry], *, is_kept: bool) -> None:
         """Record that the broker has these messages, and all earlier messages of their runs."""
         self._unreported += len(entries)
         for key, group in groupby(entries, _key_of):
@@ -116,7 +116,7 @@ class Progress:
         self._open[stream] = run, first, last
         self._own.add(stream, first, last)
 
-    def on_claim(self, device: str, ranges: Ranges, log_end: int) -> None:
+    def on_claim(self, device: str, ranges: ClockRanges, log_end: int) -> None:
         """Record another gateway's report. `log_end` is the current end of the local log."""
         other = self._others.pop(device) if device in self._others else _OtherGateway()
         self._others[device] = other
@@ -138,7 +138,7 @@ class Progress:
         other.has_named_filters = True
         other.filters = BridgeFilters((), tuple(islice(outward, FILTERS_MAX))) if differ else None
 
-    def leave_to_another(self, entries: Iterator[Entry], *, is_kept: bool) -> int:
+    def skip_reported(self, entries: Iterator[LogEntry], *, is_kept: bool) -> int:
         """Return how many leading entries one range of another gateway covers, and count them in `left_to`."""
         entry = next(entries)
         key = _key_of(entry)
@@ -170,14 +170,14 @@ class Progress:
     @property
     def is_due(self) -> bool:
         """Whether to report before the next regular claim. The margin allows for PUBACKs arriving in groups."""
-        return self._unreported > UNTOLD_MAX - IN_FLIGHT_MAX and self.has_others
+        return self._unreported > UNREPORTED_MAX - IN_FLIGHT_MAX and self.has_others
 
-    def tell(self, *, everything: bool) -> Ranges:
+    def next_report(self, *, everything: bool) -> ClockRanges:
         """Return the ranges for the next claim, and start a new reporting interval."""
         latest, before = self._advanced
         self._advanced, self._unreported = ({}, latest), 0
         return self._own.ranges(latest | before, everything=everything) if self._others else {}
 
-    def ranges(self) -> Ranges:
+    def ranges(self) -> ClockRanges:
         """Return the ranges of all streams, for storing."""
         return self._own.ranges({}, everything=True)

@@ -33,17 +33,17 @@ from flockmq_broker.mqtt.properties import with_length
 if TYPE_CHECKING:
     from collections.abc import KeysView
 
-    from flockmq_broker.bridge.outbound.gaps import Fetch
-    from flockmq_broker.storage.delivery_log.entry import Entry
+    from flockmq_broker.bridge.outbound.gaps import GapFetch
+    from flockmq_broker.storage.delivery_log.entry import LogEntry
 
 __all__ = [
     "ANY_BYTES",
     "IN_FLIGHT_MAX",
     "REJECTED_HANG_UPS",
-    "Outgoing",
+    "OutgoingMessage",
     "PublishEncoder",
     "SendQueue",
-    "Ticket",
+    "SendTicket",
 ]
 
 IN_FLIGHT_MAX: Final = 20
@@ -63,16 +63,16 @@ REJECTED_TOPICS_MAX: Final = 1_000
 """Maximum remembered topics with a rejected message; beyond that, the oldest is forgotten. The value is an estimate."""
 
 
-class Ticket(msgspec.Struct, gc=False):
+class SendTicket(msgspec.Struct, gc=False):
     """Tracks one delivery-log entry on its way to the broker.
 
     Its times are on the monotonic clock, so setting the wall clock does not age it.
     """
 
-    entry: Entry
+    entry: LogEntry
     logged_ms: int
     read_ms: int
-    fetch: Fetch | None = None
+    fetch: GapFetch | None = None
     """The gap that the entry was fetched for; None if this device logged the entry itself."""
     is_done: bool = False
     """Whether this gateway has finished with the entry."""
@@ -80,7 +80,7 @@ class Ticket(msgspec.Struct, gc=False):
     """Whether other gateways need not send it either, because the broker has accepted or rejected it."""
 
 
-class Outgoing(msgspec.Struct, frozen=True, gc=False):
+class OutgoingMessage(msgspec.Struct, frozen=True, gc=False):
     """A message for the foreign broker."""
 
     topic: str
@@ -92,7 +92,7 @@ class Outgoing(msgspec.Struct, frozen=True, gc=False):
     """When it expires, on the monotonic clock; 0 if it does not."""
     is_retained_there: bool = False
     """Whether the broker retains it although the mesh does not."""
-    ticket: Ticket | None = None
+    ticket: SendTicket | None = None
     """Marked as done when the message leaves the queue; None if the message is not from the log."""
 
 
@@ -108,7 +108,7 @@ class PublishEncoder(NamedTuple):
     limits: Connack = Connack()
 
     def encode(
-        self, message: Outgoing, now_ms: int, packet_id: int = 0, *, duplicate: bool = False
+        self, message: OutgoingMessage, now_ms: int, packet_id: int = 0, *, duplicate: bool = False
     ) -> bytes | None:
         """Return a PUBLISH packet, or None if it exceeds the broker's maximum packet size.
 
@@ -140,10 +140,10 @@ class SendQueue:
         self.expired = 0
         """Messages that were removed because they had expired."""
         self._encoder = PublishEncoder()
-        self._waiting: deque[Outgoing] = deque()
+        self._waiting: deque[OutgoingMessage] = deque()
         self.waiting_bytes = 0
         """Total payload size of the messages that are not in flight yet."""
-        self._in_flight: dict[int, Outgoing] = {}
+        self._in_flight: dict[int, OutgoingMessage] = {}
         """Messages that were sent and not acknowledged, by packet id."""
         self._sent_ids: dict[int, None] = {}
         """The packet ids in flight that were sent on the current connection."""
@@ -191,14 +191,14 @@ class SendQueue:
         """Return whether the broker has rejected a payload of this size, or a smaller one, on this topic."""
         return size_bytes >= self._rejected_bytes.get(topic, ANY_BYTES + 1)
 
-    def add(self, message: Outgoing) -> None:
+    def add(self, message: OutgoingMessage) -> None:
         """Queue a message."""
         if self._rejected_bytes and self.is_rejected(message.topic, len(message.payload)):
             self.rejected += 1
             _finish(message)
             if not message.retained or self._rejected_bytes[message.topic] < TOO_LONG_BYTES:
                 return
-            message = Outgoing(message.topic, b"", retained=True)
+            message = OutgoingMessage(message.topic, b"", retained=True)
         self._waiting.append(message)
         self.waiting_bytes += len(message.payload)
         if message.retained:
@@ -209,7 +209,9 @@ class SendQueue:
         self._encoder = encoder
         self._sent_ids.clear()
 
-    def next_packets(self, now_ms: int) -> tuple[list[Outgoing], bytes, list[Outgoing]]:
+    def next_packets(
+        self, now_ms: int
+    ) -> tuple[list[OutgoingMessage], bytes, list[OutgoingMessage]]:
         """Return what to send now.
 
         Args:
@@ -219,9 +221,9 @@ class SendQueue:
             The messages that are sent for the first time, the PUBLISH packets of all to send, and messages that were
             removed because they are too long for the broker.
         """
-        sent: list[Outgoing] = []
+        sent: list[OutgoingMessage] = []
         parts: list[bytes] = []
-        too_long: list[Outgoing] = []
+        too_long: list[OutgoingMessage] = []
         encode = self._encoder.encode
         window = (
             1 if self.sends_singly else min(IN_FLIGHT_MAX, self._encoder.limits.receive_maximum)
@@ -245,7 +247,7 @@ class SendQueue:
                 _finish(message)
                 if not message.retained:
                     continue
-                message = Outgoing(message.topic, b"", retained=True)
+                message = OutgoingMessage(message.topic, b"", retained=True)
             packet_id = self._next_id()
             self._in_flight[packet_id] = message
             packet = encode(message, now_ms, packet_id)
@@ -258,7 +260,7 @@ class SendQueue:
                 parts.append(packet)
         return sent, b"".join(parts), too_long
 
-    def on_acknowledged(self, packet_id: int) -> Outgoing | None:
+    def on_acknowledged(self, packet_id: int) -> OutgoingMessage | None:
         """Return the message that a PUBACK acknowledges, or None for an unknown packet id."""
         message = self._remove(packet_id)
         if message is not None:
@@ -267,7 +269,7 @@ class SendQueue:
                 del self._rejected_bytes[message.topic]
         return message
 
-    def on_rejected(self, packet_id: int, *, for_topic: bool = False) -> Outgoing | None:
+    def on_rejected(self, packet_id: int, *, for_topic: bool = False) -> OutgoingMessage | None:
         """Remove and return a message that the broker rejected without disconnecting; None for an unknown packet id.
 
         Args:
@@ -282,7 +284,7 @@ class SendQueue:
                 self._delete_outdated(message, earlier)
         return message
 
-    def on_hang_up(self) -> Outgoing | None:
+    def on_hang_up(self) -> OutgoingMessage | None:
         """Record a disconnection by the broker. Return the message that causes it, once that is certain."""
         self._hang_ups.update(self._sent_ids.keys())
         if len(self._sent_ids) != 1:
@@ -303,7 +305,7 @@ class SendQueue:
         """Return the packet ids in flight that were sent before `packet_id`."""
         return set(takewhile(packet_id.__ne__, self._in_flight))
 
-    def _delete_outdated(self, rejected: Outgoing, earlier: set[int]) -> None:
+    def _delete_outdated(self, rejected: OutgoingMessage, earlier: set[int]) -> None:
         """Delete the broker's outdated value after it rejected a retained message, unless a newer value follows.
 
         `earlier` has the packet ids of the older messages in flight.
@@ -312,9 +314,9 @@ class SendQueue:
             return
         sent = (message for number, message in self._in_flight.items() if number not in earlier)
         if not any(m.retained and m.topic == rejected.topic for m in chain(sent, self._waiting)):
-            self.add(Outgoing(rejected.topic, b"", retained=True))
+            self.add(OutgoingMessage(rejected.topic, b"", retained=True))
 
-    def _remove_similar(self, rejected: Outgoing) -> None:
+    def _remove_similar(self, rejected: OutgoingMessage) -> None:
         """Remove messages that the broker would also reject, each of which would cost as many disconnections again."""
         topic, size_bytes = rejected.topic, len(rejected.payload)
         for packet_id, message in list(self._in_flight.items()):
@@ -351,7 +353,7 @@ class SendQueue:
         self._retained.clear()
         self.waiting_bytes = 0
 
-    def _remove(self, packet_id: int) -> Outgoing | None:
+    def _remove(self, packet_id: int) -> OutgoingMessage | None:
         """Remove a message in flight, if there is one with this packet id."""
         message = self._in_flight.pop(packet_id, None)
         if message is not None:
@@ -368,7 +370,7 @@ class SendQueue:
             self._last_id = self._last_id % 65_535 + 1
         return self._last_id
 
-    def _on_removed(self, message: Outgoing) -> None:
+    def _on_removed(self, message: OutgoingMessage) -> None:
         """Finish the ticket of a message that is removed, and update `retained_topics`."""
         _finish(message)
         if message.retained:
@@ -377,6 +379,6 @@ class SendQueue:
                 del self._retained[message.topic]
 
 
-def _finish(message: Outgoing) -> None:
+def _finish(message: OutgoingMessage) -> None:
     if (ticket := message.ticket) is not None:
         ticket.is_done = ticket.is_sent = True

@@ -31,7 +31,7 @@ from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.bridge.outbound.send_queue import (
     ANY_BYTES,
     IN_FLIGHT_MAX,
-    Outgoing,
+    OutgoingMessage,
     PublishEncoder,
     SendQueue,
 )
@@ -57,10 +57,10 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.election.claims import Claim
     from flockmq_broker.bridge.filters import BridgeFilters
     from flockmq_broker.bridge.outbound.backlog import Backlog
-    from flockmq_broker.bridge.outbound.send_queue import Ticket
+    from flockmq_broker.bridge.outbound.send_queue import SendTicket
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["Outward", "OutwardOwner"]
+__all__ = ["OutwardForwarder", "OutwardOwner"]
 
 logger = get_logger(__name__)
 
@@ -113,7 +113,7 @@ class _Expiring(NamedTuple):
     """The hash of its payload."""
 
 
-class Outward:
+class OutwardForwarder:
     """Sends messages to one foreign broker.
 
     Args:
@@ -424,14 +424,14 @@ class Outward:
             backlog.take(count)
         return count > 0
 
-    def _follows_other(self, backlog: Backlog, ticket: Ticket) -> bool:
+    def _follows_other(self, backlog: Backlog, ticket: SendTicket) -> bool:
         """Return whether the other backlog may have an older message, from before a filter gained or lost `keep`."""
         plain, kept = self._backlogs
         if backlog.is_kept:
             return plain.has_before(ticket.entry.position)
         return kept.has_before(min(ticket.entry.position, plain.follows_kept_to))
 
-    def _add_ticket(self, ticket: Ticket, backlog: Backlog) -> None:
+    def _add_ticket(self, ticket: SendTicket, backlog: Backlog) -> None:
         entry = ticket.entry
         topic, properties, is_current = entry.topic, entry.properties, False
         if entry.retained and not self._other_active:
@@ -448,7 +448,7 @@ class Outward:
             )
         )
 
-    def _is_skipped(self, ticket: Ticket, backlog: Backlog) -> bool:
+    def _is_skipped(self, ticket: SendTicket, backlog: Backlog) -> bool:
         """Return whether a logged message should no longer be sent. If that is a loss, count it."""
         entry, filters, active = ticket.entry, self._filters, self._other_active
         topic = entry.topic
@@ -464,7 +464,7 @@ class Outward:
             self.send_retained(topic)  # the broker's value is outdated
         return True
 
-    def _is_left_to(self, active: Claim, ticket: Ticket, backlog: Backlog) -> bool:
+    def _is_left_to(self, active: Claim, ticket: SendTicket, backlog: Backlog) -> bool:
         """Return whether this standby must not send a message, although the active gateway has not reported it."""
         entry = ticket.entry
         # Earlier releases do not report progress, so assume that they have sent the message. But they have no `keep`,
@@ -569,15 +569,17 @@ class Outward:
         from_ms: int = 0,
         *,
         retained: bool,
-        ticket: Ticket | None = None,
-    ) -> Outgoing:
+        ticket: SendTicket | None = None,
+    ) -> OutgoingMessage:
         """Build a message for the broker. Its expiry counts from `from_ms` on the monotonic clock; 0 for now."""
         expires_ms = 0
         if properties and (lifetime_ms := expiry_ms(properties)):
             expires_ms = (from_ms or _now_ms()) + lifetime_ms
         may_retain = not retained and self._other_active is None
         is_retained_there = may_retain and self._filters.is_retained_there(topic)
-        return Outgoing(topic, payload, retained, properties, expires_ms, is_retained_there, ticket)
+        return OutgoingMessage(
+            topic, payload, retained, properties, expires_ms, is_retained_there, ticket
+        )
 
     def _note_expiry(self, message: Delivered) -> None:
         """Remember when a retained value expires, even if another device sends it or it was sent before a restart."""
@@ -612,7 +614,7 @@ class Outward:
             if topics:
                 self.flush()
 
-    def _send_now(self, client: Client, message: Outgoing) -> None:
+    def _send_now(self, client: Client, message: OutgoingMessage) -> None:
         """Send a message at QoS 0."""
         packet = self._encoder.encode(message, _now_ms())
         if packet is None:
@@ -622,7 +624,7 @@ class Outward:
             self._on_sent(message.topic, message.payload)
             client.write(packet)
 
-    def _log_rejected(self, message: Outgoing) -> None:
+    def _log_rejected(self, message: OutgoingMessage) -> None:
         self.last_rejected = f"rejects {len(message.payload)} bytes on {message.topic!r}"
         logger.warning(
             "the broker disconnects whenever it receives a message of %d bytes on %r, so the message is dropped; check "
@@ -631,7 +633,7 @@ class Outward:
             message.topic,
         )
 
-    def _log_reason(self, message: Outgoing, code: int) -> None:
+    def _log_reason(self, message: OutgoingMessage, code: int) -> None:
         """Log a message that an MQTT 5 broker rejects without disconnecting."""
         size_bytes, reason = len(message.payload), reason_text(code)
         self.last_rejected = f"rejects {size_bytes} bytes on {message.topic!r}: {reason}"
@@ -642,7 +644,7 @@ class Outward:
             logger.warning(text, size_bytes, message.topic, reason)
 
 
-def _was_missed_by(ticket: Ticket, active: Claim) -> bool:
+def _was_missed_by(ticket: SendTicket, active: Claim) -> bool:
     """Return whether the active gateway has missed a message, and so will never report it."""
     if active.behind_ms is None:
         return True

@@ -18,7 +18,7 @@ from msgspec import Meta
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["Ranges", "SentClocks"]
+__all__ = ["ClockRanges", "SentClocks"]
 
 RANGES_MAX: Final = 512
 """Maximum ranges per stream: one for each message of two claims. Beyond that, the narrowest range of the older half is
@@ -32,7 +32,7 @@ NAME_CHARACTERS_MAX: Final = 128
 """The name of a stream is a device's id and two numbers."""
 _FIRST, _LAST = itemgetter(0), itemgetter(1)
 
-Ranges: TypeAlias = dict[
+ClockRanges: TypeAlias = dict[
     Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)], list[tuple[int, int]]
 ]
 """By stream: first and last clock of each range, in order."""
@@ -42,7 +42,7 @@ class SentClocks:
     """The sent ranges of all streams."""
 
     def __init__(self) -> None:
-        self._ranges: Ranges = {}
+        self._ranges: ClockRanges = {}
         self._count = 0
 
     def __contains__(self, stream: str) -> bool:
@@ -67,7 +67,7 @@ class SentClocks:
         while len(self._ranges) > STREAMS_MAX or self._count > ALL_RANGES_MAX:
             self._count -= len(self._ranges.pop(next(iter(self._ranges))))
 
-    def merge(self, others: Ranges) -> None:
+    def merge(self, others: ClockRanges) -> None:
         """Add the ranges that another gateway has reported."""
         for stream, ranges in others.items():
             for first, last in ranges[-RANGES_MAX:]:
@@ -80,13 +80,13 @@ class SentClocks:
         after = bisect_right(ranges, clock, key=_FIRST)
         return ranges[after - 1] if after and clock <= ranges[after - 1][1] else None
 
-    def ranges(self, since: Mapping[str, int], *, everything: bool) -> Ranges:
+    def ranges(self, since: Mapping[str, int], *, everything: bool) -> ClockRanges:
         """Return the ranges to report for the streams in `since`, or for all streams if `everything`.
 
         A stream with many ranges is reduced to its widest ranges, plus the ranges from its clock in `since` on. For a
         stream that is not in `since`, the last range is added instead.
         """
-        report: Ranges = {}
+        report: ClockRanges = {}
         for stream in self._ranges if everything else since.keys() & self._ranges.keys():
             ranges = self._ranges[stream]
             if len(ranges) > WIDEST:

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
     from ssl import SSLContext
 
-    from flockmq_broker.base.runtime.host_lookup import Lookup
+    from flockmq_broker.base.runtime.host_lookup import HostLookup
 
 __all__ = ["RetainedQuery"]
 
@@ -54,7 +54,7 @@ class RetainedQuery:
     """
 
     def __init__(
-        self, lookup: Lookup, tls: SSLContext | None, connect_packet: Callable[[], bytes]
+        self, lookup: HostLookup, tls: SSLContext | None, connect_packet: Callable[[], bytes]
     ) -> None:
         self._lookup = lookup
         self._tls = tls
@@ -113,7 +113,7 @@ class RetainedQuery:
             try:
                 resolve = NO_ALIASES.resolve if self._mqtt5 and kind == packets.PUBLISH else None
                 topic, payload, _, properties = packets.read_publish(flags, body, resolve)
-            except packets.UnfitPublish as error:
+            except packets.OversizedPublishError as error:
                 if not error.topic:
                     return  # the mesh cannot carry this topic
                 kind, topic, payload = packets.OVERSIZED, error.topic, b""

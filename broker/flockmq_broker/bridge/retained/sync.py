@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 
     from flockmq_broker.bridge.client.mqtt_client import Client
     from flockmq_broker.bridge.filters import BridgeFilters
-    from flockmq_broker.bridge.inbound.receiver import Inward
-    from flockmq_broker.bridge.outbound.sender import Outward
+    from flockmq_broker.bridge.inbound.receiver import InwardForwarder
+    from flockmq_broker.bridge.outbound.sender import OutwardForwarder
     from flockmq_broker.bridge.retained.query import RetainedQuery
 
 __all__ = ["RetainedSync"]
@@ -84,8 +84,8 @@ class RetainedSync:
         self,
         filters: BridgeFilters,
         owner: SyncOwner,
-        inward: Inward,
-        outward: Outward,
+        inward: InwardForwarder,
+        outward: OutwardForwarder,
         query: RetainedQuery,
     ) -> None:
         self._filters = filters

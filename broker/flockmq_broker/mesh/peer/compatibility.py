@@ -12,21 +12,21 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.spread.log import Stored
+from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire.tags import with_tag
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.state import State
+    from flockmq_broker.mesh.state import MeshState
 
 __all__ = ["adapt_for_0_1_0"]
 
 
-def adapt_for_0_1_0(state: State, stored: Stored, now_ns: int) -> Stored:
+def adapt_for_0_1_0(state: MeshState, stored: EncodedBundle, now_ns: int) -> EncodedBundle:
     """Return the bundle, or an expired one instead if this device stamped it ahead of its clock."""
     header, present = stored.header, max(state.clock.last, state.clock.read(now_ns))
     if header.origin != state.device or header.clock <= present:
         return stored
     header = header._replace(clock=present, lifetime_ms=1)
-    return Stored(
+    return EncodedBundle(
         *with_tag(header, stored.body, state.authenticator), stored.body, now_ns, stored.hops
     )

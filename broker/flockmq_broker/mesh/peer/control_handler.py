@@ -39,15 +39,15 @@ from flockmq_broker.mesh.wire.control import (
     Ranges,
     decode_control,
 )
-from flockmq_broker.mesh.wire.frame import FrameInvalid
+from flockmq_broker.mesh.wire.frame import InvalidFrameError
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.retained.reconcile import Reconciler
-    from flockmq_broker.mesh.spread.intake import Intake
-    from flockmq_broker.mesh.spread.tree import Tree
-    from flockmq_broker.mesh.state import State
-    from flockmq_broker.mesh.trust.guard import Guard
+    from flockmq_broker.mesh.spread.intake import BundleIntake
+    from flockmq_broker.mesh.spread.tree import BroadcastTrees
+    from flockmq_broker.mesh.state import MeshState
+    from flockmq_broker.mesh.trust.guard import BundleGuard
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.mesh.wire.control import BundleRange
 
@@ -73,7 +73,12 @@ class ControlHandler:
     __slots__ = ("_guard", "_intake", "_reconciler", "_state", "_tree")
 
     def __init__(
-        self, state: State, intake: Intake, tree: Tree, guard: Guard, reconciler: Reconciler
+        self,
+        state: MeshState,
+        intake: BundleIntake,
+        tree: BroadcastTrees,
+        guard: BundleGuard,
+        reconciler: Reconciler,
     ) -> None:
         self._guard = guard
         self._state = state
@@ -173,7 +178,7 @@ class ControlHandler:
             or not 0 <= hello.known <= INCARNATION_KNOWN_MAX
             or not 0 <= hello.clock < CLOCK_MAX
         ):
-            raise FrameInvalid("hello with clock or incarnation out of range")
+            raise InvalidFrameError("hello with clock or incarnation out of range")
         self.on_clock_corrected(state.clock.adopt(hello.clock, now_ns), now_ns)
         self._guard.on_hello(hello, now_ns)
         mine = state.origin.incarnation
@@ -247,13 +252,13 @@ class ControlHandler:
                 and 0 <= sequence < INTEGER_MAX
                 and 0 <= held_sequence < INTEGER_MAX
             ):
-                raise FrameInvalid("digest with an invalid stream or position")
+                raise InvalidFrameError("digest with an invalid stream or position")
         to_check = 0 if digest.more else len(peer.progress.entries) + len(state.kept)
         peer.work_budget.charge(1 + len(digest.entries) + to_check, "digests", now_ns)
         is_consistent = peer.progress.apply_digest(digest, state.kept, state.stream_names)
         if len(peer.progress.entries) > STREAMS_MAX:
             peer.progress.clear()
-            raise FrameInvalid("digest of too many streams")
+            raise InvalidFrameError("digest of too many streams")
         streams = [(row[0], row[1]) for row in digest.entries]
         for stream in streams:
             position = peer.progress.entries[stream][0]

@@ -34,16 +34,16 @@ from flockmq_broker.mesh.limits import (
     OWN_NAME_SEARCH_MS,
 )
 from flockmq_broker.mesh.peer.compatibility import adapt_for_0_1_0
-from flockmq_broker.mesh.spread.log import Stored
+from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import Header, lane_of
 from flockmq_broker.mesh.wire.control import Ack, BootId, NoRoute, decode_control, encode_control
-from flockmq_broker.mesh.wire.frame import FrameInvalid
+from flockmq_broker.mesh.wire.frame import InvalidFrameError
 from flockmq_broker.mesh.wire.tags import with_tag
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.state import State
+    from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import UnicastId
 
 __all__ = ["BOOT_MIN", "BOOT_RANDOM_BITS", "NameSearch", "boot_frame", "decode_boot", "new_boot"]
@@ -76,7 +76,7 @@ def decode_boot(data: bytes) -> int | None:
             boot_id = decode_control(frame.BOOT_ID, records[frame.BOOT_ID])
             assert isinstance(boot_id, BootId)
             return boot_id.boot
-    except FrameInvalid:
+    except InvalidFrameError:
         return None
     return 0 if frame.HELLO in records else None
 
@@ -106,7 +106,7 @@ class NameSearch:
         "boot",
     )
 
-    def __init__(self, state: State, boot: int) -> None:
+    def __init__(self, state: MeshState, boot: int) -> None:
         self._state = state
         self.boot = boot
         self._boots: dict[str, int] = {}
@@ -159,7 +159,7 @@ class NameSearch:
             0,
             to=device,
         )
-        stored = Stored(*with_tag(header, b"", state.authenticator), b"", now_ns, 0)
+        stored = EncodedBundle(*with_tag(header, b"", state.authenticator), b"", now_ns, 0)
         self._forward_query("", stored, now_ns)
 
     def cancel(self, device: str, boot: int) -> None:
@@ -173,7 +173,7 @@ class NameSearch:
             self._next_own_search_ns = now_ns + OWN_NAME_SEARCH_MS * MS
             self.search(self._state.device, self.boot, now_ns)
 
-    def on_query(self, peer: Peer, stored: Stored, now_ns: int) -> None:
+    def on_query(self, peer: Peer, stored: EncodedBundle, now_ns: int) -> None:
         """Handle a neighbour's query: answer it if it is for this device's name, else forward it."""
         header = stored.header
         if header.to != self._state.device:
@@ -188,7 +188,7 @@ class NameSearch:
             name_taken = not later
         peer.send(Ack(*header.unicast_id, name_taken, 1))
 
-    def _forward_query(self, source: str, stored: Stored, now_ns: int) -> None:
+    def _forward_query(self, source: str, stored: EncodedBundle, now_ns: int) -> None:
         """Forward a query along the known routes, or to all other neighbours."""
         state, key = self._state, stored.header.unicast_id
         query = self._queries.get(key)

@@ -51,9 +51,9 @@ from flockmq_broker.mesh.wire.pieces import seems_piece
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sized
 
-    from flockmq_broker.mesh.retained.map_exchange import Exchange
+    from flockmq_broker.mesh.retained.map_exchange import MapExchange
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
-    from flockmq_broker.mesh.spread.log import Log, Stored
+    from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
     from flockmq_broker.mesh.wire.bundle import Position, Stream, UnicastId
 
 __all__ = ["Credit", "FrameBuilder", "Outbox"]
@@ -68,7 +68,7 @@ _CYCLE: Final = 32
 An estimate, not measured."""
 _PREFERRED: Final = {0: (4,), 8: (3,), 24: (3,), 4: (2,), 12: (2,), 20: (2,), 28: (2,)}
 
-Slot: TypeAlias = "list[Stored]"
+Slot: TypeAlias = "list[EncodedBundle]"
 """A queue slot: a list of one bundle, which a newer best-effort bundle can replace in place."""
 
 
@@ -105,7 +105,7 @@ class Outbox:
         self.conflated = 0
         self.dropped = 0
 
-    def add(self, stored: Stored) -> None:
+    def add(self, stored: EncodedBundle) -> None:
         """Queue a bundle. If the queue is full, the least urgent bundle is dropped.
 
         A retransmitted unicast bundle is ignored while its first copy is still queued.
@@ -128,7 +128,9 @@ class Outbox:
             self.pop(reversed(range(PRIORITIES)), 0)  # at time 0 no bundle counts as expired
             self.dropped += 1
 
-    def pop(self, priorities: Iterable[int], now_ns: int, *, pieces: bool = True) -> Stored | None:
+    def pop(
+        self, priorities: Iterable[int], now_ns: int, *, pieces: bool = True
+    ) -> EncodedBundle | None:
         """Return the next bundle to send, or None.
 
         Expired best-effort bundles are skipped; expired reliable bundles are returned, to be sent as headers. If
@@ -157,7 +159,7 @@ class Outbox:
         self._unicast_ids.clear()
         self.size_bytes = self.count = 0
 
-    def _conflate(self, stored: Stored) -> bool:
+    def _conflate(self, stored: EncodedBundle) -> bool:
         """Replace the stream's queued best-effort bundle if `stored` covers its topics. Return whether it did."""
         slot = self._fresh.get(stored.stream)
         if slot is None:
@@ -264,7 +266,7 @@ class FrameBuilder:
         self,
         outbox: Outbox,
         resends: dict[tuple[Stream, Position], None],
-        exchange: Exchange,
+        exchange: MapExchange,
         credit: Credit,
         steady_bytes: int = 0,
     ) -> None:
@@ -274,7 +276,7 @@ class FrameBuilder:
         self._credit = credit
         self.control: deque[bytes] = deque()
         """Control records to send."""
-        self.adapt_bundle: Callable[[Stored, int], Stored] | None = None
+        self.adapt_bundle: Callable[[EncodedBundle, int], EncodedBundle] | None = None
         """Adapts a bundle for a neighbour that runs release 0.1.0; None for newer ones."""
         self.packs = False
         """Whether the neighbour accepts packed bundles."""
@@ -315,7 +317,9 @@ class FrameBuilder:
             self.control.append(record)
             self._control_bytes += len(record)
 
-    def build(self, budget_bytes: int, log: Log, retained: RetainedMap, now_ns: int) -> list[bytes]:
+    def build(
+        self, budget_bytes: int, log: BundleLog, retained: RetainedMap, now_ns: int
+    ) -> list[bytes]:
         """Build frames of about `budget_bytes` in total, and at least one if there is anything to send.
 
         On a steady link, the first record of a frame may be longer than the budget.
@@ -367,7 +371,7 @@ class FrameBuilder:
         self._parts.extend(split_record(record, self._part_number, part_bytes))
         return True
 
-    def _next_record(self, log: Log, retained: RetainedMap, now_ns: int) -> bytes | None:
+    def _next_record(self, log: BundleLog, retained: RetainedMap, now_ns: int) -> bytes | None:
         if self.control:
             record = self.control.popleft()
             self._control_bytes -= len(record)
@@ -399,7 +403,7 @@ class FrameBuilder:
         stored = stored or self._outbox.pop(_OTHER_PRIORITIES, now_ns, pieces=pieces)
         return None if stored is None else self._bundle(stored, stored.hops, now_ns)
 
-    def _next_resend(self, log: Log, *, pieces: bool) -> Stored | None:
+    def _next_resend(self, log: BundleLog, *, pieces: bool) -> EncodedBundle | None:
         """Return the next requested bundle that is still in the log. If `pieces` is False, stop at a piece."""
         while self._resends:
             requested = next(iter(self._resends))
@@ -413,7 +417,7 @@ class FrameBuilder:
                 return stored
         return None
 
-    def _bundle(self, stored: Stored, hops: int, now_ns: int) -> bytes:
+    def _bundle(self, stored: EncodedBundle, hops: int, now_ns: int) -> bytes:
         if self.adapt_bundle is not None:
             stored = self.adapt_bundle(stored, now_ns)
         remaining_ms = NO_EXPIRY if stored.expires_ns is None else stored.remaining_ms(now_ns)

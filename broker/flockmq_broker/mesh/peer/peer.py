@@ -27,7 +27,7 @@ from flockmq_broker.mesh.limits import (
     WORK_MS,
 )
 from flockmq_broker.mesh.peer.outbox import Credit, FrameBuilder, Outbox
-from flockmq_broker.mesh.retained.map_exchange import Exchange
+from flockmq_broker.mesh.retained.map_exchange import MapExchange
 from flockmq_broker.mesh.trust.work_budget import WorkBudget
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import START, Position, Stream
@@ -37,7 +37,7 @@ from flockmq_broker.mesh.wire.hashes import HASH_MASK, entry_hash
 from flockmq_broker.mesh.wire.parts import PartAssembler
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.spread.streams import KeptStream
+    from flockmq_broker.mesh.spread.streams import ReliableStream
     from flockmq_broker.mesh.wire.control import Digest
 
 __all__ = ["FormerPeers", "Peer", "PeerProgress", "PeerStatistics"]
@@ -133,7 +133,7 @@ class PeerProgress:
             self._announced[stream] = position
 
     def apply_digest(
-        self, digest: Digest, streams: dict[Stream, KeptStream], names: dict[Stream, Stream]
+        self, digest: Digest, streams: dict[Stream, ReliableStream], names: dict[Stream, Stream]
     ) -> bool:
         """Apply the neighbour's digest. Returns False if the hash does not match, because a digest was lost.
 
@@ -238,7 +238,7 @@ class Peer:
         self.work_budget = WorkBudget(WORK_MAX, WORK_MS, now_ns)
         self.resends: dict[tuple[Stream, Position], None] = {}
         """The bundles that the neighbour has requested."""
-        self.exchange = Exchange(now_ns)
+        self.exchange = MapExchange(now_ns)
         self.frame_builder = FrameBuilder(
             self.outbox, self.resends, self.exchange, self.credit, steady_bytes
         )

@@ -15,10 +15,10 @@ from flockmq_broker.mesh.wire.bundle import START
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.spread.streams import KeptStream
+    from flockmq_broker.mesh.spread.streams import ReliableStream
     from flockmq_broker.mesh.wire.bundle import Position, Stream
 
-__all__ = ["OpenGap", "Search"]
+__all__ = ["GapSearch", "OpenGap"]
 
 
 class OpenGap:
@@ -60,13 +60,13 @@ class OpenGap:
         """Since when no neighbour has claimed to hold the missing bundles."""
 
 
-class Search:
+class GapSearch:
     """Selects a neighbour for one gap, by each neighbour's current position in the stream."""
 
     __slots__ = ("_peers", "ahead", "gap", "mine", "position", "stream")
 
     def __init__(
-        self, stream: Stream, gap: OpenGap, mine: KeptStream | None, peers: dict[str, Peer]
+        self, stream: Stream, gap: OpenGap, mine: ReliableStream | None, peers: dict[str, Peer]
     ) -> None:
         self.stream = stream
         self.gap = gap

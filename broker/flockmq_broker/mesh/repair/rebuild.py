@@ -18,12 +18,12 @@ from flockmq_broker.mesh.wire.bundle import START
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.spread.log import Log
-    from flockmq_broker.mesh.spread.streams import KeptStream
+    from flockmq_broker.mesh.spread.log import BundleLog
+    from flockmq_broker.mesh.spread.streams import ReliableStream
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.mesh.wire.control import BundleRange
 
-__all__ = ["Rebuild"]
+__all__ = ["HistoryFetcher"]
 
 
 class _Request(NamedTuple):
@@ -38,12 +38,12 @@ class _Request(NamedTuple):
     """The number of requests made for the stream so far."""
 
 
-class Rebuild:
+class HistoryFetcher:
     """Finds the missing history of all streams."""
 
     __slots__ = ("_log", "_requests", "_streams", "_wanted")
 
-    def __init__(self, streams: dict[Stream, KeptStream], log: Log) -> None:
+    def __init__(self, streams: dict[Stream, ReliableStream], log: BundleLog) -> None:
         self._streams = streams
         self._log = log
         self._wanted: dict[Stream, None] = {}

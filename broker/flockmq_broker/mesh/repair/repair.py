@@ -30,7 +30,7 @@ from flockmq_broker.mesh.limits import (
     REQUEST_RANGES_MAX,
     STREAMS_MAX,
 )
-from flockmq_broker.mesh.repair.gap_search import OpenGap, Search
+from flockmq_broker.mesh.repair.gap_search import GapSearch, OpenGap
 from flockmq_broker.mesh.wire.bundle import START
 from flockmq_broker.mesh.wire.control import BundleRequest
 
@@ -38,14 +38,14 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.spread.streams import KeptStream
+    from flockmq_broker.mesh.spread.streams import ReliableStream
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.mesh.wire.control import BundleRange
 
-__all__ = ["Due", "Repair"]
+__all__ = ["GapRepair", "RepairActions"]
 
 
-class Due(NamedTuple):
+class RepairActions(NamedTuple):
     """The actions that are due."""
 
     ranges: dict[str, list[BundleRange]]
@@ -56,7 +56,7 @@ class Due(NamedTuple):
     """(origin, neighbour) pairs: send the neighbour a GRAFT, because the origin's tree is broken."""
 
 
-class Repair:
+class GapRepair:
     """Tracks the gaps of all streams."""
 
     __slots__ = (
@@ -67,7 +67,7 @@ class Repair:
         "wants",
     )
 
-    def __init__(self, streams: dict[Stream, KeptStream], peers: dict[str, Peer]) -> None:
+    def __init__(self, streams: dict[Stream, ReliableStream], peers: dict[str, Peer]) -> None:
         self._streams = streams
         self._peers = peers
         self._gaps: dict[Stream, OpenGap] = {}
@@ -150,12 +150,12 @@ class Repair:
             return None
         return min(gap.due_ns for gap in self._gaps.values())
 
-    def due(self, now_ns: int) -> Due:
+    def due(self, now_ns: int) -> RepairActions:
         """Return the actions for all gaps whose timers have expired."""
-        actions = Due({}, [], [])
+        actions = RepairActions({}, [], [])
         for stream in [s for s, gap in self._gaps.items() if gap.due_ns <= now_ns]:
             gap, mine = self._gaps[stream], self._streams.get(stream)
-            search = Search(stream, gap, mine, self._peers)
+            search = GapSearch(stream, gap, mine, self._peers)
             if not search.ahead and not (mine and mine.waiting):
                 if all(peer.established for peer in self._peers.values()):
                     del self._gaps[stream]
@@ -178,7 +178,7 @@ class Repair:
             for at in range(0, len(rows), REQUEST_RANGES_MAX)
         ]
 
-    def _request(self, search: Search, now_ns: int, actions: Due) -> None:
+    def _request(self, search: GapSearch, now_ns: int, actions: RepairActions) -> None:
         """Request the ranges not requested yet. After a time-out, request everything from another neighbour."""
         stream, gap, mine = search.stream, search.gap, search.mine
         after = position = search.position
@@ -231,7 +231,7 @@ def _answer_timeout_ns(peer: Peer) -> int:
     return max(REPAIR_RETRY_MS * MS, 4 * (peer.rtt_ns or 0))
 
 
-def _position_after_loss(search: Search, now_ns: int) -> Position | None:
+def _position_after_loss(search: GapSearch, now_ns: int) -> Position | None:
     """Return the position at which to continue if everything before it is lost, else None."""
     gap, position, ahead = search.gap, search.position, search.ahead
     if search.holders():

@@ -16,31 +16,31 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.clock import wall_ms_of
-from flockmq_broker.mesh.events import Changes, OwnBundle, RelayedBundle, Restored
+from flockmq_broker.mesh.events import MeshChanges, OwnBundle, RelayedBundle, RestoredState
 from flockmq_broker.mesh.limits import MS, RECALL_MESSAGES_MAX
 from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.spread.large_messages import without_unfinished
-from flockmq_broker.mesh.spread.log import Stored
-from flockmq_broker.mesh.wire.bundle import BundleInvalid, decode_body, decode_header
+from flockmq_broker.mesh.spread.log import EncodedBundle
+from flockmq_broker.mesh.wire.bundle import InvalidBundleError, decode_body, decode_header
 from flockmq_broker.mesh.wire.frame import RESENT
 from flockmq_broker.mesh.wire.pieces import is_hidden
 from flockmq_broker.mesh.wire.tags import covered_bytes, with_tag
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.spread.intake import Intake
-    from flockmq_broker.mesh.state import State
-    from flockmq_broker.mesh.trust.guard import Guard
+    from flockmq_broker.mesh.spread.intake import BundleIntake
+    from flockmq_broker.mesh.state import MeshState
+    from flockmq_broker.mesh.trust.guard import BundleGuard
     from flockmq_broker.mesh.wire.bundle import Stream
 
-__all__ = ["Recall", "restore"]
+__all__ = ["HistoryLoader", "restore"]
 
 
-def restore(state: State, guard: Guard, restored: Restored, now_ns: int) -> None:
+def restore(state: MeshState, guard: BundleGuard, restored: RestoredState, now_ns: int) -> None:
     """Fill a new mesh with the stored state."""
     for stream, position in restored.passed.items():
         state.start_stream(stream, position)
     # An incarnation that could not be stored at boot is added to the next commit.
-    state.changes = Changes(incarnation=None if restored.is_stored else restored.incarnation)
+    state.changes = MeshChanges(incarnation=None if restored.is_stored else restored.incarnation)
     for topic, entry in restored.retained.items():
         if not guard.may_publish(entry.origin, topic, entry.payload, entry.rank):
             state.changes.retain(topic, None)
@@ -67,13 +67,13 @@ def restore(state: State, guard: Guard, restored: Restored, now_ns: int) -> None
         state.vector.changed[stream] = None
 
 
-def _restore_relayed(state: State, relayed: RelayedBundle, now_ns: int) -> Stream | None:
+def _restore_relayed(state: MeshState, relayed: RelayedBundle, now_ns: int) -> Stream | None:
     """Return a relayed bundle to the log. Returns its stream, or None if the bundle is of no use."""
     try:
         header = decode_header(relayed.head)
         if relayed.body:
             decode_body(header, relayed.body)
-    except BundleInvalid:
+    except InvalidBundleError:
         state.counters["store_damaged"] += 1
         return None
     if state.authenticator is not None:
@@ -89,7 +89,7 @@ def _restore_relayed(state: State, relayed: RelayedBundle, now_ns: int) -> Strea
     if relayed.expires and relayed.body:
         left_ms = wall_ms_of(relayed.expires) - wall_ms_of(state.clock.read(now_ns))
         expires_ns = now_ns + min(left_ms, header.lifetime_ms) * MS
-    stored = Stored(header, relayed.head, relayed.body, expires_ns, RESENT)
+    stored = EncodedBundle(header, relayed.head, relayed.body, expires_ns, RESENT)
     stream = state.kept.get(header.stream)
     if stream is None or stream.knows(header.position) or header.position > stream.position:
         return None  # the bundle was waiting behind a gap, and is fetched again when the gap is repaired
@@ -99,11 +99,11 @@ def _restore_relayed(state: State, relayed: RelayedBundle, now_ns: int) -> Strea
     return header.stream
 
 
-def _restore_own(state: State, own: OwnBundle, now_ns: int) -> None:
+def _restore_own(state: MeshState, own: OwnBundle, now_ns: int) -> None:
     try:
         header = decode_header(own.head)
         decode_body(header, own.body)
-    except BundleInvalid:
+    except InvalidBundleError:
         state.counters["store_damaged"] += 1
         return
     expires_ns = None
@@ -113,14 +113,14 @@ def _restore_own(state: State, own: OwnBundle, now_ns: int) -> None:
     head, authenticator = own.head, state.authenticator
     if authenticator is not None and not authenticator.is_current(header):
         header, head = with_tag(header, own.body, authenticator)
-    stored = Stored(header, head, own.body, expires_ns, 0)
+    stored = EncodedBundle(header, head, own.body, expires_ns, 0)
     if header.stream not in state.kept:
         state.start_stream(header.stream, header.position)
     state.add_to_log(stored)
     state.kept[header.stream].accept(stored)
 
 
-class Recall:
+class HistoryLoader:
     """Delivers the messages in the restored log to this device's programs, as history.
 
     Decoded, the bundles would take ten times the memory. So only a few are decoded and delivered in each turn, while
@@ -135,7 +135,9 @@ class Recall:
 
     __slots__ = ("_bundles", "_guard", "_intake", "_now_ns", "_state", "pending")
 
-    def __init__(self, state: State, intake: Intake, guard: Guard, now_ns: int) -> None:
+    def __init__(
+        self, state: MeshState, intake: BundleIntake, guard: BundleGuard, now_ns: int
+    ) -> None:
         self._state = state
         self._intake = intake
         self._guard = guard

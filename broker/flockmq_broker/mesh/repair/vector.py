@@ -18,20 +18,20 @@ from flockmq_broker.mesh.wire.hashes import HASH_MASK, entry_hash
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
-    from flockmq_broker.mesh.spread.log import Log
-    from flockmq_broker.mesh.spread.streams import KeptStream
+    from flockmq_broker.mesh.spread.log import BundleLog
+    from flockmq_broker.mesh.spread.streams import ReliableStream
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.mesh.wire.control import DigestEntry
 
-__all__ = ["Vector"]
+__all__ = ["VersionVector"]
 
 
-class Vector:
+class VersionVector:
     """The position and floor of each stream, ordered by their last change."""
 
     __slots__ = ("_hashes", "_log", "_stamps", "_streams", "changed", "hash", "stamp")
 
-    def __init__(self, streams: dict[Stream, KeptStream], log: Log) -> None:
+    def __init__(self, streams: dict[Stream, ReliableStream], log: BundleLog) -> None:
         self._streams = streams
         self._log = log
         self.changed: dict[Stream, None] = {}

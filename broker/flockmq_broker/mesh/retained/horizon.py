@@ -22,7 +22,7 @@ from typing import Final
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.limits import MS, TOMBSTONE_MS
 
-__all__ = ["Horizon", "horizon_of"]
+__all__ = ["TombstoneHorizon", "horizon_of"]
 
 _HOUR: Final = (3600 * 1000) << LOGICAL_BITS
 _AGREED: Final = 0
@@ -33,7 +33,7 @@ def horizon_of(clock: int) -> int:
     return max(clock - clock % _HOUR - (TOMBSTONE_MS << LOGICAL_BITS), 0)
 
 
-class Horizon:
+class TombstoneHorizon:
     """Tracks whether this device may have missed deletions.
 
     Args:

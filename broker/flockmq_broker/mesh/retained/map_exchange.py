@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
     from flockmq_broker.mesh.wire.control import EntryRow
 
-__all__ = ["Exchange", "enqueue"]
+__all__ = ["MapExchange", "enqueue"]
 
 _Key = TypeVar("_Key")
 _EVERYTHING: Final[Range] = (0, 0)
@@ -55,7 +55,7 @@ _STEADY_NS: Final = RECONCILE_SOON_MS * MS * 3 // 4
 """Slightly less than the interval at which the neighbour repeats its digest."""
 
 
-class Exchange:
+class MapExchange:
     """Queues for one neighbour, and the timers for the next reconciliation."""
 
     __slots__ = (

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
-from flockmq_broker.mesh.events import MeshFull
+from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.limits import (
     MS,
     PIECES_FRESH_MS,
@@ -29,7 +29,7 @@ from flockmq_broker.mesh.limits import (
 from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.wire.bundle import (
     QOS_SHIFT,
-    BundleInvalid,
+    InvalidBundleError,
     Message,
     decode_header,
     estimate_body_bytes,
@@ -48,10 +48,10 @@ from flockmq_broker.mesh.wire.pieces import (
 )
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.retained.retained_map import Entry
-    from flockmq_broker.mesh.spread.intake import Intake
-    from flockmq_broker.mesh.state import State
-    from flockmq_broker.mesh.trust.guard import Guard
+    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+    from flockmq_broker.mesh.spread.intake import BundleIntake
+    from flockmq_broker.mesh.state import MeshState
+    from flockmq_broker.mesh.trust.guard import BundleGuard
     from flockmq_broker.mesh.wire.pieces import Piece
 
 __all__ = ["MissingValues"]
@@ -88,7 +88,7 @@ class MissingValues:
         "_tries",
     )
 
-    def __init__(self, state: State, intake: Intake, guard: Guard) -> None:
+    def __init__(self, state: MeshState, intake: BundleIntake, guard: BundleGuard) -> None:
         self._state = state
         self._intake = intake
         self._guard = guard
@@ -161,7 +161,7 @@ class MissingValues:
                 return
             pieces, self._pieces = self._pieces, {}
             value = join([pieces[place] for place in sorted(pieces)])
-        except BundleInvalid:
+        except InvalidBundleError:
             self._state.counters["large_incomplete"] += 1
             return
         missing = self._state.retained.missing
@@ -223,14 +223,14 @@ class MissingValues:
                     self._send(sender, topic, entry, now_ns)
                     break
 
-    def _send(self, to: str, topic: str, entry: Entry, now_ns: int) -> None:
+    def _send(self, to: str, topic: str, entry: RetainedEntry, now_ns: int) -> None:
         state, flags = self._state, 1 << QOS_SHIFT
         try:
             for payload in cut(retained_message(topic, entry)):
                 piece = Message(entry.clock, flags, VALUE_DEADLINE_MS, 0, PIECES_TOPIC, payload)
                 size = estimate_body_bytes(PIECES_TOPIC, payload, b"")
                 state.flights.add(to, _BULK, piece, size, now_ns)
-        except MeshFull:
+        except MeshFullError:
             state.counters["values_refused"] += 1  # the requester will ask another device
         else:
             state.counters["values_sent"] += 1

@@ -34,14 +34,14 @@ from flockmq_broker.mesh.limits import (
 from flockmq_broker.mesh.retained.horizon import horizon_of
 from flockmq_broker.mesh.retained.map_exchange import enqueue
 from flockmq_broker.mesh.retained.ranges import DIGITS, WIDTH, contains
-from flockmq_broker.mesh.retained.retained_map import Entry, retained_message
-from flockmq_broker.mesh.spread.log import Stored
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry, retained_message
+from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.spread.wills import is_copy
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import (
     INTEGER_MAX,
     START,
-    BundleInvalid,
+    InvalidBundleError,
     decode_body,
     decode_header,
     estimate_body_bytes,
@@ -57,7 +57,7 @@ from flockmq_broker.mesh.wire.control import (
     encode_control_body,
     unpack_sums,
 )
-from flockmq_broker.mesh.wire.frame import RESENT, FrameInvalid
+from flockmq_broker.mesh.wire.frame import RESENT, InvalidFrameError
 from flockmq_broker.mesh.wire.hashes import HASH_MASK
 from flockmq_broker.mesh.wire.pieces import is_large
 
@@ -65,9 +65,9 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.retained.ranges import Range
     from flockmq_broker.mesh.retained.retained_map import Row, Version
-    from flockmq_broker.mesh.spread.intake import Intake
-    from flockmq_broker.mesh.state import State
-    from flockmq_broker.mesh.trust.guard import Guard
+    from flockmq_broker.mesh.spread.intake import BundleIntake
+    from flockmq_broker.mesh.state import MeshState
+    from flockmq_broker.mesh.trust.guard import BundleGuard
     from flockmq_broker.mesh.wire.bundle import Message
     from flockmq_broker.mesh.wire.control import Digest, EntryRow
 
@@ -84,7 +84,7 @@ class Reconciler:
 
     __slots__ = ("_guard", "_intake", "_policy", "_state")
 
-    def __init__(self, state: State, intake: Intake, guard: Guard) -> None:
+    def __init__(self, state: MeshState, intake: BundleIntake, guard: BundleGuard) -> None:
         self._guard = guard
         self._state = state
         self._intake = intake
@@ -186,7 +186,7 @@ class Reconciler:
     def _compare_sums(self, peer: Peer, within: Range, packed: bytes, now_ns: int) -> None:
         digits, prefix = within
         if not 0 <= digits < DIGITS or not 0 <= prefix < 1 << (4 * digits):
-            raise FrameInvalid("fingerprints of an invalid range")
+            raise InvalidFrameError("fingerprints of an invalid range")
         mine = self._state.retained.sums_below(within)
         different = [
             (digits + 1, prefix * WIDTH + digit)
@@ -201,9 +201,9 @@ class Reconciler:
     ) -> None:
         digits, prefix = within
         if not 0 <= digits <= DIGITS or not 0 <= prefix < 1 << (4 * digits):
-            raise FrameInvalid("list of an invalid range")
+            raise InvalidFrameError("list of an invalid range")
         if not all(contains(within, row[0]) for row in rows):
-            raise FrameInvalid("range list with entries outside its range")
+            raise InvalidFrameError("range list with entries outside its range")
         exchange = peer.exchange
         comparison = self._state.retained.compare(within, rows)
         exchange.work.charge(len(comparison.newer_here) + len(comparison.only_here), _WORK, now_ns)
@@ -226,7 +226,7 @@ class Reconciler:
                 or not 0 < clock < CLOCK_MAX
                 or not is_device_id(origin)
             ):
-                raise FrameInvalid("retained value outside its limits")
+                raise InvalidFrameError("retained value outside its limits")
         state, authenticator = self._state, self._state.authenticator
         for topic, payload, qos, rank, clock, origin in rows:
             if authenticator is not None and authenticator.needs_proof(topic):
@@ -234,7 +234,7 @@ class Reconciler:
                 continue
             if not self._guard.may_publish(origin, topic, payload, rank):
                 continue
-            entry = Entry(rank, clock, origin, payload, qos, properties.get(topic, b""))
+            entry = RetainedEntry(rank, clock, origin, payload, qos, properties.get(topic, b""))
             self._accept(peer, origin, retained_message(topic, entry), now_ns)
 
     def _receive_proof(self, peer: Peer, topic: str, head: bytes, body: bytes, now_ns: int) -> None:
@@ -250,13 +250,13 @@ class Reconciler:
                 or not self._guard.requires_signature(header.lane)
                 or not body
             ):
-                raise FrameInvalid("bundle that cannot prove a retained value")
+                raise InvalidFrameError("bundle that cannot prove a retained value")
             messages = decode_body(header, body)
-        except BundleInvalid as error:
-            raise FrameInvalid(str(error)) from None
+        except InvalidBundleError as error:
+            raise InvalidFrameError(str(error)) from None
         matching = [message for message in messages if message.retained and message.topic == topic]
         if not matching:
-            raise FrameInvalid("proof without the retained value")
+            raise InvalidFrameError("proof without the retained value")
         message, origin, guard = matching[-1], header.origin, self._guard
         version = (message.rank, message.clock, origin)
         held, proof = self._state.retained.get(topic), self._state.retained.proof(topic)
@@ -268,7 +268,9 @@ class Reconciler:
         if not guard.is_authentic(peer, frame.PROOFS, record_body, header, head, body, now_ns):
             return
         if guard.may_publish(origin, topic, message.payload, message.rank):
-            self._accept(peer, origin, message, now_ns, Stored(header, head, body, None, RESENT))
+            self._accept(
+                peer, origin, message, now_ns, EncodedBundle(header, head, body, None, RESENT)
+            )
 
     def _accept(
         self,
@@ -276,7 +278,7 @@ class Reconciler:
         origin: str,
         message: Message,
         now_ns: int,
-        stored: Stored | None = None,
+        stored: EncodedBundle | None = None,
     ) -> None:
         """Accept a value from a neighbour. `stored` is the bundle that proves it, where a proof is needed."""
         state, topic, clock = self._state, message.topic, message.clock
@@ -340,7 +342,7 @@ class Reconciler:
             for other in state.peers.values():
                 other.digest_due = True
 
-    def _republish(self, topic: str, entry: Entry, now_ns: int) -> None:
+    def _republish(self, topic: str, entry: RetainedEntry, now_ns: int) -> None:
         """Publish a value again with a new clock, because it is still valid."""
         state = self._state
         clock = self._intake.next_clock(topic, entry.payload, entry.rank, now_ns)
@@ -355,7 +357,7 @@ class Reconciler:
             priority = _CONTROL if is_control else _NORMAL
             state.origin.add(lane_of(priority, kept=entry.qos > 0), message, size)
 
-    def _drop(self, topic: str, entry: Entry) -> None:
+    def _drop(self, topic: str, entry: RetainedEntry) -> None:
         """Drop an entry that was deleted elsewhere and whose tombstone is gone, and deliver the deletion."""
         state = self._state
         state.retained.drop(topic)
@@ -366,11 +368,11 @@ class Reconciler:
             state.deliver(entry.origin, 0, [retained_message(topic, deletion)])
 
 
-def _has_same_content(before: Entry, after: Entry | None) -> bool:
+def _has_same_content(before: RetainedEntry, after: RetainedEntry | None) -> bool:
     """Return whether only the stamp has changed, because the origin corrected it or republished the value."""
     return after is not None and after._replace(clock=before.clock) == before
 
 
 def _check_floor(floor: int) -> None:
     if not 0 <= floor < CLOCK_MAX:
-        raise FrameInvalid("tombstone floor out of range")
+        raise InvalidFrameError("tombstone floor out of range")

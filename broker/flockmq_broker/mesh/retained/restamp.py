@@ -16,19 +16,19 @@ from typing import TYPE_CHECKING
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mesh.events import OwnBundle
 from flockmq_broker.mesh.retained.map_exchange import enqueue
-from flockmq_broker.mesh.retained.retained_map import Entry, Proof, retained_message
+from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry, retained_message
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START, decode_header, encode_body
 from flockmq_broker.mesh.wire.pieces import digest_of, is_large, placeholder
 from flockmq_broker.mesh.wire.tags import with_tag
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.state import State
+    from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.tags import Authenticator
 
 __all__ = ["restamp"]
 
 
-def restamp(state: State, behind_ms: int, now_ns: int) -> None:
+def restamp(state: MeshState, behind_ms: int, now_ns: int) -> None:
     """Correct all stamps since power-on by `behind_ms`."""
     first, correction = state.clock.since, behind_ms << LOGICAL_BITS
     last = state.clock.read(now_ns) - correction
@@ -51,7 +51,7 @@ def restamp(state: State, behind_ms: int, now_ns: int) -> None:
                 )
 
 
-def _correct_value(state: State, topic: str, entry: Entry, now_ns: int) -> None:
+def _correct_value(state: MeshState, topic: str, entry: RetainedEntry, now_ns: int) -> None:
     proof, authenticator = state.retained.proof(topic), state.authenticator
     if authenticator is not None and authenticator.needs_proof(topic):
         if proof is None:
@@ -69,7 +69,9 @@ def _correct_value(state: State, topic: str, entry: Entry, now_ns: int) -> None:
             enqueue(peer.exchange.entries_due, [topic])
 
 
-def _resign_proof(topic: str, entry: Entry, proof: Proof, authenticator: Authenticator) -> Proof:
+def _resign_proof(
+    topic: str, entry: RetainedEntry, proof: Proof, authenticator: Authenticator
+) -> Proof:
     """Return the bundle that proves a value, with the corrected clock and a new tag."""
     message = retained_message(topic, entry)
     if is_large(entry.payload):

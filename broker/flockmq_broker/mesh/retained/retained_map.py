@@ -30,7 +30,14 @@ from flockmq_broker.mesh.limits import (
     RETAINED_MERGED_TOPICS_MAX,
     TOMBSTONES_MIN,
 )
-from flockmq_broker.mesh.retained.capacity import CONTROL, OWN, PROGRAMS, Room, Share, share_of
+from flockmq_broker.mesh.retained.quotas import (
+    CONTROL,
+    OWN,
+    PROGRAMS,
+    RetainedQuotas,
+    ShareUsage,
+    share_of,
+)
 from flockmq_broker.mesh.retained.ranges import RangeTree
 from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT, message_of
 from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry
@@ -45,11 +52,11 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Comparison",
-    "Entry",
     "Proof",
+    "RetainedEntry",
     "RetainedMap",
     "Row",
-    "Share",
+    "ShareUsage",
     "Version",
     "entry_of",
     "retained_message",
@@ -64,7 +71,7 @@ Row = tuple[int, int, int, str]
 """(topic hash, rank, clock, origin): an entry without its value."""
 
 
-class Entry(NamedTuple):
+class RetainedEntry(NamedTuple):
     """A topic's retained value, or its tombstone if the payload is empty."""
 
     rank: int
@@ -86,14 +93,14 @@ class Entry(NamedTuple):
         return (self.rank, self.clock, self.origin)
 
 
-def entry_of(origin: str, message: Message) -> Entry:
+def entry_of(origin: str, message: Message) -> RetainedEntry:
     """Convert a retained message to a map entry."""
-    return Entry(
+    return RetainedEntry(
         message.rank, message.clock, origin, message.payload, message.qos, message.properties
     )
 
 
-def retained_message(topic: str, entry: Entry) -> Message:
+def retained_message(topic: str, entry: RetainedEntry) -> Message:
     """Convert a map entry to a retained message."""
     flags = entry.qos << QOS_SHIFT | FLAG_RETAINED
     return message_of(entry.clock, flags, 0, entry.rank, topic, entry.payload, entry.properties)
@@ -117,11 +124,11 @@ class Comparison(NamedTuple):
     only_there: list[int]
 
 
-def _mark(topic: str, entry: Entry) -> int:
+def _mark(topic: str, entry: RetainedEntry) -> int:
     return text_hash(f"{topic}\0{entry.rank}\0{entry.clock}\0{entry.origin}")
 
 
-def _eviction_row(topic: str, entry: Entry) -> tuple[int, Version, str]:
+def _eviction_row(topic: str, entry: RetainedEntry) -> tuple[int, Version, str]:
     """Return an entry's sort key for eviction: tombstones come first, then values by share and version."""
     return (1 + share_of(topic) if entry.payload else 0, entry.version, topic)
 
@@ -170,9 +177,9 @@ class RetainedMap:
     )
 
     def __init__(self) -> None:
-        self._entries: dict[str, Entry] = {}
+        self._entries: dict[str, RetainedEntry] = {}
         self._ranges = RangeTree()
-        self._quotas = Room()
+        self._quotas = RetainedQuotas()
         """Usage of the values by share. Tombstones only count in `_bytes`."""
         self._bytes = 0
         self._proofs = (_Proofs(), _Proofs())
@@ -205,15 +212,15 @@ class RetainedMap:
         """The fingerprint of the whole map."""
         return self._ranges.total
 
-    def get(self, topic: str) -> Entry | None:
+    def get(self, topic: str) -> RetainedEntry | None:
         """Return the entry of a topic, which may be a tombstone."""
         return self._entries.get(topic)
 
-    def items(self) -> Iterator[tuple[str, Entry]]:
+    def items(self) -> Iterator[tuple[str, RetainedEntry]]:
         """Iterate over all entries, tombstones included."""
         return iter(self._entries.items())
 
-    def beginning_with(self, text: str) -> Iterable[tuple[str, Entry]]:
+    def beginning_with(self, text: str) -> Iterable[tuple[str, RetainedEntry]]:
         """Return the entries whose topics start with a prefix, tombstones included."""
         if not text:
             return self._entries.items()
@@ -241,12 +248,12 @@ class RetainedMap:
         present = self._entries.get(topic)
         return present is not None and bool(present.payload) and share_of(topic) == PROGRAMS
 
-    def shares(self) -> tuple[Share, Share, Share]:
+    def shares(self) -> tuple[ShareUsage, ShareUsage, ShareUsage]:
         """Return the usage of each share: programs, flockmq's own topics, control."""
         usage = self._quotas.usage
         return usage(PROGRAMS), usage(OWN), usage(CONTROL)
 
-    def merge(self, topic: str, entry: Entry) -> bool:
+    def merge(self, topic: str, entry: RetainedEntry) -> bool:
         """Store an entry if it is newer than the current one or fills a placeholder. Return whether it was stored.
 
         If the map is too full, the oldest tombstones are evicted, then the oldest values of the first share that has
@@ -403,7 +410,7 @@ class RetainedMap:
 
     # Internals.
 
-    def _resolve_hash_collision(self, key: int, topic: str, entry: Entry) -> bool:
+    def _resolve_hash_collision(self, key: int, topic: str, entry: RetainedEntry) -> bool:
         """Return whether a new topic may be stored, even if another topic has the same hash.
 
         Hash collisions occur only if they are crafted; the topic with the greater version is kept.
@@ -417,7 +424,7 @@ class RetainedMap:
         self._evicted.append(other)
         return True
 
-    def _count(self, topic: str, entry: Entry, sign: int) -> None:
+    def _count(self, topic: str, entry: RetainedEntry, sign: int) -> None:
         """Update the totals for an added (1) or removed (-1) entry."""
         size_bytes = sign * (len(topic) + entry.size_bytes)
         self._bytes += size_bytes

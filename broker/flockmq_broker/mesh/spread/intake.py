@@ -16,46 +16,46 @@ from flockmq_broker.mesh.limits import (
     FRESH_TOPICS_MAX,
     MS,
     PIECE_AGE_MS,
-    VALUE_ASKERS_MAX,
+    VALUE_REQUESTERS_MAX,
     WAITING_BYTES_MAX,
 )
 from flockmq_broker.mesh.retained.horizon import horizon_of
 from flockmq_broker.mesh.retained.retained_map import entry_of
 from flockmq_broker.mesh.spread.large_messages import drop_unfinished, join_pieces
-from flockmq_broker.mesh.spread.log import Stored
-from flockmq_broker.mesh.spread.streams import FreshStream, KeptStream, Verdict
+from flockmq_broker.mesh.spread.log import EncodedBundle
+from flockmq_broker.mesh.spread.streams import AcceptResult, BestEffortStream, ReliableStream
 from flockmq_broker.mesh.spread.wills import PublishedWills, as_published, is_copy
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import (
     FLAG_RETAINED,
     KEPT,
     START,
-    BundleInvalid,
     Header,
+    InvalidBundleError,
     Message,
     decode_body,
 )
-from flockmq_broker.mesh.wire.frame import NO_EXPIRY, RESENT, FrameInvalid
+from flockmq_broker.mesh.wire.frame import NO_EXPIRY, RESENT, InvalidFrameError
 from flockmq_broker.mesh.wire.hashes import shortened
 from flockmq_broker.mesh.wire.pieces import REQUESTS_TOPIC, is_hidden, is_large
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.spread.origin import Finished
-    from flockmq_broker.mesh.spread.tree import Tree
-    from flockmq_broker.mesh.state import State
-    from flockmq_broker.mesh.trust.guard import Guard
+    from flockmq_broker.mesh.spread.origin import FinishedBundle
+    from flockmq_broker.mesh.spread.tree import BroadcastTrees
+    from flockmq_broker.mesh.state import MeshState
+    from flockmq_broker.mesh.trust.guard import BundleGuard
     from flockmq_broker.mesh.wire.bundle import Position, Stream
 
-__all__ = ["Intake"]
+__all__ = ["BundleIntake"]
 
 
-class Intake:
+class BundleIntake:
     """Processes the bundles that neighbours send and those that this device publishes."""
 
     __slots__ = ("_expected", "_guard", "_state", "_tree", "wills")
 
-    def __init__(self, state: State, tree: Tree, guard: Guard) -> None:
+    def __init__(self, state: MeshState, tree: BroadcastTrees, guard: BundleGuard) -> None:
         self._state = state
         self._tree = tree
         self._guard = guard
@@ -76,7 +76,7 @@ class Intake:
             hops += 1
         elif hops == RESENT:
             peer.last_resend_ns = now_ns
-        stored = Stored(header, head, body, None, hops)
+        stored = EncodedBundle(header, head, body, None, hops)
         if stored.stream not in state.kept and not state.has_room(stored.stream):
             state.counters["streams_refused"] += 1
             return
@@ -95,14 +95,14 @@ class Intake:
         else:
             self._receive_fresh(peer, stored, remaining_ms, now_ns)
 
-    def accept_own(self, finished: Finished, now_ns: int) -> None:
+    def accept_own(self, finished: FinishedBundle, now_ns: int) -> None:
         """Log, forward and deliver a bundle that this device has just finished."""
         state, (stored, messages, following) = self._state, finished
         header = stored.header
         if header.lane & KEPT:
             stream = state.kept.get(stored.stream)
             if stream is None:
-                stream = state.kept[stored.stream] = KeptStream()
+                stream = state.kept[stored.stream] = ReliableStream()
             stream.position = stored.position
             if header.sequence == 1:
                 drop_unfinished(state, header)
@@ -137,13 +137,15 @@ class Intake:
         waits = held.origin == state.device and (held.qos or is_large(held.payload))
         return [message] if waits else []
 
-    def _receive_fresh(self, peer: Peer, stored: Stored, remaining_ms: int, now_ns: int) -> None:
+    def _receive_fresh(
+        self, peer: Peer, stored: EncodedBundle, remaining_ms: int, now_ns: int
+    ) -> None:
         state, header = self._state, stored.header
         stream = state.fresh.get(stored.stream)
         if stream is None:
             if self._guard.is_replayed(header, now_ns):
                 return
-            stream = state.fresh[stored.stream] = FreshStream()
+            stream = state.fresh[stored.stream] = BestEffortStream()
         stream.accept(header.incarnation, header.sequence)
         state.note_incarnation(header.origin, header.incarnation)
         if not remaining_ms:
@@ -154,7 +156,7 @@ class Intake:
         self._tree.forward(stored, now_ns, exclude=peer)
         self.deliver_bundle(stored, now_ns)
 
-    def _is_duplicate(self, peer: Peer, stored: Stored) -> bool:
+    def _is_duplicate(self, peer: Peer, stored: EncodedBundle) -> bool:
         """Record that the neighbour has a bundle. Return whether it is a duplicate, or best-effort and too old.
 
         The sender of a duplicate is another route to the origin, and need not push the origin's bundles.
@@ -177,11 +179,13 @@ class Intake:
             self._tree.on_duplicate(peer, stored.header)
         return True
 
-    def _receive_kept(self, peer: Peer, stored: Stored, remaining_ms: int, now_ns: int) -> None:
+    def _receive_kept(
+        self, peer: Peer, stored: EncodedBundle, remaining_ms: int, now_ns: int
+    ) -> None:
         state, header, name = self._state, stored.header, stored.stream
         stream = state.kept.get(name)
         if stream is None:
-            stream = state.kept[name] = KeptStream()
+            stream = state.kept[name] = ReliableStream()
         incarnation, sequence = stream.position
         follows = stored.position <= (incarnation, sequence + 1)  # no earlier bundle is missing
         if not follows and state.waiting_bytes + stored.weight_bytes > WAITING_BYTES_MAX:
@@ -195,7 +199,7 @@ class Intake:
             stored.is_hidden = is_hidden(messages[0])
         before = stream.waiting_bytes
         verdict, passed = stream.accept(stored)
-        if verdict is Verdict.NEW:
+        if verdict is AcceptResult.NEW:
             if header.incarnation != incarnation:
                 state.note_incarnation(header.origin, header.incarnation)
             if stored.hops == RESENT:
@@ -209,7 +213,7 @@ class Intake:
             if stream.waiting:
                 state.repair.note_waiting(name, peer.name, now_ns)
                 state.timers_changed = True
-        elif verdict is Verdict.REBUILD:
+        elif verdict is AcceptResult.REBUILD:
             state.add_to_log(stored)
             if state.log.lower_floor(name):
                 state.vector.changed[name] = None
@@ -220,11 +224,11 @@ class Intake:
             state.counters["waiting_full"] += 1
         state.waiting_bytes += stream.waiting_bytes - before
 
-    def _decode(self, peer: Peer, stored: Stored, now_ns: int) -> list[Message]:
+    def _decode(self, peer: Peer, stored: EncodedBundle, now_ns: int) -> list[Message]:
         try:
             messages = decode_body(stored.header, stored.body)
-        except BundleInvalid as error:
-            raise FrameInvalid(str(error)) from None
+        except InvalidBundleError as error:
+            raise InvalidFrameError(str(error)) from None
         if not self._guard.checks:
             return messages
         return self._guard.check_permissions(peer, stored.header, messages, now_ns)
@@ -234,7 +238,7 @@ class Intake:
         if passed := self._state.kept[name].advance():
             self._deliver_passed(name, passed, now_ns)
 
-    def _deliver_passed(self, name: Stream, passed: list[Stored], now_ns: int) -> None:
+    def _deliver_passed(self, name: Stream, passed: list[EncodedBundle], now_ns: int) -> None:
         for stored in passed:
             if stored.header.sequence == 1:
                 drop_unfinished(self._state, stored.header)
@@ -249,7 +253,7 @@ class Intake:
             if not state.has_room(name):
                 state.repair.forget(name)
                 return
-            stream = state.kept[name] = KeptStream()
+            stream = state.kept[name] = ReliableStream()
         after, before = stream.position, stream.waiting_bytes
         to = stream.jump(to)
         state.note_incarnation(name[0], to[0])
@@ -262,7 +266,7 @@ class Intake:
         for peer in state.peers.values():
             peer.digest_due = True  # the bundles behind the gap are available from here now
 
-    def deliver_bundle(self, stored: Stored, now_ns: int, *, rebuild: bool = False) -> None:
+    def deliver_bundle(self, stored: EncodedBundle, now_ns: int, *, rebuild: bool = False) -> None:
         """Deliver the messages of a bundle that have neither expired nor been superseded."""
         state, header, guard = self._state, stored.header, self._guard
         messages, stored.messages = stored.messages, None
@@ -299,7 +303,7 @@ class Intake:
         )
 
     def _current_messages(
-        self, stored: Stored, messages: list[Message], now_ns: int, *, rebuild: bool
+        self, stored: EncodedBundle, messages: list[Message], now_ns: int, *, rebuild: bool
     ) -> list[Message]:
         """Return the messages that have neither expired nor been superseded, and merge the retained ones."""
         state, header, current = self._state, stored.header, messages
@@ -334,12 +338,12 @@ class Intake:
         return [as_published(m, header.clock) for m in current] if by_will else current
 
     def _receive_internal(
-        self, stored: Stored, message: Message, now_ns: int, *, rebuild: bool
+        self, stored: EncodedBundle, message: Message, now_ns: int, *, rebuild: bool
     ) -> None:
         """Process a mesh-internal message: a piece of a large message, or a request for large values."""
         state, header = self._state, stored.header
         if message.topic == REQUESTS_TOPIC:
-            if not rebuild and len(state.value_requests) < VALUE_ASKERS_MAX:
+            if not rebuild and len(state.value_requests) < VALUE_REQUESTERS_MAX:
                 state.value_requests[header.origin] = message.payload
             return
         large = join_pieces(state, stored, message.payload, in_order=not rebuild)
@@ -364,7 +368,9 @@ class Intake:
                 header=header,
             )
 
-    def _published_ns(self, stored: Stored, message: Message, now_ns: int, *, rebuild: bool) -> int:
+    def _published_ns(
+        self, stored: EncodedBundle, message: Message, now_ns: int, *, rebuild: bool
+    ) -> int:
         """Return when a retained message was published. Its stamp is used only if nothing else shows the time."""
         if stored.expires_ns is not None:
             return _made_ns(stored)
@@ -476,6 +482,6 @@ class Intake:
         return True
 
 
-def _made_ns(stored: Stored) -> int:
+def _made_ns(stored: EncodedBundle) -> int:
     """Return when a bundle was created, on this device's monotonic clock; 0 if it does not expire."""
     return 0 if stored.expires_ns is None else stored.expires_ns - stored.header.lifetime_ms * MS

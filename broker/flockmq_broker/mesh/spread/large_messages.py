@@ -8,19 +8,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.events import Gap, MessageTooLong
+from flockmq_broker.mesh.events import Gap, MessageTooLongError
 from flockmq_broker.mesh.limits import (
     LARGE_MESSAGE_BYTES_MAX,
     MESSAGE_BYTES_MAX,
     TOPIC_CHARACTERS_MAX,
 )
-from flockmq_broker.mesh.wire.bundle import START, BundleInvalid, decode_body, decode_header
+from flockmq_broker.mesh.wire.bundle import START, InvalidBundleError, decode_body, decode_header
 from flockmq_broker.mesh.wire.pieces import is_hidden, join, read_piece, read_pieces, seems_piece
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import OwnBundle
-    from flockmq_broker.mesh.spread.log import Log, Stored
-    from flockmq_broker.mesh.state import State
+    from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
+    from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Header, Message, Position, Stream
 
 __all__ = [
@@ -39,14 +39,14 @@ def check_size(topic: str, payload: bytes, *, may_be_large: bool) -> None:
     """
     bytes_max = LARGE_MESSAGE_BYTES_MAX if may_be_large else MESSAGE_BYTES_MAX
     if len(payload) > bytes_max or len(topic) > TOPIC_CHARACTERS_MAX:
-        raise MessageTooLong(
+        raise MessageTooLongError(
             f"a payload of {len(payload)} bytes on a topic of {len(topic)} characters is over the "
             f"limits of {bytes_max} and {TOPIC_CHARACTERS_MAX}; split it into several messages"
         )
 
 
 def join_pieces(
-    state: State, stored: Stored, payload: bytes, *, in_order: bool = True
+    state: MeshState, stored: EncodedBundle, payload: bytes, *, in_order: bool = True
 ) -> Message | None:
     """Return the message that a piece completes, or None.
 
@@ -73,7 +73,7 @@ def join_pieces(
         if not in_order and len(bundles) < total:
             return None
         return join(read_pieces(bundles))
-    except BundleInvalid:
+    except InvalidBundleError:
         state.counters["large_incomplete"] += 1
         # Report a gap only if the first piece was seen. Otherwise that piece was in an earlier gap, or was sent before
         # this device joined.
@@ -82,7 +82,7 @@ def join_pieces(
         return None
 
 
-def drop_unfinished(state: State, first: Header) -> None:
+def drop_unfinished(state: MeshState, first: Header) -> None:
     """Drop the pieces of a message left unfinished by the incarnation before the one that begins with `first`."""
     stream = state.kept[first.stream]
     before, last = stream.large
@@ -103,7 +103,7 @@ def without_unfinished(own: list[OwnBundle]) -> list[OwnBundle]:
             try:
                 decode_body(decode_header(bundle.head), bundle.body)
                 (piece,) = read_pieces([(bundle.head, bundle.body)])
-            except BundleInvalid:
+            except InvalidBundleError:
                 continue  # another topic, or damaged
             incarnation, sequence = bundle.position
             if piece.place + 1 < piece.total:
@@ -111,7 +111,7 @@ def without_unfinished(own: list[OwnBundle]) -> list[OwnBundle]:
     return [b for b in own if b.lane not in first_pieces or b.position < first_pieces[b.lane]]
 
 
-def bundles_after(log: Log, stream: Stream, position: Position) -> list[Stored]:
+def bundles_after(log: BundleLog, stream: Stream, position: Position) -> list[EncodedBundle]:
     """Return an incarnation's bundles after a position, extended back to the first piece of a large message."""
     incarnation, sequence = position
     end = (incarnation + 1, 0)

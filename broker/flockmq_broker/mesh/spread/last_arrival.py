@@ -10,7 +10,7 @@ from flockmq_broker.mesh.wire.hashes import shortened
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from flockmq_broker.mesh.state import State
+    from flockmq_broker.mesh.state import MeshState
 
 __all__ = ["Arrival", "last_arrivals"]
 
@@ -28,7 +28,7 @@ class Arrival(NamedTuple):
     """Empty at QoS 0, since the mesh does not keep such messages."""
 
 
-def last_arrivals(state: State, topic: str) -> Iterator[Arrival | None]:
+def last_arrivals(state: MeshState, topic: str) -> Iterator[Arrival | None]:
     """Yield each device's last QoS 0 message on a topic, then the last match in each logged bundle, newest first.
 
     Yields None for a bundle without a match, so that the caller can decide how far to search and when to let other

@@ -35,13 +35,13 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.wire.bundle import Header, Message, Position, Stream
 
-__all__ = ["Log", "Stored", "gaps_between"]
+__all__ = ["BundleLog", "EncodedBundle", "gaps_between"]
 
 
 _TICK_NS: Final = HOUSEKEEPING_MS * MS
 
 
-class Stored:
+class EncodedBundle:
     """A bundle with its encoded bytes. All queues share them, and relays never copy them."""
 
     __slots__ = (
@@ -99,7 +99,7 @@ class _LogEntry:
 
     __slots__ = ("body", "closes", "expires_ns", "head", "hops", "position", "stream")
 
-    def __init__(self, stored: Stored, stream: Stream, position: Position) -> None:
+    def __init__(self, stored: EncodedBundle, stream: Stream, position: Position) -> None:
         self.stream = stream
         self.position = position
         self.closes = stored.header.closes
@@ -110,9 +110,11 @@ class _LogEntry:
         self.hops = stored.hops
 
     @property
-    def stored(self) -> Stored:
+    def stored(self) -> EncodedBundle:
         """The bundle with its header decoded, which takes 3 us."""
-        return Stored(decode_header(self.head), self.head, self.body, self.expires_ns, self.hops)
+        return EncodedBundle(
+            decode_header(self.head), self.head, self.body, self.expires_ns, self.hops
+        )
 
     @property
     def before(self) -> Position:
@@ -222,7 +224,7 @@ class _StreamLog:
         return (entry for entry in reversed(self.bundles) if entry is not None)
 
 
-class Log:
+class BundleLog:
     """Holds reliable bundles by stream and position."""
 
     __slots__ = ("_bytes", "_expiry", "_order", "_rows", "evicted", "floors")
@@ -246,7 +248,7 @@ class Log:
         """Bytes of all headers and bodies."""
         return self._bytes
 
-    def add(self, stored: Stored) -> list[Stream]:
+    def add(self, stored: EncodedBundle) -> list[Stream]:
         """Add a bundle. Returns the streams from which old bundles were removed."""
         row = self._rows.get(stored.stream)
         if row is None:
@@ -310,11 +312,11 @@ class Log:
             self._bytes -= len(entry.body)
             entry.body, entry.expires_ns = b"", 0
 
-    def all(self) -> Iterator[Stored]:
+    def all(self) -> Iterator[EncodedBundle]:
         """Yield all present bundles, the oldest first, each decoded when it is reached."""
         return (entry.stored for entry in list(self._order) if entry.head)
 
-    def search(self, text: bytes) -> Iterator[Stored | None]:
+    def search(self, text: bytes) -> Iterator[EncodedBundle | None]:
         """Yield each bundle that may contain `text`, and None for every other bundle, the latest arrival first."""
         for entry in reversed(list(self._order)):
             is_candidate = text in entry.body or (entry.body and is_compressed(entry.head))
@@ -324,7 +326,7 @@ class Log:
         """Return the positions of a stream in (after, upto], in order."""
         return [entry.position for entry in self._between(stream, after, upto)]
 
-    def between(self, stream: Stream, after: Position, upto: Position) -> list[Stored]:
+    def between(self, stream: Stream, after: Position, upto: Position) -> list[EncodedBundle]:
         """Return the bundles of a stream in (after, upto], in order."""
         return [entry.stored for entry in self._between(stream, after, upto)]
 
@@ -353,7 +355,7 @@ class Log:
                 return entry.position
         return START
 
-    def get(self, stream: Stream, position: Position) -> Stored | None:
+    def get(self, stream: Stream, position: Position) -> EncodedBundle | None:
         """Return a bundle, or None if it is not held."""
         entry = self._get(stream, position)
         return entry.stored if entry is not None else None
@@ -363,7 +365,7 @@ class Log:
         entry = self._get(stream, position)
         return entry.hops if entry is not None else None
 
-    def replace_header(self, stored: Stored) -> None:
+    def replace_header(self, stored: EncodedBundle) -> None:
         """Replace the header of a bundle that is held."""
         entry = self._get(stored.stream, stored.position)
         assert entry is not None
@@ -371,7 +373,7 @@ class Log:
         self._rows[entry.stream].weight_bytes += len(stored.head) - len(entry.head)
         entry.head = stored.head
 
-    def replace(self, stream: Stream, old: list[Stored], new: list[Stored]) -> None:
+    def replace(self, stream: Stream, old: list[EncodedBundle], new: list[EncodedBundle]) -> None:
         """Replace bundles of a stream by others."""
         if old:
             entries = [self._get(stream, stored.position) for stored in old]

@@ -26,7 +26,7 @@ from flockmq_broker.mesh.limits import (
     PIECES_PAUSE_MS,
     PIECES_TURN_MAX,
 )
-from flockmq_broker.mesh.spread.log import Stored
+from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire.bundle import (
     FLAG_RETAINED,
     KEPT,
@@ -53,17 +53,17 @@ from flockmq_broker.mesh.wire.tags import with_tag
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.clock import HybridClock
-    from flockmq_broker.mesh.spread.streams import KeptStream
+    from flockmq_broker.mesh.spread.streams import ReliableStream
     from flockmq_broker.mesh.wire.bundle import Stream
     from flockmq_broker.mesh.wire.tags import Authenticator
 
-__all__ = ["Origin"]
+__all__ = ["BundleBuilder"]
 
 
-class Finished(NamedTuple):
+class FinishedBundle(NamedTuple):
     """A numbered and encoded bundle of this device, ready to be sent."""
 
-    stored: Stored
+    stored: EncodedBundle
     messages: list[Message]
     """The messages to deliver to local subscribers."""
     following: int = 0
@@ -109,7 +109,7 @@ class _LargeMessage:
         """The turn in which the message was published, while it is unfinished."""
 
 
-class Origin:
+class BundleBuilder:
     """Numbers and finishes the bundles of one device."""
 
     __slots__ = (
@@ -239,7 +239,9 @@ class Origin:
         bundle.delivered = []
         return bundle
 
-    def finish(self, kept: dict[Stream, KeptStream], now_ns: int, turn: int = 0) -> list[Finished]:
+    def finish(
+        self, kept: dict[Stream, ReliableStream], now_ns: int, turn: int = 0
+    ) -> list[FinishedBundle]:
         """Finish all open bundles, but only a few pieces of large messages.
 
         The first bundle of a reliable stream names the stream's last position, which is looked up in `kept`. `turn` is
@@ -248,7 +250,7 @@ class Origin:
         bundles = self.full
         bundles += self.open.items()
         self.full, self.open = [], {}
-        finished: list[Finished] = []
+        finished: list[FinishedBundle] = []
         blocked_lanes: set[int] = set()  # lanes in which a large message is not complete
         pieces_left = PIECES_TURN_MAX if now_ns >= self.piece_due_ns or not self.pauses else 0
         for lane, bundle in bundles:
@@ -274,14 +276,14 @@ class Origin:
         lane: int,
         large: _LargeMessage,
         at_most: int,
-        kept: dict[Stream, KeptStream],
+        kept: dict[Stream, ReliableStream],
         now_ns: int,
-    ) -> list[Finished]:
+    ) -> list[FinishedBundle]:
         """Finish the next pieces of a large message. If it is retained, its placeholder follows the last one."""
         message, total = large.message, pieces_of(large.message)
         authenticator = self._authenticator
         signed = authenticator is not None and authenticator.requires_signature(lane)
-        finished: list[Finished] = []
+        finished: list[FinishedBundle] = []
         while len(finished) < at_most and large.place < total:
             payload = cut_piece(message, large.place)
             bundle = self._internal_bundle(PIECES_TOPIC, payload, large.lifetime_ms, large.clock)
@@ -302,8 +304,8 @@ class Origin:
         return finished
 
     def _finish(
-        self, lane: int, bundle: _OpenBundle, kept: dict[Stream, KeptStream], now_ns: int
-    ) -> Finished:
+        self, lane: int, bundle: _OpenBundle, kept: dict[Stream, ReliableStream], now_ns: int
+    ) -> FinishedBundle:
         messages = bundle.messages
         sequence = self._next.get(lane, 1)
         self._next[lane] = sequence + 1
@@ -328,11 +330,13 @@ class Origin:
         )
         expires_ns = now_ns + (lifetime_ms - bundle.age_ms) * MS if lifetime_ms else None
         if self._authenticator is None:
-            stored = Stored(header, encode_header(header), body, expires_ns, 0)
+            stored = EncodedBundle(header, encode_header(header), body, expires_ns, 0)
         else:
-            stored = Stored(*with_tag(header, body, self._authenticator), body, expires_ns, 0)
+            stored = EncodedBundle(
+                *with_tag(header, body, self._authenticator), body, expires_ns, 0
+            )
         stored.is_hidden = bundle.age_ms > 0
-        return Finished(stored, bundle.delivered)
+        return FinishedBundle(stored, bundle.delivered)
 
     def start_incarnation(self, incarnation: int) -> None:
         """Continue in a higher incarnation."""
@@ -342,7 +346,7 @@ class Origin:
             if isinstance(bundle, _LargeMessage):
                 bundle.place = 0
 
-    def restart_above(self, incarnation: int, not_held: list[Stored]) -> list[Stored]:
+    def restart_above(self, incarnation: int, not_held: list[EncodedBundle]) -> list[EncodedBundle]:
         """Raise the incarnation, and return `not_held` renumbered in the new one, in the same order per lane."""
         self.start_incarnation(incarnation)
         self.lost = True
@@ -359,5 +363,5 @@ class Origin:
                 closes_lost=sequence == 1 and closes == START,
             )
             head = with_tag(header, stored.body, self._authenticator)
-            renumbered.append(Stored(*head, stored.body, stored.expires_ns, 0))
+            renumbered.append(EncodedBundle(*head, stored.body, stored.expires_ns, 0))
         return renumbered

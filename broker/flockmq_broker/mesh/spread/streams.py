@@ -24,15 +24,15 @@ from flockmq_broker.mesh.spread.log import gaps_between
 from flockmq_broker.mesh.wire.bundle import START
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.spread.log import Stored
+    from flockmq_broker.mesh.spread.log import EncodedBundle
     from flockmq_broker.mesh.wire.bundle import Position
 
-__all__ = ["FreshStream", "KeptStream", "SequenceWindow", "Verdict"]
+__all__ = ["AcceptResult", "BestEffortStream", "ReliableStream", "SequenceWindow"]
 
 _MASK: Final = (1 << DUPLICATE_WINDOW) - 1
 
 
-class Verdict(Enum):
+class AcceptResult(Enum):
     """The outcome of `ReliableStream.accept`."""
 
     NEW = auto()
@@ -41,7 +41,7 @@ class Verdict(Enum):
     """The reorder buffer is full. The bundle was not accepted; repair will fetch it again."""
 
 
-class KeptStream:
+class ReliableStream:
     """The position and reorder buffer of one reliable lane of one origin."""
 
     __slots__ = (
@@ -55,7 +55,7 @@ class KeptStream:
 
     def __init__(self, position: Position = START, *, rebuild: bool = False) -> None:
         self.position = position
-        self.waiting: dict[Position, Stored] = {}
+        self.waiting: dict[Position, EncodedBundle] = {}
         self.waiting_bytes = 0
         self.large = (START, START)
         """For the large message in progress: the position before its first piece, and the position of its last."""
@@ -74,30 +74,30 @@ class KeptStream:
             return position in self.waiting
         return position > self.rebuild_upto or position in self._rebuilt
 
-    def accept(self, stored: Stored) -> tuple[Verdict, list[Stored]]:
+    def accept(self, stored: EncodedBundle) -> tuple[AcceptResult, list[EncodedBundle]]:
         """Accept a bundle that is not a duplicate. Return the outcome, and the bundles that pass now, in order."""
         position = stored.position
         incarnation, sequence = self.position
         if not self.waiting and position == (incarnation, sequence + 1):  # the common case
             self.position = position
-            return Verdict.NEW, [stored]
+            return AcceptResult.NEW, [stored]
         if position <= self.position:
             if len(self._rebuilt) >= LOG_BUNDLES_MAX:
-                return Verdict.FULL, []  # more than any log can hold
+                return AcceptResult.FULL, []  # more than any log can hold
             self._rebuilt.add(position)
-            return Verdict.REBUILD, []
+            return AcceptResult.REBUILD, []
         if len(self.waiting) >= WAITING_BUNDLES_MAX:
             farthest = max(self.waiting)
             if position > farthest:
-                return Verdict.FULL, []
+                return AcceptResult.FULL, []
             self._take(farthest)
         self.waiting[position] = stored
         self.waiting_bytes += stored.weight_bytes
-        return Verdict.NEW, self.advance()
+        return AcceptResult.NEW, self.advance()
 
-    def advance(self) -> list[Stored]:
+    def advance(self) -> list[EncodedBundle]:
         """Pass the waiting bundles that are next, and return them in order. Needed only after `jump`."""
-        passed: list[Stored] = []
+        passed: list[EncodedBundle] = []
         while self.waiting:
             incarnation, sequence = self.position
             position = (incarnation, sequence + 1)
@@ -113,7 +113,7 @@ class KeptStream:
                 self._drop_passed()
         return passed
 
-    def first_waiting(self) -> Stored | None:
+    def first_waiting(self) -> EncodedBundle | None:
         """Return the first bundle after the nearest gap."""
         return self.waiting[min(self.waiting)] if self.waiting else None
 
@@ -146,7 +146,7 @@ class KeptStream:
         for position in [p for p in self.waiting if p <= self.position]:
             self._take(position)
 
-    def _take(self, position: Position) -> Stored:
+    def _take(self, position: Position) -> EncodedBundle:
         stored = self.waiting.pop(position)
         self.waiting_bytes -= stored.weight_bytes
         return stored
@@ -195,7 +195,7 @@ class SequenceWindow:
         self.newest, self._bits = number, (kept | 1) & _MASK
 
 
-class FreshStream:
+class BestEffortStream:
     """The deduplication window of one best-effort lane of one origin."""
 
     __slots__ = ("_window", "incarnation")

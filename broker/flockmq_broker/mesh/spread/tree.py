@@ -38,15 +38,15 @@ from flockmq_broker.mesh.limits import (
 )
 from flockmq_broker.mesh.wire.bundle import INTEGER_MAX, KEPT, PRIORITIES, START, is_device_id
 from flockmq_broker.mesh.wire.control import GraftPrune, IHave
-from flockmq_broker.mesh.wire.frame import RESENT, FrameInvalid
+from flockmq_broker.mesh.wire.frame import RESENT, InvalidFrameError
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.spread.log import Stored
-    from flockmq_broker.mesh.state import State
+    from flockmq_broker.mesh.spread.log import EncodedBundle
+    from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Header, Position, Stream
 
-__all__ = ["Tree"]
+__all__ = ["BroadcastTrees"]
 
 _URGENT: Final = 1
 _TELEMETRY_FRESH: Final = 6
@@ -65,12 +65,12 @@ class _MissingBundles:
         self.announcers: list[str] = []
 
 
-class Tree:
+class BroadcastTrees:
     """The broadcast trees of all origins, as seen by one device."""
 
     __slots__ = ("_lazy", "_missing", "_paths", "_state")
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: MeshState) -> None:
         self._state = state
         self._lazy: dict[str, set[str]] = {}
         """By origin: the lazy neighbours. All others are eager."""
@@ -81,7 +81,7 @@ class Tree:
 
     # Pushing.
 
-    def forward(self, stored: Stored, now_ns: int, exclude: Peer | None = None) -> None:
+    def forward(self, stored: EncodedBundle, now_ns: int, exclude: Peer | None = None) -> None:
         """Push a bundle to the eager neighbours and announce it to the lazy ones, except `exclude`."""
         header, hops = stored.header, stored.hops
         flooded = header.lane >> 1 == _URGENT
@@ -110,7 +110,7 @@ class Tree:
         wait_ms = IHAVE_FRESH_DELAY_MS if lane == _TELEMETRY_FRESH else IHAVE_DELAY_MS
         return wait_ms if self._state.device < name else wait_ms * 3 // 2
 
-    def on_first_copy(self, peer: Peer, stored: Stored) -> None:
+    def on_first_copy(self, peer: Peer, stored: EncodedBundle) -> None:
         """Make the neighbour that delivered a new bundle first the parent in its origin's tree."""
         header, hops = stored.header, stored.hops
         if hops == RESENT:
@@ -226,7 +226,7 @@ class Tree:
                 or not 0 < sequence < INTEGER_MAX
                 or not 0 <= hops <= RESENT
             ):
-                raise FrameInvalid("announcement with an invalid stream or position")
+                raise InvalidFrameError("announcement with an invalid stream or position")
         for origin, lane, incarnation, sequence, hops in announcements.entries:
             stream, position = (origin, lane), (incarnation, sequence)
             if not state.has_room(stream):

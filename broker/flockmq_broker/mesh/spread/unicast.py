@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.events import Undelivered
+from flockmq_broker.mesh.events import UndeliveredMessage
 from flockmq_broker.mesh.limits import (
     MS,
     UNICAST_HOPS_MAX,
@@ -31,13 +31,18 @@ from flockmq_broker.mesh.limits import (
     UNICAST_SENDERS_MAX,
 )
 from flockmq_broker.mesh.peer.name_search import BOOT_MIN
-from flockmq_broker.mesh.spread.log import Stored
+from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.spread.streams import SequenceWindow
 from flockmq_broker.mesh.state import RelayedUnicast
 from flockmq_broker.mesh.wire import frame
-from flockmq_broker.mesh.wire.bundle import INTEGER_MAX, BundleInvalid, decode_body, is_device_id
+from flockmq_broker.mesh.wire.bundle import (
+    INTEGER_MAX,
+    InvalidBundleError,
+    decode_body,
+    is_device_id,
+)
 from flockmq_broker.mesh.wire.control import Ack, NoRoute, decode_control
-from flockmq_broker.mesh.wire.frame import FrameInvalid
+from flockmq_broker.mesh.wire.frame import InvalidFrameError
 from flockmq_broker.mesh.wire.pieces import PIECES_TOPIC, seems_piece
 
 if TYPE_CHECKING:
@@ -45,8 +50,8 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.retained.missing_values import MissingValues
     from flockmq_broker.mesh.spread.unicast_in_flight import Flight
-    from flockmq_broker.mesh.state import State
-    from flockmq_broker.mesh.trust.guard import Guard
+    from flockmq_broker.mesh.state import MeshState
+    from flockmq_broker.mesh.trust.guard import BundleGuard
     from flockmq_broker.mesh.wire.bundle import UnicastId
 
 __all__ = ["Unicast", "check_unicast"]
@@ -68,7 +73,11 @@ class Unicast:
     __slots__ = ("_guard", "_missing_values", "_name_search", "_state")
 
     def __init__(
-        self, state: State, guard: Guard, name_search: NameSearch, missing_values: MissingValues
+        self,
+        state: MeshState,
+        guard: BundleGuard,
+        name_search: NameSearch,
+        missing_values: MissingValues,
     ) -> None:
         self._missing_values = missing_values
         self._name_search = name_search
@@ -142,7 +151,7 @@ class Unicast:
         for message in flight.messages:
             if message.topic == PIECES_TOPIC:
                 continue  # the requester of the value will ask another device
-            state.events.append(Undelivered(flight.to, message.topic, message.clock, reason))
+            state.events.append(UndeliveredMessage(flight.to, message.topic, message.clock, reason))
 
     # Received records.
 
@@ -160,9 +169,9 @@ class Unicast:
         key = (control.origin, control.incarnation, control.to, control.number)
         for name in (control.origin, control.to):
             if not is_device_id(name):
-                raise FrameInvalid("unicast answer with an invalid device name")
+                raise InvalidFrameError("unicast answer with an invalid device name")
         if not 0 < control.number < INTEGER_MAX or control.incarnation < 1:
-            raise FrameInvalid("unicast answer with an invalid number or incarnation")
+            raise InvalidFrameError("unicast answer with an invalid number or incarnation")
         if control.number >= BOOT_MIN:
             name_taken = isinstance(control, Ack) and control.expired
             self._name_search.on_answer(peer.name, key, name_taken=name_taken)
@@ -175,13 +184,13 @@ class Unicast:
         state = self._state
         header, head, body, remaining_ms, hops = frame.decode_bundle(data, frame.UNICAST)
         if not 0 < header.lifetime_ms <= UNICAST_LIFETIME_MAX_MS:
-            raise FrameInvalid("unicast without a lifetime, or with one over the limit")
+            raise InvalidFrameError("unicast without a lifetime, or with one over the limit")
         guard = self._guard
         if not guard.is_authentic(peer, frame.UNICAST, data, header, head, body, now_ns):
             return
         if guard.is_expired(header, remaining_ms, now_ns):
             remaining_ms, body = 0, b""
-        stored = Stored(header, head, body, now_ns + remaining_ms * MS, hops + 1)
+        stored = EncodedBundle(header, head, body, now_ns + remaining_ms * MS, hops + 1)
         if header.sequence >= BOOT_MIN and not header.body_bytes:
             self._name_search.on_query(peer, stored, now_ns)
         elif header.origin == state.device:
@@ -194,7 +203,7 @@ class Unicast:
 
     # Destination.
 
-    def _accept(self, peer: Peer, stored: Stored, now_ns: int) -> None:
+    def _accept(self, peer: Peer, stored: EncodedBundle, now_ns: int) -> None:
         state, header = self._state, stored.header
         window = self._numbers_seen(header.origin, header.incarnation)
         number = header.sequence
@@ -215,14 +224,14 @@ class Unicast:
         state.routes.note_duplicate(header.origin, peer.name)
         peer.send(Ack(*header.unicast_id, expired, 1))
 
-    def _deliver(self, peer: Peer, stored: Stored, now_ns: int) -> None:
+    def _deliver(self, peer: Peer, stored: EncodedBundle, now_ns: int) -> None:
         state, header = self._state, stored.header
         try:
             messages = decode_body(header, stored.body)
-        except BundleInvalid as error:
-            raise FrameInvalid(str(error)) from None
+        except InvalidBundleError as error:
+            raise InvalidFrameError(str(error)) from None
         if any(message.retained for message in messages):
-            raise FrameInvalid("retained message in a unicast bundle")
+            raise InvalidFrameError("retained message in a unicast bundle")
         messages = self._guard.check_permissions(peer, header, messages, now_ns)
         for message in messages:
             if message.topic == PIECES_TOPIC:
@@ -242,7 +251,7 @@ class Unicast:
 
     # Relay.
 
-    def _relay(self, source: str, stored: Stored, now_ns: int) -> None:
+    def _relay(self, source: str, stored: EncodedBundle, now_ns: int) -> None:
         state, header = self._state, stored.header
         next_hops = state.routes.next_hops(header.to, exclude=source)
         if not next_hops or stored.hops > UNICAST_HOPS_MAX:

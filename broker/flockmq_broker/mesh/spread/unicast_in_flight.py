@@ -15,7 +15,7 @@ from __future__ import annotations
 import heapq
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.events import MeshFull
+from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.limits import (
     BUNDLE_BYTES_MAX,
     BUNDLE_MESSAGES_MAX,
@@ -30,7 +30,7 @@ from flockmq_broker.mesh.limits import (
     UNICAST_RESEND_MAX_MS,
     UNICAST_RESEND_MIN_MS,
 )
-from flockmq_broker.mesh.spread.log import Stored
+from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire.bundle import Header, encode_body, lane_of
 from flockmq_broker.mesh.wire.pieces import seems_piece
 from flockmq_broker.mesh.wire.tags import with_tag
@@ -77,7 +77,7 @@ class Flight:
         self.expires_ns = expires_ns
         self.messages: list[Message] = []
         self.size_bytes = 0
-        self.stored: Stored | None = None
+        self.stored: EncodedBundle | None = None
         """The encoded bundle. Created when it is first sent, because the incarnation may change until then."""
         self.next_hop = ""
         """The neighbour to which the bundle was last sent; empty if there was none."""
@@ -103,7 +103,7 @@ class Flight:
 
     def encode(
         self, origin: str, incarnation: int, clock: int, authenticator: Authenticator | None
-    ) -> Stored:
+    ) -> EncodedBundle:
         """Return the encoded bundle.
 
         The first call stamps the bundle with the current time, since it may have waited for a neighbour.
@@ -122,7 +122,9 @@ class Flight:
                 to=self.to,
                 compressed=compressed,
             )
-            self.stored = Stored(*with_tag(header, body, authenticator), body, self.expires_ns, 0)
+            self.stored = EncodedBundle(
+                *with_tag(header, body, authenticator), body, self.expires_ns, 0
+            )
             self.stored.is_hidden = seems_piece(body)
         return self.stored
 
@@ -284,7 +286,7 @@ class Flights:
         if self.size_bytes + size_bytes > UNICAST_ALL_BYTES_MAX or (
             opens and self._count >= UNICAST_ALL_FLIGHTS_MAX
         ):
-            raise MeshFull("too many unicast messages are unacknowledged; retry later")
+            raise MeshFullError("too many unicast messages are unacknowledged; retry later")
         destination = self._destinations.get(to)
         if destination is None:
             return
@@ -296,7 +298,7 @@ class Flights:
                 or destination.next_number - oldest >= DUPLICATE_WINDOW
             )
         ):
-            raise MeshFull(f"too many messages to {to} are unacknowledged; retry later")
+            raise MeshFullError(f"too many messages to {to} are unacknowledged; retry later")
 
     def _destination(self, to: str) -> _Destination:
         destination = self._destinations.get(to)

@@ -19,13 +19,13 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from flockmq_broker.mesh.clock import LARGE_MARK, LOGICAL_BITS, is_will, will_stamp
-from flockmq_broker.mesh.events import Replaced
+from flockmq_broker.mesh.events import ValueReplaced
 from flockmq_broker.mesh.limits import WILLS_KNOWN_MAX
 from flockmq_broker.mesh.wire.expiry import expiry_ms
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.retained.retained_map import Entry
-    from flockmq_broker.mesh.state import State
+    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+    from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Message
 
 __all__ = ["PublishedWills", "as_published", "is_copy"]
@@ -36,7 +36,7 @@ class PublishedWills:
 
     __slots__ = ("_state", "guarded_topics")
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: MeshState) -> None:
         self._state = state
         self.guarded_topics: Counter[str] = Counter()
         """Topics for which `ValueReplaced` is reported, with a reference count. The driver maintains them."""
@@ -74,7 +74,7 @@ class PublishedWills:
         """Return whether a will has not been delivered yet, as far as its number shows."""
         return will.retained or self._record_delivery(will.rank)
 
-    def replaced(self, message: Message) -> Replaced | None:
+    def replaced(self, message: Message) -> ValueReplaced | None:
         """Return the event for a remote value that replaces a guarded value, or a will that replaces an own value."""
         state, topic = self._state, message.topic
         former = state.retained.get(topic)
@@ -83,7 +83,7 @@ class PublishedWills:
         if topic in state.retained.missing or not (topic in self.guarded_topics or is_overruled):
             return None
         expires_ns = state.retained.expires_ns(topic)
-        return Replaced(topic, message.payload, former, expires_ns, by_will)
+        return ValueReplaced(topic, message.payload, former, expires_ns, by_will)
 
     def _record_delivery(self, number: int) -> bool:
         """Record that a non-retained will was delivered. Returns False if it was recorded before."""
@@ -102,7 +102,7 @@ def as_published(will: Message, clock: int) -> Message:
     return msgspec.structs.replace(will, clock=clock, rank=will.rank if will.retained else 0)
 
 
-def is_copy(before: Entry | None, after: Entry | None) -> bool:
+def is_copy(before: RetainedEntry | None, after: RetainedEntry | None) -> bool:
     """Return whether `after` is the same will as `before`, published by another device."""
     return (
         before is not None

@@ -23,8 +23,8 @@ from flockmq_broker.mesh.limits import (
     WORK_CERTIFICATE,
 )
 from flockmq_broker.mesh.wire.control import CertificateRequest, Certificates
-from flockmq_broker.mesh.wire.frame import FrameInvalid
-from flockmq_broker.mesh.wire.tags import UntrustedCertificate
+from flockmq_broker.mesh.wire.frame import InvalidFrameError
+from flockmq_broker.mesh.wire.tags import UntrustedCertificateError
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
@@ -107,10 +107,10 @@ class CertificateRequests:
                 continue
             try:
                 added = self._authenticator.add_certificate(certificate)
-            except UntrustedCertificate as error:
-                raise FrameInvalid(f"invalid certificate: {error}") from None
+            except UntrustedCertificateError as error:
+                raise InvalidFrameError(f"invalid certificate: {error}") from None
             if added != signer:
-                raise FrameInvalid("certificate does not belong to the requested key")
+                raise InvalidFrameError("certificate does not belong to the requested key")
             known.add(signer)
         ready = [parked for parked in self._parked if parked.signer in known]
         if ready:

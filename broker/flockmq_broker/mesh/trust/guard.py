@@ -24,26 +24,26 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.limits import MS, REPLAY_MARGIN_MS
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES
-from flockmq_broker.mesh.wire.frame import FrameInvalid
+from flockmq_broker.mesh.wire.frame import InvalidFrameError
 from flockmq_broker.mesh.wire.tags import covered_bytes
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.state import State
+    from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Header, Message
     from flockmq_broker.mesh.wire.control import Hello
 
-__all__ = ["Guard"]
+__all__ = ["BundleGuard"]
 
 _KEPT_LANES: Final = tuple(lane for lane in range(2 * PRIORITIES) if lane & KEPT)
 
 
-class Guard:
+class BundleGuard:
     """Checks the bundles that one device receives."""
 
     __slots__ = ("_authenticator", "_clocks", "_joined_ns", "_state", "checks")
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: MeshState) -> None:
         self._state = state
         self._authenticator = state.authenticator
         self.checks = state.authenticator is not None
@@ -88,7 +88,7 @@ class Guard:
             return False
         state.counters["tags_refused"] += 1
         if fault.blamed:
-            raise FrameInvalid(f"bundle of {header.origin}: {fault.reason}")
+            raise InvalidFrameError(f"bundle of {header.origin}: {fault.reason}")
         state.refused_tags[fault.reason] += 1
         return False
 
@@ -110,7 +110,9 @@ class Guard:
         origin, state = header.origin, self._state
         if result.misplaced:
             state.counters["tags_refused"] += 1
-            raise FrameInvalid(f"bundle of {origin}: {result.misplaced!r} must be on a signed lane")
+            raise InvalidFrameError(
+                f"bundle of {origin}: {result.misplaced!r} must be on a signed lane"
+            )
         topic = result.refused[0].topic
         self.count_refused(origin, topic, len(result.refused))
         if origin == peer.name and self.requires_signature(header.lane):

@@ -8,7 +8,7 @@ Honest neighbours stay far below it; `mesh/limits.py` has the numbers.
 from __future__ import annotations
 
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.wire.frame import FrameInvalid
+from flockmq_broker.mesh.wire.frame import InvalidFrameError
 
 __all__ = ["WorkBudget"]
 
@@ -40,4 +40,4 @@ class WorkBudget:
             self._since_ns, self._steps = now_ns, 0
         self._steps += steps
         if self._steps > self._steps_max:
-            raise FrameInvalid(f"too many {what}")
+            raise InvalidFrameError(f"too many {what}")

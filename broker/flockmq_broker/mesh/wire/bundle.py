@@ -43,7 +43,7 @@ from flockmq_broker.mesh.limits import (
     PACKED_BODY_BYTES_MAX,
     TAG_BYTES_MAX,
 )
-from flockmq_broker.mesh.wire.compression import CompressionInvalid, compress, decompress
+from flockmq_broker.mesh.wire.compression import DecompressionError, compress, decompress
 from flockmq_broker.mesh.wire.message import (
     FLAG_RETAINED,
     INTEGER_MAX,
@@ -63,8 +63,8 @@ __all__ = [
     "QOS_SHIFT",
     "START",
     "VIA_SHIFT",
-    "BundleInvalid",
     "Header",
+    "InvalidBundleError",
     "Message",
     "MessageWithProperties",
     "Position",
@@ -120,7 +120,7 @@ MESSAGE_OVERHEAD_BYTES: Final = 36
 """Msgpack overhead of a message: an array and five numbers or lengths of the largest size, rounded up."""
 
 
-class BundleInvalid(ValueError):
+class InvalidBundleError(ValueError):
     """Raised when bytes do not hold a valid bundle. The text says what is wrong."""
 
 
@@ -230,12 +230,12 @@ def decode_body(header: Header, body: bytes) -> list[Message]:
     """
     try:
         messages = decode_messages(decompress(body) if header.compressed else body)
-    except CompressionInvalid as invalid:  # a separate name, since mypyc allows one type per name
-        raise BundleInvalid(str(invalid)) from None
+    except DecompressionError as invalid:  # a separate name, since mypyc allows one type per name
+        raise InvalidBundleError(str(invalid)) from None
     except (ValueError, RecursionError) as error:  # includes msgspec's errors and bad UTF-8
-        raise BundleInvalid(f"body does not decode: {error}") from None
+        raise InvalidBundleError(f"body does not decode: {error}") from None
     if len(messages) != header.messages:
-        raise BundleInvalid(
+        raise InvalidBundleError(
             f"body has {len(messages)} messages, but its header states {header.messages}"
         )
     clock, lifetime_ms = header.clock, header.lifetime_ms
@@ -249,17 +249,17 @@ def decode_body(header: Header, body: bytes) -> list[Message]:
             or message.lifetime_ms > lifetime_ms
             or message.flags & qos_bits not in qos
         ):
-            raise BundleInvalid(
+            raise InvalidBundleError(
                 "a message with another QoS or a later clock than its bundle, or one that outlives it"
             )
     names.append("")
     topics = "\0".join(names)
     if topics.count("\0") != len(messages) + 1 or "+" in topics or "#" in topics:
-        raise BundleInvalid("a message whose topic is a filter or contains NUL")
+        raise InvalidBundleError("a message whose topic is a filter or contains NUL")
     # Plain searches, because regular expressions are slow in long texts.
     private = "\0$" in topics or "\0local" in topics or "\0mesh" in topics
     if private and _PRIVATE.search(topics):
-        raise BundleInvalid("a message on a topic that must not leave its device")
+        raise InvalidBundleError("a message on a topic that must not leave its device")
     return messages
 
 
@@ -331,25 +331,25 @@ def decode_header(data: bytes) -> Header:
             tag_kind, tag_length = TAG_HEAD.unpack_from(data, at)
             tag = data[at + TAG_HEAD.size :]
             if len(tag) != tag_length:
-                raise BundleInvalid("header length does not match its fields")
+                raise InvalidBundleError("header length does not match its fields")
     except (struct.error, IndexError, UnicodeDecodeError):
-        raise BundleInvalid("header truncated or not UTF-8") from None
+        raise InvalidBundleError("header truncated or not UTF-8") from None
     if flags & ~(_CLOSES_BIT | _LOST_BIT | _UNICAST_BIT | _COMPRESSED_BIT):
-        raise BundleInvalid("unknown flags")
+        raise InvalidBundleError("unknown flags")
     if lane >= PRIORITIES * 2:
-        raise BundleInvalid(f"no lane {lane}")
+        raise InvalidBundleError(f"no lane {lane}")
     if not 0 < messages <= BUNDLE_MESSAGES_MAX or not incarnation or not sequence:
-        raise BundleInvalid("message count, incarnation or sequence out of range")
+        raise InvalidBundleError("message count, incarnation or sequence out of range")
     if body_bytes > BODY_BYTES_MAX:
-        raise BundleInvalid(f"body of {body_bytes} bytes is over the limit")
+        raise InvalidBundleError(f"body of {body_bytes} bytes is over the limit")
     if (flags & (_CLOSES_BIT | _LOST_BIT) and sequence != 1) or (
         closes and closes[0] >= incarnation
     ):
-        raise BundleInvalid("closes an earlier incarnation at an invalid position")
+        raise InvalidBundleError("closes an earlier incarnation at an invalid position")
     if not 0 < clock < CLOCK_MAX or sequence >= INTEGER_MAX:
-        raise BundleInvalid("clock or sequence out of range")
+        raise InvalidBundleError("clock or sequence out of range")
     if not is_device_id(origin) or len(tag) > TAG_BYTES_MAX or (topics and lane & 1):
-        raise BundleInvalid("origin, tag or topic hashes outside their limits")
+        raise InvalidBundleError("origin, tag or topic hashes outside their limits")
     return Header(
         origin,
         lane,
@@ -387,6 +387,6 @@ def is_unicast(head: bytes) -> bool:
 
 def _check_unicast(flags: int, lane: int, to: str) -> None:
     if flags & ~_COMPRESSED_BIT != _UNICAST_BIT or not lane & KEPT:
-        raise BundleInvalid("unicast that closes an incarnation or is not on a kept lane")
+        raise InvalidBundleError("unicast that closes an incarnation or is not on a kept lane")
     if not is_device_id(to):
-        raise BundleInvalid("destination outside its limits")
+        raise InvalidBundleError("destination outside its limits")

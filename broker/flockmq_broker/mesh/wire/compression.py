@@ -23,12 +23,12 @@ import lz4.block
 
 from flockmq_broker.mesh.limits import BODY_BYTES_MAX, COMPRESSION_RATIO_MAX
 
-__all__ = ["CompressionInvalid", "compress", "decompress"]
+__all__ = ["DecompressionError", "compress", "decompress"]
 
 _LENGTH: Final = struct.Struct(">I")
 
 
-class CompressionInvalid(ValueError):
+class DecompressionError(ValueError):
     """Raised when bytes do not hold a compressed body."""
 
 
@@ -48,16 +48,16 @@ def decompress(data: bytes) -> bytes:
         DecompressionError: The data is damaged, or the body exceeds the limits.
     """
     if len(data) <= _LENGTH.size:
-        raise CompressionInvalid("compressed body truncated")
+        raise DecompressionError("compressed body truncated")
     (length,) = _LENGTH.unpack_from(data)
     if length > BODY_BYTES_MAX or length // COMPRESSION_RATIO_MAX > len(data):
-        raise CompressionInvalid(f"compressed body of {length} bytes is over the limits")
+        raise DecompressionError(f"compressed body of {length} bytes is over the limits")
     try:
         body: bytes = lz4.block.decompress(
             memoryview(data)[_LENGTH.size :], uncompressed_size=length
         )
     except (lz4.block.LZ4BlockError, MemoryError) as error:
-        raise CompressionInvalid(f"compressed body is damaged: {error}") from None
+        raise DecompressionError(f"compressed body is damaged: {error}") from None
     if len(body) != length:
-        raise CompressionInvalid(f"compressed body has {len(body)} bytes, not {length} as stated")
+        raise DecompressionError(f"compressed body has {len(body)} bytes, not {length} as stated")
     return body

@@ -39,7 +39,7 @@ from flockmq_broker.mesh.wire.frame import (
     PING,
     PROOFS,
     RANGES,
-    FrameInvalid,
+    InvalidFrameError,
     encode_record,
 )
 
@@ -294,32 +294,32 @@ def decode_control(kind: int, body: bytes) -> Control:
     try:
         control: Control = _decoders[kind].decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise FrameInvalid(f"record {kind} does not decode: {error}") from None
+        raise InvalidFrameError(f"record {kind} does not decode: {error}") from None
     match control:
         case Digest(entries=rows) if len(rows) > DIGEST_ENTRIES_MAX:
-            raise FrameInvalid("digest with too many entries")
+            raise InvalidFrameError("digest with too many entries")
         case BundleRequest(ranges=rows) if len(rows) > REQUEST_RANGES_MAX:
-            raise FrameInvalid("bundle request with too many ranges")
+            raise InvalidFrameError("bundle request with too many ranges")
         case Ranges() if len(control) > RANGES_MAX:
-            raise FrameInvalid("too many ranges")
+            raise InvalidFrameError("too many ranges")
         case Ranges(lists=lists) if any(len(rows) > RANGE_LIST_MAX for *_, rows in lists):
-            raise FrameInvalid("range list with too many entries")
+            raise InvalidFrameError("range list with too many entries")
         case EntryRequest(unknown=unknown, newer=newer) if (
             max(len(unknown), len(newer)) > RANGES_MAX
         ):
-            raise FrameInvalid("entry request with too many topics")
+            raise InvalidFrameError("entry request with too many topics")
         case IHave(entries=rows) if len(rows) > IHAVE_ENTRIES_MAX:
-            raise FrameInvalid("announcement with too many entries")
+            raise InvalidFrameError("announcement with too many entries")
         case GraftPrune(grafts=grafts, prunes=prunes) if (
             len(grafts) + len(prunes) > GRAFT_PRUNE_ORIGINS_MAX
         ):
-            raise FrameInvalid("grafts and prunes for too many origins")
+            raise InvalidFrameError("grafts and prunes for too many origins")
         case CertificateRequest(signers=rows) if len(rows) > CERTIFICATES_PER_RECORD_MAX:
-            raise FrameInvalid("certificate request with too many keys")
+            raise InvalidFrameError("certificate request with too many keys")
         case Proofs(values=rows) if len(rows) > RANGES_MAX:
-            raise FrameInvalid("too many retained values with proofs")
+            raise InvalidFrameError("too many retained values with proofs")
         case Certificates(certificates=rows) if len(rows) > CERTIFICATES_PER_RECORD_MAX:
-            raise FrameInvalid("too many certificates")
+            raise InvalidFrameError("too many certificates")
         case _:
             return control
 
@@ -336,5 +336,5 @@ def unpack_sums(packed: bytes) -> tuple[int, ...]:
         InvalidFrameError: The size is wrong.
     """
     if len(packed) != _SUMS.size:
-        raise FrameInvalid("not sixteen fingerprints")
+        raise InvalidFrameError("not sixteen fingerprints")
     return _SUMS.unpack(packed)

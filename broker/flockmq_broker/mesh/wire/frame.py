@@ -14,11 +14,11 @@ from typing import Final
 from zlib import crc32
 
 from flockmq_broker.mesh.limits import FRAME_BYTES_MAX, RECORDS_MAX
-from flockmq_broker.mesh.wire.bundle import BundleInvalid, Header, decode_header
+from flockmq_broker.mesh.wire.bundle import Header, InvalidBundleError, decode_header
 
 __all__ = [
     "RESENT",
-    "FrameInvalid",
+    "InvalidFrameError",
     "decode_bundle",
     "decode_credit",
     "decode_frame",
@@ -88,7 +88,7 @@ LINK_MESSAGE_BYTES_MAX: Final = FRAME_BYTES_MAX - HEAD_BYTES - RECORD_BYTES
 """The longest link message. Longer direct messages go through the mesh, where urgent messages can overtake them."""
 
 
-class FrameInvalid(ValueError):
+class InvalidFrameError(ValueError):
     """Raised when a frame or one of its records is invalid. The text says what is wrong."""
 
 
@@ -110,23 +110,25 @@ def decode_frame(frame: bytes) -> list[tuple[int, bytes]]:
         InvalidFrameError: It is too long, truncated, damaged, or of another version.
     """
     if len(frame) > FRAME_BYTES_MAX:
-        raise FrameInvalid(f"frame of {len(frame)} bytes is over the limit of {FRAME_BYTES_MAX}")
+        raise InvalidFrameError(
+            f"frame of {len(frame)} bytes is over the limit of {FRAME_BYTES_MAX}"
+        )
     if len(frame) < HEAD_BYTES:
-        raise FrameInvalid("frame truncated")
+        raise InvalidFrameError("frame truncated")
     version, checksum = _HEAD.unpack_from(frame)
     if version != VERSION:
-        raise FrameInvalid(f"frame has version {version}, expected {VERSION}")
+        raise InvalidFrameError(f"frame has version {version}, expected {VERSION}")
     if crc32(memoryview(frame)[HEAD_BYTES:]) != checksum:
-        raise FrameInvalid("frame checksum does not match")
+        raise InvalidFrameError("frame checksum does not match")
     records: list[tuple[int, bytes]] = []
     at, end = HEAD_BYTES, len(frame)
     while at < end:
         if at + RECORD_BYTES > end or len(records) >= RECORDS_MAX:
-            raise FrameInvalid("record truncated, or too many records")
+            raise InvalidFrameError("record truncated, or too many records")
         kind, length = _RECORD.unpack_from(frame, at)
         at += RECORD_BYTES
         if at + length > end:
-            raise FrameInvalid("record longer than its frame")
+            raise InvalidFrameError("record longer than its frame")
         records.append((kind, frame[at : at + length]))
         at += length
     return records
@@ -150,22 +152,22 @@ def decode_bundle(data: bytes, kind: int = BUNDLE) -> tuple[Header, bytes, bytes
         InvalidFrameError: The record does not hold a valid bundle.
     """
     if len(data) < BUNDLE_FIELDS.size:
-        raise FrameInvalid("bundle truncated")
+        raise InvalidFrameError("bundle truncated")
     remaining_ms, hops, head_bytes = BUNDLE_FIELDS.unpack_from(data)
     at = BUNDLE_FIELDS.size + head_bytes
     head, body = data[BUNDLE_FIELDS.size : at], data[at:]
     try:
         header = decode_header(head)
-    except BundleInvalid as error:
-        raise FrameInvalid(str(error)) from None
+    except InvalidBundleError as error:
+        raise InvalidFrameError(str(error)) from None
     if (kind == UNICAST) is not bool(header.to):
-        raise FrameInvalid("a unicast bundle in a BUNDLE record, or the reverse")
+        raise InvalidFrameError("a unicast bundle in a BUNDLE record, or the reverse")
     if (remaining_ms == NO_EXPIRY) is not (header.lifetime_ms == 0):
-        raise FrameInvalid("remaining lifetime contradicts the bundle's lifetime")
+        raise InvalidFrameError("remaining lifetime contradicts the bundle's lifetime")
     if remaining_ms != NO_EXPIRY and remaining_ms > header.lifetime_ms:
-        raise FrameInvalid("remaining lifetime exceeds the bundle's lifetime")
+        raise InvalidFrameError("remaining lifetime exceeds the bundle's lifetime")
     if len(body) != (header.body_bytes if remaining_ms else 0):
-        raise FrameInvalid("bundle body length contradicts its header")
+        raise InvalidFrameError("bundle body length contradicts its header")
     return header, head, body, remaining_ms, hops
 
 
@@ -212,7 +214,7 @@ def decode_link_message(frame: bytes) -> tuple[int, bytes] | None:
         return None
     try:
         records = decode_frame(frame)
-    except FrameInvalid:
+    except InvalidFrameError:
         return None
     return records[0] if len(records) == 1 else None
 
@@ -229,7 +231,7 @@ def decode_credit(body: bytes) -> int:
         InvalidFrameError: The record has the wrong size.
     """
     if len(body) != _CREDIT.size:
-        raise FrameInvalid("credit record of an invalid size")
+        raise InvalidFrameError("credit record of an invalid size")
     granted_bytes: int = _CREDIT.unpack(body)[0]
     return granted_bytes
 
@@ -241,5 +243,5 @@ def decode_record(data: bytes) -> tuple[int, bytes]:
         InvalidFrameError: The length is wrong.
     """
     if len(data) < RECORD_BYTES or _RECORD.unpack_from(data)[1] != len(data) - RECORD_BYTES:
-        raise FrameInvalid("reassembled parts have the wrong length for a record")
+        raise InvalidFrameError("reassembled parts have the wrong length for a record")
     return data[0], data[RECORD_BYTES:]

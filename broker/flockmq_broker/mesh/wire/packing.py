@@ -25,7 +25,7 @@ import lz4.block
 
 from flockmq_broker.mesh.limits import PACKED_BODY_BYTES_MAX
 from flockmq_broker.mesh.wire.bundle import is_unicast, read_body_bytes
-from flockmq_broker.mesh.wire.frame import BUNDLE, BUNDLE_FIELDS, UNICAST, FrameInvalid
+from flockmq_broker.mesh.wire.frame import BUNDLE, BUNDLE_FIELDS, UNICAST, InvalidFrameError
 
 __all__ = ["DICTIONARY", "pack", "unpack"]
 
@@ -77,15 +77,15 @@ def unpack(data: bytes) -> tuple[int, bytes]:
         head, behind = data[BUNDLE_FIELDS.size : at], data[at]
         body_bytes = read_body_bytes(head)
     except (struct.error, IndexError):
-        raise FrameInvalid("packed bundle truncated") from None
+        raise InvalidFrameError("packed bundle truncated") from None
     if not 0 < body_bytes <= PACKED_BODY_BYTES_MAX:
-        raise FrameInvalid(f"packed bundle with a body of {body_bytes} bytes")
+        raise InvalidFrameError(f"packed bundle with a body of {body_bytes} bytes")
     try:
         body: bytes = lz4.block.decompress(
             memoryview(data)[at + 1 :], uncompressed_size=body_bytes, dict=DICTIONARY + head
         )
     except lz4.block.LZ4BlockError as error:
-        raise FrameInvalid(f"packed bundle is damaged: {error}") from None
+        raise InvalidFrameError(f"packed bundle is damaged: {error}") from None
     if behind:
         head = head[:-behind] + sha256(body).digest() + head[-behind:]
     fields = BUNDLE_FIELDS.pack(remaining_ms, hops, len(head))

@@ -16,7 +16,7 @@ from flockmq_broker.mesh.limits import MESSAGE_BYTES_MAX
 from flockmq_broker.mesh.wire.frame import (
     PART,
     RECORD_BYTES,
-    FrameInvalid,
+    InvalidFrameError,
     decode_record,
     encode_record,
 )
@@ -59,10 +59,10 @@ class PartAssembler:
             InvalidFrameError: The part or the record is malformed.
         """
         if len(data) <= _PART.size or len(data) > PART_BYTES + _PART.size:
-            raise FrameInvalid("part of an invalid size")
+            raise InvalidFrameError("part of an invalid size")
         number, index, total = _PART.unpack_from(data)
         if not 0 < total <= PARTS_MAX or index >= total:
-            raise FrameInvalid("part with an invalid index or total")
+            raise InvalidFrameError("part with an invalid index or total")
         if self._number is None or 0 < (number - self._number) & _MASK < _HALF:
             self._number, self._chunks, self._whole = number, {}, False
         if number != self._number or self._whole:
@@ -74,5 +74,5 @@ class PartAssembler:
         self._chunks, self._whole = {}, True
         kind, body = decode_record(whole)
         if kind == PART:
-            raise FrameInvalid("nested parts")
+            raise InvalidFrameError("nested parts")
         return kind, body

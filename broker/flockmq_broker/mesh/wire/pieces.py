@@ -21,7 +21,7 @@ from flockmq_broker.mesh.limits import (
 from flockmq_broker.mesh.wire.bundle import (
     FLAG_RETAINED,
     QOS_SHIFT,
-    BundleInvalid,
+    InvalidBundleError,
     Message,
     MessageWithProperties,
     is_compressed,
@@ -135,10 +135,10 @@ def read_piece(payload: bytes | memoryview) -> Piece:
         InvalidBundleError: The payload is not a valid piece.
     """
     if len(payload) <= _HEAD.size:
-        raise BundleInvalid("piece without content")
+        raise InvalidBundleError("piece without content")
     place, total = _HEAD.unpack_from(payload)
     if not place < total <= PIECES_MAX:
-        raise BundleInvalid("piece with an invalid place or total")
+        raise InvalidBundleError("piece with an invalid place or total")
     return Piece(place, total, memoryview(payload)[_HEAD.size :])
 
 
@@ -160,18 +160,18 @@ def join(pieces: Sequence[Piece]) -> Message:
     """
     total = len(pieces)
     if [(place, of) for place, of, _ in pieces] != [(place, total) for place in range(total)]:
-        raise BundleInvalid("pieces of different messages")
+        raise InvalidBundleError("pieces of different messages")
     payload = b"".join([piece.data for piece in pieces[1:]])
     if not MESSAGE_BYTES_MAX < len(payload) <= LARGE_MESSAGE_BYTES_MAX:
-        raise BundleInvalid(f"large message of {len(payload)} bytes")
+        raise InvalidBundleError(f"large message of {len(payload)} bytes")
     try:
         rest = _decode(pieces[0].data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise BundleInvalid(f"large message does not decode: {error}") from None
+        raise InvalidBundleError(f"large message does not decode: {error}") from None
     if any(character in rest.topic for character in "\0+#") or is_private(rest.topic):
-        raise BundleInvalid("large message on an invalid topic")
+        raise InvalidBundleError("large message on an invalid topic")
     if rest.qos > 2 or rest.clock >= CLOCK_MAX:
-        raise BundleInvalid("large message with an invalid QoS or clock")
+        raise InvalidBundleError("large message with an invalid QoS or clock")
     return msgspec.structs.replace(rest, payload=payload)
 
 

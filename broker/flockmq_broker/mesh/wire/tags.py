@@ -22,7 +22,7 @@ __all__ = [
     "Authenticator",
     "Authorisation",
     "TagFault",
-    "UntrustedCertificate",
+    "UntrustedCertificateError",
     "covered_bytes",
     "with_tag",
 ]
@@ -32,7 +32,7 @@ CONTROL_LANES: Final = 2
 """
 
 
-class UntrustedCertificate(ValueError):
+class UntrustedCertificateError(ValueError):
     """Raised for a certificate that does not belong to a device of the fleet. The text says why."""
 
 

@@ -12,7 +12,7 @@ from typing import Final, Literal, NamedTuple
 from flockmq_broker.base.errors import MalformedPacket
 from flockmq_broker.mqtt.properties import USER_PROPERTY, split_properties
 
-__all__ = ["Mark", "read_mark"]
+__all__ = ["AlertMark", "read_mark"]
 
 _PROPERTY_PREFIX: Final = bytes((USER_PROPERTY, 0, 5)) + b"alert"
 """The first bytes of the encoded property: its identifier and its name."""
@@ -21,7 +21,7 @@ _MARK: Final = re.compile(
 )
 
 
-class Mark(NamedTuple):
+class AlertMark(NamedTuple):
     """Identifies the alert and the action that a command belongs to. Sent as the MQTT 5 user property `alert`.
 
     Command and mark arrive together or not at all, so a device that takes over an alert repeats no command.
@@ -48,7 +48,7 @@ class Mark(NamedTuple):
         return _PROPERTY_PREFIX + len(text).to_bytes(2, "big") + text
 
 
-def read_mark(properties: bytes) -> Mark | None:
+def read_mark(properties: bytes) -> AlertMark | None:
     """Return the mark in a message's properties, or None if the message is not a rule's command.
 
     Properties from other devices may be malformed, because the mesh does not validate them.
@@ -64,5 +64,5 @@ def read_mark(properties: bytes) -> Mark | None:
             matched := _MARK.fullmatch(each[len(_PROPERTY_PREFIX) + 2 :].decode())
         ):
             state: Literal["on", "off"] = "on" if matched[5] == "on" else "off"
-            return Mark(matched[1], matched[2], matched[3], matched[4], state, int(matched[6]))
+            return AlertMark(matched[1], matched[2], matched[3], matched[4], state, int(matched[6]))
     return None

@@ -6,10 +6,10 @@ from enum import StrEnum
 
 import msgspec
 
-__all__ = ["Answer", "Last", "Reason", "Why"]
+__all__ = ["LastMessage", "ReasonKind", "TraceAnswer", "TraceReason"]
 
 
-class Why(StrEnum):
+class ReasonKind(StrEnum):
     """The kinds of reasons why a receiver does not get a message."""
 
     NEAR = "near"
@@ -40,7 +40,7 @@ class Why(StrEnum):
     """The message was published at another device; a device makes readings only from its own clients' messages."""
 
 
-class Reason(msgspec.Struct, omit_defaults=True, frozen=True):
+class TraceReason(msgspec.Struct, omit_defaults=True, frozen=True):
     """One reason why a receiver does not get a message."""
 
     why: str
@@ -50,7 +50,7 @@ class Reason(msgspec.Struct, omit_defaults=True, frozen=True):
     """The affected client; empty if all are affected."""
 
 
-class Last(msgspec.Struct, frozen=True):
+class LastMessage(msgspec.Struct, frozen=True):
     """The last message that arrived on the topic."""
 
     origin: str
@@ -61,17 +61,17 @@ class Last(msgspec.Struct, frozen=True):
     retained: bool
 
 
-class Answer(msgspec.Struct, frozen=True):
+class TraceAnswer(msgspec.Struct, frozen=True):
     """One device's report on how it routes a topic."""
 
     device: str
     gets: list[str]
     """The current receivers: clients, and foreign brokers behind bridges."""
-    reasons: list[Reason]
+    reasons: list[TraceReason]
     links: list[str]
     """The neighbours to which the device is linked."""
     not_linked: dict[str, str]
     """Why there is no link, by neighbour."""
-    last: Last | None = None
+    last: LastMessage | None = None
     took_ms: float = 0
     """How long the device needed for this answer."""

@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mqtt.client_packets import NO_LOCAL
 from flockmq_broker.node.site_filter import SITE_LEVELS, STAYS_IN_SITE
-from flockmq_broker.node.tracing.answer import Reason, Why
+from flockmq_broker.node.tracing.answer import ReasonKind, TraceReason
 from flockmq_broker.node.tracing.near_filters import near_miss
-from flockmq_broker.server.admission.topic_access import RECEIVE, PluginFailed
+from flockmq_broker.server.admission.topic_access import RECEIVE, PluginFailedError
 from flockmq_broker.server.clients.queues.queued_message import has_expired
-from flockmq_broker.server.clients.sessions.migration_interface import Tap
+from flockmq_broker.server.clients.sessions.migration_interface import MessageTap
 from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
 from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
 from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
-from flockmq_broker.storage.delivery_log.reader import Reader
+from flockmq_broker.storage.delivery_log.reader import LogReader
 from flockmq_broker.topics.contract import classify
 from flockmq_broker.topics.topic_names import is_of_other_site
 
@@ -36,7 +36,7 @@ FILTERS_AT_ONCE: Final = 100
 
 async def trace_clients(
     broker: EmbeddedBroker, topic: str, payload: bytes
-) -> tuple[list[str], list[Reason]]:
+) -> tuple[list[str], list[TraceReason]]:
     """Return the clients that would get a message now, and the reasons why others miss some or all messages.
 
     Args:
@@ -45,7 +45,7 @@ async def trace_clients(
         payload: The payload of the last message, as far as it is known.
     """
     gets: list[str] = []
-    reasons: list[Reason] = []
+    reasons: list[TraceReason] = []
     reached: set[Session | ProgramMember] = set()
     crosses = (
         broker.site
@@ -55,7 +55,7 @@ async def trace_clients(
     named = SITE_LEVELS if crosses else 0
     targets, field = broker.filters.match(topic, named)
     for target, qos, options in targets:
-        if isinstance(target, Reader | Tap):
+        if isinstance(target, LogReader | MessageTap):
             continue
         if isinstance(target, SharedSubscription):
             reached.update(target.sessions)
@@ -63,10 +63,12 @@ async def trace_clients(
             gets += members
             if not target.members:
                 text = f"is away, and so are all members of {target.name}"
-                reasons += [Reason(Why.AWAY, text, _name(each)) for each in target.sessions]
+                reasons += [
+                    TraceReason(ReasonKind.AWAY, text, _name(each)) for each in target.sessions
+                ]
             if len(members) > 1 or len(target.members) > 1:
                 text = f"shares {target.name} with others: each message goes to one of them"
-                reasons += [Reason(Why.SHARED, text, each) for each in members]
+                reasons += [TraceReason(ReasonKind.SHARED, text, each) for each in members]
             continue
         reached.add(target)
         obstacle = _obstacle(target, field, qos, payload) or await _refusal(target, topic)
@@ -76,10 +78,10 @@ async def trace_clients(
         gets.append(_name(target))
         if waiting := target.waiting:
             text = f"reads slowly: {waiting} messages wait for it"
-            reasons.append(Reason(Why.SLOW, text, _name(target)))
+            reasons.append(TraceReason(ReasonKind.SLOW, text, _name(target)))
         if options and all(each & NO_LOCAL for each in options):
             text = "gets only what others publish, since it subscribes with No Local"
-            reasons.append(Reason(Why.NO_LOCAL, text, _name(target)))
+            reasons.append(TraceReason(ReasonKind.NO_LOCAL, text, _name(target)))
     reasons += _losses(broker.counters, broker.sessions, reached)
     reasons += await _near_misses(broker.sessions.values(), reached, topic)
     return gets, reasons
@@ -89,43 +91,49 @@ def _name(client: Session | ProgramMember) -> str:
     return "a program" if isinstance(client, ProgramMember) else client.sent_id
 
 
-def _obstacle(session: Session, field: bytes, qos: int, payload: bytes) -> Reason | None:
+def _obstacle(session: Session, field: bytes, qos: int, payload: bytes) -> TraceReason | None:
     """Return why a subscribed client would not get a message now; None if it would."""
     name = _name(session)
     if session.output is not None:
         if session.fits(qos << 1, field, payload):
             return None
         text = f"does not accept the last message: {len(payload)} bytes are too long for it"
-        return Reason(Why.TOO_LONG, text, name)
+        return TraceReason(ReasonKind.TOO_LONG, text, name)
     if not qos:
-        return Reason(Why.AWAY, "is away, and nothing waits for it, since it asks for QoS 0", name)
+        return TraceReason(
+            ReasonKind.AWAY, "is away, and nothing waits for it, since it asks for QoS 0", name
+        )
     if session.reader is not None:
-        return Reason(
-            Why.AWAY, f"is away; messages of all topics that wait for it: {session.waiting}", name
+        return TraceReason(
+            ReasonKind.AWAY,
+            f"is away; messages of all topics that wait for it: {session.waiting}",
+            name,
         )
     flags = [message[0] for message in session.queue.messages if message[1] == field]
     expired = sum(map(has_expired, flags))
     if expired:
         text = f"is away, and {expired} of {len(flags)} messages have expired since"
-        return Reason(Why.EXPIRED, text, name)
-    return Reason(Why.AWAY, f"is away; messages that wait for it: {len(flags)}", name)
+        return TraceReason(ReasonKind.EXPIRED, text, name)
+    return TraceReason(ReasonKind.AWAY, f"is away; messages that wait for it: {len(flags)}", name)
 
 
-async def _refusal(session: Session, topic: str) -> Reason | None:
+async def _refusal(session: Session, topic: str) -> TraceReason | None:
     """Return why topic-access plugins keep messages from a client; None if they do not."""
     if session.access is None:
         return None
     try:
         if await session.access.decide(RECEIVE, topic):
             return None
-    except PluginFailed:
+    except PluginFailedError:
         pass
-    return Reason(Why.RIGHTS, "may not read the topic: a plugin does not allow it", _name(session))
+    return TraceReason(
+        ReasonKind.RIGHTS, "may not read the topic: a plugin does not allow it", _name(session)
+    )
 
 
 def _losses(
     counters: Counters, sessions: Mapping[str, Session], reached: Container[object]
-) -> Iterator[Reason]:
+) -> Iterator[TraceReason]:
     """Yield reasons from the broker's most recent loss counters.
 
     A client whose session has ended may be reported too, since its subscriptions are no longer known.
@@ -133,23 +141,25 @@ def _losses(
     client, _, why = counters.last_slow_consumer.partition(": ")
     session = sessions.get(client)
     if client and (session is None or (session in reached and session.output is None)):
-        yield Reason(Why.SLOW, f"was disconnected, since it reads too slowly: {why}", client)
+        yield TraceReason(
+            ReasonKind.SLOW, f"was disconnected, since it reads too slowly: {why}", client
+        )
     client = counters.last_dropped_offline
     if sessions.get(client) in reached:
         text = "has lost the oldest messages that waited for it, since there was no more room"
-        yield Reason(Why.FULL, text, client)
+        yield TraceReason(ReasonKind.FULL, text, client)
     client = counters.last_shared_id
     session = sessions.get(client)
     if client and (session is None or session in reached):
         text = "has the same client id as another one, so they throw each other out"
-        yield Reason(Why.SAME_ID, text, client)
+        yield TraceReason(ReasonKind.SAME_ID, text, client)
 
 
 async def _near_misses(
     sessions: Iterable[Session], reached: Container[object], topic: str
-) -> list[Reason]:
+) -> list[TraceReason]:
     """Return a reason for each filter of a non-receiving client that nearly matches the topic."""
-    misses: list[Reason] = []
+    misses: list[TraceReason] = []
     compared = 0
     for session in [each for each in sessions if each not in reached]:
         for topic_filter in list(session.subscriptions):
@@ -158,5 +168,5 @@ async def _near_misses(
                 await asyncio.sleep(0)
             if miss := near_miss(matched_filter(topic_filter), topic):
                 text = f"asks for {topic_filter}, which nearly matches: {miss}"
-                misses.append(Reason(Why.NEAR, text, _name(session)))
+                misses.append(TraceReason(ReasonKind.NEAR, text, _name(session)))
     return misses if len(misses) <= NEAR_MAX else []

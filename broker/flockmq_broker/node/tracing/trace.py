@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.node.site_filter import STAYS_IN_SITE
-from flockmq_broker.node.tracing.answer import Answer, Last, Reason, Why
+from flockmq_broker.node.tracing.answer import LastMessage, ReasonKind, TraceAnswer, TraceReason
 from flockmq_broker.node.tracing.clients import trace_clients
 from flockmq_broker.security.acl.permissions import needs_signature, right_for
 from flockmq_broker.topics.contract import Route, classify, parse
@@ -45,7 +45,7 @@ async def trace_topic(
     bridges: Sequence[Bridge],
     gateways: Collection[str],
     statistics: NodeStatistics,
-) -> Answer:
+) -> TraceAnswer:
     """Report how a device routes messages on a topic.
 
     Args:
@@ -72,16 +72,16 @@ async def trace_topic(
     for bridge in bridges:
         state = bridge.statistics()
         if obstacle := bridge.obstacle(topic):
-            reasons.append(Reason(Why.BRIDGE, f"the bridge {state.name}: {obstacle}"))
+            reasons.append(TraceReason(ReasonKind.BRIDGE, f"the bridge {state.name}: {obstacle}"))
         elif state.state == "active":
             gets.append(f"the broker behind the bridge {state.name}")
     last = None
     if arrival is not None:
         at_ms = arrival.clock >> LOGICAL_BITS
-        last = Last(arrival.origin, at_ms, arrival.qos, arrival.retained)
+        last = LastMessage(arrival.origin, at_ms, arrival.qos, arrival.retained)
     linked = [peer.name for peer in statistics.mesh.peers if peer.established]
     took_ms = (time.monotonic_ns() - began_ns) / 1e6
-    return Answer(device, gets, reasons, linked, statistics.dial_failures, last, took_ms)
+    return TraceAnswer(device, gets, reasons, linked, statistics.dial_failures, last, took_ms)
 
 
 async def _last_arrival(mesh: Mesh, topic: str) -> Arrival | None:
@@ -99,25 +99,29 @@ async def _last_arrival(mesh: Mesh, topic: str) -> Arrival | None:
     return last
 
 
-def _by_topic(topic: str, device: str, site: str, gateways: Collection[str]) -> Iterator[Reason]:
+def _by_topic(
+    topic: str, device: str, site: str, gateways: Collection[str]
+) -> Iterator[TraceReason]:
     """Yield the restrictions on receivers and publishers that follow from the topic itself."""
     kind = classify(topic)
     if kind.route is Route.LOCAL:
-        yield Reason(
-            Why.STAYS, "messages on this topic stay on the device where they are published"
+        yield TraceReason(
+            ReasonKind.STAYS, "messages on this topic stay on the device where they are published"
         )
     elif kind.route is Route.UNICAST:
-        yield Reason(Why.STAYS, f"only the device {parse(topic)['to']} gets messages on this topic")
+        yield TraceReason(
+            ReasonKind.STAYS, f"only the device {parse(topic)['to']} gets messages on this topic"
+        )
     if site and is_of_other_site(topic, site):
         other = topic.split("/")[2]
         if kind.name in STAYS_IN_SITE:
             text = f"the topic is of the site {other} and stays there, so nobody here gets it"
         else:
             text = f"the topic is of the site {other}: {' or '.join(sorted(gateways))} gets it for clients that ask"
-        yield Reason(Why.SITE, text)
+        yield TraceReason(ReasonKind.SITE, text)
     elif gateways and kind.name == _PROGRAMS:
         text = "other sites get no topics of programs, except by a [[bridge]] with `in` and `out`"
-        yield Reason(Why.SITE, text)
+        yield TraceReason(ReasonKind.SITE, text)
     if right_for(topic, device) is None:
         names = parse(topic)
         writer = names.get("from") or names.get("device")
@@ -126,38 +130,40 @@ def _by_topic(topic: str, device: str, site: str, gateways: Collection[str]) -> 
             if writer
             else "no client may publish on this topic"
         )
-        yield Reason(Why.RIGHTS, text)
+        yield TraceReason(ReasonKind.RIGHTS, text)
     elif needs_signature(topic):
-        yield Reason(Why.RIGHTS, "devices accept only what an operator has signed on this topic")
+        yield TraceReason(
+            ReasonKind.RIGHTS, "devices accept only what an operator has signed on this topic"
+        )
 
 
-def _by_last_refusal(topic: str, statistics: NodeStatistics) -> Iterator[Reason]:
+def _by_last_refusal(topic: str, statistics: NodeStatistics) -> Iterator[TraceReason]:
     """Yield a reason if the broker's most recent forbidden publish was on this topic."""
     refused, _, who = statistics.broker.counters.last_forbidden.partition(" by ")
     if refused and topic.startswith(refused):
-        yield Reason(Why.RIGHTS, f"{who} has published on this topic, but may not")
+        yield TraceReason(ReasonKind.RIGHTS, f"{who} has published on this topic, but may not")
 
 
 def _by_value(
     topic: str, mesh: Mesh, last: Arrival | None, statistics: NodeStatistics
-) -> Iterator[Reason]:
+) -> Iterator[TraceReason]:
     """Yield why clients that subscribe later get no retained value, or a different value."""
     values = mesh.retained_local if classify(topic).route is Route.LOCAL else mesh.retained
     value = values.get(topic)
     if statistics.retained.last_not_retained == topic or not values.has_room(topic, b"0"):
         text = "the table of retained values is full, so clients that subscribe later get none"
-        yield Reason(Why.FULL, text)
+        yield TraceReason(ReasonKind.FULL, text)
     elif value is None:
         if last is not None:
             text = (
                 "the last message was not retained, so clients that subscribed later do not get it"
             )
-            yield Reason(Why.NOT_RETAINED, text)
+            yield TraceReason(ReasonKind.NOT_RETAINED, text)
     elif not value.payload:
         text = (
             "the retained value was deleted or has expired, so clients that subscribe now get none"
         )
-        yield Reason(Why.NOT_RETAINED, text)
+        yield TraceReason(ReasonKind.NOT_RETAINED, text)
     if (
         value is not None
         and last is not None
@@ -167,15 +173,15 @@ def _by_value(
         text = (
             f"the last message, of {last.origin}, was dropped: the value of {value.origin} is newer"
         )
-        yield Reason(Why.OLDER, text)
+        yield TraceReason(ReasonKind.OLDER, text)
 
 
-def _by_load(mesh: Mesh, statistics: NodeStatistics) -> Iterator[Reason]:
+def _by_load(mesh: Mesh, statistics: NodeStatistics) -> Iterator[TraceReason]:
     """Yield why messages are delayed."""
     if statistics.store_problem:
         text = (
             f"nothing can be stored, so messages are not acknowledged: {statistics.store_problem}"
         )
-        yield Reason(Why.FULL, text)
+        yield TraceReason(ReasonKind.FULL, text)
     if not mesh.has_room_for_clients(kept=True):
-        yield Reason(Why.SLOW, "a neighbour is far behind, so publishers have to wait")
+        yield TraceReason(ReasonKind.SLOW, "a neighbour is far behind, so publishers have to wait")

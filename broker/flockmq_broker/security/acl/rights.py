@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 
     from flockmq_broker.security.identity.member import Identity
 
-__all__ = ["RIGHTS", "Client", "Right", "kind_of", "may"]
+__all__ = ["RIGHTS", "ClientKind", "Right", "kind_of", "may"]
 
 
-class Client(StrEnum):
+class ClientKind(StrEnum):
     """Kinds of clients: the columns of the table."""
 
     PROGRAM = "the device or its program"
@@ -49,16 +49,16 @@ class Right(StrEnum):
     SITES = "there: publish all topics of all sites"
 
 
-RIGHTS: Final[Mapping[Client, frozenset[Right]]] = {
-    Client.PROGRAM: frozenset(Right) - {Right.SIGNED, Right.SITES},
-    Client.ALONE: frozenset(Right),
-    Client.OPERATOR: frozenset(Right) - {Right.OWN},
-    Client.DEVICE: frozenset({Right.READ, Right.OTHER, Right.INFER, Right.SITE}),
-    Client.VIEWER: frozenset({Right.READ}),
+RIGHTS: Final[Mapping[ClientKind, frozenset[Right]]] = {
+    ClientKind.PROGRAM: frozenset(Right) - {Right.SIGNED, Right.SITES},
+    ClientKind.ALONE: frozenset(Right),
+    ClientKind.OPERATOR: frozenset(Right) - {Right.OWN},
+    ClientKind.DEVICE: frozenset({Right.READ, Right.OTHER, Right.INFER, Right.SITE}),
+    ClientKind.VIEWER: frozenset({Right.READ}),
 }
 
 
-def kind_of(client: Identity | None, device: str, *, secured: bool) -> Client:
+def kind_of(client: Identity | None, device: str, *, secured: bool) -> ClientKind:
     """Classify a client.
 
     Args:
@@ -67,10 +67,10 @@ def kind_of(client: Identity | None, device: str, *, secured: bool) -> Client:
         secured: Whether the device belongs to a fleet with identities.
     """
     if client is None:
-        return Client.PROGRAM if secured else Client.ALONE
+        return ClientKind.PROGRAM if secured else ClientKind.ALONE
     if client.role is Role.DEVICE:
-        return Client.PROGRAM if client.name == device else Client.DEVICE
-    return Client.OPERATOR if client.role is Role.OPERATOR else Client.VIEWER
+        return ClientKind.PROGRAM if client.name == device else ClientKind.DEVICE
+    return ClientKind.OPERATOR if client.role is Role.OPERATOR else ClientKind.VIEWER
 
 
 def may(client: Identity | None, right: Right, device: str, *, secured: bool) -> bool:

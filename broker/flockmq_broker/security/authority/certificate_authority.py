@@ -29,18 +29,18 @@ from flockmq_broker.base.files.secret_file import NewFile, read_secret, write_fi
 from flockmq_broker.base.files.text_file import decode_text
 from flockmq_broker.security.authority.lock import lock_authority
 from flockmq_broker.security.authority.registry import (
-    Book,
-    Issued,
-    ambiguous,
+    AuthorityRecord,
+    IssuedCertificate,
+    ambiguous_name_error,
     check_clock,
     check_name,
     check_site_is_no_device,
     check_site_name,
     find_members,
-    place_of,
-    unknown,
+    split_member_name,
+    unknown_member_error,
 )
-from flockmq_broker.security.authority.registry_recovery import take_over
+from flockmq_broker.security.authority.registry_recovery import merge_from_devices
 from flockmq_broker.security.authority.shared_keys import SharedKeys
 from flockmq_broker.security.authority.unlisted_certificates import (
     credentials_of_authority,
@@ -50,14 +50,19 @@ from flockmq_broker.security.identity import certificates
 from flockmq_broker.security.identity.certificates import PEM, Issuer, PublicKey
 from flockmq_broker.security.identity.folder import AUTHORITY_FILE, hide_from_git, write_identity
 from flockmq_broker.security.identity.limits import AUTHORITY_DAYS, DAY_MS, GRACE_DAYS, LIFE_DAYS
-from flockmq_broker.security.identity.member import CertificateInvalid, Identity, Role, site_uri
+from flockmq_broker.security.identity.member import (
+    Identity,
+    InvalidCertificateError,
+    Role,
+    site_uri,
+)
 from flockmq_broker.security.identity.pem import read_authority
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
-__all__ = ["Authority", "Issued"]
+__all__ = ["Authority", "IssuedCertificate"]
 
 MEMBERS_MAX: Final = 1_000
 """Maximum members with a certificate. The fleet key notice fits this many devices (`NOTICE_BYTES_MAX`)."""
@@ -71,7 +76,7 @@ LISTED_MAX: Final = 4_000
 class Authority:
     """Issues, renews and revokes the certificates of a fleet; `create` makes the folder, and `at` opens it."""
 
-    def __init__(self, directory: Path, book: Book, issuer: Issuer) -> None:
+    def __init__(self, directory: Path, book: AuthorityRecord, issuer: Issuer) -> None:
         self._directory = directory
         self._book = book
         self._issuer = issuer
@@ -102,7 +107,7 @@ class Authority:
             life = timedelta(days=AUTHORITY_DAYS)
             certificate = certificates.self_signed(fleet, key, now_ms, life)
             hide_from_git(directory)
-            book = msgspec.json.encode(Book(fleet, changed_ms=now_ms))
+            book = msgspec.json.encode(AuthorityRecord(fleet, changed_ms=now_ms))
             write_files(
                 [
                     NewFile(directory / "book.json", book, secret=True),
@@ -137,7 +142,7 @@ class Authority:
                 key = certificates.read_key(pem)
                 certificate = x509.load_pem_x509_certificate(read_authority(directory / "ca.pem"))
                 text = decode_text((directory / "book.json").read_bytes(), "book.json")
-                book = msgspec.json.decode(text, type=Book)
+                book = msgspec.json.decode(text, type=AuthorityRecord)
             except (OSError, ValueError) as error:
                 raise AuthorityUnusable(
                     f"the authority in {directory} is damaged ({error}); restore it from a backup"
@@ -164,7 +169,7 @@ class Authority:
         """Whether certificates of new devices should name their site."""
         return self._book.has_backbone or any(issued.site for issued in self._book.issued)
 
-    def members(self, now_ms: int) -> list[Issued]:
+    def members(self, now_ms: int) -> list[IssuedCertificate]:
         """Return each member's newest certificate, unless it is revoked or its grace period has ended."""
         found = {
             (issued.site, issued.name): issued
@@ -173,9 +178,9 @@ class Authority:
         }
         return [issued for _, issued in sorted(found.items())]
 
-    def known_by_name(self, now_ms: int) -> list[Issued]:
+    def certificates_without_site(self, now_ms: int) -> list[IssuedCertificate]:
         """See `AuthorityRecord.certificates_without_site`."""
-        return self._book.known_by_name(now_ms)
+        return self._book.certificates_without_site(now_ms)
 
     def revocation_list(self, now_ms: int, site: str = "") -> bytes:
         """Return a signed list of all revoked certificates, as PEM.
@@ -201,7 +206,7 @@ class Authority:
             self.save(now_ms)
         return [notice for notice, _ in notices]
 
-    def key_share(self, member: Issued, now_ms: int) -> bytes:
+    def key_share(self, member: IssuedCertificate, now_ms: int) -> bytes:
         """Return a notice with the shared keys for one member, as PEM; empty if the member is not a device."""
         if member.role is not Role.DEVICE:
             return b""
@@ -226,7 +231,7 @@ class Authority:
             each for each in self.members(now_ms) if each.site == site or not (each.site and site)
         ]
         if not any(each.site == site for each in members):  # the site is new
-            check_site_is_no_device(site, self.known_by_name(now_ms))
+            check_site_is_no_device(site, self.certificates_without_site(now_ms))
         taken = next((member for member in members if member.name == name), None)
         if taken is not None:
             raise AuthorityUnusable(
@@ -253,7 +258,7 @@ class Authority:
         hosts: Sequence[str] = (),
         days: float = LIFE_DAYS,
         site: str = "",
-    ) -> Issued:
+    ) -> IssuedCertificate:
         """Sign a certificate for a new member.
 
         Args:
@@ -272,7 +277,7 @@ class Authority:
         self.check_free(name, now_ms, site)
         try:
             names = certificates.host_names(name, hosts)
-        except CertificateInvalid as error:
+        except InvalidCertificateError as error:
             raise AuthorityUnusable(f"cannot issue a certificate for {name}: {error}") from None
         issued = self._sign(name, role, public_key, names, now_ms, days, site)
         if role is Role.DEVICE:
@@ -280,7 +285,7 @@ class Authority:
         self.save(now_ms)
         return issued
 
-    def equip(
+    def create_identity_folder(
         self,
         folder: Path,
         name: str,
@@ -315,7 +320,7 @@ class Authority:
                 self.save(now_ms)
             raise
 
-    def renew(self, name: str, now_ms: int, site: str = "", days: float = 0) -> Issued:
+    def renew(self, name: str, now_ms: int, site: str = "", days: float = 0) -> IssuedCertificate:
         """Sign a new certificate for a member, with the key, role and hosts of its newest certificate.
 
         Args:
@@ -332,7 +337,7 @@ class Authority:
 
     def renew_all(
         self, names: Sequence[str], now_ms: int, site: str = "", days: float = 0
-    ) -> list[Issued]:
+    ) -> list[IssuedCertificate]:
         """Renew the certificates of several members as `renew` does, and write the record only once.
 
         `days` is how long their certificates are valid from now on; 0 keeps the period.
@@ -364,7 +369,7 @@ class Authority:
         self.save(now_ms)
         return renewed
 
-    def _move(self, member: Issued, site: str, now_ms: int) -> None:
+    def _move(self, member: IssuedCertificate, site: str, now_ms: int) -> None:
         """Assign all certificates of a device to a site."""
         others = [each for each in self.members(now_ms) if each.site == site]
         if any(each.name == member.name for each in others):
@@ -378,7 +383,7 @@ class Authority:
             for issued in self._book.issued
         ]
         if not others:  # the site is new
-            check_site_is_no_device(site, self.known_by_name(now_ms))
+            check_site_is_no_device(site, self.certificates_without_site(now_ms))
         self._keys.forget_notices()
 
     def revoke(self, name: str, now_ms: int) -> int:
@@ -387,16 +392,16 @@ class Authority:
         Raises:
             AuthorityUnusable: The member has no certificate.
         """
-        site, plain = place_of(name)
+        site, plain = split_member_name(name)
         matches = [
             i.name == plain and site in {None, i.site} and i.revoked_ms is None
             for i in self._book.issued
         ]
         sites = {i.site for i, match in zip(self._book.issued, matches, strict=True) if match}
         if not sites:
-            raise unknown(name, self.members(now_ms))
+            raise unknown_member_error(name, self.members(now_ms))
         if len(sites) > 1:
-            raise ambiguous(plain, sites)
+            raise ambiguous_name_error(plain, sites)
         self._book.issued = [
             msgspec.structs.replace(issued, revoked_ms=now_ms) if match else issued
             for issued, match in zip(self._book.issued, matches, strict=True)
@@ -407,12 +412,12 @@ class Authority:
 
     def is_older(self, found: Sequence[bytes]) -> bool:
         """Return whether the record is an outdated copy, judging by the devices' revocation lists and key notices."""
-        return take_over(msgspec.structs.replace(self._book), self.pem, found, 0) > 0
+        return merge_from_devices(msgspec.structs.replace(self._book), self.pem, found, 0) > 0
 
     def catch_up(self, found: Sequence[bytes], now_ms: int) -> None:
         """Update an outdated record from the signed data that devices hold; see `merge_from_devices`."""
         before = self._book.issued
-        newest_key = take_over(self._book, self.pem, found, now_ms)
+        newest_key = merge_from_devices(self._book, self.pem, found, now_ms)
         if newest_key:
             self.rotate_key(now_ms, newest_key)
         elif self._book.issued != before:
@@ -441,7 +446,7 @@ class Authority:
         self.save(now_ms)
         return credentials
 
-    def outlive_members(self, now_ms: int) -> None:
+    def renew_own_certificate_if_due(self, now_ms: int) -> None:
         """Renew the authority's own certificate if a member certificate signed now could outlive it.
 
         The key stays the same, so members that have only the earlier certificate keep working. Devices receive the new
@@ -468,15 +473,15 @@ class Authority:
         now_ms: int,
         days: float,
         site: str,
-    ) -> Issued:
+    ) -> IssuedCertificate:
         """Sign a certificate and enter it in the record, which the caller writes."""
-        self.outlive_members(now_ms)
+        self.renew_own_certificate_if_due(now_ms)
         member = Identity(self.fleet, name, role)
         life = timedelta(days=days)
         signed = certificates.issue(
             self._issuer, member, public_key, names, now_ms, life, site, has_sites=self.names_sites
         )
-        issued = Issued(
+        issued = IssuedCertificate(
             name=name,
             role=role,
             serial=f"{signed.serial_number:x}",

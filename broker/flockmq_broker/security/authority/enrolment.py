@@ -38,8 +38,8 @@ __all__ = [
     "EXCHANGE_S",
     "LINE_BYTES_MAX",
     "TRIES_MAX",
-    "Code",
     "EnrolmentAnswer",
+    "EnrolmentCode",
     "EnrolmentRequest",
     "Invitation",
     "fingerprint",
@@ -73,7 +73,7 @@ TRIES_MAX: Final = 5
 """Wrong proofs until a code becomes invalid. A person who copies it needs one attempt."""
 
 
-class Code(NamedTuple):
+class EnrolmentCode(NamedTuple):
     """The code that a person copies to the new device."""
 
     fingerprint: bytes
@@ -115,12 +115,12 @@ class EnrolmentAnswer(msgspec.Struct, frozen=True):
     """Address of the backbone broker, if the new device is a gateway."""
 
 
-def make_code(certificate_der: bytes) -> Code:
+def make_code(certificate_der: bytes) -> EnrolmentCode:
     """Create a code for an authority that presents this certificate, given as DER."""
-    return Code(fingerprint(certificate_der), secrets.token_bytes(SECRET_BYTES))
+    return EnrolmentCode(fingerprint(certificate_der), secrets.token_bytes(SECRET_BYTES))
 
 
-def read_code(text: str) -> Code:
+def read_code(text: str) -> EnrolmentCode:
     """Return the code that a person typed; case, spaces and dashes do not matter.
 
     Raises:
@@ -138,7 +138,7 @@ def read_code(text: str) -> Code:
     raise EnrolmentFailed("the code is incomplete or has a typing error; copy all of it again")
 
 
-def _decode(text: str) -> Code | None:
+def _decode(text: str) -> EnrolmentCode | None:
     """Decode a code of 45 letters and digits; None if its checksum is wrong."""
     try:
         data = b32decode(text + "=" * (-len(text) % 8))
@@ -147,7 +147,7 @@ def _decode(text: str) -> Code | None:
     body = data[:-CHECK_BYTES]
     if _checksum(body) != data[-CHECK_BYTES:]:
         return None
-    return Code(body[:FINGERPRINT_BYTES], body[FINGERPRINT_BYTES:])
+    return EnrolmentCode(body[:FINGERPRINT_BYTES], body[FINGERPRINT_BYTES:])
 
 
 def fingerprint(certificate_der: bytes) -> bytes:
@@ -155,7 +155,7 @@ def fingerprint(certificate_der: bytes) -> bytes:
     return hashlib.sha256(certificate_der).digest()[:FINGERPRINT_BYTES]
 
 
-def proof(code: Code, request: str) -> str:
+def proof(code: EnrolmentCode, request: str) -> str:
     """Return the proof that the sender of a request knows the code; it is valid for this authority and request only."""
     message = b"flockmq enrolment 1\0" + code.fingerprint + request.encode()
     return hmac.new(code.secret, message, hashlib.sha256).hexdigest()
@@ -169,7 +169,7 @@ class Invitation:
         until_s: When it expires, on the caller's monotonic clock.
     """
 
-    def __init__(self, code: Code, until_s: float) -> None:
+    def __init__(self, code: EnrolmentCode, until_s: float) -> None:
         self.code = code
         self.until_s = until_s
         self.tries_left = TRIES_MAX

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from flockmq_broker.security.identity.member import Certificate
 
-__all__ = ["ExpiryWatch", "Life", "authority_life", "life_of"]
+__all__ = ["ExpiryWatch", "ValidityPeriod", "authority_validity", "validity_of"]
 
 MEMBERS_MAX: Final = 16
 """Maximum other members named in warnings. If there are more, they are due together, and the same command renews them.
@@ -31,7 +31,7 @@ _RENEW_BROKER: Final = (
 )
 
 
-class Life(NamedTuple):
+class ValidityPeriod(NamedTuple):
     """The validity period of a certificate, in milliseconds since 1970."""
 
     from_ms: int
@@ -48,14 +48,16 @@ class Life(NamedTuple):
         return f"expires in {time}" if now_ms <= self.until_ms else f"expired {time} ago"
 
 
-def life_of(fields: Mapping[str, Any]) -> Life:
+def validity_of(fields: Mapping[str, Any]) -> ValidityPeriod:
     """Return the validity period of a certificate, given as `SSLSocket.getpeercert` returns it."""
-    return Life(*(ssl.cert_time_to_seconds(fields[at]) * 1000 for at in ("notBefore", "notAfter")))
+    return ValidityPeriod(
+        *(ssl.cert_time_to_seconds(fields[at]) * 1000 for at in ("notBefore", "notAfter"))
+    )
 
 
-def authority_life(context: ssl.SSLContext) -> Life:
+def authority_validity(context: ssl.SSLContext) -> ValidityPeriod:
     """Return the validity period of the authority's certificate that a TLS context trusts."""
-    return max(map(life_of, context.get_ca_certs()), key=lambda life: life.until_ms)
+    return max(map(validity_of, context.get_ca_certs()), key=lambda life: life.until_ms)
 
 
 class ExpiryWatch:
@@ -63,7 +65,7 @@ class ExpiryWatch:
 
     def __init__(self) -> None:
         self._members: dict[tuple[str, str], Certificate] = {}
-        self.broker: Life | None = None
+        self.broker: ValidityPeriod | None = None
         """The validity period of the backbone broker's certificate, if this device is a gateway."""
         self.signs_until_ms: Callable[[str], int] = lambda _: 0
         """Returns when the newest certificate of a device in the mesh expires; 0 for other members."""
@@ -79,7 +81,7 @@ class ExpiryWatch:
     def notices(
         self,
         own: Certificate,
-        authority: Life,
+        authority: ValidityPeriod,
         now_ms: int,
         is_accepted: Callable[[Certificate], bool],
     ) -> tuple[str, ...]:
@@ -114,8 +116,8 @@ class ExpiryWatch:
         return f"{renew} --out FOLDER` where the authority is, with its identity folder"
 
 
-def _life(certificate: Certificate) -> Life:
-    return Life(certificate.not_before_ms, certificate.not_after_ms)
+def _life(certificate: Certificate) -> ValidityPeriod:
+    return ValidityPeriod(certificate.not_before_ms, certificate.not_after_ms)
 
 
 def _name(certificate: Certificate) -> str:

@@ -13,7 +13,7 @@ import msgspec
 from flockmq_broker.base.errors import AuthorityUnusable
 from flockmq_broker.base.runtime.wall_clock import is_synchronised
 from flockmq_broker.security.identity.limits import DAY_MS, GRACE_DAYS, LIFE_DAYS, is_due
-from flockmq_broker.security.identity.member import NO_SITES, Moment, Role
+from flockmq_broker.security.identity.member import RESERVED_SITE_NAMES, Moment, Role
 from flockmq_broker.security.signing.fleet_key import FleetKey  # noqa: TC001 - msgspec reads the annotations
 from flockmq_broker.topics.topic_names import is_id
 
@@ -22,16 +22,16 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 __all__ = [
-    "Book",
-    "Issued",
-    "ambiguous",
+    "AuthorityRecord",
+    "IssuedCertificate",
+    "ambiguous_name_error",
     "check_clock",
     "check_name",
     "check_site_is_no_device",
     "check_site_name",
     "find_members",
-    "place_of",
-    "unknown",
+    "split_member_name",
+    "unknown_member_error",
 ]
 
 PAUSE_DAYS: Final = 90
@@ -41,7 +41,7 @@ BEHIND_MS: Final = DAY_MS
 """How far the clock may be behind the last change: more than a mistaken time zone."""
 
 
-class Issued(msgspec.Struct, frozen=True):
+class IssuedCertificate(msgspec.Struct, frozen=True):
     """A certificate that the authority signed."""
 
     name: str
@@ -78,13 +78,13 @@ class Issued(msgspec.Struct, frozen=True):
         return now_ms <= self.not_after_ms + GRACE_DAYS * DAY_MS
 
 
-class Book(msgspec.Struct):
+class AuthorityRecord(msgspec.Struct):
     """The persistent state of a fleet's authority: the content of `book.json`."""
 
     fleet: str
     revocations: int = 0
     """Number of the newest revocation list."""
-    issued: list[Issued] = msgspec.field(default_factory=list)
+    issued: list[IssuedCertificate] = msgspec.field(default_factory=list)
     keys: list[FleetKey] = msgspec.field(default_factory=list)
     """The fleet's shared keys, the newest last."""
     notices: int = 0
@@ -109,7 +109,7 @@ class Book(msgspec.Struct):
             and (not site or issued.moved or issued.site in {"", site})
         ]
 
-    def known_by_name(self, now_ms: int) -> list[Issued]:
+    def certificates_without_site(self, now_ms: int) -> list[IssuedCertificate]:
         """Return the valid certificates that may name no site. The backbone may mistake their name for a site."""
         return [
             each
@@ -143,7 +143,7 @@ class Book(msgspec.Struct):
         return len(ended) >= surplus
 
 
-def check_clock(directory: Path, book: Book, now_ms: int) -> None:
+def check_clock(directory: Path, book: AuthorityRecord, now_ms: int) -> None:
     """Refuse a time before the last change of the record, or long after it if the clock is not synchronised."""
     changed_ms = book.changed_ms or max((key.from_ms for key in book.keys), default=now_ms)
     passed_ms = now_ms - changed_ms
@@ -155,40 +155,42 @@ def check_clock(directory: Path, book: Book, now_ms: int) -> None:
         )
 
 
-def place_of(name: str) -> tuple[str | None, str]:
+def split_member_name(name: str) -> tuple[str | None, str]:
     """Split `site/name` into site and name. The site is None, meaning any site, if it was not given."""
     site, found, plain = name.rpartition("/")
     return (site if found else None), plain
 
 
-def find_members(members: Sequence[Issued], names: Iterable[str]) -> list[Issued]:
+def find_members(
+    members: Sequence[IssuedCertificate], names: Iterable[str]
+) -> list[IssuedCertificate]:
     """Return the members that a person has named.
 
     Raises:
         AuthorityUnusable: There is no member of that name, or several sites have one.
     """
-    by_name: dict[str, dict[str, Issued]] = {}
+    by_name: dict[str, dict[str, IssuedCertificate]] = {}
     for member in members:
         by_name.setdefault(member.name, {})[member.site] = member
     found = []
     for name in names:
-        site, plain = place_of(name)
+        site, plain = split_member_name(name)
         at = by_name.get(plain, {})
         if not at or (site is not None and site not in at):
-            raise unknown(name, members)
+            raise unknown_member_error(name, members)
         if site is None and len(at) > 1:
-            raise ambiguous(plain, at)
+            raise ambiguous_name_error(plain, at)
         found.append(at[next(iter(at)) if site is None else site])
     return found
 
 
-def unknown(name: str, members: Sequence[Issued]) -> AuthorityUnusable:
+def unknown_member_error(name: str, members: Sequence[IssuedCertificate]) -> AuthorityUnusable:
     """Return the error for a name that belongs to no member."""
     names = ", ".join(member.full_name for member in members[:100]) or "none"
     return AuthorityUnusable(f"{name} has no valid certificate; members with one: {names}")
 
 
-def ambiguous(name: str, sites: Iterable[str]) -> AuthorityUnusable:
+def ambiguous_name_error(name: str, sites: Iterable[str]) -> AuthorityUnusable:
     """Return the error for a name that exists at several sites."""
     names = ", ".join(sorted(f"{site}/{name}" for site in sites))
     return AuthorityUnusable(f"several sites have a device {name}; write one of {names}")
@@ -204,14 +206,14 @@ def check_name(name: str, what: str) -> None:
 
 def check_site_name(site: str) -> None:
     """Raise AuthorityUnusable unless `site` is a valid site name. The backbone reserves role names for people."""
-    if site in NO_SITES:
+    if site in RESERVED_SITE_NAMES:
         raise AuthorityUnusable(
             f"{site} is not a valid name for a site, since it means other members; choose another"
         )
     check_name(site, "a site")
 
 
-def check_site_is_no_device(site: str, earlier: Iterable[Issued]) -> None:
+def check_site_is_no_device(site: str, earlier: Iterable[IssuedCertificate]) -> None:
     """Check that no device outside a site has a certificate that the backbone would mistake for the site's.
 
     Args:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from flockmq_broker.security.authority.registry import Book, Issued
+from flockmq_broker.security.authority.registry import AuthorityRecord, IssuedCertificate
 from flockmq_broker.security.identity.certificates import (
     BACKDATED,
     public_key_of,
@@ -23,9 +23,9 @@ from flockmq_broker.security.identity.certificates import (
     verify_member,
 )
 from flockmq_broker.security.identity.limits import DAY_MS, LIFE_DAYS
-from flockmq_broker.security.identity.member import CertificateInvalid, Role
+from flockmq_broker.security.identity.member import InvalidCertificateError, Role
 from flockmq_broker.security.identity.revocations import split_lists
-from flockmq_broker.security.identity.revoked import Revoked
+from flockmq_broker.security.identity.revoked import RevokedSerials
 from flockmq_broker.security.signing.fleet_key import numbers_in_notice
 
 if TYPE_CHECKING:
@@ -33,10 +33,12 @@ if TYPE_CHECKING:
 
     from flockmq_broker.security.identity.member import Certificate
 
-__all__ = ["take_over"]
+__all__ = ["merge_from_devices"]
 
 
-def take_over(book: Book, authority: bytes, from_devices: Sequence[bytes], now_ms: int) -> int:
+def merge_from_devices(
+    book: AuthorityRecord, authority: bytes, from_devices: Sequence[bytes], now_ms: int
+) -> int:
     """Add the certificates, revocations and numbers that a record lacks.
 
     Args:
@@ -55,11 +57,11 @@ def take_over(book: Book, authority: bytes, from_devices: Sequence[bytes], now_m
     revoked: set[int] = set()
     shared: set[tuple[int, int]] = set()
     for pem in (each for one in from_devices for each in split_lists(one)):
-        with suppress(CertificateInvalid):
+        with suppress(InvalidCertificateError):
             number, serials = read_revocation_list(pem, authority)
             newest_list = max(newest_list, number)
             revoked |= serials
-        with suppress(CertificateInvalid):
+        with suppress(InvalidCertificateError):
             number, keys = numbers_in_notice(pem, signer)
             newest_notice = max(newest_notice, number)
             shared.update(keys)
@@ -67,7 +69,7 @@ def take_over(book: Book, authority: bytes, from_devices: Sequence[bytes], now_m
     is_older = (
         newest_list > book.revocations or newest_notice > book.notices or not revoked <= known
     )
-    _revoke(book, Revoked(revoked), own, now_ms)
+    _revoke(book, RevokedSerials(revoked), own, now_ms)
     if not is_older:
         return 0
     book.revocations = max(newest_list, book.revocations) + 1
@@ -77,16 +79,16 @@ def take_over(book: Book, authority: bytes, from_devices: Sequence[bytes], now_m
 
 
 def _add_certificates(
-    book: Book, authority: bytes, from_devices: Sequence[bytes], now_ms: int
+    book: AuthorityRecord, authority: bytes, from_devices: Sequence[bytes], now_ms: int
 ) -> None:
     """Add certificates to a record. A certificate whose member was revoked later is added as revoked."""
     known = {each.pem for each in book.issued} | {each.serial for each in book.issued}
     newest = {(each.site, each.name): each for each in book.issued}
-    ended = Revoked(serial for serial, _ in book.revoked())
+    ended = RevokedSerials(serial for serial, _ in book.revoked())
     for pem in map(bytes.decode, from_devices):
         if pem in known:
             continue
-        with suppress(CertificateInvalid, ValueError):  # ValueError: not a certificate
+        with suppress(InvalidCertificateError, ValueError):  # ValueError: not a certificate
             new = _read(pem, authority)
             _, name, role = new.identity
             last = newest.get((new.site, name))
@@ -96,7 +98,7 @@ def _add_certificates(
             is_revoked = (ended_ms or 0) >= signed_ms + 1_000 or new.serial in ended
             revoked = ended_ms if is_revoked else None
             serial = f"{new.serial:x}"
-            issued = Issued(name, role, serial, new.not_after_ms, pem, revoked, new.site)
+            issued = IssuedCertificate(name, role, serial, new.not_after_ms, pem, revoked, new.site)
             if serial in known or not issued.acceptable(now_ms):
                 continue
             # A member's newest certificate must come last in the record.
@@ -108,7 +110,7 @@ def _read(pem: str, authority: bytes) -> Certificate:
     return verify_member(ssl.PEM_cert_to_DER_cert(pem), authority)[0]
 
 
-def _revoke(book: Book, serials: Revoked, own: set[str], now_ms: int) -> None:
+def _revoke(book: AuthorityRecord, serials: RevokedSerials, own: set[str], now_ms: int) -> None:
     """Add revocations to a record. A serial number that the record lacks is added without a name or a known expiry.
 
     A revoked member also loses its certificates in `own`, the serial numbers that the restored record already had, even
@@ -134,5 +136,8 @@ def _revoke(book: Book, serials: Revoked, own: set[str], now_ms: int) -> None:
     unknown_ms = now_ms + LIFE_DAYS * DAY_MS
     book.issued = [
         *issued,
-        *(Issued("", Role.VIEWER, f"{each:x}", unknown_ms, "", now_ms) for each in sorted(missing)),
+        *(
+            IssuedCertificate("", Role.VIEWER, f"{each:x}", unknown_ms, "", now_ms)
+            for each in sorted(missing)
+        ),
     ]

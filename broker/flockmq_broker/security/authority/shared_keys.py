@@ -22,7 +22,7 @@ from flockmq_broker.security.signing.fleet_key import (
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from flockmq_broker.security.authority.registry import Book, Issued
+    from flockmq_broker.security.authority.registry import AuthorityRecord, IssuedCertificate
     from flockmq_broker.security.identity.certificates import Key
 
 __all__ = ["SharedKeys"]
@@ -36,11 +36,13 @@ class SharedKeys:
         signer: The authority's private key.
     """
 
-    def __init__(self, book: Book, signer: Key) -> None:
+    def __init__(self, book: AuthorityRecord, signer: Key) -> None:
         self._book = book
         self._signer = signer
 
-    def notice(self, members: Sequence[Issued], now_ms: int, site: str) -> tuple[bytes, bool]:
+    def notice(
+        self, members: Sequence[IssuedCertificate], now_ms: int, site: str
+    ) -> tuple[bytes, bool]:
         """Return the notice for all devices of a site, as PEM, and whether it is new."""
         book = self._book
         site = site if any(member.site for member in members) else ""
@@ -61,7 +63,7 @@ class SharedKeys:
             book.notice = pem.decode()
         return pem, True
 
-    def share(self, member: Issued) -> bytes:
+    def share(self, member: IssuedCertificate) -> bytes:
         """Return a notice for one device, as PEM."""
         return self._make([member], member.site, whole=False)
 
@@ -70,7 +72,7 @@ class SharedKeys:
         keys = self._book.keys
         return not keys or abs(now_ms - keys[-1].from_ms) >= KEY_DAYS * DAY_MS
 
-    def rotate(self, members: Sequence[Issued], now_ms: int, after: int = 0) -> int:
+    def rotate(self, members: Sequence[IssuedCertificate], now_ms: int, after: int = 0) -> int:
         """Rotate the key, and return the number of the new key, which is greater than `after`."""
         book = self._book
         number = max(after, book.keys[-1].number if book.keys else 0) + 1
@@ -89,7 +91,7 @@ class SharedKeys:
         else:
             self._book.site_notices.clear()
 
-    def _make(self, devices: Sequence[Issued], site: str, *, whole: bool) -> bytes:
+    def _make(self, devices: Sequence[IssuedCertificate], site: str, *, whole: bool) -> bytes:
         book = self._book
         own_from = book.site_keys_from
         keys = [

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from flockmq_broker.base.errors import AuthorityUnusable
 from flockmq_broker.security.identity import certificates
 from flockmq_broker.security.identity.certificates import PEM
-from flockmq_broker.security.identity.member import CertificateInvalid, Identity, Role
+from flockmq_broker.security.identity.member import Identity, InvalidCertificateError, Role
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -44,7 +44,7 @@ def credentials_of_broker(
     key = certificates.make_key()
     try:
         names = certificates.host_names("localhost", hosts)
-    except CertificateInvalid as error:
+    except InvalidCertificateError as error:
         raise AuthorityUnusable(f"no certificate for the broker: {error}") from None
     signed = certificates.issue_for_broker(issuer, fleet, key.public_key(), names, now_ms, life)
     return signed.public_bytes(PEM), certificates.key_bytes(key)

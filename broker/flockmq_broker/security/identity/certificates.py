@@ -27,8 +27,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from flockmq_broker.security.identity.member import (
     Certificate,
-    CertificateInvalid,
     Identity,
+    InvalidCertificateError,
     Role,
     fleet_uri,
     identity_of_uri,
@@ -106,12 +106,12 @@ def read_key(pem: bytes) -> Key:
     """
     try:
         key = serialization.load_pem_private_key(pem_blocks(pem, PRIVATE_KEY), None)
-    except CertificateInvalid:
+    except InvalidCertificateError:
         raise
     except (ValueError, TypeError):
-        raise CertificateInvalid("it is not a private key in PEM format") from None
+        raise InvalidCertificateError("it is not a private key in PEM format") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise CertificateInvalid("it is not a key of elliptic curve P-256")
+        raise InvalidCertificateError("it is not a key of elliptic curve P-256")
     return key
 
 
@@ -153,7 +153,7 @@ def is_renewed_authority(pem: bytes, known_pem: bytes) -> bool:
         parsed = x509.load_pem_x509_certificate(pem)
         parsed.verify_directly_issued_by(known)
         if parsed.public_key() != known.public_key():
-            raise CertificateInvalid("it has another key than this fleet's authority")
+            raise InvalidCertificateError("it has another key than this fleet's authority")
     return parsed.not_valid_after_utc > known.not_valid_after_utc
 
 
@@ -172,7 +172,7 @@ def host_names(name: str, hosts: Sequence[str]) -> Names:
         except ValueError:
             if not _HOST.fullmatch(host):
                 if host in hosts:
-                    raise CertificateInvalid(
+                    raise InvalidCertificateError(
                         f"{host!r} is neither an address nor a host name"
                     ) from None
                 continue  # an id may begin or end with "-", but a host name may not
@@ -300,7 +300,7 @@ def public_key_of(pem: bytes) -> tuple[PublicKey, Names]:
         key = certificate.public_key()
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     if not isinstance(key, ec.EllipticCurvePublicKey):
-        raise CertificateInvalid("its key is not of elliptic curve P-256")
+        raise InvalidCertificateError("its key is not of elliptic curve P-256")
     return key, names
 
 
@@ -375,7 +375,7 @@ def read_request(pem: bytes) -> PublicKey:
         request = x509.load_pem_x509_csr(pem)
         key, signed = _check_curve(request.public_key()), request.is_signature_valid
     if not signed:
-        raise CertificateInvalid("its signature does not match its key")
+        raise InvalidCertificateError("its signature does not match its key")
     return key
 
 
@@ -431,15 +431,15 @@ def read_revocation_list(
             if site and isinstance(extension.value, x509.IssuerAlternativeName):
                 sites = extension.value.get_values_for_type(x509.UniformResourceIdentifier)
                 if site not in sites:
-                    raise CertificateInvalid(f"it is for {', '.join(sites)}")
+                    raise InvalidCertificateError(f"it is for {', '.join(sites)}")
         if parsed.is_signature_valid(key):
             return number, frozenset(entry.serial_number for entry in parsed)
-    raise CertificateInvalid("the fleet's authority did not sign it")
+    raise InvalidCertificateError("the fleet's authority did not sign it")
 
 
 def _check_curve(key: object) -> PublicKey:
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
-        raise CertificateInvalid("its key is not of elliptic curve P-256")
+        raise InvalidCertificateError("its key is not of elliptic curve P-256")
     return key
 
 
@@ -452,10 +452,10 @@ def _reject_unreadable(reason: str) -> Iterator[None]:
     """
     try:
         yield
-    except CertificateInvalid:
+    except InvalidCertificateError:
         raise
     except Exception:  # noqa: BLE001 - the library raises a dozen kinds of errors, and more with each release
-        raise CertificateInvalid(reason) from None
+        raise InvalidCertificateError(reason) from None
 
 
 def _usage(*, authority: bool) -> x509.KeyUsage:

@@ -29,19 +29,19 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
 __all__ = [
-    "NO_SITES",
+    "RESERVED_SITE_NAMES",
     "Certificate",
-    "CertificateInvalid",
+    "CertificateStatus",
     "Holder",
     "Identity",
+    "InvalidCertificateError",
     "Moment",
     "Role",
-    "Standing",
+    "certificate_status",
     "certificate_time",
     "fleet_uri",
     "identity_of_uri",
     "identity_uri",
-    "judge",
     "read_certificate",
     "site_uri",
 ]
@@ -62,11 +62,11 @@ class Role(StrEnum):
     """A person or program that only subscribes."""
 
 
-NO_SITES: Final = frozenset({"all", *Role})
+RESERVED_SITE_NAMES: Final = frozenset({"all", *Role})
 """Names that no site may have, because they denote other members at the backbone broker."""
 
 
-class Standing(StrEnum):
+class CertificateStatus(StrEnum):
     """Whether a certificate is valid at a moment, or why not."""
 
     GOOD = "good"
@@ -76,12 +76,12 @@ class Standing(StrEnum):
     REVOKED = "revoked"
 
     @property
-    def counts(self) -> bool:
+    def is_accepted(self) -> bool:
         """Whether the member may connect."""
-        return self in {Standing.GOOD, Standing.GRACE}
+        return self in {CertificateStatus.GOOD, CertificateStatus.GRACE}
 
 
-class CertificateInvalid(ValueError):
+class InvalidCertificateError(ValueError):
     """A certificate, key, request or list cannot be used; the message has the reason."""
 
 
@@ -161,7 +161,7 @@ def identity_of_uri(uri: str) -> tuple[str, str]:
     fleet, _, rest = uri.removeprefix(_PREFIX).partition("/")
     kind, _, name = rest.partition("/")
     if not uri.startswith(_PREFIX) or kind != "device" or not is_id(fleet) or not is_id(name):
-        raise CertificateInvalid(f"its name {uri!r} is not spiffe://<fleet>/device/<name>")
+        raise InvalidCertificateError(f"its name {uri!r} is not spiffe://<fleet>/device/<name>")
     return fleet, name
 
 
@@ -172,12 +172,12 @@ def read_certificate(fields: Mapping[str, Any] | None) -> Certificate:
         InvalidCertificateError: There is no certificate, or it is not a member's.
     """
     if not fields:
-        raise CertificateInvalid("there is no certificate")
+        raise InvalidCertificateError("there is no certificate")
     uris = [value for kind, value in fields.get("subjectAltName", ()) if kind == "URI"]
     if not uris:
-        raise CertificateInvalid("it is no device but the broker where sites meet")
+        raise InvalidCertificateError("it is no device but the broker where sites meet")
     if len(uris) != 1:
-        raise CertificateInvalid(
+        raise InvalidCertificateError(
             f"its certificate has {len(uris)} URI names, but a member's has exactly one"
         )
     fleet, name = identity_of_uri(uris[0])
@@ -191,7 +191,7 @@ def read_certificate(fields: Mapping[str, Any] | None) -> Certificate:
             ssl.cert_time_to_seconds(fields[field]) * 1000 for field in ("notBefore", "notAfter")
         )
     except (KeyError, ValueError):
-        raise CertificateInvalid(
+        raise InvalidCertificateError(
             f"the certificate of {name} has no valid role, serial number or dates"
         ) from None
     site = sites[0] if sites else ""
@@ -218,7 +218,9 @@ def certificate_time(own: Moment, signed_ms: int, neighbours_ms: int) -> Moment:
     return Moment(max(signed_ms, min(now_ms, latest_ms)), synchronised=False)
 
 
-def judge(certificate: Certificate, revoked: Collection[int], moment: Moment) -> Standing:
+def certificate_status(
+    certificate: Certificate, revoked: Collection[int], moment: Moment
+) -> CertificateStatus:
     """Return whether a certificate is valid at a moment.
 
     Args:
@@ -227,12 +229,12 @@ def judge(certificate: Certificate, revoked: Collection[int], moment: Moment) ->
         moment: The time.
     """
     if certificate.serial in revoked:
-        return Standing.REVOKED
+        return CertificateStatus.REVOKED
     if moment.synchronised and moment.now_ms + _SKEW_MS < certificate.not_before_ms:
-        return Standing.EARLY
+        return CertificateStatus.EARLY
     if moment.now_ms <= certificate.not_after_ms:
-        return Standing.GOOD
+        return CertificateStatus.GOOD
     has_grace = certificate.identity.role is Role.DEVICE
     if has_grace and moment.now_ms <= certificate.not_after_ms + GRACE_DAYS * DAY_MS:
-        return Standing.GRACE
-    return Standing.EXPIRED
+        return CertificateStatus.GRACE
+    return CertificateStatus.EXPIRED

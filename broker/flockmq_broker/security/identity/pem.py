@@ -11,9 +11,9 @@ import re
 import ssl
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.base.errors import TextUnusable
+from flockmq_broker.base.errors import TextFileError
 from flockmq_broker.base.files.text_file import decode_text
-from flockmq_broker.security.identity.member import CertificateInvalid
+from flockmq_broker.security.identity.member import InvalidCertificateError
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -66,8 +66,8 @@ def read_pem(path: Path, label: str) -> bytes:
         content = file.read(_FILE_BYTES_MAX)
     try:
         return _leaf_first(pem_blocks(content, label))
-    except CertificateInvalid as error:
-        raise CertificateInvalid(f"{path.name}: {error}") from None
+    except InvalidCertificateError as error:
+        raise InvalidCertificateError(f"{path.name}: {error}") from None
 
 
 def _leaf_first(pem: bytes) -> bytes:
@@ -106,18 +106,18 @@ def pem_blocks(content: bytes, label: str) -> bytes:
     """
     try:
         text = decode_text(content, "it")
-    except TextUnusable:
+    except TextFileError:
         if b"-----BEGIN " not in content:
-            raise CertificateInvalid(
+            raise InvalidCertificateError(
                 "it is not in PEM format; convert it with `openssl x509 -inform der` "
                 "(a key: `openssl pkey -inform der`)"
             ) from None
         text = content.decode("latin-1")  # only names above the blocks are not ASCII
     blocks = [(kind, body) for kind, body in _BLOCK.findall(text) if kind.endswith(label)]
     if not blocks:
-        raise CertificateInvalid(f"it has no block from BEGIN {label} to END {label}")
+        raise InvalidCertificateError(f"it has no block from BEGIN {label} to END {label}")
     if any("ENCRYPTED" in kind or "ENCRYPTED" in body for kind, body in blocks):
-        raise CertificateInvalid(
+        raise InvalidCertificateError(
             "its key needs a password, which cannot be typed when a device starts; remove it with "
             "`openssl pkey -in OLD -out NEW`"
         )

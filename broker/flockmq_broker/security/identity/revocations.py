@@ -21,9 +21,9 @@ from flockmq_broker.base.errors import IdentityUnusable
 from flockmq_broker.base.files.secret_file import write_file
 from flockmq_broker.base.files.text_file import decode_text
 from flockmq_broker.security.identity.folder import AUTHORITY_FILE, REVOKED_FILE
-from flockmq_broker.security.identity.member import CertificateInvalid
+from flockmq_broker.security.identity.member import InvalidCertificateError
 from flockmq_broker.security.identity.pem import read_authority
-from flockmq_broker.security.identity.revoked import Revoked
+from flockmq_broker.security.identity.revoked import RevokedSerials
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -76,7 +76,7 @@ class Revocations:
         self._path = directory / REVOKED_FILE
         self._stored = _read(self._path)
         self._unsaved = False
-        self.serials = Revoked(int(serial, 16) for serial in self._stored.serials)
+        self.serials = RevokedSerials(int(serial, 16) for serial in self._stored.serials)
         """The serial numbers of revoked certificates; a new object after each change."""
 
     @property
@@ -112,7 +112,7 @@ class Revocations:
         """Return whether the lists in `pem` contain all revocations that this device would forward."""
         if pem.decode(errors="replace") == self.pem:
             return True
-        with suppress(CertificateInvalid):
+        with suppress(InvalidCertificateError):
             received, known = self._verified(pem, ""), self._known()
             serials = _union(received)
             return received[0].number >= self.number and all(
@@ -130,7 +130,7 @@ class Revocations:
                 lists.append(each)
         while len(lists) > 1 and sum(len(each.pem) for each in lists) > LISTS_BYTES_MAX:
             lists.pop()
-        self.serials = Revoked(self.serials | found)
+        self.serials = RevokedSerials(self.serials | found)
         pem = "".join(each.pem for each in lists)
         serials = sorted(f"{serial:x}" for serial in self.serials)
         self._stored = _RevocationsFile(lists[0].number, serials, pem)
@@ -143,12 +143,12 @@ class Revocations:
         from flockmq_broker.security.identity.certificates import read_revocation_list  # noqa: PLC0415 - saves many commands 12 MB
 
         authority = read_authority(self._directory / AUTHORITY_FILE)
-        found, problem = list[_RevocationList](), CertificateInvalid("it has no list")
+        found, problem = list[_RevocationList](), InvalidCertificateError("it has no list")
         for each in split_lists(pem):
             try:
                 number, serials = read_revocation_list(each, authority, site)
                 found.append(_RevocationList(number, each.decode(), serials))
-            except CertificateInvalid as error:
+            except InvalidCertificateError as error:
                 problem = error
         if not found:
             raise problem

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Final, Self
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["RANDOM_BITS", "Revoked"]
+__all__ = ["RANDOM_BITS", "RevokedSerials"]
 
 RANDOM_BITS: Final = 62
 """Random bits at the end of a serial number. The bits before them are the same in all certificates of one key."""
 
 
-class Revoked(frozenset[int]):
+class RevokedSerials(frozenset[int]):
     """The serial numbers of revoked certificates.
 
     The set also contains all other certificates of the same key, including any that the authority has forgotten because

@@ -12,27 +12,27 @@ import ssl
 from typing import Any, Final
 
 __all__ = [
-    "HANGS_UP",
-    "MIXED_UP",
-    "NOT_ADMITTED",
-    "UNFINISHED",
+    "DISCONNECT_ERRORS",
+    "NOT_ADMITTED_HINT",
+    "PORTS_MIXED_UP_HINT",
+    "UNFINISHED_HANDSHAKES",
     "explain",
+    "handshake_in_memory",
     "is_for_links",
     "serve_tls_1_2",
-    "shake_hands",
     "tls_context",
 ]
 
-HANGS_UP: Final = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError)
+DISCONNECT_ERRORS: Final = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError)
 """Errors when the peer disconnects during a handshake. They do not mean that a certificate was refused: diallers
 drop the slower of their parallel attempts."""
-MIXED_UP: Final = "are the ports for TLS and plain MQTT mixed up?"
+PORTS_MIXED_UP_HINT: Final = "are the ports for TLS and plain MQTT mixed up?"
 """The hint for errors in which only one end uses TLS."""
-NOT_ADMITTED: Final = "its log says why; is this device's certificate revoked or expired?"
+NOT_ADMITTED_HINT: Final = "its log says why; is this device's certificate revoked or expired?"
 """The hint for errors in which a broker refuses a device after the handshake."""
 _TIMED_OUT: Final = "the TLS handshake timed out"
 _DISCONNECTED: Final = "it disconnected during the TLS handshake"
-UNFINISHED: Final = frozenset({_TIMED_OUT, _DISCONNECTED})
+UNFINISHED_HANDSHAKES: Final = frozenset({_TIMED_OUT, _DISCONNECTED})
 """Explanations of handshakes that ended before a certificate was refused, as when a device restarts."""
 _NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which Python has no name."""
@@ -46,9 +46,9 @@ _REASONS: Final = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it sent no certificate",
     "UNKNOWN_CA": "it does not trust the authority of this device's certificate; does it belong to another fleet?",
     "CERTIFICATE_VERIFY_FAILED": "its certificate is not signed by this fleet's authority",
-    "WRONG_VERSION_NUMBER": f"it does not use TLS; {MIXED_UP}",
+    "WRONG_VERSION_NUMBER": f"it does not use TLS; {PORTS_MIXED_UP_HINT}",
     "HTTP_REQUEST": "it does not use TLS",
-    "RECORD_LAYER_FAILURE": f"it does not use TLS; {MIXED_UP}",
+    "RECORD_LAYER_FAILURE": f"it does not use TLS; {PORTS_MIXED_UP_HINT}",
     "UNSUPPORTED_PROTOCOL": "it does not support TLS 1.3; for microcontrollers set tls_1_2 = true in [tls]",
     "PROTOCOL_VERSION": "it does not support TLS 1.3",
     "NO_SHARED_CIPHER": "it supports no cipher suite of this device",
@@ -61,7 +61,7 @@ def explain(error: Exception) -> str:
     """Return why a handshake failed, for users."""
     if isinstance(error, TimeoutError | ConnectionAbortedError):
         return _TIMED_OUT
-    if isinstance(error, HANGS_UP):
+    if isinstance(error, DISCONNECT_ERRORS):
         return _DISCONNECTED
     name = (getattr(error, "reason", None) or str(error)).upper().replace(" ", "_")
     for part, reason in _REASONS.items():
@@ -102,7 +102,7 @@ def is_for_links(connection: ssl.SSLObject | None) -> bool:
     return connection is not None and connection.version() == "TLSv1.3"
 
 
-def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> dict[str, Any] | None:
+def handshake_in_memory(client: ssl.SSLContext, server: ssl.SSLContext) -> dict[str, Any] | None:
     """Perform a handshake in memory, and return the client's certificate as the server receives it.
 
     Raises:

@@ -43,13 +43,13 @@ from flockmq_broker.security.identity.folder import (
     FLEET_KEY_FILE,
     KEY_FILE,
 )
-from flockmq_broker.security.identity.member import CertificateInvalid
+from flockmq_broker.security.identity.member import InvalidCertificateError
 from flockmq_broker.security.identity.pem import FLEET_KEY, read_authority, read_pem
 from flockmq_broker.security.signing.fleet_key import OVERLAP_MS, KeyNotice, read_notice
 from flockmq_broker.security.signing.mac_key import MacKey
 from flockmq_broker.security.signing.model_trust import ModelTrust
 from flockmq_broker.security.signing.signers import Signers
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -144,7 +144,7 @@ class BundleAuthenticator:
         fleet: str,
         name: str,
         revoked: Callable[[], Collection[int]],
-        strength: Strength,
+        strength: TagStrength,
         now_ms: Callable[[], int],
     ) -> None:
         self._fleet = fleet
@@ -265,7 +265,7 @@ class BundleAuthenticator:
 
     def requires_signature(self, lane: int) -> bool:
         """Return whether bundles on a lane need a signature, so that only their origin can have made them."""
-        return lane < CONTROL_LANES or self._strength is Strength.SIGNED
+        return lane < CONTROL_LANES or self._strength is TagStrength.SIGNED
 
     def is_control_topic(self, topic: str) -> bool:
         """Return whether messages on a topic are valid only on a control lane."""
@@ -273,7 +273,7 @@ class BundleAuthenticator:
 
     def needs_proof(self, topic: str) -> bool:
         """Return whether a retained value is accepted from a neighbour only with its origin's signed bundle."""
-        return self._strength is Strength.SIGNED or is_control_topic(topic)
+        return self._strength is TagStrength.SIGNED or is_control_topic(topic)
 
     def certificate(self, signer: int) -> bytes | None:
         """Return the certificate of a signer for a neighbour, or None if it is not known."""
@@ -332,7 +332,7 @@ class BundleAuthenticator:
         """Return whether this device's bundles on a lane are tagged with the fleet key."""
         return (
             lane >= CONTROL_LANES
-            and self._strength is Strength.MAC
+            and self._strength is TagStrength.MAC
             and bool(self._fleet_key_number)
         )
 
@@ -342,7 +342,7 @@ class BundleAuthenticator:
             self._use_notice(read_pem(self._notice_file.path, FLEET_KEY))
         except FileNotFoundError:
             return
-        except (IsADirectoryError, CertificateInvalid) as error:
+        except (IsADirectoryError, InvalidCertificateError) as error:
             self._notice_file.keep_damaged(str(error))
 
     def _use_notice(self, pem: bytes) -> bool:
@@ -353,7 +353,7 @@ class BundleAuthenticator:
         if (notice.number, notice.whole) <= known:
             return False
         if not notice.keys:
-            raise CertificateInvalid(f"it has no key for {self._name}")
+            raise InvalidCertificateError(f"it has no key for {self._name}")
         self._notice, self._notice_pem = notice, pem
         ends = [key.from_ms + OVERLAP_MS << LOGICAL_BITS for key in notice.keys[1:]]
         self._fleet_keys = {

@@ -31,7 +31,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from flockmq_broker.security.identity.certificates import SIGNATURE
 from flockmq_broker.security.identity.limits import DAY_MS, GRACE_DAYS
-from flockmq_broker.security.identity.member import CertificateInvalid
+from flockmq_broker.security.identity.member import InvalidCertificateError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -164,7 +164,7 @@ def read_notice(
     """
     content = _verified(pem, authority)
     if content.fleet != fleet:
-        raise CertificateInvalid(f"it is for fleet {content.fleet}")
+        raise InvalidCertificateError(f"it is for fleet {content.fleet}")
     wrapped = content.wrapped.get(name)
     if wrapped is None:
         return KeyNotice(content.number, content.whole, ())
@@ -173,9 +173,9 @@ def read_notice(
         wrapping_key = _wrapping_key(private_key, point, fleet, name, content.number)
         joined = aes_key_unwrap(wrapping_key, wrapped)
     except (ValueError, InvalidUnwrap):
-        raise CertificateInvalid("it cannot be decrypted with this device's key") from None
+        raise InvalidCertificateError("it cannot be decrypted with this device's key") from None
     if len(joined) != SECRET_BYTES * len(content.keys):
-        raise CertificateInvalid("it has more or fewer keys than it lists")
+        raise InvalidCertificateError("it has more or fewer keys than it lists")
     keys = (
         FleetKey(number, from_ms, joined[at * SECRET_BYTES : (at + 1) * SECRET_BYTES])
         for at, (number, from_ms) in enumerate(content.keys)
@@ -197,16 +197,16 @@ def _verified(pem: bytes, authority: PublicKey) -> _Content:
     """Return the content of a notice. The signature is verified before the content is decoded."""
     text = pem.decode(errors="replace").strip()
     if len(pem) > NOTICE_BYTES_MAX or not text.startswith(_BEGIN) or not text.endswith(_END):
-        raise CertificateInvalid("it is not a fleet key notice")
+        raise InvalidCertificateError("it is not a fleet key notice")
     try:
         packed = b64decode("".join(text.splitlines()[1:-1]), validate=True)
         signature, content = msgspec.msgpack.decode(packed, type=tuple[bytes, bytes])
         authority.verify(signature, _SIGNED_AS + content, SIGNATURE)
         return msgspec.msgpack.decode(content, type=_Content)
     except InvalidSignature:
-        raise CertificateInvalid("the fleet's authority has not signed it") from None
+        raise InvalidCertificateError("the fleet's authority has not signed it") from None
     except (ValueError, binascii.Error):
-        raise CertificateInvalid("it is a damaged notice of a fleet key") from None
+        raise InvalidCertificateError("it is a damaged notice of a fleet key") from None
 
 
 def _wrapping_key(private: Key, public: PublicKey, fleet: str, name: str, number: int) -> bytes:

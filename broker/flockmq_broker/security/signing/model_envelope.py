@@ -19,10 +19,10 @@ from flockmq_broker.topics.topic_names import Id  # noqa: TC001 - msgspec reads 
 __all__ = [
     "ENVELOPE_BYTES_MAX",
     "KEYS_MAX",
+    "KeyStatement",
+    "ManifestSignatureError",
     "ModelEnvelope",
-    "SignatureInvalid",
     "SignedKey",
-    "Statement",
     "is_superseded",
     "manifest_in",
     "one_line",
@@ -39,7 +39,7 @@ change each quarter for two years."""
 _Signature: TypeAlias = Annotated[bytes, Meta(max_length=128)]
 
 
-class SignatureInvalid(ValueError):
+class ManifestSignatureError(ValueError):
     """Raised for a manifest without a valid signature of an operator.
 
     Args:
@@ -53,7 +53,7 @@ class SignatureInvalid(ValueError):
         self.detail = detail
 
 
-class Statement(msgspec.Struct, frozen=True):
+class KeyStatement(msgspec.Struct, frozen=True):
     """States that a key belongs to an operator."""
 
     fleet: Id
@@ -104,12 +104,14 @@ def read_envelope(payload: bytes) -> ModelEnvelope:
         ManifestSignatureError: It is too large, or cannot be decoded.
     """
     if len(payload) > ENVELOPE_BYTES_MAX:
-        raise SignatureInvalid("too large", f"{len(payload)} bytes of at most {ENVELOPE_BYTES_MAX}")
+        raise ManifestSignatureError(
+            "too large", f"{len(payload)} bytes of at most {ENVELOPE_BYTES_MAX}"
+        )
     try:
         payload.decode()  # msgspec does not check the text of fields that it skips
         return _read(payload)
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
-        raise SignatureInvalid("unreadable", one_line(error)) from None
+        raise ManifestSignatureError("unreadable", one_line(error)) from None
 
 
 def manifest_in(envelope: ModelEnvelope) -> bytes:

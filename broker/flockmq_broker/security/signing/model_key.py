@@ -32,13 +32,13 @@ from flockmq_broker.security.identity.folder import (
     KEY_FILE,
     MODEL_KEY_FILE,
 )
-from flockmq_broker.security.identity.member import CertificateInvalid, Moment, Role
+from flockmq_broker.security.identity.member import InvalidCertificateError, Moment, Role
 from flockmq_broker.security.identity.pem import CERTIFICATE, read_authority, read_pem
 from flockmq_broker.security.signing.model_envelope import (
     KEYS_MAX,
-    SignatureInvalid,
+    KeyStatement,
+    ManifestSignatureError,
     SignedKey,
-    Statement,
     is_superseded,
     write_envelope,
 )
@@ -93,7 +93,7 @@ class ModelKey:
     @property
     def number(self) -> int:
         """The number of the current key, which increases with each new one."""
-        return msgspec.json.decode(self._keys[-1].statement, type=Statement).number
+        return msgspec.json.decode(self._keys[-1].statement, type=KeyStatement).number
 
     def rotate(self, now_ms: int) -> None:
         """Generate a new key, sign it with the current one, and delete the current one."""
@@ -114,10 +114,10 @@ class ModelKey:
         authority = read_authority(self._path.with_name(AUTHORITY_FILE))
         try:
             published = verify_manifest(payload, topic, self.fleet, authority)
-        except SignatureInvalid:
+        except ManifestSignatureError:
             return
         number, key = published.keys[-1]
-        statements = [msgspec.json.decode(each.statement, type=Statement) for each in self._keys]
+        statements = [msgspec.json.decode(each.statement, type=KeyStatement) for each in self._keys]
         own = tuple((each.number, each.key) for each in statements)
         mine = published.operator == self.operator
         # Whoever stole a key may have used the highest number. Then only a new identity helps.
@@ -153,7 +153,7 @@ class ModelKey:
 
     def _statement(self, private: Ed25519PrivateKey, number: int) -> bytes:
         public = private.public_key().public_bytes_raw()
-        return msgspec.json.encode(Statement(self.fleet, self.operator, number, public))
+        return msgspec.json.encode(KeyStatement(self.fleet, self.operator, number, public))
 
     def _write(self, private: Ed25519PrivateKey, keys: tuple[SignedKey, ...]) -> None:
         content = msgspec.json.encode(_File(private.private_bytes_raw(), keys))
@@ -165,7 +165,7 @@ class ModelKey:
         try:
             file = msgspec.json.decode(secret, type=_File)
             private = Ed25519PrivateKey.from_private_bytes(file.private)
-            statement = msgspec.json.decode(file.keys[-1].statement, type=Statement)
+            statement = msgspec.json.decode(file.keys[-1].statement, type=KeyStatement)
         except (ValueError, IndexError):
             statement = None
         if statement is None or statement.key != private.public_key().public_bytes_raw():
@@ -190,7 +190,7 @@ def read_operator(directory: Path, now_ms: int) -> tuple[Certificate, bytes, Key
         der = x509.load_pem_x509_certificate(pem).public_bytes(Encoding.DER)
         certificate, public_key = verify_member(der, authority)
         key = read_key(read_secret(directory / KEY_FILE, "key of this operator"))
-    except (OSError, CertificateInvalid, ValueError) as error:
+    except (OSError, InvalidCertificateError, ValueError) as error:
         why = getattr(error, "strerror", None) or error
         raise IdentityUnusable(
             f"{directory} is not the identity folder of an operator: {why}; {advice}"

@@ -23,11 +23,11 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from msgspec import Meta
 
 from flockmq_broker.security.identity.certificates import SIGNATURE, verify_member
-from flockmq_broker.security.identity.member import CertificateInvalid, Role
+from flockmq_broker.security.identity.member import InvalidCertificateError, Role
 from flockmq_broker.security.signing.model_envelope import (
-    SignatureInvalid,
+    KeyStatement,
+    ManifestSignatureError,
     SignedKey,
-    Statement,
     manifest_in,
     one_line,
     read_envelope,
@@ -46,7 +46,7 @@ _SKEW_MS: Final = 300_000
 _AtMs: TypeAlias = Annotated[int, Meta(ge=0, le=2**47 - 1)]
 
 
-class Head(msgspec.Struct, frozen=True):
+class ManifestHead(msgspec.Struct, frozen=True):
     """The fields of a manifest that its signature depends on. `agent.models.package.manifest` has the others."""
 
     site: Id
@@ -60,7 +60,7 @@ class Head(msgspec.Struct, frozen=True):
 class ManifestSignature(NamedTuple):
     """A valid signature of a manifest."""
 
-    head: Head
+    head: ManifestHead
     operator: str
     """The name of the operator who signed it."""
     serial: int
@@ -69,8 +69,8 @@ class ManifestSignature(NamedTuple):
     """Number and public key of each model key in the chain; the last one signed the manifest."""
 
 
-_read_statement: Final = msgspec.json.Decoder(Statement).decode
-_read_head: Final = msgspec.json.Decoder(Head).decode
+_read_statement: Final = msgspec.json.Decoder(KeyStatement).decode
+_read_head: Final = msgspec.json.Decoder(ManifestHead).decode
 
 
 def signed_manifest(fleet: str, manifest: bytes, kind: str = "model") -> bytes:
@@ -99,16 +99,16 @@ def verify_manifest(
     """
     envelope = read_envelope(payload)
     if msgspec.json.encode(envelope) != payload:  # base64 has several ways to write the same bytes
-        raise SignatureInvalid("unreadable", "it was encoded anew after it was signed")
+        raise ManifestSignatureError("unreadable", "it was encoded anew after it was signed")
     if not envelope.signature or not envelope.keys or not envelope.certificate:
-        raise SignatureInvalid("unsigned")
+        raise ManifestSignatureError("unsigned")
     try:
         certificate, public_key = verify_member(envelope.certificate, authority_pem)
-    except CertificateInvalid as error:
-        raise SignatureInvalid("wrong signature", f"the certificate: {error}") from None
+    except InvalidCertificateError as error:
+        raise ManifestSignatureError("wrong signature", f"the certificate: {error}") from None
     member, operator, role = certificate.identity
     if role is not Role.OPERATOR or member != fleet:
-        raise SignatureInvalid("not an operator", f"{role} {operator} of fleet {member}")
+        raise ManifestSignatureError("not an operator", f"{role} {operator} of fleet {member}")
     keys = _verify_keys(envelope.keys, public_key, fleet, operator)
     manifest = manifest_in(envelope)
     _, last = keys[-1]
@@ -117,17 +117,19 @@ def verify_manifest(
     try:
         head = _read_head(manifest)
     except (ValueError, RecursionError) as error:
-        raise SignatureInvalid("unreadable", one_line(error)) from None
+        raise ManifestSignatureError("unreadable", one_line(error)) from None
     named = parse(topic)
     if (head.site, head.name, head.device) != (
         named["site"],
         named["name"],
         named.get("device", ""),
     ):
-        raise SignatureInvalid("another model's", f"it is for {head.name} of site {head.site}")
+        raise ManifestSignatureError(
+            "another model's", f"it is for {head.name} of site {head.site}"
+        )
     begins_ms, ends_ms = certificate.not_before_ms - _SKEW_MS, certificate.not_after_ms
     if not begins_ms <= head.made_ms <= ends_ms:
-        raise SignatureInvalid(
+        raise ManifestSignatureError(
             "certificate expired",
             f"the certificate of {operator} was not valid at the time of signing, by the signing machine's clock",
         )
@@ -155,15 +157,15 @@ def _verify_keys(
             try:
                 certified.verify(key.signature, signed_key(raw), SIGNATURE)
             except InvalidSignature:
-                raise SignatureInvalid("wrong signature", "of the certificate") from None
+                raise ManifestSignatureError("wrong signature", "of the certificate") from None
         try:
             statement = _read_statement(raw)
         except (ValueError, RecursionError) as error:
-            raise SignatureInvalid("unreadable", one_line(error)) from None
+            raise ManifestSignatureError("unreadable", one_line(error)) from None
         if (statement.fleet, statement.operator) != (fleet, operator):
-            raise SignatureInvalid("wrong signature", "a key is another operator's")
+            raise ManifestSignatureError("wrong signature", "a key is another operator's")
         if chain and statement.number <= chain[-1][0]:
-            raise SignatureInvalid("wrong signature", "keys are out of order")
+            raise ManifestSignatureError("wrong signature", "keys are out of order")
         chain.append((statement.number, statement.key))
     return tuple(chain)
 
@@ -173,4 +175,4 @@ def _verify(key: bytes, signature: bytes, signed: bytes, what: str) -> None:
     try:
         Ed25519PublicKey.from_public_bytes(key).verify(signature, signed)
     except (InvalidSignature, ValueError):
-        raise SignatureInvalid("wrong signature", what) from None
+        raise ManifestSignatureError("wrong signature", what) from None

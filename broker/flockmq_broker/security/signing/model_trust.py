@@ -15,7 +15,7 @@ from contextlib import suppress
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_broker.security.signing.model_envelope import SignatureInvalid, is_superseded
+from flockmq_broker.security.signing.model_envelope import ManifestSignatureError, is_superseded
 from flockmq_broker.security.signing.model_signature import ManifestSignature, verify_manifest
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ class ModelTrust:
         self._fleet = fleet
         self._authority_pem = authority_pem
         self._revoked = revoked
-        self._results: dict[tuple[str, bytes], ManifestSignature | SignatureInvalid] = {}
+        self._results: dict[tuple[str, bytes], ManifestSignature | ManifestSignatureError] = {}
         """Cached verification results, by topic and digest of the payload."""
         self._newest: dict[str, _NewestKey] = {}
         """The newest key of each operator, the most recently used last."""
@@ -71,17 +71,17 @@ class ModelTrust:
             ManifestSignatureError: No operator of the fleet signed it, or the operator is revoked.
         """
         result = self._check(topic, payload)
-        if isinstance(result, SignatureInvalid):
+        if isinstance(result, ManifestSignatureError):
             # Not the cached error itself, which would collect a traceback each time.
-            raise SignatureInvalid(result.reason, result.detail)
+            raise ManifestSignatureError(result.reason, result.detail)
         if self.is_revoked(result.serial):
-            raise SignatureInvalid("operator revoked", result.operator)
+            raise ManifestSignatureError("operator revoked", result.operator)
         self._remember_key(result)
         return result
 
     def learn_key(self, topic: str, payload: bytes) -> None:
         """Remember the key of a manifest, if it is valid."""
-        with suppress(SignatureInvalid):
+        with suppress(ManifestSignatureError):
             self.verify(topic, payload)
 
     def newest_keys(self) -> dict[str, tuple[int, bytes, int]]:
@@ -127,19 +127,19 @@ class ModelTrust:
         """Return whether a retained value on a topic of class `model` is valid at this rank."""
         try:
             return self.verify(topic, payload).head.counter == rank
-        except SignatureInvalid as error:
+        except ManifestSignatureError as error:
             if topic in self._refused:
                 self._refused[topic][error.reason] += 1
             return False
 
-    def _check(self, topic: str, payload: bytes) -> ManifestSignature | SignatureInvalid:
+    def _check(self, topic: str, payload: bytes) -> ManifestSignature | ManifestSignatureError:
         """Verify a manifest, or return the cached result. Revocations are not checked."""
         key = (topic, sha256(payload).digest())
         result = self._results.get(key)
         if result is None:
             try:
                 result = verify_manifest(payload, topic, self._fleet, self._authority_pem)
-            except SignatureInvalid as error:
+            except ManifestSignatureError as error:
                 result = error
             if len(self._results) >= RESULTS_MAX:
                 self._results.clear()

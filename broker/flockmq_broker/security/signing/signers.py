@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.base.files.secret_file import write_file
 from flockmq_broker.mesh.clock import LOGICAL_BITS
-from flockmq_broker.mesh.wire.tags import UntrustedCertificate
+from flockmq_broker.mesh.wire.tags import UntrustedCertificateError
 from flockmq_broker.security.identity.certificates import key_number, public_key_of, verify_member
 from flockmq_broker.security.identity.folder import AUTHORITY_FILE, CERTIFICATE_FILE, SIGNERS_FILE
 from flockmq_broker.security.identity.limits import DAY_MS, GRACE_DAYS
-from flockmq_broker.security.identity.member import CertificateInvalid, Role
+from flockmq_broker.security.identity.member import InvalidCertificateError, Role
 from flockmq_broker.security.identity.pem import (
     CERTIFICATE,
     first_block,
@@ -126,16 +126,16 @@ class Signers:
         """
         try:
             member, public_key = verify_member(certificate, self._authority)
-        except CertificateInvalid as error:
-            raise UntrustedCertificate(str(error)) from None
+        except InvalidCertificateError as error:
+            raise UntrustedCertificateError(str(error)) from None
         fleet, name, role = member.identity
         if fleet != self._fleet or role is not Role.DEVICE:
-            raise UntrustedCertificate(f"it belongs to {role} {name} of fleet {fleet}")
+            raise UntrustedCertificateError(f"it belongs to {role} {name} of fleet {fleet}")
         number = key_number(public_key)
         if self._own is None or number == self.own_number:
             self._own = member
         elif not member.may_share_site(self._own):
-            raise UntrustedCertificate(f"it belongs to site {member.site}")
+            raise UntrustedCertificateError(f"it belongs to site {member.site}")
         until = member.not_after_ms + GRACE_DAYS * DAY_MS << LOGICAL_BITS
         known = self._known.get(number)
         if known is not None and known.until >= until:
@@ -161,8 +161,8 @@ class Signers:
             if number not in self._known or self._known[number].der == der:
                 return False
             self.add(der)
-        except (UntrustedCertificate, ValueError) as error:
-            raise CertificateInvalid(str(error)) from None
+        except (UntrustedCertificateError, ValueError) as error:
+            raise InvalidCertificateError(str(error)) from None
         return True
 
     def take_unsaved(self) -> bytes | None:
@@ -191,7 +191,7 @@ class Signers:
         with contextlib.suppress(OSError):  # without it, certificates are requested again
             text = (self._directory / SIGNERS_FILE).read_text(errors="replace")
         for pem in text.split(_PEM_END)[:-1]:
-            with contextlib.suppress(UntrustedCertificate, ValueError):
+            with contextlib.suppress(UntrustedCertificateError, ValueError):
                 self.add(ssl.PEM_cert_to_DER_cert(pem.strip() + _PEM_END))
         self._unsaved = False
 

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-__all__ = ["Strength"]
+__all__ = ["TagStrength"]
 
 
-class Strength(StrEnum):
+class TagStrength(StrEnum):
     """How bundles are tagged on lanes other than control lanes, which are always signed."""
 
     MAC = "mac"

@@ -20,7 +20,7 @@ from base64 import b64decode, b64encode
 from hmac import compare_digest
 from typing import Final
 
-__all__ = ["NOBODY", "hash_password", "is_hash", "matches"]
+__all__ = ["DUMMY_HASH", "hash_password", "is_hash", "matches"]
 
 LOG2_N: Final = 14
 R: Final = 8
@@ -71,5 +71,5 @@ def _decode(field: str) -> bytes:
     return b64decode(field + "=" * (-len(field) % 4))
 
 
-NOBODY: Final = _encode(secrets.token_bytes(SALT_BYTES), secrets.token_bytes(KEY_BYTES))
+DUMMY_HASH: Final = _encode(secrets.token_bytes(SALT_BYTES), secrets.token_bytes(KEY_BYTES))
 """A hash that no password matches, to check the password of an unknown user against."""

@@ -17,7 +17,7 @@ from enum import StrEnum
 from shlex import quote
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_broker.base.errors import SecretMissing, SecretUnusable, TextUnusable, UsersUnusable
+from flockmq_broker.base.errors import SecretMissing, SecretUnusable, TextFileError, UsersUnusable
 from flockmq_broker.base.files.secret_file import read_private, write_file
 from flockmq_broker.base.files.text_file import decode_text
 from flockmq_broker.security.identity.member import Identity, Role
@@ -91,7 +91,7 @@ def read_users(path: Path) -> dict[str, User]:
         raise UsersUnusable(str(error)) from None
     try:
         text = decode_text(content, "it")
-    except TextUnusable:
+    except TextFileError:
         # Comments may have another encoding. A user line with such characters is refused below.
         text = content.decode(errors="replace")
     users: dict[str, User] = {}

@@ -22,8 +22,8 @@ from flockmq_broker.mqtt.client_packets import REFUSED_NOT_AUTHORIZED, REFUSED_U
 from flockmq_broker.security.identity.tls import is_for_links
 from flockmq_broker.security.users.users_file import ANYBODY, Anonymous, User
 from flockmq_broker.server.admission.admitted_client import AdmittedClient
-from flockmq_broker.server.admission.logins import ConnectRefused, PasswordLogins
-from flockmq_broker.server.admission.topic_access import PUBLISH, PluginFailed, TopicAccess
+from flockmq_broker.server.admission.logins import ClientRefusedError, PasswordLogins
+from flockmq_broker.server.admission.topic_access import PUBLISH, PluginFailedError, TopicAccess
 from flockmq_broker.server.links.link import claimed_device
 from flockmq_broker.server.transport.sockets import peer_address
 
@@ -75,7 +75,7 @@ class ClientAuthenticator:
         try:
             holder = self._holder(connect.client_id, transport, address)
         except NotAdmitted:
-            raise ConnectRefused from None
+            raise ClientRefusedError from None
         user = await self._user(connect, holder, address)
         if holder is not None or self._plugins is None:
             return AdmittedClient(holder, user)
@@ -116,7 +116,7 @@ class ClientAuthenticator:
                 return ANYBODY
             raise logins.refuse_anonymous(address)
         if is_link:  # a user is not a device
-            raise ConnectRefused
+            raise ClientRefusedError
         return await logins.login(connect.username, connect.password, address)
 
     async def _ask_plugins(
@@ -146,14 +146,14 @@ class ClientAuthenticator:
                 )
                 if connect.will is not None:  # cached for the later check of the will
                     await access.decide(PUBLISH, connect.will.topic)
-        except PluginFailed as error:
+        except PluginFailedError as error:
             reason = f"a plugin failed: {error}"
             raise self._refuse(reason, address, REFUSED_UNAVAILABLE) from None
         return AdmittedClient(None, user, plugin_user, access)
 
     def _refuse(
         self, reason: str, address: str, code: int = REFUSED_NOT_AUTHORIZED
-    ) -> ConnectRefused:
+    ) -> ClientRefusedError:
         self._counters.logins_refused += 1
         self._counters.last_login_refused = f"{reason}, from {address}"
-        return ConnectRefused(code)
+        return ClientRefusedError(code)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from flockmq_broker.mqtt.client_packets import ACCEPTED, Connect
 from flockmq_broker.security.users.users_file import ANYBODY
 from flockmq_broker.server.admission.admitted_client import AdmittedClient
-from flockmq_broker.server.admission.logins import ConnectRefused, PasswordLogins
+from flockmq_broker.server.admission.logins import ClientRefusedError, PasswordLogins
 from flockmq_broker.server.transport.sockets import peer_address
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ class Admission(NamedTuple):
             return await self.authenticator.admit(connect, transport)
         address = peer_address(transport)
         if self.logins is None:
-            raise ConnectRefused
+            raise ClientRefusedError
         if name is None:
             raise self.logins.refuse_anonymous(address)
         return AdmittedClient(None, await self.logins.login(name, password, address))
@@ -59,7 +59,7 @@ class Admission(NamedTuple):
     def is_valid(self, client: AdmittedClient) -> bool:
         """Return whether an admitted client may stay: its certificate is still valid, and its user unchanged."""
         holder, user, trust = client.holder, client.user, self.trust
-        if holder and trust and not trust.standing(holder.certificate).counts:
+        if holder and trust and not trust.standing(holder.certificate).is_accepted:
             return False
         if user is None or user == ANYBODY or self.users is None:
             return True

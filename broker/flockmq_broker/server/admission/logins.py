@@ -27,7 +27,7 @@ from flockmq_broker.mqtt.client_packets import (
     REFUSED_NOT_AUTHORIZED,
     REFUSED_UNAVAILABLE,
 )
-from flockmq_broker.security.users.passwords import NOBODY, matches
+from flockmq_broker.security.users.passwords import DUMMY_HASH, matches
 from flockmq_broker.security.users.users_file import User, Users
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.statistics import Counters
@@ -39,7 +39,7 @@ _CACHE_MAX = 256  # entries per cache (right and wrong passwords): the maximum n
 _clock_s = time.monotonic
 
 
-class ConnectRefused(Exception):
+class ClientRefusedError(Exception):
     """A client is refused with the return code `code` in the CONNACK."""
 
     def __init__(self, code: int = REFUSED_NOT_AUTHORIZED) -> None:
@@ -84,7 +84,7 @@ class PasswordLogins:
         """
         self._users.refresh()
         user = self._users.get(name)
-        stored = NOBODY if user is None else user.stored
+        stored = DUMMY_HASH if user is None else user.stored
         if password is None:
             raise self._refuse(address)
         digest = blake2b(name.encode() + b"\0" + password, key=self._key, digest_size=32).digest()
@@ -158,21 +158,21 @@ class PasswordLogins:
         if len(cache) > _CACHE_MAX:
             del cache[next(iter(cache))]
 
-    def refuse_anonymous(self, address: str) -> ConnectRefused:
+    def refuse_anonymous(self, address: str) -> ClientRefusedError:
         """Count a client that lacks a required user name, and return the exception to raise."""
         self._counters.logins_refused += 1
         return self._refusal(REFUSED_NOT_AUTHORIZED, f"no user name, from {address}")
 
-    def _refuse(self, address: str) -> ConnectRefused:
+    def _refuse(self, address: str) -> ClientRefusedError:
         self._counters.logins_refused += 1
         return self._refusal(REFUSED_CREDENTIALS, f"wrong user name or password, from {address}")
 
-    def _throttle(self, why: str, address: str) -> ConnectRefused:
+    def _throttle(self, why: str, address: str) -> ClientRefusedError:
         self._counters.logins_put_off += 1
         return self._refusal(REFUSED_UNAVAILABLE, f"{why}, from {address}")
 
-    def _refusal(self, code: int, reason: str) -> ConnectRefused:
+    def _refusal(self, code: int, reason: str) -> ClientRefusedError:
         if reason != self._counters.last_login_refused:  # so that guessing does not fill the log
             logger.info("login refused: %s", reason)
         self._counters.last_login_refused = reason
-        return ConnectRefused(code)
+        return ClientRefusedError(code)

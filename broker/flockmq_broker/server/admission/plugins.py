@@ -8,7 +8,7 @@ take to answer. Plugins run in their own thread and event loop, since they may b
 CPU time per password.
 
 Assumes: amqtt 0.12.x. This module is imported only if a plugin is configured, since amqtt adds an estimated half second
-to the start on a Pi. On failure: `start` raises `PluginUnusable`. Later, a plugin that raises an exception or does not
+to the start on a Pi. On failure: `start` raises `PluginError`. Later, a plugin that raises an exception or does not
 answer in time causes `PluginFailedError` for the client in question.
 """
 
@@ -26,11 +26,11 @@ from amqtt.plugins.base import BaseAuthPlugin, BaseTopicPlugin
 from amqtt.plugins.manager import PluginManager
 from amqtt.utils import import_string
 
-from flockmq_broker.base.errors import PluginUnusable
+from flockmq_broker.base.errors import PluginError
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.values.redaction import hide_secrets, reason_of
 from flockmq_broker.mqtt.client_packets import Connect
-from flockmq_broker.server.admission.topic_access import PluginFailed
+from flockmq_broker.server.admission.topic_access import PluginFailedError
 
 logger = get_logger(__name__)
 
@@ -145,7 +145,7 @@ class Plugins:
         except Exception as error:  # noqa: BLE001 - a plugin may raise anything
             self._stop_loop()
             names = ", ".join(self._plugins)
-            raise PluginUnusable(f"{names}: amqtt cannot start it: {_reason(error)}") from None
+            raise PluginError(f"{names}: amqtt cannot start it: {_reason(error)}") from None
 
     async def close(self) -> None:
         """Stop the plugins. A plugin that does not respond is abandoned."""
@@ -208,7 +208,7 @@ class Plugins:
         if failure != self._last_failure:  # skip repeats, or clients could fill the log
             self._last_failure = failure
             logger.error("an amqtt plugin failed for client %s: %s", client.client_id, failure)
-        raise PluginFailed(failure)
+        raise PluginFailedError(failure)
 
     def _call(self, work: Coroutine[Any, Any, T]) -> Awaitable[T]:
         assert self._loop is not None, "started"
@@ -237,15 +237,15 @@ def _plugin_class(path: str) -> type:
     try:
         imported: Any = import_string(path)
     except Exception as error:  # noqa: BLE001 - a module may raise anything
-        raise PluginUnusable(f"{path}: it cannot be imported: {_reason(error)}") from None
+        raise PluginError(f"{path}: it cannot be imported: {_reason(error)}") from None
     if not isinstance(imported, type) or not issubclass(imported, BaseAuthPlugin | BaseTopicPlugin):
-        raise PluginUnusable(
+        raise PluginError(
             f"{path}: it is no authentication or topic-access plugin (BaseAuthPlugin, BaseTopicPlugin), and no other "
             "kind can work, since messages do not pass through amqtt; remove it"
         )
     for event in (*BrokerEvents, *MQTTEvents):
         if event not in (*_START_EVENTS, *_STOP_EVENTS) and hasattr(imported, f"on_{event}"):
-            raise PluginUnusable(
+            raise PluginError(
                 f"{path}: it waits for the event {event}, which never comes, since messages do not pass through amqtt; "
                 "remove it"
             )

@@ -23,7 +23,7 @@ from flockmq_broker.server.admission.handshake_queue import HandshakeQueue
 from flockmq_broker.server.transport.byte_stream import ByteStream, ConnectionTable
 from flockmq_broker.server.transport.deadlines import Deadline
 from flockmq_broker.server.transport.sockets import listen_on
-from flockmq_broker.server.transport.tls_handshake import shake_hands
+from flockmq_broker.server.transport.tls_handshake import server_handshake
 
 logger = get_logger(__name__)
 
@@ -192,7 +192,7 @@ class TlsListener:
     async def _shake_hands(self, unclaimed: list[socket.socket], address: str) -> None:
         """Run a handshake. The socket is removed from `unclaimed`, since asyncio is then responsible for closing it."""
         try:
-            await shake_hands(
+            await server_handshake(
                 unclaimed.pop(), self._context, self._limits.handshake_s, self._make_protocol
             )
         except (OSError, EOFError) as error:

@@ -21,11 +21,11 @@ _ASKED_AT_ONCE: Final = 64
 one round trip for all of them. The value is an estimate."""
 
 
-class PluginFailed(Exception):
+class PluginFailedError(Exception):
     """A plugin raised an exception or did not answer in time."""
 
 
-class AccessUndecided(Exception):
+class AccessUndecidedError(Exception):
     """The plugins have not been asked yet whether the client may publish to this topic."""
 
 
@@ -55,7 +55,7 @@ class TopicAccess:
         """
         decision = self._decisions.get((PUBLISH, topic))
         if decision is None:
-            raise AccessUndecided
+            raise AccessUndecidedError
         return decision
 
     async def decide(self, action: str, topic: str) -> bool:
@@ -101,7 +101,7 @@ class TopicAccess:
     async def _decide_all(self, topics: set[str]) -> None:
         try:
             await asyncio.gather(*(self.decide(RECEIVE, topic) for topic in topics))
-        except PluginFailed:
+        except PluginFailedError:
             self.on_failure()
             return
         finally:

@@ -4,7 +4,7 @@ Decides: which listeners are opened, and the order in which components start and
 node (`Ingress`). If amqtt's authentication or topic-access plugins are configured, they are asked about plain clients
 (`admission/plugins.py`).
 
-Assumes: a running event loop, asyncio's or uvloop's. On failure: `start` raises `CannotListen` or `PluginUnusable` and
+Assumes: a running event loop, asyncio's or uvloop's. On failure: `start` raises `CannotListen` or `PluginError` and
 leaves nothing open. After the start, a client's fault disconnects only that client.
 
 Why amqtt's own broker does not serve the clients: see `connection.py`, `sessions/router.py` and `sessions/session.py`;
@@ -19,36 +19,36 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from flockmq_broker.base.errors import CannotListen, NotStarted, PortInUse, Refused
-from flockmq_broker.base.eviction import crowd_of
+from flockmq_broker.base.eviction import describe_common_prefix
 from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mqtt.reason_codes import ADMINISTRATIVE_ACTION
-from flockmq_broker.security.identity.member import Standing
+from flockmq_broker.security.identity.member import CertificateStatus
 from flockmq_broker.security.users.users_file import Anonymous, UsersAt
 from flockmq_broker.server.admission.authentication import ClientAuthenticator
 from flockmq_broker.server.admission.external_servers import Admission
 from flockmq_broker.server.admission.logins import PasswordLogins
 from flockmq_broker.server.clients.connection import Connection
 from flockmq_broker.server.clients.sessions.router import Router
-from flockmq_broker.server.clients.wills.replicas import WillCopies
+from flockmq_broker.server.clients.wills.replicas import WillReplicator
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.statistics import BrokerStatistics
 from flockmq_broker.server.transport.byte_stream import ConnectionTable
 from flockmq_broker.server.transport.sockets import is_any_ipv6, is_ipv4, listen_on
-from flockmq_broker.storage.delivery_log.losses import Kind
+from flockmq_broker.storage.delivery_log.losses import ReaderKind
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
-    from flockmq_broker.mesh.events import Replaced
+    from flockmq_broker.mesh.events import ValueReplaced
     from flockmq_broker.security.trust import TlsAt
     from flockmq_broker.server.admission.plugins import Plugins
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.shared_subscriptions.registry import SharedSubscriptions
     from flockmq_broker.server.clients.wills.registry import Wills
     from flockmq_broker.server.ingress import Ingress, LinkIngress, TurnResult
-    from flockmq_broker.storage.delivery_log.reader import Reader
+    from flockmq_broker.storage.delivery_log.reader import LogReader
     from flockmq_broker.storage.delivery_log.store_interface import LogChanges, StoredLog
     from flockmq_broker.storage.store.session_journal import SessionChanges, StoredSession
 
@@ -121,7 +121,7 @@ class EmbeddedBroker:
         self.log = self._router.log
         self._taken_log: LogChanges | None = None
         self._router.restore(sessions)
-        self._will_copies = WillCopies(
+        self._will_copies = WillReplicator(
             self._router.wills, links, device, limits, secured=tls is not None
         )
         self.route = self._router.route  # bound directly, to save a call per message
@@ -173,18 +173,18 @@ class EmbeddedBroker:
         """The sessions of all clients, by name."""
         return self._router.sessions
 
-    def keep_place(self, name: str, topic_filter: str) -> Callable[[], None]:
+    def keep_membership(self, name: str, topic_filter: str) -> Callable[[], None]:
         """Keep a program's membership of a shared subscription: see `Router.keep_membership`."""
-        return self._router.keep_place(name, topic_filter)
+        return self._router.keep_membership(name, topic_filter)
 
-    def log_reader(self, name: str, filters: Iterable[str], keep_s: float) -> Reader:
+    def log_reader(self, name: str, filters: Iterable[str], keep_s: float) -> LogReader:
         """Open a bridge's log reader for valid filters, with a retention of `keep_s`. Call before `start`."""
-        return self._router.log_reader(Kind.BRIDGE, name, filters, keep_s)
+        return self._router.log_reader(ReaderKind.BRIDGE, name, filters, keep_s)
 
     def keep_past(self, filters: Iterable[str], keep_s: float) -> None:
         """Log the messages that match valid filters for `$past/` subscriptions. Call before `start`."""
         kept = self._router.backlogs.kept = list(filters)
-        self._router.log_reader(Kind.PAST, "", kept, keep_s)
+        self._router.log_reader(ReaderKind.PAST, "", kept, keep_s)
 
     def watch_subscriptions(self, callback: Callable[[str], None]) -> None:
         """Call back with each filter to which a client subscribes."""
@@ -208,7 +208,7 @@ class EmbeddedBroker:
         self._router.shares.on_link(up=up)
         self._will_copies.on_link(peer, up=up)
 
-    def on_replaced(self, event: Replaced) -> None:
+    def on_replaced(self, event: ValueReplaced) -> None:
         """Note that another device has replaced the retained value on a guarded topic."""
         self._router.wills.on_replaced(event)
 
@@ -247,7 +247,7 @@ class EmbeddedBroker:
         """Acknowledge the publishes of turns up to `durable`, which are now synced to disk."""
         self._router.writes.on_synced(durable)
 
-    async def keep_users(self) -> None:
+    async def watch_users(self) -> None:
         """Watch the users file until cancelled, and disconnect users who are removed or changed."""
         if self._users is None:
             return
@@ -275,9 +275,9 @@ class EmbeddedBroker:
             if holder is None or self._trust is None:
                 continue
             standing = self._trust.standing(holder.certificate)
-            if standing is Standing.REVOKED:
+            if standing is CertificateStatus.REVOKED:
                 self._router.wills.revoke(name)
-            if output is not None and not standing.counts:
+            if output is not None and not standing.is_accepted:
                 output.drop(f"its certificate is {standing.value}", ADMINISTRATIVE_ACTION)
 
     def statistics(self) -> BrokerStatistics:
@@ -287,11 +287,13 @@ class EmbeddedBroker:
             connections=len(self._connections.open),
             sessions=len(sessions),
             subscriptions=self.filters.count - self._router.reader_filters,
-            log=self._router.backlogs.statistics(sessions.values(), self._router.moves),
+            log=self._router.backlogs.statistics(sessions.values(), self._router.migration),
             counters=replace(self._router.counters),
             users=None if self._users is None else len(self._users),
             users_problem="" if self._users is None else self._users.problem,
-            crowd=crowd_of(sessions) if len(sessions) >= self._router.limits.sessions_max else "",
+            crowd=describe_common_prefix(sessions)
+            if len(sessions) >= self._router.limits.sessions_max
+            else "",
         )
 
     @property
@@ -347,7 +349,7 @@ class EmbeddedBroker:
             if self._plugins is not None:
                 await self._plugins.close()
             raise
-        if (past := self.log.readers.get((Kind.PAST, ""))) is not None and not past.is_used:
+        if (past := self.log.readers.get((ReaderKind.PAST, ""))) is not None and not past.is_used:
             self.log.close(past)
         self._router.wills.start(self._router.sessions)
         self._router.shares.start()

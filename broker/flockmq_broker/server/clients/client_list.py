@@ -12,13 +12,13 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.clients.sessions.session import Session
 
-__all__ = ["ClientRow", "Shown", "list_clients", "writers_of"]
+__all__ = ["ClientRow", "TopicPreview", "list_clients", "writers_of"]
 
 SHOWN_MAX: Final = 5
 """Maximum topics that are listed per client; the rest are only counted. More do not fit in a row."""
 
 
-class Shown(NamedTuple):
+class TopicPreview(NamedTuple):
     """The first few entries of a list of topics or filters, and the list's length."""
 
     first: tuple[str, ...]
@@ -33,9 +33,9 @@ class ClientRow(NamedTuple):
     who: str
     """The client's certificate identity or user; empty for a program on this device."""
     is_connected: bool
-    publishes: Shown
+    publishes: TopicPreview
     """The topics on which the client has recently published."""
-    subscribes: Shown
+    subscribes: TopicPreview
     waiting: int
     """The number of messages that wait for the client."""
 
@@ -66,5 +66,5 @@ def _clients(sessions: Iterable[Session]) -> Iterator[Session]:
     return (session for session in sessions if claimed_device(session.client_id) is None)
 
 
-def _preview(topics: Collection[str]) -> Shown:
-    return Shown(tuple(sorted(islice(topics, SHOWN_MAX))), len(topics))
+def _preview(topics: Collection[str]) -> TopicPreview:
+    return TopicPreview(tuple(sorted(islice(topics, SHOWN_MAX))), len(topics))

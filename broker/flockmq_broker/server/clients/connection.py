@@ -45,12 +45,12 @@ from flockmq_broker.mqtt.reason_codes import (
     UNSPECIFIED_ERROR,
 )
 from flockmq_broker.mqtt.topic_aliases import IncomingAliases
-from flockmq_broker.server.admission.logins import ConnectRefused
+from flockmq_broker.server.admission.logins import ClientRefusedError
 from flockmq_broker.server.admission.topic_access import (
     PUBLISH,
     SUBSCRIBE,
-    AccessUndecided,
-    PluginFailed,
+    AccessUndecidedError,
+    PluginFailedError,
     TopicAccess,
 )
 from flockmq_broker.server.clients.sessions.past_subscriptions import live_filter
@@ -62,7 +62,7 @@ from flockmq_broker.server.links.link import (
     link_peer,
 )
 from flockmq_broker.server.transport.byte_stream import ByteStream, ConnectionTable
-from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX, Place
+from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX, SlotKind
 from flockmq_broker.server.transport.deadlines import Deadline
 from flockmq_broker.server.transport.sockets import is_local, peer_address
 
@@ -76,7 +76,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.wills.will import HeldWill
     from flockmq_broker.server.ingress import LinkIngress
-    from flockmq_broker.server.links.padding import Rhythm
+    from flockmq_broker.server.links.padding import ConstantRatePacer
 
 
 class Connection(ByteStream):
@@ -185,11 +185,11 @@ class Connection(ByteStream):
             self._lag_deadline.cancel()
             self._lag_deadline = None
         if lagging:
-            release = partial(self._writes.let_publishers_go_on, self)
+            release = partial(self._writes.release_publishers, self)
             self._lag_deadline = Deadline(self._loop, self._limits.lag_max_s, release)
             self._writes.lagging.add(self)
         else:
-            self._writes.let_publishers_go_on(self)
+            self._writes.release_publishers(self)
 
     @property
     def heard_s(self) -> float:
@@ -241,7 +241,7 @@ class Connection(ByteStream):
             client = await self._authenticator.admit(
                 connect._replace(client_id=self.name), transport
             )
-        except ConnectRefused as refusal:
+        except ClientRefusedError as refusal:
             self._refuse(refusal.code)
             return
         client_id = self.name
@@ -252,11 +252,11 @@ class Connection(ByteStream):
             with suppress(TimeoutError):  # the old connection may be stuck on a stalled peer
                 async with asyncio.timeout(self._limits.refused_stall_s):
                     await previous.output.finish()
-        moves = None if is_link else self._router.moves
+        migration = None if is_link else self._router.migration
         address = "" if is_local(transport) else peer_address(transport)
         has_session = True
-        if moves is not None and address:
-            has_session = await moves.bring(name, client, address, clean=connect.clean)
+        if migration is not None and address:
+            has_session = await migration.fetch_session(name, client, address, clean=connect.clean)
         if self._is_closed:
             return
         if not has_session:
@@ -288,8 +288,8 @@ class Connection(ByteStream):
                 return
         self._admission = None
         session = self._open_session(client, client_id, connect)
-        if moves is not None:
-            moves.on_connected(session, address, clean=connect.clean)
+        if migration is not None:
+            migration.on_connected(session, address, clean=connect.clean)
         self._start_keep_alive(self._keep_alive_s(connect))
         self._resume_reading()
 
@@ -366,17 +366,17 @@ class Connection(ByteStream):
         """Take a connection slot. Return False if none is free."""
         assert self._transport is not None, "a packet has arrived"
         if claimed_device(self.name) is not None:
-            kind = Place.NEIGHBOUR
+            kind = SlotKind.NEIGHBOUR
         elif client.is_operator(self._router.device) or (
             self.name.startswith(COMMANDS_PREFIX) and is_local(self._transport)
         ):
-            kind = Place.OPERATOR
+            kind = SlotKind.OPERATOR
             self.is_command = self.name.startswith(COMMANDS_PREFIX)
         else:
-            kind = Place.CLIENT
+            kind = SlotKind.CLIENT
         replaces = self._router.is_connected(name)
-        self.place = self._connections.places.take(kind, replaces=replaces)
-        if self.place is None:
+        self.slot = self._connections.slots.take(kind, replaces=replaces)
+        if self.slot is None:
             limit = self._limits.connections_max
             self._connections.count_refused(f"client {self.name}: {limit} are connected already")
             return False
@@ -416,7 +416,7 @@ class Connection(ByteStream):
             topic, payload, packet_id, properties = packets.read_publish(
                 flags, body, self._resolve_alias
             )
-        except packets.UnfitPublish as unfit:
+        except packets.OversizedPublishError as unfit:
             self._drop_unfit(session, packets.PUBLISH, flags, body, unfit)
             return
         qos = flags >> 1 & 3
@@ -428,7 +428,7 @@ class Connection(ByteStream):
                 session, topic, payload, qos, retained=flags & 1 == 1, properties=properties
             )
         except TooLong as error:
-            too_long = packets.UnfitPublish(str(error), packet_id, topic)
+            too_long = packets.OversizedPublishError(str(error), packet_id, topic)
             self._drop_unfit(session, packets.PUBLISH, flags, body, too_long)
             return
         except Refused:
@@ -437,7 +437,7 @@ class Connection(ByteStream):
             else:
                 self._counters.refused += 1
             return
-        except AccessUndecided:
+        except AccessUndecidedError:
             self._ask_plugins(session, topic, packets.PUBLISH, flags, body)
             return
         self._refusals = 0
@@ -478,15 +478,20 @@ class Connection(ByteStream):
             topic, _, packet_id, _ = packets.read_publish(
                 flags, head, self._resolve_alias, skipped=True
             )
-        except packets.UnfitPublish as error:
+        except packets.OversizedPublishError as error:
             unfit = error
         else:
             reason = f"a message over {MESSAGE_BYTES_MAX} bytes on {topic!r}"
-            unfit = packets.UnfitPublish(reason, packet_id, topic)
+            unfit = packets.OversizedPublishError(reason, packet_id, topic)
         self._drop_unfit(session, packets.OVERSIZED, flags, head, unfit)
 
     def _drop_unfit(
-        self, session: Session, kind: int, flags: int, body: bytes, unfit: packets.UnfitPublish
+        self,
+        session: Session,
+        kind: int,
+        flags: int,
+        body: bytes,
+        unfit: packets.OversizedPublishError,
     ) -> None:
         """Drop a publish that cannot be forwarded. It is acknowledged, or the client would resend it for ever.
 
@@ -504,7 +509,7 @@ class Connection(ByteStream):
                 except Refused:
                     self._retry_later(kind, flags, body)
                     return
-                except AccessUndecided:
+                except AccessUndecidedError:
                     self._ask_plugins(session, unfit.topic, kind, flags, body)
                     return
                 self._refusals = 0
@@ -555,7 +560,7 @@ class Connection(ByteStream):
     ) -> None:
         try:
             await access.decide(PUBLISH, topic)
-        except PluginFailed:
+        except PluginFailedError:
             self.drop("a plugin failed")
         else:
             self._retry_publish(kind, flags, body)
@@ -602,7 +607,7 @@ class Connection(ByteStream):
             }
         except MalformedPacket as error:
             self._close_malformed(error)
-        except PluginFailed:
+        except PluginFailedError:
             self.drop("a plugin failed")
         else:
             self._retry = None
@@ -672,7 +677,7 @@ class Connection(ByteStream):
         self._links.link_attached(peer, self._pipe)
         self._published = True
 
-    def keep_rhythm(self, rhythm: Rhythm, topic_field: bytes) -> None:
+    def use_constant_rate(self, rhythm: ConstantRatePacer, topic_field: bytes) -> None:
         """Switch this connection to constant-rate padding, with the padding sent on this topic."""
         assert self._transport is not None, "the link is open"
         self._transport = rhythm.steady(self._transport, topic_field, self.resume_writing)
@@ -693,8 +698,10 @@ class Connection(ByteStream):
         if self._options is not None and len(packet) > self._options.packet_bytes_max:
             self.drop("the answer is longer than the client accepts", PACKET_TOO_LARGE)
             return
-        moves = self._router.moves
-        if moves is not None and moves.delays(session, partial(self._answer_late, session, packet)):
+        migration = self._router.migration
+        if migration is not None and migration.defers_reply(
+            session, partial(self._answer_late, session, packet)
+        ):
             self._router.journal.binding = True  # this turn's changes must still be made durable
         else:
             session.replies.reply_when_durable(packet)

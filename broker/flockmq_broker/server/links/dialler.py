@@ -24,10 +24,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.host_lookup import Lookup
-from flockmq_broker.security.identity.tls import HANGS_UP, MIXED_UP, explain
-from flockmq_broker.server.links.link import DialledPipe, NameTaken, Unwelcome
-from flockmq_broker.server.transport.tls_handshake import shake_hands_as_client
+from flockmq_broker.base.runtime.host_lookup import HostLookup
+from flockmq_broker.security.identity.tls import DISCONNECT_ERRORS, PORTS_MIXED_UP_HINT, explain
+from flockmq_broker.server.links.link import DialledPipe, DuplicateNodeIdError, Unwelcome
+from flockmq_broker.server.transport.tls_handshake import client_handshake
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -55,7 +55,7 @@ ABSENT_S: Final = 120.0
 The value is an estimate."""
 RARER_S: Final = 60.0
 """After ABSENT_S, the interval between attempts doubles once per this period, up to ATTEMPT_S_MAX."""
-UNWELCOME_S_MAX: Final = 20.0
+REFUSED_BACKOFF_S_MAX: Final = 20.0
 """Maximum back-off after a refusal. A refusal ends when a certificate is renewed, a setting corrected, or a clock set,
 which takes a newly booted device up to half a minute. A handshake costs both ends some 10 ms on a Pi. The value is an
 estimate."""
@@ -71,7 +71,7 @@ LIVED_S_MIN: Final = 1.0
 """Minimum lifetime of a stable link. A shorter one is a failure, so that a neighbour that rejects links is not dialled
 in a tight loop."""
 
-_DISCONNECTS: Final = f"it disconnects during the TLS handshake; {MIXED_UP}"
+_DISCONNECTS: Final = f"it disconnects during the TLS handshake; {PORTS_MIXED_UP_HINT}"
 
 
 class LinkPresence(NamedTuple):
@@ -113,7 +113,7 @@ class Dialler:
         self._state = state
         self._fault_switch = fault_switch
         self._random = random
-        self._lookup = Lookup(neighbour.host, neighbour.port)
+        self._lookup = HostLookup(neighbour.host, neighbour.port)
         self._loop = asyncio.get_running_loop()
         self._absent_since = self._loop.time()
         self._wake_up = asyncio.Event()
@@ -123,7 +123,7 @@ class Dialler:
         """The number of attempts whose TLS handshake is running."""
         self._refusals = 0
         """The number of consecutive refusals."""
-        self._pause_s_max = UNWELCOME_S_MAX
+        self._pause_s_max = REFUSED_BACKOFF_S_MAX
         self.failures = 0
         """Failed attempts since the last link."""
         self.last_failure = ""
@@ -229,12 +229,12 @@ class Dialler:
                     await self._lookup.connect(lambda: pipe, None, on_answer=on_answer)
                 else:
                     plain = await self._lookup.connect(asyncio.Protocol, None, on_answer=on_answer)
-                    await shake_hands_as_client(plain, context, pipe)
+                    await client_handshake(plain, context, pipe)
         except ssl.SSLError as error:
             pipe.abandon()
             if self._trust is not None:
                 self._trust.refuse_handshake(error, self.neighbour.name)
-            if isinstance(error, HANGS_UP):
+            if isinstance(error, DISCONNECT_ERRORS):
                 self._record_failure(OSError(_DISCONNECTS))
                 return
             results.append(Unwelcome(explain(error)))
@@ -290,7 +290,9 @@ class Dialler:
     def _record_failure(self, error: Exception) -> None:
         self.failures += 1
         self._refusals = self._refusals + 1 if isinstance(error, Unwelcome) else 0
-        self._pause_s_max = NAME_TAKEN_S_MAX if isinstance(error, NameTaken) else UNWELCOME_S_MAX
+        self._pause_s_max = (
+            NAME_TAKEN_S_MAX if isinstance(error, DuplicateNodeIdError) else REFUSED_BACKOFF_S_MAX
+        )
         reason = error_text(error)
         if reason != self.last_failure:
             self.last_failure = reason

@@ -21,7 +21,7 @@ from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.client_packets import REFUSED_NOT_AUTHORIZED, REFUSED_UNAVAILABLE
 from flockmq_broker.mqtt.packet_connection import KEEP_ALIVE_S, PacketConnection
 from flockmq_broker.mqtt.topic_filters import is_valid_filter
-from flockmq_broker.security.identity.tls import NOT_ADMITTED, explain
+from flockmq_broker.security.identity.tls import NOT_ADMITTED_HINT, explain
 from flockmq_broker.server.limits import LINK_AHEAD_BYTES, LINK_SLICE_S
 from flockmq_broker.server.transport.sockets import read_rest
 from flockmq_broker.server.transport.time_slices import TimeSlices
@@ -34,12 +34,12 @@ if TYPE_CHECKING:
     from flockmq_broker.security.identity.member import Holder
     from flockmq_broker.security.trust import Trust
     from flockmq_broker.server.ingress import Pipe
-    from flockmq_broker.server.links.padding import Rhythm
+    from flockmq_broker.server.links.padding import ConstantRatePacer
 
 __all__ = [
     "AcceptedLinkPipe",
     "DialledPipe",
-    "NameTaken",
+    "DuplicateNodeIdError",
     "Neighbour",
     "Owner",
     "Unwelcome",
@@ -55,7 +55,7 @@ class Unwelcome(ConnectionError):
     """The link is refused: one end rejects the other's identity or does not admit it. This seldom changes soon."""
 
 
-class NameTaken(Unwelcome):
+class DuplicateNodeIdError(Unwelcome):
     """Another device in the mesh has this node's id. The refusal ends as soon as that device leaves."""
 
 
@@ -124,7 +124,7 @@ class DialledPipe(PacketConnection):
         """Close the connection."""
         self.abort()
 
-    def keep_rhythm(self, rhythm: Rhythm) -> bool:
+    def use_constant_rate(self, rhythm: ConstantRatePacer) -> bool:
         """Switch to constant-rate padding. Always returns True."""
         assert self._transport is not None, "the link is open"
         self.ahead_bytes = rhythm.beat_bytes
@@ -186,7 +186,7 @@ class DialledPipe(PacketConnection):
         """Close the link if the neighbour's certificate is no longer valid."""
         if self._trust is not None and self._holder is not None:
             standing = self._trust.standing(self._holder.certificate)
-            if not standing.counts:
+            if not standing.is_accepted:
                 self.abort()
 
     def packet(self, kind: int, flags: int, body: bytes) -> None:  # noqa: ARG002 - as in the base class
@@ -197,7 +197,7 @@ class DialledPipe(PacketConnection):
                 hint = ""
                 if body[1] == REFUSED_NOT_AUTHORIZED:
                     hint = (
-                        f"; {NOT_ADMITTED}"
+                        f"; {NOT_ADMITTED_HINT}"
                         if self._trust
                         else '; give this device [tls] like that one, or set anonymous = "device" in its [users]'
                     )
@@ -253,7 +253,7 @@ class Carrier(Protocol):
     def close(self, reason: str) -> None:
         """Close once everything written is sent."""
 
-    def keep_rhythm(self, rhythm: Rhythm, topic_field: bytes) -> None:
+    def use_constant_rate(self, rhythm: ConstantRatePacer, topic_field: bytes) -> None:
         """Switch to constant-rate padding, with the padding sent on this topic."""
 
     @property
@@ -315,8 +315,8 @@ class AcceptedLinkPipe:
         """Close the connection."""
         self._carrier.close("the link was closed from this side")
 
-    def keep_rhythm(self, rhythm: Rhythm) -> bool:
+    def use_constant_rate(self, rhythm: ConstantRatePacer) -> bool:
         """Switch to constant-rate padding. Always returns True."""
         self.ahead_bytes = rhythm.beat_bytes
-        self._carrier.keep_rhythm(rhythm, self._field)
+        self._carrier.use_constant_rate(rhythm, self._field)
         return True

@@ -34,9 +34,9 @@ from flockmq_broker.mesh.wire.frame import (
     is_telemetry,
 )
 from flockmq_broker.server.links.dialler import Dialler, LinkPresence
-from flockmq_broker.server.links.link import DialledPipe, NameTaken
+from flockmq_broker.server.links.link import DialledPipe, DuplicateNodeIdError
 from flockmq_broker.server.links.name_check import NameCheck
-from flockmq_broker.server.links.padding import Rhythm
+from flockmq_broker.server.links.padding import ConstantRatePacer
 from flockmq_broker.server.links.telemetry_frames import TelemetryFrames
 from flockmq_broker.topics.topic_names import is_id
 
@@ -99,7 +99,7 @@ class Links:
     ) -> None:
         self._trust = tls.trust if tls is not None else None
         steady_kbit_s = tls.steady_kbit_s if tls is not None else None
-        self.rhythm = Rhythm(steady_kbit_s) if steady_kbit_s is not None else None
+        self.rhythm = ConstantRatePacer(steady_kbit_s) if steady_kbit_s is not None else None
         """The constant-rate schedule of new links; None if links write whenever there is data."""
         self._padded: set[str] = set()
         """The neighbours whose end of the link uses constant-rate padding."""
@@ -168,7 +168,7 @@ class Links:
             and link.dialled_by is not None
             and self.rhythm is None
             and not link.pipe.unsent_bytes
-            and self._mesh.takes_direct(peer)
+            and self._mesh.accepts_direct(peer)
             and peer not in self._silenced
         )
 
@@ -332,7 +332,7 @@ class Links:
         for peer, link in list(self._links.items()):
             if isinstance(link.pipe, DialledPipe):
                 reason = f"another device called {self._device} is there already"
-                link.pipe.refusal = NameTaken(reason)
+                link.pipe.refusal = DuplicateNodeIdError(reason)
             self.drop(peer)
 
     async def close(self) -> None:
@@ -376,7 +376,7 @@ class Links:
         how = "through a hub" if new.dialled_by is None else f"dialled by {new.dialled_by}"
         logger.log(self._log_level(), "%s: link to %s is up, %s", self._device, peer, how)
         steady_bytes = 0
-        if self.rhythm is not None and new.pipe.keep_rhythm(self.rhythm):
+        if self.rhythm is not None and new.pipe.use_constant_rate(self.rhythm):
             steady_bytes = self.rhythm.frame_bytes
         self._mesh.link_up(peer, time.monotonic_ns(), steady_bytes)
         self._notify(peer, up=True)

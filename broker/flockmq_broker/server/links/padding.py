@@ -23,7 +23,7 @@ from flockmq_broker.mqtt.packets import publish_frames
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["Rhythm", "SteadyTransport"]
+__all__ = ["ConstantRatePacer", "SteadyTransport"]
 
 BEAT_S: Final = 0.2
 """The interval between beats. A message waits half of it on average. With shorter beats, headers take more than a sixth
@@ -41,7 +41,7 @@ PADDING_HEAD_BYTES: Final = 3 + 5 + 5
 """Overhead of a padding packet besides its topic: the headers of the packet, the frame and the record."""
 
 
-class Rhythm:
+class ConstantRatePacer:
     """The timer that drives the constant-rate writes of one device's links.
 
     Args:

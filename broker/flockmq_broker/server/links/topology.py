@@ -28,9 +28,9 @@ from flockmq_broker.mesh.limits import MS
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Sequence
 
-__all__ = ["FAR_MAX", "NEAR_MAX", "Candidate", "Kind", "Topology"]
+__all__ = ["FAR_MAX", "NEAR_MAX", "Candidate", "Topology", "TopologyKind"]
 
-Kind: TypeAlias = Literal["static", "ring", "full", "nearest"]
+TopologyKind: TypeAlias = Literal["static", "ring", "full", "nearest"]
 
 NEAR_MAX: Final = 16
 """Largest `near`. With FAR_MAX and the links that others dial, a device stays below its limit of 64 links."""
@@ -97,7 +97,13 @@ class Topology:
     """
 
     def __init__(
-        self, device: str, kind: Kind, randomness: Randomness, *, near: int = 3, far: int = 2
+        self,
+        device: str,
+        kind: TopologyKind,
+        randomness: Randomness,
+        *,
+        near: int = 3,
+        far: int = 2,
     ) -> None:
         self._device = device
         self._kind = kind

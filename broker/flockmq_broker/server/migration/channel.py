@@ -18,18 +18,18 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.multipart import Joiner, divide
-from flockmq_broker.server.migration.host import Declined, NotMoved
-from flockmq_broker.server.migration.limits import CALL_S, LOOK_S, REQUESTS_MAX
-from flockmq_broker.server.migration.wire import Envelope, Request
-from flockmq_broker.topics.clients_topic import MOVING_PART
+from flockmq_broker.base.multipart import BodyAssembler, divide
+from flockmq_broker.server.migration.host import MigrationDeclinedError, MigrationError
+from flockmq_broker.server.migration.limits import CALL_S, POLL_S, REQUESTS_MAX
+from flockmq_broker.server.migration.wire import Envelope, MigrationRequest
+from flockmq_broker.topics.clients_topic import MIGRATION_RPC_PREFIX
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from flockmq_broker.server.migration.host import Host
+    from flockmq_broker.server.migration.host import MigrationHost
 
-__all__ = ["Channel"]
+__all__ = ["MigrationChannel"]
 
 logger = get_logger(__name__)
 
@@ -37,7 +37,7 @@ _REQUEST_ID_BYTES: Final = 6
 _encode: Final = msgspec.msgpack.encode
 
 
-class Channel:
+class MigrationChannel:
     """Sends this device's migration requests and serves those of other devices.
 
     Args:
@@ -45,15 +45,17 @@ class Channel:
         serve: Returns the response to another device's request, or raises `MigrationError`.
     """
 
-    def __init__(self, host: Host, serve: Callable[[str, Request], Awaitable[object]]) -> None:
+    def __init__(
+        self, host: MigrationHost, serve: Callable[[str, MigrationRequest], Awaitable[object]]
+    ) -> None:
         self._host = host
         self._serve = serve
-        self._joiner = Joiner()
+        self._joiner = BodyAssembler()
         self._pending: dict[tuple[str, bytes], asyncio.Future[Envelope]] = {}
         self._serving = 0
 
     async def call(
-        self, to: str, request: Request, response_type: object, seconds: float = CALL_S
+        self, to: str, request: MigrationRequest, response_type: object, seconds: float = CALL_S
     ) -> Any:
         """Send a request to a device and return its response, decoded as `response_type`."""
         request_id = secrets.token_bytes(_REQUEST_ID_BYTES)
@@ -64,12 +66,12 @@ class Channel:
                 await self._send(to, request_id, request_envelope, seconds)
                 envelope = await answer
             if envelope.problem:
-                raise Declined(f"{to} says: {envelope.problem[:200]!r}")
+                raise MigrationDeclinedError(f"{to} says: {envelope.problem[:200]!r}")
             return msgspec.msgpack.decode(envelope.content, type=response_type)
         except TimeoutError:
-            raise NotMoved(f"{to} does not answer") from None
+            raise MigrationError(f"{to} does not answer") from None
         except (ValueError, RecursionError) as error:
-            raise NotMoved(f"no valid answer from {to}: {error}") from None
+            raise MigrationError(f"no valid answer from {to}: {error}") from None
         finally:
             del self._pending[to, request_id]
 
@@ -82,7 +84,7 @@ class Channel:
                 return
             envelope = msgspec.msgpack.decode(body, type=Envelope)
             if not envelope.is_answer and self._serving < REQUESTS_MAX:
-                request = msgspec.msgpack.decode(envelope.content, type=Request)
+                request = msgspec.msgpack.decode(envelope.content, type=MigrationRequest)
                 self._serving += 1
                 self._host.spawn(self._answer(sender, request_id, request))
         except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
@@ -92,11 +94,11 @@ class Channel:
         if envelope.is_answer and answer is not None and not answer.done():
             answer.set_result(envelope)
 
-    async def _answer(self, sender: str, request_id: bytes, request: Request) -> None:
+    async def _answer(self, sender: str, request_id: bytes, request: MigrationRequest) -> None:
         try:
             try:
                 content, problem = await self._serve(sender, request), ""
-            except NotMoved as error:
+            except MigrationError as error:
                 content, problem = None, str(error)
             answer = Envelope(
                 is_answer=True, content=msgspec.Raw(_encode(content)), problem=problem
@@ -110,5 +112,5 @@ class Channel:
 
     async def _send(self, to: str, request_id: bytes, envelope: Envelope, seconds: float) -> None:
         for part in divide(_encode(envelope)):
-            while not self._host.send(MOVING_PART + request_id + part, to, seconds):  # noqa: ASYNC110 - the mesh has no event for it
-                await asyncio.sleep(LOOK_S)
+            while not self._host.send(MIGRATION_RPC_PREFIX + request_id + part, to, seconds):  # noqa: ASYNC110 - the mesh has no event for it
+                await asyncio.sleep(POLL_S)

@@ -9,55 +9,55 @@ from __future__ import annotations
 from collections import deque
 from typing import NamedTuple, TypeAlias
 
-from flockmq_broker.server.migration.limits import MARKS_PARTS
+from flockmq_broker.server.migration.limits import CHECKPOINT_PARTS
 
-__all__ = ["Mark", "Marks", "Vector", "covers"]
+__all__ = ["Checkpoint", "Checkpoints", "VersionVector", "covers"]
 
-Vector: TypeAlias = dict[tuple[str, int], tuple[int, int]]
+VersionVector: TypeAlias = dict[tuple[str, int], tuple[int, int]]
 """Version vector. By origin and lane: the incarnation and sequence number of the last delivered bundle."""
 
 
-def covers(vector: Vector, other: Vector) -> bool:
+def covers(vector: VersionVector, other: VersionVector) -> bool:
     """Return whether `vector` includes all bundles of `other`. Sequence number 0 means no bundle."""
     return all(vector.get(stream, (0, 0)) >= at for stream, at in other.items() if at[1])
 
 
-class Mark(NamedTuple):
+class Checkpoint(NamedTuple):
     """Checkpoint that maps a version vector to a local sequence number.
 
     Exactly the messages that `vector` covers have sequence numbers up to `number`.
     """
 
     number: int
-    vector: Vector
+    vector: VersionVector
     at_s: float
 
 
-class Marks:
+class Checkpoints:
     """The checkpoints of one backlog, oldest first. The longer the backlog, the further apart they are."""
 
     def __init__(self) -> None:
-        self.all: deque[Mark] = deque()
+        self.all: deque[Checkpoint] = deque()
 
-    def add(self, mark: Mark) -> None:
+    def add(self, mark: Checkpoint) -> None:
         """Append a checkpoint. It replaces the previous one if that is too close to its own predecessor."""
         marks = self.all
         if marks and mark.number == marks[-1].number:
             return
         if len(marks) > 1:
             distance = marks[-1].number - marks[-2].number
-            if distance * MARKS_PARTS < mark.number - marks[0].number:
+            if distance * CHECKPOINT_PARTS < mark.number - marks[0].number:
                 marks.pop()
         marks.append(mark)
 
-    def take_upto(self, number: int) -> Mark | None:
+    def take_upto(self, number: int) -> Checkpoint | None:
         """Remove the checkpoints up to a sequence number, and return the newest of them."""
         last = None
         while self.all and self.all[0].number <= number:
             last = self.all.popleft()
         return last
 
-    def take_covered(self, vector: Vector) -> Mark | None:
+    def take_covered(self, vector: VersionVector) -> Checkpoint | None:
         """Remove the checkpoints that a vector covers, and return the newest of them."""
         last = None
         while self.all and covers(vector, self.all[0].vector):

@@ -24,69 +24,71 @@ from flockmq_broker.server.migration.limits import (
     ROWS_MAX,
     START_S,
 )
-from flockmq_broker.server.migration.wire import Has, Notice, Row
+from flockmq_broker.server.migration.wire import DirectoryNotice, DirectoryRow, RowKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_broker.server.migration.host import Host
-    from flockmq_broker.server.migration.local_session import Name
+    from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.owned_session import SessionIdentity
 
-__all__ = ["Directory"]
+__all__ = ["SessionDirectory"]
 
-_decode: Final = msgspec.json.Decoder(Notice).decode
+_decode: Final = msgspec.json.Decoder(DirectoryNotice).decode
 
 
-class Directory:
+class SessionDirectory:
     """One device's view of the session lists of all devices."""
 
-    def __init__(self, host: Host) -> None:
-        self.keeper: str = dict(host.take_stored("keeper", str)).get("", "")
+    def __init__(self, host: MigrationHost) -> None:
+        self.replica_holder: str = dict(host.take_stored("keeper", str)).get("", "")
         """The neighbour that keeps the replicas of this device's sessions; empty if there is none."""
-        self.on_notice: Callable[[str, Notice], None] = lambda *_: None
+        self.on_notice: Callable[[str, DirectoryNotice], None] = lambda *_: None
         """Called with each notice from another device, after its rows have been applied."""
         self._host = host
-        ended = sorted((row for _, row in host.take_stored("end", Row)), key=lambda row: row.epoch)
-        self._own: dict[int, Row] = {row.line: row for row in ended}
+        ended = sorted(
+            (row for _, row in host.take_stored("end", DirectoryRow)), key=lambda row: row.epoch
+        )
+        self._own: dict[int, DirectoryRow] = {row.line: row for row in ended}
         self._tombstones = dict.fromkeys(self._own)
-        self._rows: dict[int, dict[tuple[str, int], Row]] = {}
+        self._rows: dict[int, dict[tuple[str, int], DirectoryRow]] = {}
         """All rows: by session key, then by device and lineage."""
         self._listed: dict[str, set[tuple[int, int]]] = {}
         """By device, least recently updated first: the keys and lineages that it lists."""
         self._heard_from: set[str] = set()
         """The devices that have sent a notice since the start. Bounded by the number of names in the mesh."""
         self._count = 0
-        self._changed: dict[int, Row] = {}
+        self._changed: dict[int, DirectoryRow] = {}
         self._is_whole_due = self._asks = self._is_scheduled = False
         self._whole_s = -RETRY_S
         self._has_seen_sessions: bool = dict(host.take_stored("known", bool)).get("", False)
         self._loaded_s: float = time.monotonic() + START_S * self._has_seen_sessions
 
     @property
-    def is_known(self) -> bool:
+    def is_loaded(self) -> bool:
         """Whether the other devices' lists have had time to arrive since the start."""
         return time.monotonic() >= self._loaded_s
 
-    def rows(self, key: int, line: int | None = None) -> list[tuple[str, Row]]:
+    def rows(self, key: int, line: int | None = None) -> list[tuple[str, DirectoryRow]]:
         """Return (device, row) pairs for a session key, or for one of its lineages, highest epoch first."""
         matches = [(device, row) for (device, _), row in self._rows.get(key, {}).items()]
         if line is not None:
             matches = [each for each in matches if each[1].line == line]
         return sorted(matches, key=lambda each: (each[1].epoch, each[1].holder or each[0]))[::-1]
 
-    def lines(self, key: int) -> list[list[tuple[str, Row]]]:
+    def lineages(self, key: int) -> list[list[tuple[str, DirectoryRow]]]:
         """Return the rows of each lineage that has not ended, the lineage with the highest epoch first."""
-        lines: defaultdict[int, list[tuple[str, Row]]] = defaultdict(list)
+        lineages: defaultdict[int, list[tuple[str, DirectoryRow]]] = defaultdict(list)
         for each in self.rows(key):
-            lines[each[1].line].append(each)
-        return [rows for rows in lines.values() if rows[0][1].has is not Has.END]
+            lineages[each[1].line].append(each)
+        return [rows for rows in lineages.values() if rows[0][1].has is not RowKind.END]
 
-    def lists(self, device: str, key: int, line: int) -> bool:
+    def is_listed(self, device: str, key: int, line: int) -> bool:
         """Return whether a device lists a session or its replica."""
         row = self._rows.get(key, {}).get((device, line))
-        return row is not None and row.has is not Has.END
+        return row is not None and row.has is not RowKind.END
 
-    def others(self, name: Name) -> frozenset[str]:
+    def others(self, name: SessionIdentity) -> frozenset[str]:
         """Return the other devices that may have a session or its replica.
 
         These are the devices that list it, and those that once did and have sent no notice since the start.
@@ -96,7 +98,7 @@ class Directory:
 
     # This device's list.
 
-    def put(self, row: Row) -> None:
+    def put(self, row: DirectoryRow) -> None:
         """Add, change or remove a row of this device's list, and announce the change."""
         if self._own.get(row.line) == row:
             return
@@ -105,14 +107,14 @@ class Directory:
             self._host.store("end", str(row.line), None)
         self._own[row.line] = self._changed[row.line] = row
         self._apply_row(self._host.device, row)
-        if row.has is Has.NOTHING:
+        if row.has is RowKind.NOTHING:
             del self._own[row.line]
-        elif row.has is Has.END:
+        elif row.has is RowKind.END:
             self._tombstones[row.line] = None
             self._host.store("end", str(row.line), row)
             if len(self._tombstones) > ENDED_MAX:
                 oldest = self._own[next(iter(self._tombstones))]
-                self.put(Row(oldest.key, oldest.line, 0, Has.NOTHING))
+                self.put(DirectoryRow(oldest.key, oldest.line, 0, RowKind.NOTHING))
         self._schedule(0.0)
 
     def start(self) -> None:
@@ -120,11 +122,11 @@ class Directory:
         for row in self._own.values():
             self._apply_row(self._host.device, row)
 
-    def name_keeper(self, keeper: str) -> None:
+    def set_replica_holder(self, replica_holder: str) -> None:
         """Announce which neighbour keeps this device's replicas. Other neighbours then drop theirs."""
-        if keeper != self.keeper:
-            self.keeper, self._is_whole_due = keeper, True
-            self._host.store("keeper", "", keeper)
+        if replica_holder != self.replica_holder:
+            self.replica_holder, self._is_whole_due = replica_holder, True
+            self._host.store("keeper", "", replica_holder)
             self._schedule(0.0)
 
     def on_link_up(self) -> None:
@@ -153,7 +155,7 @@ class Directory:
         for at in range(0, max(len(rows), whole), NOTICE_ROWS_MAX):
             is_first = whole and not at
             batch = rows[at : at + NOTICE_ROWS_MAX]
-            notice = Notice(batch, self.keeper, is_first, is_first and self._asks)
+            notice = DirectoryNotice(batch, self.replica_holder, is_first, is_first and self._asks)
             if not self._host.send(msgspec.json.encode(notice)):
                 self._is_whole_due = True
                 self._schedule(RETRY_S)
@@ -192,11 +194,11 @@ class Directory:
             self._is_whole_due = True
             self._schedule(0.0)
 
-    def _apply_row(self, device: str, row: Row) -> None:
+    def _apply_row(self, device: str, row: DirectoryRow) -> None:
         listed = self._listed[device] = self._listed.pop(device, set())
         rows = self._rows.setdefault(row.key, {})
         self._count -= len(listed)
-        if row.has is Has.NOTHING:
+        if row.has is RowKind.NOTHING:
             rows.pop((device, row.line), None)
             listed.discard((row.key, row.line))
         else:
@@ -210,4 +212,4 @@ class Directory:
 
     def _forget(self, device: str) -> None:
         for key, line in list(self._listed.get(device, ())):
-            self._apply_row(device, Row(key, line, 0, Has.NOTHING))
+            self._apply_row(device, DirectoryRow(key, line, 0, RowKind.NOTHING))

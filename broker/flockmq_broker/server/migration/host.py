@@ -10,13 +10,13 @@ import msgspec
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.mesh.events import MeshFull
+from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES
 from flockmq_broker.server.migration.checkpoints import covers
-from flockmq_broker.server.migration.limits import LOOK_S
-from flockmq_broker.server.migration.reconciled_values import Compared
+from flockmq_broker.server.migration.limits import POLL_S
+from flockmq_broker.server.migration.reconciled_values import ReconciledValues
 from flockmq_broker.server.migration.wire import NUMBER_MAX
-from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 
 if TYPE_CHECKING:
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.server.clients.sessions.router import Router
-    from flockmq_broker.server.migration.checkpoints import Vector
+    from flockmq_broker.server.migration.checkpoints import VersionVector
 
-__all__ = ["Declined", "Host", "NotMoved", "wait_until"]
+__all__ = ["MigrationDeclinedError", "MigrationError", "MigrationHost", "wait_until"]
 
 logger = get_logger(__name__)
 
@@ -34,11 +34,11 @@ _PREFIX: Final = "moving "
 """Prefix of this package's stored values, which share a namespace with those of the delivery log."""
 
 
-class NotMoved(Exception):
+class MigrationError(Exception):
     """A session cannot be fetched now. The source still has the whole session."""
 
 
-class Declined(NotMoved):
+class MigrationDeclinedError(MigrationError):
     """The other device responded with an error, usually because the session changed during the transfer."""
 
 
@@ -48,11 +48,11 @@ async def wait_until(condition: Callable[[], object], seconds: float) -> bool:
     while not condition():
         if time.monotonic() >= until_s:
             return False
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
     return True
 
 
-class Host:
+class MigrationHost:
     """The services of one device, shared by all components of session migration.
 
     Args:
@@ -75,18 +75,18 @@ class Host:
     ) -> None:
         self.device, self.router, self.log, self.mesh = router.device, router, router.log, mesh
         self.settle, self.saved, self.gaps = settle, saved, gaps
-        self.compared = Compared(mesh)
+        self.compared = ReconciledValues(mesh)
         self.linked: set[str] = set()
         """The neighbours whose links are up."""
         self._values = {name: value for name, value in values.items() if name.startswith(_PREFIX)}
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_closed = False
 
-    def vector(self) -> Vector:
+    def vector(self) -> VersionVector:
         """Return this device's current version vector. Call `settle` first."""
         return self.mesh.positions()
 
-    def passed(self) -> Vector:
+    def passed_vector(self) -> VersionVector:
         """Return the version vector up to which this device will never deliver a message again.
 
         Unlike `vector`, it also covers own messages that were sent but not stored before the process was killed.
@@ -97,7 +97,7 @@ class Host:
             vector[stream] = max(vector.get(stream, boot_position), boot_position)
         return vector
 
-    async def reach(self, vector: Vector, seconds: float) -> bool:
+    async def catch_up_to(self, vector: VersionVector, seconds: float) -> bool:
         """Wait until the sessions have all messages up to a vector, and return whether they did in time.
 
         The device is settled on return.
@@ -105,9 +105,11 @@ class Host:
         Raises:
             MigrationError: The device does not settle, because large messages are being delivered continuously.
         """
-        has_all = await wait_until(lambda: covers(self.passed(), vector), seconds)
+        has_all = await wait_until(lambda: covers(self.passed_vector(), vector), seconds)
         if not await wait_until(self.settle, seconds):
-            raise NotMoved("session transfer timed out: large messages are still being delivered")
+            raise MigrationError(
+                "session transfer timed out: large messages are still being delivered"
+            )
         return has_all
 
     def epoch_above(self, epoch: int) -> int:
@@ -115,14 +117,16 @@ class Host:
         return min(max(epoch + 1, self.router.ingress.clock()), NUMBER_MAX)
 
     def lose(
-        self, name: str, messages: int, cause: Cause, since_ms: int = 0, to_ms: int = 0
+        self, name: str, messages: int, cause: LossCause, since_ms: int = 0, to_ms: int = 0
     ) -> None:
         """Record that a client lost messages between two wall times, which default to now.
 
         If `messages` is 0, their number is unknown.
         """
         now_ms = self.log.entries.clock.now_ms()
-        self.log.lose(Kind.CLIENT, name, messages, (since_ms or now_ms, to_ms or now_ms), cause)
+        self.log.lose(
+            ReaderKind.CLIENT, name, messages, (since_ms or now_ms, to_ms or now_ms), cause
+        )
         self.router.ingress.request_flush()
 
     def send(self, payload: bytes, to: str = "", deadline_s: float = 0.0) -> bool:
@@ -130,7 +134,7 @@ class Host:
         now_ns, lifetime_ms = time.monotonic_ns(), int(deadline_s * 1000)
         try:
             self.mesh.publish(CLIENTS_TOPIC, payload, now_ns, qos=1, to=to, lifetime_ms=lifetime_ms)
-        except MeshFull:
+        except MeshFullError:
             return False
         self.router.ingress.request_flush()
         return True

@@ -33,9 +33,9 @@ delivered twice. The value is an estimate."""
 CATCH_UP_S: Final = 20.0
 """How long the source waits for messages that the destination has already passed. The mesh gives up on a gap after 15
 s."""
-LOAN_S: Final = 30.0
+TRANSFER_IDLE_S: Final = 30.0
 """How long the source waits for the next request of a transfer: longer than any timeout of the destination."""
-LOOK_S: Final = 0.01
+POLL_S: Final = 0.01
 """Polling interval while waiting for a condition."""
 PAGE_MESSAGES: Final = 2_000
 PAGE_BYTES: Final = 256 * KIB
@@ -47,9 +47,9 @@ SEEN_MAX: Final = 200_000
 FETCHES_MAX: Final = 8
 """Concurrent replica fetches of one device, so that a migrating client does not wait behind a thousand of them. The
 value is an estimate."""
-COMPARED_S: Final = 60.0
+RECONCILED_S: Final = 60.0
 """How long a reconciled retained value may take to reach the other devices. The value is an estimate."""
-COMPARED_MAX: Final = 1_000
+RECONCILED_MAX: Final = 1_000
 """Reconciled values that a device, or one replica, remembers. Each fetch matches all of them against its filters, which
 takes an estimated 3 ms."""
 REQUESTS_MAX: Final = 1_024
@@ -58,16 +58,16 @@ REQUESTS_MAX: Final = 1_024
 # Replicas
 TICK_S: Final = 0.25
 """Interval of checkpoints and progress reports. After a kill, the messages of up to three ticks are repeated."""
-MARKS_PARTS: Final = 32
+CHECKPOINT_PARTS: Final = 32
 """Checkpoints are at least 1/32 of the backlog apart, so a million messages need 400. The messages between two
 checkpoints may be delivered twice."""
 RECENT_S: Final = 2.0
 RECENT_MESSAGES_MAX: Final = 10_000
 RECENT_BYTES_MAX: Final = 4 * MIB
 """Limits of a replica's memory buffer, beyond which it uses the disk. A client that keeps up needs under a second."""
-COPIES_MAX: Final = 2_048
+SESSION_REPLICAS_MAX: Final = 2_048
 """Replicas on one device: all sessions of two other devices. Further sessions migrate only while their owner runs."""
-KEEPER_AWAY_S: Final = 10.0
+REPLICA_HOLDER_AWAY_S: Final = 10.0
 """How long the replica holder may be unreachable before another neighbour takes over: the duration of a restart. The
 value is an estimate."""
 RETRY_S: Final = 1.0

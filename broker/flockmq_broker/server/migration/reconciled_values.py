@@ -10,19 +10,19 @@ import time
 from collections import OrderedDict
 from typing import TYPE_CHECKING
 
-from flockmq_broker.server.migration.limits import COMPARED_MAX, COMPARED_S
-from flockmq_broker.storage.delivery_log.entry import Entry
+from flockmq_broker.server.migration.limits import RECONCILED_MAX, RECONCILED_S
+from flockmq_broker.storage.delivery_log.entry import LogEntry
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from flockmq_broker.mesh.state_machine import Mesh
-    from flockmq_broker.server.migration.wire import Unsure, Versions
+    from flockmq_broker.server.migration.wire import RetainedVersions, UnconfirmedValues
 
-__all__ = ["Compared"]
+__all__ = ["ReconciledValues"]
 
 
-class Compared:
+class ReconciledValues:
     """The most recent retained values that this device received by reconciliation."""
 
     def __init__(self, mesh: Mesh) -> None:
@@ -36,16 +36,16 @@ class Compared:
         if value is not None and value.clock == clock and value.qos:
             self._latest[topic] = clock, time.monotonic()
             self._latest.move_to_end(topic)
-            if len(self._latest) > COMPARED_MAX:
+            if len(self._latest) > RECONCILED_MAX:
                 self._latest.popitem(last=False)
 
-    def has(self, entry: Entry) -> bool:
+    def has(self, entry: LogEntry) -> bool:
         """Return whether a message is one of the reconciled values."""
         return entry.topic in self._latest and self._latest[entry.topic][0] == entry.clock
 
-    def recent(self, matches: Callable[[str], bool]) -> Versions:
+    def recent(self, matches: Callable[[str], bool]) -> RetainedVersions:
         """Return the versions of recent values on matching topics, which other devices may not have yet."""
-        since_s, retained = time.monotonic() - COMPARED_S, self._mesh.retained
+        since_s, retained = time.monotonic() - RECONCILED_S, self._mesh.retained
         return {
             topic: (*value.version, bool(value.payload))
             for topic, (clock, at_s) in self._latest.items()
@@ -55,7 +55,7 @@ class Compared:
             and value.clock == clock
         }
 
-    def lacking(self, versions: Versions) -> Unsure:
+    def lacking(self, versions: RetainedVersions) -> UnconfirmedValues:
         """Return the subset of another device's reconciled values that has not reached this device."""
         retained = self._mesh.retained
         return {
@@ -66,7 +66,7 @@ class Compared:
             or topic in retained.missing
         }
 
-    def entries(self, unsure: Unsure) -> Iterator[Entry]:
+    def entries(self, unsure: UnconfirmedValues) -> Iterator[LogEntry]:
         """Yield log entries for the unconfirmed values that are still current.
 
         Values that this device lacks are skipped: they will arrive later like any other message.
@@ -75,7 +75,9 @@ class Compared:
         for topic, expected in unsure.items():
             value = None if topic in retained.missing else retained.get(topic)
             if value is not None and value.qos and (value.clock, bool(value.payload)) == expected:
-                entry = Entry(0, 0, b"", topic, value.payload, value.qos, value.origin, value.clock)
+                entry = LogEntry(
+                    0, 0, b"", topic, value.payload, value.qos, value.origin, value.clock
+                )
                 entry.retained = True
                 entry.properties = retained.current_properties(topic, time.monotonic_ns())
                 yield entry

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.mqtt.client_packets import QOS_MASK
 from flockmq_broker.mqtt.topic_filters import first_level, is_valid_filter
-from flockmq_broker.server.clients.sessions.migration_interface import Tap
+from flockmq_broker.server.clients.sessions.migration_interface import MessageTap
 from flockmq_broker.server.clients.sessions.trie import LINKS
 from flockmq_broker.server.clients.shared_subscriptions.registry import PREFIX, matched_filter
-from flockmq_broker.server.migration.host import NotMoved
+from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.wire import NUMBER_MAX
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 from flockmq_broker.topics.contract import Route, classify
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.clients.sessions.router import Router
     from flockmq_broker.server.migration.wire import Filters
-    from flockmq_broker.storage.delivery_log.entry import Entry
-    from flockmq_broker.storage.delivery_log.reader import Reader
+    from flockmq_broker.storage.delivery_log.entry import LogEntry
+    from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["Listening", "check_filters", "hash_of", "may_leave", "version_of"]
+__all__ = ["FilterTap", "check_filters", "filters_hash", "is_transferable", "message_hash"]
 
 
-def may_leave(topic: str) -> bool:
+def is_transferable(topic: str) -> bool:
     """Return whether a topic's messages may be transferred with a session.
 
     Only topics that reach every device qualify. Others, such as calls, never leave their device.
@@ -36,12 +36,12 @@ def may_leave(topic: str) -> bool:
     return classify(topic).route in {Route.TREE, Route.FLOOD} and topic != CLIENTS_TOPIC
 
 
-def hash_of(entry: Entry) -> bytes:
+def message_hash(entry: LogEntry) -> bytes:
     """Return an 8-byte hash that identifies a message on all devices."""
     return text_hash(f"{entry.origin}\0{entry.clock}\0{entry.topic}").to_bytes(8, "big")
 
 
-def version_of(filters: Filters) -> int:
+def filters_hash(filters: Filters) -> int:
     """Return an order-independent hash of a session's filters."""
     hashes = (text_hash(f"{each}\0{options}") for each, options in filters.items())
     return reduce(xor, hashes, 0) & NUMBER_MAX
@@ -56,7 +56,7 @@ def check_filters(router: Router, filters: Filters, share: float) -> None:
     for topic_filter, options in filters.items():
         matched = matched_filter(topic_filter)
         if not is_valid_filter(matched) or first_level(matched) == LINKS or options & QOS_MASK > 2:
-            raise NotMoved(f"the session's filter {topic_filter[:80]!r} is invalid")
+            raise MigrationError(f"the session's filter {topic_filter[:80]!r} is invalid")
     limits, trie = router.limits, router.trie
     levels = sum(each.count("/") + 1 for each in filters)
     shapes = {tuple(level == "+" for level in each.split("/")) for each in filters if "+" in each}
@@ -66,10 +66,10 @@ def check_filters(router: Router, filters: Filters, share: float) -> None:
         or trie.levels + levels > limits.subscription_levels_max * share
         or (shapes and trie.shapes + len(shapes) > limits.subscription_shapes_max * share)
     ):
-        raise NotMoved("the session's filters exceed the subscription limits")
+        raise MigrationError("the session's filters exceed the subscription limits")
 
 
-class Listening(Tap):
+class FilterTap(MessageTap):
     """Receives the QoS 1 and 2 messages that a session with these filters would receive on any device.
 
     Args:
@@ -79,7 +79,7 @@ class Listening(Tap):
     """
 
     def __init__(
-        self, router: Router, filters: Filters, take: Callable[[Entry], Reader | None]
+        self, router: Router, filters: Filters, take: Callable[[LogEntry], LogReader | None]
     ) -> None:
         self._router = router
         self._take = take
@@ -92,9 +92,9 @@ class Listening(Tap):
             router.trie.add(each, self, 1)
         router.reader_filters += len(self._filters)
 
-    def take(self, entry: Entry) -> Reader | None:
+    def take(self, entry: LogEntry) -> LogReader | None:
         """Pass a transferable message to the callback, and return the callback's log reader."""
-        return self._take(entry) if may_leave(entry.topic) else None
+        return self._take(entry) if is_transferable(entry.topic) else None
 
     def matches(self, topic: str) -> bool:
         """Return whether the tap receives the messages on a topic."""

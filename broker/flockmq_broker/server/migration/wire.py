@@ -12,8 +12,8 @@ import msgspec
 from msgspec import Meta, Struct
 
 from flockmq_broker.mqtt.client_packets import NEVER_S
-from flockmq_broker.server.migration.checkpoints import Vector  # noqa: TC001 - msgspec reads it
-from flockmq_broker.storage.delivery_log.entry import Entry  # noqa: TC001 - msgspec reads it
+from flockmq_broker.server.migration.checkpoints import VersionVector  # noqa: TC001 - msgspec reads it
+from flockmq_broker.storage.delivery_log.entry import LogEntry  # noqa: TC001 - msgspec reads it
 
 Number: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 62)]
 Seconds: TypeAlias = Annotated[int, Meta(ge=0, le=NEVER_S)]
@@ -21,15 +21,15 @@ PacketId: TypeAlias = Annotated[int, Meta(ge=1, le=65_535)]
 Device: TypeAlias = Annotated[str, Meta(max_length=32)]
 Filters: TypeAlias = dict[str, Annotated[int, Meta(ge=0, lt=1 << 36)]]
 """A session's topic filters with their subscription options, as sessions store them."""
-Versions: TypeAlias = dict[str, tuple[int, int, str, bool]]
+RetainedVersions: TypeAlias = dict[str, tuple[int, int, str, bool]]
 """Versions of retained values by topic: rank, clock, origin, and whether the value has a payload (is no deletion)."""
-Unsure: TypeAlias = dict[str, tuple[int, bool]]
+UnconfirmedValues: TypeAlias = dict[str, tuple[int, bool]]
 """Retained values that a client may lack, by topic: the clock, and whether the value has a payload."""
 
 NUMBER_MAX: Final = (1 << 62) - 1
 
 
-class Has(IntEnum):
+class RowKind(IntEnum):
     """The kind of a directory row: a removed row, a session, its replica, or the tombstone of an ended session."""
 
     NOTHING = 0
@@ -38,7 +38,7 @@ class Has(IntEnum):
     END = 3
 
 
-class Row(Struct, array_like=True, frozen=True):
+class DirectoryRow(Struct, array_like=True, frozen=True):
     """One session in a device's directory list."""
 
     key: Number
@@ -48,15 +48,15 @@ class Row(Struct, array_like=True, frozen=True):
     different lineages."""
     epoch: Number
     """Increases with each migration. Within a lineage, the highest epoch wins."""
-    has: Has
+    has: RowKind
     holder: Device = ""
     """In the row of a replica: the session's owner."""
 
 
-class Notice(Struct):
+class DirectoryNotice(Struct):
     """A device's full directory list or its changes, broadcast as JSON."""
 
-    sessions: list[Row]
+    sessions: list[DirectoryRow]
     keeper: Device = ""
     """The sender's replica holder."""
     whole: bool = False
@@ -65,7 +65,7 @@ class Notice(Struct):
     """Whether the other devices are requested to send their full lists."""
 
 
-class Standing(Struct, array_like=True):
+class SessionStatus(Struct, array_like=True):
     """The connection and expiry status of a session."""
 
     visit: Number
@@ -77,7 +77,7 @@ class Standing(Struct, array_like=True):
     """The oldest packet id in use, or else the next free one."""
 
 
-class Progress(Struct, array_like=True):
+class SessionProgress(Struct, array_like=True):
     """The progress of one session in a report."""
 
     name: str
@@ -85,13 +85,13 @@ class Progress(Struct, array_like=True):
     line: Number
     version: Number
     """The hash of the session's filters."""
-    standing: Standing
+    standing: SessionStatus
     wants_exact: bool
     vector: Number
     """Index into the report's `vectors`. The client has acknowledged everything up to that vector."""
 
 
-class Verdict(IntEnum):
+class ReplicaStatus(IntEnum):
     """The state of one session's replica, with which the replica holder responds to a report."""
 
     DONE = 0
@@ -102,15 +102,15 @@ class Verdict(IntEnum):
     NO_ROOM = 3
 
 
-class Report(Struct, array_like=True, tag=1):
+class ProgressReport(Struct, array_like=True, tag=1):
     """A report from an owner to its replica holder. The response is a `ReplicaStatus` for each session."""
 
-    sessions: list[Progress]
-    vectors: list[Vector]
+    sessions: list[SessionProgress]
+    vectors: list[VersionVector]
     """Delta-encoded vectors: each has only the streams that advanced since the last report on its sessions."""
 
 
-class Ask(Struct, array_like=True, tag=2):
+class ProbeRequest(Struct, array_like=True, tag=2):
     """Asks whether a session or its replica can be fetched from a device. The response is a bool.
 
     With lineage 0, it asks whether the device would act as replica holder.
@@ -119,7 +119,7 @@ class Ask(Struct, array_like=True, tag=2):
     line: Number
 
 
-class Open(Struct, array_like=True, tag=3):
+class OpenRequest(Struct, array_like=True, tag=3):
     """Starts a transfer.
 
     The response is `OpenResponse`, or nil if the session is absent or in use by another client.
@@ -132,31 +132,31 @@ class Open(Struct, array_like=True, tag=3):
     """The address of the migrating client; None if a replica is being fetched."""
 
 
-class Opened(Struct, array_like=True):
+class OpenResponse(Struct, array_like=True):
     """Confirms the transfer with the id `loan`. From `vector` on, the source records the session's messages."""
 
     loan: Number
     filters: Filters
-    vector: Vector
+    vector: VersionVector
 
 
-class Cut(Struct, array_like=True, tag=4):
+class CutRequest(Struct, array_like=True, tag=4):
     """Requests the backlog snapshot. From `vector` on, the destination stages live messages itself.
 
     The response is `CutResponse`.
     """
 
     loan: Number
-    vector: Vector
-    compared: Versions = {}
+    vector: VersionVector
+    compared: RetainedVersions = {}
     """The retained values matching the session's filters that the destination recently received by reconciliation."""
 
 
-class State(Struct, array_like=True):
+class SessionState(Struct, array_like=True):
     """The state of a session, apart from its filters and messages."""
 
     epoch: Number
-    standing: Standing
+    standing: SessionStatus
     is_exact: bool
     """Whether the packet ids and in-flight messages match what the client knows."""
     released: list[PacketId]
@@ -167,7 +167,7 @@ class State(Struct, array_like=True):
     """False if an unknown number of messages may be missing."""
     lost: Number = 0
     """The number of messages that were lost between the owner and this device."""
-    unsure: Unsure = {}
+    unsure: UnconfirmedValues = {}
     """Retained values that arrived by reconciliation, and that the client may not have received."""
     ahead_ms: Number = 0
     """See `SessionIdentity.ahead_ms`. Only set for a migrating client."""
@@ -175,37 +175,37 @@ class State(Struct, array_like=True):
     """Start and end of the wall-time range in which a replica has lost messages; zeros if unknown."""
 
 
-class Frozen(Struct, array_like=True):
+class CutResponse(Struct, array_like=True):
     """Confirms the cut: the source has reached the requested vector and taken a snapshot of the backlog."""
 
-    state: State
-    vector: Vector
+    state: SessionState
+    vector: VersionVector
     seen: bytes
     """The hashes of the messages that the session has received since `OpenResponse`, 8 bytes each."""
     values: dict[str, tuple[int, str]]
     """By topic: the clock and origin of the last retained message in `seen`."""
 
 
-class Read(Struct, array_like=True, tag=5):
+class ReadRequest(Struct, array_like=True, tag=5):
     """Requests the next `BacklogPage` of a transfer."""
 
     loan: Number
 
 
-class Page(Struct, array_like=True):
+class BacklogPage(Struct, array_like=True):
     """One page of a session's backlog, in order.
 
     An entry without an origin comes from the session's own queue or window. Its `clock` holds its packet id, or 0.
     """
 
-    entries: list[Entry]
+    entries: list[LogEntry]
     is_last: bool
     lost: Number = 0
     withheld: Number = 0
     """The number of messages that were left out because they must not leave their device."""
 
 
-class Offer(Struct, array_like=True, tag=6):
+class FilterOffer(Struct, array_like=True, tag=6):
     """Offers the filters of a superseded session to the winner of its lineage. The response is nil."""
 
     name: str
@@ -216,7 +216,9 @@ class Offer(Struct, array_like=True, tag=6):
     """Wall time since which the filters of the two sessions may differ."""
 
 
-Request: TypeAlias = Report | Ask | Open | Cut | Read | Offer
+MigrationRequest: TypeAlias = (
+    ProgressReport | ProbeRequest | OpenRequest | CutRequest | ReadRequest | FilterOffer
+)
 
 
 class Envelope(Struct, array_like=True):

@@ -24,7 +24,7 @@ from flockmq_broker.mqtt.reason_codes import QUOTA_EXCEEDED, UNSPECIFIED_ERROR
 from flockmq_broker.server.limits import LINK_SLICE_S, READ_BYTES, Limits
 from flockmq_broker.server.statistics import Counters
 from flockmq_broker.server.transport.addresses import network_of
-from flockmq_broker.server.transport.connection_slots import Place, Places
+from flockmq_broker.server.transport.connection_slots import ConnectionSlots, SlotKind
 from flockmq_broker.server.transport.deadlines import READ_GRACE_S, Deadline
 from flockmq_broker.server.transport.lost_transport import LostTransport
 from flockmq_broker.server.transport.sockets import (
@@ -54,7 +54,7 @@ class ConnectionTable:
         self.open: set[ByteStream] = set()
         self.slices = slices  # time slices of clients
         self.link_slices = TimeSlices(LINK_SLICE_S)
-        self.places = Places(limits)
+        self.slots = ConnectionSlots(limits)
         self._open_max = (
             limits.connections_max
             + limits.neighbours_max
@@ -132,9 +132,9 @@ class ConnectionTable:
         """Remove a connection that has closed."""
         self.open.discard(stream)
         self._lingering.pop(stream, None)
-        if stream.place is not None:
-            self.places.release(stream.place)
-            stream.place = None
+        if stream.slot is not None:
+            self.slots.release(stream.slot)
+            stream.slot = None
         self.on_connect_received(stream)
         self._one_removed.set()
 
@@ -165,7 +165,7 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         self.name = "a client without a name"
         self.counted = False  # whether it was counted towards its address's rate before
         self.is_tls = False
-        self.place: Place | None = None  # once the client was admitted
+        self.slot: SlotKind | None = None  # once the client was admitted
         self.on_admitted: Callable[[], object] = lambda: None  # set by the transport
         self._connections = connections
         self._limits = connections.limits
@@ -180,7 +180,9 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         self._transport: asyncio.Transport | None = None
         self._descriptor = -1
         self._is_closed = False
-        self._acks_are_delayed = True  # whether the kernel delays TCP ACKs: see `flockmq_broker/base/runtime/quickack.py`
+        self._acks_are_delayed = (
+            True  # whether the kernel delays TCP ACKs: see `runtime/quickack.py`
+        )
         self._has_written = False  # whether anything was written since the last read
         self._is_paused = False  # whether nothing is read, since packets wait for this device
         self._last_received_s = 0.0  # on the loop's clock

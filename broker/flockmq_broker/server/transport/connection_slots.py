@@ -16,7 +16,7 @@ COMMANDS_PREFIX: Final = "flockmq-"
 """Prefix of the client ids of flockmq's own commands."""
 
 
-class Place(Enum):
+class SlotKind(Enum):
     """The kind of a connection slot, by the clients that may use it."""
 
     CLIENT = "client"
@@ -25,31 +25,31 @@ class Place(Enum):
     """For operators, by certificate or password, and for flockmq's commands on the device itself."""
 
 
-class Places:
+class ConnectionSlots:
     """Counts the connection slots in use at one broker."""
 
     def __init__(self, limits: Limits) -> None:
         self._quota = {
-            Place.CLIENT: limits.connections_max,
-            Place.NEIGHBOUR: limits.neighbours_max,
-            Place.OPERATOR: limits.operators_max,
+            SlotKind.CLIENT: limits.connections_max,
+            SlotKind.NEIGHBOUR: limits.neighbours_max,
+            SlotKind.OPERATOR: limits.operators_max,
         }
-        self._in_use: Counter[Place] = Counter()
+        self._in_use: Counter[SlotKind] = Counter()
 
-    def take(self, kind: Place, *, replaces: bool = False) -> Place | None:
+    def take(self, kind: SlotKind, *, replaces: bool = False) -> SlotKind | None:
         """Take an ordinary slot, or else a reserved slot of this kind. Return None if neither is free.
 
         A connection that `replaces` another always gets a slot, since the old connection is about to release its own.
         """
-        for place in (Place.CLIENT, kind):
-            if self._in_use[place] < self._quota[place]:
-                self._in_use[place] += 1
-                return place
+        for slot in (SlotKind.CLIENT, kind):
+            if self._in_use[slot] < self._quota[slot]:
+                self._in_use[slot] += 1
+                return slot
         if not replaces:
             return None
         self._in_use[kind] += 1
         return kind
 
-    def release(self, place: Place) -> None:
+    def release(self, slot: SlotKind) -> None:
         """Release a slot."""
-        self._in_use[place] -= 1
+        self._in_use[slot] -= 1

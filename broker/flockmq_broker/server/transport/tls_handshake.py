@@ -119,7 +119,7 @@ class _TlsWrapper(asyncio.BufferedProtocol):
                 protocol.data_received(data)
 
 
-async def shake_hands(
+async def server_handshake(
     connection: socket.socket,
     context: ssl.SSLContext,
     timeout_s: float,
@@ -141,7 +141,7 @@ async def shake_hands(
     await _secure(transport, early.take(), context, timeout_s, make_protocol, server_side=True)
 
 
-async def shake_hands_as_client(
+async def client_handshake(
     transport: asyncio.Transport, context: ssl.SSLContext, protocol: asyncio.Protocol
 ) -> None:
     """Secure a connection that was just dialled, and give it to a protocol. No host name is checked.

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from zeroconf.asyncio import AsyncZeroconf
 
-__all__ = ["ClientNames", "ForClients"]
+__all__ = ["ClientEndpoints", "ClientNames"]
 
 logger = get_logger(__name__)
 
@@ -51,7 +51,7 @@ IN: Final = 1
 """DNS constants: the flags of a query, the record type of an IPv4 address, and its class."""
 
 
-class ForClients(NamedTuple):
+class ClientEndpoints(NamedTuple):
     """Where clients can connect to this device."""
 
     host: str
@@ -72,7 +72,7 @@ class ClientNames:
     """
 
     def __init__(
-        self, device: str, clients: ForClients, site_addresses: Callable[[], set[str]]
+        self, device: str, clients: ClientEndpoints, site_addresses: Callable[[], set[str]]
     ) -> None:
         self._device = device
         self.clients = clients

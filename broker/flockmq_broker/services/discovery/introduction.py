@@ -23,17 +23,17 @@ from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.mesh.wire.frame import PROTOCOL
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.client_packets import REFUSED_NOT_AUTHORIZED
-from flockmq_broker.security.identity.tls import MIXED_UP, NOT_ADMITTED, explain
+from flockmq_broker.security.identity.tls import NOT_ADMITTED_HINT, PORTS_MIXED_UP_HINT, explain
 from flockmq_broker.topics.topic_names import Id  # noqa: TC001 - msgspec reads the types of what came
 
 if TYPE_CHECKING:
-    from flockmq_broker.base.runtime.host_lookup import Lookup
+    from flockmq_broker.base.runtime.host_lookup import HostLookup
     from flockmq_broker.security.trust import Trust
 
 __all__ = [
     "DEVICE_TOPIC",
     "Introduction",
-    "Unanswered",
+    "IntroductionError",
     "identify_device",
     "identify_device_of_any_site",
     "introduction",
@@ -47,7 +47,7 @@ ANSWER_BYTES_MAX: Final = 4096
 """CONNACK, SUBACK, PINGRESP and an introduction take less than 200 bytes."""
 KEEP_ALIVE_S: Final = 10
 _NOT_AUTHORIZED: Final = bytes([REFUSED_NOT_AUTHORIZED])
-_HANGS_UP: Final = f"it hangs up; {MIXED_UP}"
+_HANGS_UP: Final = f"it hangs up; {PORTS_MIXED_UP_HINT}"
 
 
 class Introduction(msgspec.Struct, frozen=True):
@@ -65,7 +65,7 @@ class DeviceAnswer(NamedTuple):
     rtt_ms: float
 
 
-class Unanswered(Exception):
+class IntroductionError(Exception):
     """No device that this device could link to answers at the address. The message describes what was found."""
 
 
@@ -74,7 +74,9 @@ def introduction(device: str, site: str) -> dict[str, Any]:
     return {"device": device, "site": site, "protocol": PROTOCOL}
 
 
-async def identify_device(lookup: Lookup, site: str, trust: Trust | None = None) -> DeviceAnswer:
+async def identify_device(
+    lookup: HostLookup, site: str, trust: Trust | None = None
+) -> DeviceAnswer:
     """Ask which device of this site listens at an address.
 
     Args:
@@ -89,11 +91,11 @@ async def identify_device(lookup: Lookup, site: str, trust: Trust | None = None)
     answer = await identify_device_of_any_site(lookup, trust)
     if answer.introduction.site != site:
         peer = answer.introduction
-        raise Unanswered(f"{peer.device} belongs to site {peer.site}")
+        raise IntroductionError(f"{peer.device} belongs to site {peer.site}")
     return answer
 
 
-async def identify_device_of_any_site(lookup: Lookup, trust: Trust | None) -> DeviceAnswer:
+async def identify_device_of_any_site(lookup: HostLookup, trust: Trust | None) -> DeviceAnswer:
     """Ask which device of any site listens at an address. See `identify_device`.
 
     Raises:
@@ -103,20 +105,22 @@ async def identify_device_of_any_site(lookup: Lookup, trust: Trust | None) -> De
         async with asyncio.timeout(ASK_TIMEOUT_S):
             answer = await _ask(lookup, trust)
     except ssl.SSLError as error:
-        raise Unanswered(explain(error)) from None
+        raise IntroductionError(explain(error)) from None
     except NotAdmitted as error:
-        raise Unanswered(str(error)) from None
+        raise IntroductionError(str(error)) from None
     except TimeoutError:
-        raise Unanswered("no flockmq device answers") from None
+        raise IntroductionError("no flockmq device answers") from None
     except (OSError, ValueError, OverflowError, RecursionError, MalformedPacket) as error:
-        raise Unanswered(error_text(error, _HANGS_UP)) from None
+        raise IntroductionError(error_text(error, _HANGS_UP)) from None
     peer = answer.introduction
     if peer.protocol != PROTOCOL:
-        raise Unanswered(f"{peer.device} uses protocol {peer.protocol}, this device {PROTOCOL}")
+        raise IntroductionError(
+            f"{peer.device} uses protocol {peer.protocol}, this device {PROTOCOL}"
+        )
     return answer
 
 
-async def _ask(lookup: Lookup, trust: Trust | None) -> DeviceAnswer:
+async def _ask(lookup: HostLookup, trust: Trust | None) -> DeviceAnswer:
     reader = asyncio.StreamReader()
     protocol = asyncio.StreamReaderProtocol(reader)
     transport = await lookup.connect(lambda: protocol, None if trust is None else trust.client)
@@ -139,8 +143,10 @@ async def _exchange(
     writer.write(packets.encode_connect("", KEEP_ALIVE_S))
     accepted = await reader.next(packets.CONNACK)
     if accepted[-1:] != b"\0":
-        hint = f"; {NOT_ADMITTED}" if trust and accepted[-1:] == _NOT_AUTHORIZED else ""
-        raise Unanswered(f"its broker refuses this device (CONNACK {accepted[-1:].hex()}){hint}")
+        hint = f"; {NOT_ADMITTED_HINT}" if trust and accepted[-1:] == _NOT_AUTHORIZED else ""
+        raise IntroductionError(
+            f"its broker refuses this device (CONNACK {accepted[-1:].hex()}){hint}"
+        )
     writer.write(packets.encode_subscribe(1, [(DEVICE_TOPIC, 0)]))
     _, payload, _ = packets.parse_publish(0, await reader.next(packets.PUBLISH))
     who = msgspec.json.decode(payload, type=Introduction)
@@ -174,7 +180,7 @@ class _PacketReader:
             data = await self._reader.read(ANSWER_BYTES_MAX)
             self._read_bytes += len(data)
             if not self._read_bytes:
-                raise Unanswered(_HANGS_UP)
+                raise IntroductionError(_HANGS_UP)
             if not data or self._read_bytes > ANSWER_BYTES_MAX:
-                raise Unanswered("what listens there is no flockmq device")
+                raise IntroductionError("what listens there is no flockmq device")
             self._packets += [(kind, body) for kind, _, body in self._parser.packets(data)]

@@ -35,7 +35,7 @@ from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.mesh.wire.frame import PROTOCOL
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.transport.sockets import is_any_ipv6
-from flockmq_broker.services.discovery.client_names import ClientNames, ForClients
+from flockmq_broker.services.discovery.client_names import ClientEndpoints, ClientNames
 from flockmq_broker.topics.topic_names import is_id
 
 if TYPE_CHECKING:
@@ -90,7 +90,7 @@ class Mdns:
         service: OwnService,
         found: Callable[[Neighbour], None],
         lost: Callable[[str], None],
-        clients: ForClients | None = None,
+        clients: ClientEndpoints | None = None,
     ) -> None:
         self._service = service
         self._found = found

@@ -18,19 +18,19 @@ import time
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from flockmq_broker.base.runtime.host_lookup import Lookup
+from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.links.topology import Candidate, Topology
 from flockmq_broker.services.discovery.address_book import AddressBook, AddressSource
-from flockmq_broker.services.discovery.introduction import Unanswered, identify_device
+from flockmq_broker.services.discovery.introduction import IntroductionError, identify_device
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Sequence
 
     from flockmq_broker.node.node import Node
     from flockmq_broker.security.trust import Trust
-    from flockmq_broker.server.links.topology import Kind
+    from flockmq_broker.server.links.topology import TopologyKind
     from flockmq_broker.services.discovery.address_book import KnownDevice
     from flockmq_broker.services.discovery.mdns import Mdns
     from flockmq_broker.topics.delivered import Delivered
@@ -65,7 +65,7 @@ class NeighbourhoodSettings(NamedTuple):
     """The configuration of discovery and topology."""
 
     site: str
-    kind: Kind
+    kind: TopologyKind
     near: int = 3
     far: int = 2
     configured: Sequence[Neighbour] = ()
@@ -208,12 +208,12 @@ class Neighbourhood:
 
     async def _keep_asking(self, seed: tuple[str, int]) -> None:
         host, port = seed
-        lookup, name = Lookup(host, port), ""
+        lookup, name = HostLookup(host, port), ""
         while True:
             pause_s = SEED_AGAIN_S
             try:
                 answer = await identify_device(lookup, self._settings.site, self._trust)
-            except Unanswered as error:
+            except IntroductionError as error:
                 self._seeds[seed] = str(error)
                 self._book.distrust(name, AddressSource.SEED)
             else:
@@ -246,8 +246,8 @@ class Neighbourhood:
         """Measure the round trip to a device; None if it does not answer there."""
         name, host, port = neighbour
         try:
-            answer = await identify_device(Lookup(host, port), self._settings.site, self._trust)
-        except Unanswered:
+            answer = await identify_device(HostLookup(host, port), self._settings.site, self._trust)
+        except IntroductionError:
             return None
         return answer.rtt_ms if answer.introduction.device == name else None
 
@@ -271,7 +271,7 @@ class Neighbourhood:
             entry.measured_s = time.monotonic()
 
     async def _start_mdns(self) -> None:
-        from flockmq_broker.services.discovery.client_names import ForClients  # noqa: PLC0415 - as the next
+        from flockmq_broker.services.discovery.client_names import ClientEndpoints  # noqa: PLC0415 - as the next
         from flockmq_broker.services.discovery.mdns import Mdns, OwnService  # noqa: PLC0415 - 5 MB that few devices need
 
         node, settings, clients = self._node, self._settings, None
@@ -280,7 +280,9 @@ class Neighbourhood:
         )
         if settings.clients_host:
             tls_port = None if self._trust is None else node.link_port
-            clients = ForClients(settings.clients_host, node.port, tls_port, settings.mqtt_name)
+            clients = ClientEndpoints(
+                settings.clients_host, node.port, tls_port, settings.mqtt_name
+            )
         self._mdns = Mdns(service, self._on_found, self._on_lost, clients)
         await self._mdns.run()
 

@@ -28,9 +28,16 @@ import msgspec
 
 from flockmq_broker.base.errors import CallFailed, CallTimeout, Refused, Unreachable
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.multipart import BodyInvalid, Joiner, divide, is_binary, is_first
+from flockmq_broker.base.multipart import (
+    JOINING_S_MAX,
+    BodyAssembler,
+    BodyInvalid,
+    divide,
+    is_binary,
+    is_first,
+)
 from flockmq_broker.base.values.json_text import write_json
-from flockmq_broker.base.values.payload import is_written, json_value, payload_bytes
+from flockmq_broker.base.values.payload import is_bytes_or_text, json_value, payload_bytes
 from flockmq_broker.base.values.seconds import timeout_ms
 from flockmq_broker.mesh.spread.unicast import check_unicast
 from flockmq_broker.services.rpc.direct import decode_message, encode_message
@@ -40,7 +47,6 @@ from flockmq_broker.services.rpc.limits import (
     GRACE_S,
     HANDLER_S_MAX,
     HANDLERS_MAX,
-    JOINING_S_MAX,
     ROOM_WAIT_S,
     WAITING_MAX,
 )
@@ -51,7 +57,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_broker.base.values.payload import Payload
-    from flockmq_broker.mesh.events import Undelivered
+    from flockmq_broker.mesh.events import UndeliveredMessage
     from flockmq_broker.node.node import Node
     from flockmq_broker.topics.delivered import Delivered
 
@@ -138,7 +144,7 @@ class Calls:
         self._services: dict[str, _Service] = {}
         self._running: defaultdict[str, set[asyncio.Task[None]]] = defaultdict(set)
         """By service: the tasks of running handlers, and of long answers that are still being sent."""
-        self._joiner = Joiner()
+        self._joiner = BodyAssembler()
         self._dropping: asyncio.TimerHandle | None = None
         """The timer that drops expired bodies; set while any body is incomplete."""
         self.forged = 0
@@ -223,7 +229,7 @@ class Calls:
         """
         if deadline_ms is None:
             deadline_ms = timeout_ms(timeout)
-        if not is_written(payload):
+        if not is_bytes_or_text(payload):
             if binary:
                 raise TypeError(f"a binary service takes bytes, not {type(payload).__name__}")
             text = write_json(payload)
@@ -390,7 +396,7 @@ class Calls:
             failed = CallFailed(sender, waiting.service, problem.kind, problem.text)
             waiting.answer.set_exception(failed)
 
-    def _on_undelivered(self, event: Undelivered) -> None:
+    def _on_undelivered(self, event: UndeliveredMessage) -> None:
         names = parse(event.topic)
         if "service" not in names:
             return  # a reply or a chunk

@@ -11,7 +11,7 @@ from typing import Annotated
 import msgspec
 
 from flockmq_broker.base.multipart import BodyInvalid
-from flockmq_broker.mesh.wire.compression import CompressionInvalid, compress, decompress
+from flockmq_broker.mesh.wire.compression import DecompressionError, compress, decompress
 from flockmq_broker.topics.topic_names import Id  # noqa: TC001 - msgspec reads the types of what came
 
 __all__ = ["DirectMessage", "decode_message", "encode_message"]
@@ -51,6 +51,6 @@ def decode_message(data: bytes) -> DirectMessage:
         message = _decoder.decode(data)
         if message.compressed:
             return DirectMessage(message.service, message.call, decompress(message.body))
-    except (ValueError, RecursionError, CompressionInvalid) as error:
+    except (ValueError, RecursionError, DecompressionError) as error:
         raise BodyInvalid(f"a direct message that cannot be read: {error}") from None
     return message

@@ -3,7 +3,6 @@
 from typing import Final
 
 from flockmq_broker.mesh.limits import BODY_BYTES_MAX as DECOMPRESSED_BYTES_MAX
-from flockmq_broker.mqtt.limits import KIB, MIB
 
 # Calls and services
 WAITING_MAX: Final = 1_024
@@ -17,17 +16,8 @@ GRACE_S: Final = 0.25
 ERROR_CHARACTERS_MAX: Final = 500
 """How much of an error's text is sent back. The value is an estimate."""
 
-# Binary bodies
-PART_BYTES: Final = 64 * KIB
-"""Size of one part: 5 ms on a link of 100 Mbit/s, after which an urgent message can overtake."""
-BODY_BYTES_MAX: Final = 17 * MIB
-"""The largest tensor of a model as float32, 16 MiB, with a description."""
+# Binary bodies; `base/multipart.py` has the limits of their parts
 DIRECT_BODY_BYTES_MAX: Final = DECOMPRESSED_BYTES_MAX
 """Maximum size of a request or answer that goes straight to a neighbour: receivers decompress no more."""
-PARTS_MAX: Final = -(-BODY_BYTES_MAX // PART_BYTES)
-JOINING_BYTES_MAX: Final = 2 * BODY_BYTES_MAX
-"""Maximum total size of incomplete bodies. The oldest body of the sender with the most bytes is evicted first."""
-JOINING_S_MAX: Final = 30.0
-"""How long to wait for the next part: three times the usual deadline of a call."""
 ROOM_WAIT_S: Final = 0.005
 """Pause while the mesh cannot accept another part of a large body: a megabyte may be in flight to one device."""

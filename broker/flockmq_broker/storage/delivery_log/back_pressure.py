@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_broker.storage.delivery_log.reader import Reader
+    from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["FEW_BYTES", "Pace"]
+__all__ = ["FEW_BYTES", "PublisherThrottle"]
 
 PINNED_PARTS: Final = 4
 """A reader may pin 1/PINNED_PARTS of the log. With more, it could be the largest reader of a full log, and lose."""
@@ -35,7 +35,7 @@ STALLED_S: Final = 10.0
 """A reader that has consumed nothing for this long counts as stalled. The value is an estimate."""
 WAIT_S_MAX: Final = 2.0
 """The longest wait, as for a lagging client. Publishers then get their acknowledgements, and send one more window."""
-LOOK_S: Final = 0.01
+POLL_S: Final = 0.01
 """Polling interval while publishers wait."""
 
 
@@ -51,7 +51,7 @@ class _ReaderProgress:
     """Bytes that this device has recently published for the reader beyond its guaranteed share."""
 
 
-class Pace:
+class PublisherThrottle:
     """Throttles the publishers of one device.
 
     Args:
@@ -66,9 +66,9 @@ class Pace:
         self._ended = asyncio.Event()
         self._bytes_max = bytes_max
         self._timer: asyncio.TimerHandle | None = None
-        self._active: dict[Reader, _ReaderProgress] = {}
+        self._active: dict[LogReader, _ReaderProgress] = {}
 
-    def on_read(self, reader: Reader, size_bytes: int) -> None:
+    def on_read(self, reader: LogReader, size_bytes: int) -> None:
         """Record that a reader's client or broker is consuming messages, and has consumed `size_bytes` more."""
         now_s, least_bytes, own_bytes = time.monotonic(), reader.waiting_bytes, 0
         if (before := self._active.get(reader)) and now_s - before.read_s < STALLED_S:
@@ -76,7 +76,7 @@ class Pace:
             own_bytes = max(0, before.own_bytes - size_bytes // OWN_PARTS)
         self._active[reader] = _ReaderProgress(now_s, least_bytes, own_bytes)
 
-    def on_published(self, readers: list[Reader], topic: str, size_bytes: int) -> None:
+    def on_published(self, readers: list[LogReader], topic: str, size_bytes: int) -> None:
         """Note that a message of this device at QoS 1 or 2 was logged for these readers."""
         for reader in readers:
             if (progress := self._active.get(reader)) is None:
@@ -95,7 +95,7 @@ class Pace:
         if topic in self.topics:
             await self._ended.wait()
 
-    def forget(self, reader: Reader) -> None:
+    def forget(self, reader: LogReader) -> None:
         """Forget a reader that was closed."""
         self._active.pop(reader, None)
 
@@ -106,7 +106,7 @@ class Pace:
             self._timer.cancel()
             self._release()
 
-    def _is_overrun(self, reader: Reader) -> bool:
+    def _is_overrun(self, reader: LogReader) -> bool:
         if (progress := self._active.get(reader)) is None:
             return False
         bytes_max = self._bytes_max()
@@ -118,9 +118,9 @@ class Pace:
             and time.monotonic() - progress.read_s < STALLED_S
         )
 
-    def _poll(self, reader: Reader, until_s: float) -> None:
+    def _poll(self, reader: LogReader, until_s: float) -> None:
         if time.monotonic() < until_s and self._is_overrun(reader):
-            self._timer = asyncio.get_running_loop().call_later(LOOK_S, self._poll, reader, until_s)
+            self._timer = asyncio.get_running_loop().call_later(POLL_S, self._poll, reader, until_s)
         else:
             self._release()
 

@@ -47,7 +47,7 @@ class LogClock:
         return _running_ms() + self._offset_ms
 
     @property
-    def is_doubted(self) -> bool:
+    def may_be_wrong(self) -> bool:
         """Whether the wall clock has recently jumped far forward, and so may be wrong."""
         return _running_ms() < self._doubted_until_ms
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.clock import wall_ms_of
-from flockmq_broker.mesh.events import Deliver, Gap
+from flockmq_broker.mesh.events import DeliveryEvent, Gap
 from flockmq_broker.mesh.limits import CLOCK_BACK_MS
 from flockmq_broker.mesh.wire.bundle import KEPT
 
@@ -23,15 +23,15 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.events import Event
     from flockmq_broker.mesh.wire.bundle import Header, Stream
-    from flockmq_broker.storage.delivery_log.entry import Entry
+    from flockmq_broker.storage.delivery_log.entry import LogEntry
 
-__all__ = ["ALONE", "Runs"]
+__all__ = ["ALONE", "RunTracker"]
 
 ALONE: Final = 0
 """The run of a message that implies nothing about other messages."""
 
 
-class Runs:
+class RunTracker:
     """Tracks the current run of each stream at one device.
 
     Args:
@@ -54,14 +54,14 @@ class Runs:
         if isinstance(event, Gap):
             self._runs.pop((event.origin, event.lane), None)
             self._own_run += event.origin == self._device
-        elif isinstance(event, Deliver) and event.rebuild:
+        elif isinstance(event, DeliveryEvent) and event.rebuild:
             self._arrived = 0, ALONE  # of history, only the new retained values are routed
-        elif isinstance(event, Deliver):
+        elif isinstance(event, DeliveryEvent):
             header = event.header
             run = ALONE if header is None else self._run_of(header, len(event.messages))
             self._arrived = event.incarnation, run
 
-    def stamp(self, entries: list[Entry]) -> None:
+    def stamp(self, entries: list[LogEntry]) -> None:
         """Fill in incarnation and run of messages that were routed since the last event."""
         own = self._incarnation(), self._own_run
         for entry in entries:

@@ -16,7 +16,7 @@ import msgspec
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry
 from flockmq_broker.storage.delivery_log.entry import (
-    Read,
+    ReadResult,
     decode_entries,
     encode_entries,
     end_of,
@@ -27,10 +27,10 @@ from flockmq_broker.storage.delivery_log.store_interface import LogChanges
 
 if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.clock import LogClock
-    from flockmq_broker.storage.delivery_log.entry import Entry, Query
-    from flockmq_broker.storage.delivery_log.segments import Segments
+    from flockmq_broker.storage.delivery_log.entry import LogEntry, LogQuery
+    from flockmq_broker.storage.delivery_log.segments import SegmentFiles
 
-__all__ = ["Entries"]
+__all__ = ["LogEntries"]
 
 logger = get_logger(__name__)
 
@@ -54,7 +54,7 @@ class _Batch(msgspec.Struct, gc=False):
 _END: Final = attrgetter("end")
 
 
-class Entries:
+class LogEntries:
     """Appends and reads entries.
 
     Args:
@@ -63,7 +63,7 @@ class Entries:
         clock: Supplies the entries' times. Its `first` is the position of the next entry.
     """
 
-    def __init__(self, segments: Segments, batches: list[bytes], clock: LogClock) -> None:
+    def __init__(self, segments: SegmentFiles, batches: list[bytes], clock: LogClock) -> None:
         self.segments = segments
         self.clock = clock
         self.end = clock.first
@@ -71,7 +71,7 @@ class Entries:
         self.is_changed = False
         """Whether `take` has changes to return."""
         self._changes = LogChanges()
-        self._new: list[Entry] = []
+        self._new: list[LogEntry] = []
         self._new_bytes = 0
         self._batches = [_Batch(end_of(each), each) for each in batches]
         self._memory_bytes = sum(map(len, batches))
@@ -84,7 +84,7 @@ class Entries:
         """Whether another entry may be added."""
         return self._memory_bytes < MEMORY_BYTES_MAX and self._unstored_bytes < UNSTORED_BYTES_MAX
 
-    def add(self, new: list[Entry], slots: int, size_bytes: int) -> None:
+    def add(self, new: list[LogEntry], slots: int, size_bytes: int) -> None:
         """Append entries for the readers in the bit mask `slots`, filling in their slots and positions."""
         encoded_slots = slots.to_bytes((slots.bit_length() + 7) >> 3, "little")
         position = self.end
@@ -129,7 +129,7 @@ class Entries:
             self._memory_bytes -= sum(len(batch.encoded) for batch in batches[:count])
             del batches[:count]
 
-    async def read(self, query: Query) -> Read:
+    async def read(self, query: LogQuery) -> ReadResult:
         """Return the next entries that match a query. The result is empty only at the end of the log."""
         while True:
             if query.position < self.segments.end:
@@ -142,7 +142,7 @@ class Entries:
             query = query._replace(position=result.position)
             await asyncio.sleep(0)
 
-    async def _read_disk(self, query: Query) -> Read:
+    async def _read_disk(self, query: LogQuery) -> ReadResult:
         async with self._reading:
             is_reported = False
             while True:
@@ -154,7 +154,7 @@ class Entries:
                     is_reported = True
                 await asyncio.sleep(RETRY_S)
 
-    def _read_memory(self, query: Query) -> Read:
+    def _read_memory(self, query: LogQuery) -> ReadResult:
         self._encode_new()
         start = bisect_right(self._batches, query.position, key=_END)
         encoded_batches: list[bytes] = []
@@ -166,7 +166,7 @@ class Entries:
                 break
         return pick(map(decode_entries, encoded_batches), query, end)
 
-    def _bring_up_to_date(self, entries: list[Entry]) -> None:
+    def _bring_up_to_date(self, entries: list[LogEntry]) -> None:
         """Correct the times of entries, and subtract from their expiry how long they have waited."""
         clock, now_ms = self.clock, self.clock.now_ms()
         for entry in entries:

@@ -15,9 +15,9 @@ if TYPE_CHECKING:
 
 __all__ = [
     "OVERHEAD_BYTES",
-    "Entry",
-    "Query",
-    "Read",
+    "LogEntry",
+    "LogQuery",
+    "ReadResult",
     "decode_entries",
     "encode_entries",
     "end_of",
@@ -30,7 +30,7 @@ OVERHEAD_BYTES: Final = 48
 """The size of an encoded entry without topic, payload and properties, for a device name of typical length."""
 
 
-class Entry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
+class LogEntry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     """A message as it was routed. The fields are stored in this order; new ones go to the end, with defaults."""
 
     position: int
@@ -65,8 +65,8 @@ class Entry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
         return len(self.topic) + len(self.payload) + len(self.properties) + OVERHEAD_BYTES
 
 
-encode_entries: Final[Callable[[list[Entry]], bytes]] = msgspec.msgpack.Encoder().encode
-decode_entries: Final = msgspec.msgpack.Decoder(list[Entry]).decode
+encode_entries: Final[Callable[[list[LogEntry]], bytes]] = msgspec.msgpack.Encoder().encode
+decode_entries: Final = msgspec.msgpack.Decoder(list[LogEntry]).decode
 
 
 def end_of(batch: bytes) -> int:
@@ -74,7 +74,7 @@ def end_of(batch: bytes) -> int:
     return decode_entries(batch)[-1].position + 1
 
 
-def size_of(entries: Sequence[Entry]) -> int:
+def size_of(entries: Sequence[LogEntry]) -> int:
     """Return the sum of the entries' `size_bytes`, twice as fast as summing the property."""
     lengths = [len(each.topic) + len(each.payload) + len(each.properties) for each in entries]
     return sum(lengths) + OVERHEAD_BYTES * len(entries)
@@ -89,7 +89,7 @@ def slots_of(slots: bytes) -> Iterator[int]:
         yield slot
 
 
-class Query(NamedTuple):
+class LogQuery(NamedTuple):
     """A reader's request for its next entries. At least one entry is returned, whatever its size."""
 
     slot: int
@@ -104,16 +104,16 @@ class Query(NamedTuple):
         return int.from_bytes(slots, "little") >> self.slot & 1 == 1
 
 
-class Read(NamedTuple):
+class ReadResult(NamedTuple):
     """Entries in order, and the position at which the next read continues."""
 
-    entries: list[Entry]
+    entries: list[LogEntry]
     position: int
 
 
-def pick(blocks: Iterable[list[Entry]], query: Query, end: int) -> Read:
+def pick(blocks: Iterable[list[LogEntry]], query: LogQuery, end: int) -> ReadResult:
     """Select the entries that match a query. The blocks must hold all entries from its position up to `end`."""
-    selected: list[Entry] = []
+    selected: list[LogEntry] = []
     size_bytes, matches = 0, query.matches
     for block in blocks:
         on_topic = block
@@ -126,5 +126,5 @@ def pick(blocks: Iterable[list[Entry]], query: Query, end: int) -> Read:
                 selected.append(entry)
                 size_bytes += entry.size_bytes
                 if len(selected) >= query.messages_max or size_bytes >= query.bytes_max:
-                    return Read(selected, entry.position + 1)
-    return Read(selected, end)
+                    return ReadResult(selected, entry.position + 1)
+    return ReadResult(selected, end)

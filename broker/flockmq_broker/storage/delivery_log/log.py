@@ -13,28 +13,28 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.storage.delivery_log.back_pressure import FEW_BYTES, Pace
+from flockmq_broker.storage.delivery_log.back_pressure import FEW_BYTES, PublisherThrottle
 from flockmq_broker.storage.delivery_log.clock import LogClock, Shift
-from flockmq_broker.storage.delivery_log.entries import Entries
+from flockmq_broker.storage.delivery_log.entries import LogEntries
 from flockmq_broker.storage.delivery_log.entry import (
     OVERHEAD_BYTES,
-    Entry,
+    LogEntry,
     decode_entries,
     end_of,
     size_of,
     slots_of,
 )
-from flockmq_broker.storage.delivery_log.losses import Cause, Kind, Loss
-from flockmq_broker.storage.delivery_log.reader import NOTES, READER, Reader, StoredReader
+from flockmq_broker.storage.delivery_log.losses import Loss, LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.reader import NOTES, READER, LogReader, StoredReader
 from flockmq_broker.storage.delivery_log.segment import BLOCK_BYTES
-from flockmq_broker.storage.delivery_log.segments import Segments
+from flockmq_broker.storage.delivery_log.segments import SegmentFiles
 from flockmq_broker.storage.delivery_log.store_interface import StoredLog
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from flockmq_broker.mesh.events import Event
-    from flockmq_broker.storage.delivery_log.continuity import Runs
+    from flockmq_broker.storage.delivery_log.continuity import RunTracker
     from flockmq_broker.storage.delivery_log.store_interface import LogChanges
 
 __all__ = ["DeliveryLog"]
@@ -59,7 +59,7 @@ class DeliveryLog:
     """The delivery log. Without `stored`, it is held in memory only."""
 
     def __init__(self, stored: StoredLog | None = None) -> None:
-        segments, values, batches = stored or StoredLog(Segments(Path()), {}, [])
+        segments, values, batches = stored or StoredLog(SegmentFiles(Path()), {}, [])
         states = _stored_readers(values)
         end = max(
             segments.end,
@@ -68,44 +68,48 @@ class DeliveryLog:
             *(state.position for state in states.values()),
         )
         clock = LogClock(end, _decode(values, _SHIFTS, list[Shift]) or [])
-        self.entries = Entries(segments, batches, clock)
+        self.entries = LogEntries(segments, batches, clock)
         self.bytes_max = segments.bytes_max
         """The current size limit on disk."""
-        self.pace = Pace(lambda: self.bytes_max)
+        self.pace = PublisherThrottle(lambda: self.bytes_max)
         self.device = ""
         """This device's id. Only messages with this origin are throttled."""
         self.losses: list[Loss] = _decode(values, _LOSSES, list[Loss]) or []
         """The recent losses, the newest last."""
-        self.on_lost: Callable[[Kind, str, int], None] = lambda *_: None
+        self.on_lost: Callable[[ReaderKind, str, int], None] = lambda *_: None
         """Called with kind and name of a reader, and how many messages it has lost."""
         self.readers = {
-            (kind, name): Reader(kind, name, state, self.entries, self.lose)
+            (kind, name): LogReader(kind, name, state, self.entries, self.lose)
             for (kind, name), state in states.items()
         }
         for (kind, name), reader in self.readers.items():
             reader.notes = values.get(f"{NOTES}{kind} {name}", b"")
-        self.runs: Runs | None = None
+        self.runs: RunTracker | None = None
         """Tracks gap-free runs of messages. Set only on devices with a bridge."""
-        self.group: list[Entry] = []
+        self.group: list[LogEntry] = []
         """Entries that `append` has buffered and not logged yet."""
-        self._readers: list[Reader] = []
+        self._readers: list[LogReader] = []
         """The readers that the entries in `group` are for."""
         self._group_bytes = self._group_bytes_max = 0
         self._has_lost = False
         self._count_waiting(batches)
 
-    def open(self, kind: Kind, name: str, keep_s: float = 0.0, *, stored: bool = True) -> Reader:
+    def open(
+        self, kind: ReaderKind, name: str, keep_s: float = 0.0, *, stored: bool = True
+    ) -> LogReader:
         """Return the reader with this kind and name. A new reader begins at the end of the log."""
         reader = self.readers.get((kind, name))
         if reader is None:
             used = {each.slot for each in self.readers.values()}
             state = StoredReader(next(s for s in count() if s not in used), self.entries.end)
-            reader = self.readers[kind, name] = Reader(kind, name, state, self.entries, self.lose)
+            reader = self.readers[kind, name] = LogReader(
+                kind, name, state, self.entries, self.lose
+            )
         reader.keep_s, reader.is_stored, reader.is_used = keep_s, stored, True
         reader.store()
         return reader
 
-    def close(self, reader: Reader) -> None:
+    def close(self, reader: LogReader) -> None:
         """Remove a reader, and discard its pending messages."""
         del self.readers[reader.kind, reader.name]
         if reader.is_stored:  # so that positions continue even if no segment is left
@@ -115,13 +119,13 @@ class DeliveryLog:
         if not self.readers:
             self.entries.release(self.entries.end)
 
-    def rename(self, reader: Reader, kind: Kind, name: str) -> None:
+    def rename(self, reader: LogReader, kind: ReaderKind, name: str) -> None:
         """Give a reader an unused name, keeping its pending messages. The reader is persistent from now on."""
         del self.readers[reader.kind, reader.name]
         self.readers[kind, name] = reader
         reader.rename(kind, name)
 
-    def append(self, readers: list[Reader], entry: Entry) -> None:
+    def append(self, readers: list[LogReader], entry: LogEntry) -> None:
         """Log a message for these readers, filling in its position, time and slots.
 
         If all readers have `takes_groups`, the entry is batched with following entries for the same readers, which is
@@ -130,7 +134,7 @@ class DeliveryLog:
         if readers != self._readers:
             self.log_group()
             self._readers = readers
-            self._group_bytes_max = BLOCK_BYTES * all(each.takes_groups for each in readers)
+            self._group_bytes_max = BLOCK_BYTES * all(each.allows_batching for each in readers)
         self.group.append(entry)
         self._group_bytes += len(entry.payload) + OVERHEAD_BYTES
         self.entries.is_changed = True
@@ -155,8 +159,8 @@ class DeliveryLog:
             self.runs.stamp(group)
         if not entries.has_room:
             for entry, reader in product(group, readers):
-                if not reader.takes_unlogged(entry):
-                    self.lose(reader.kind, reader.name, 1, (now_ms, now_ms), Cause.NOT_STORED)
+                if not reader.offer_unlogged(entry):
+                    self.lose(reader.kind, reader.name, 1, (now_ms, now_ms), LossCause.NOT_STORED)
             return
         slots, size_bytes = 0, size_of(group)
         for reader in readers:
@@ -171,7 +175,12 @@ class DeliveryLog:
                 self.pace.on_published(readers, entry.topic, entry.size_bytes)
 
     def lose(
-        self, kind: Kind, name: str, messages: int, times_ms: tuple[int, int], cause: Cause
+        self,
+        kind: ReaderKind,
+        name: str,
+        messages: int,
+        times_ms: tuple[int, int],
+        cause: LossCause,
     ) -> None:
         """Record that a reader has lost messages. `times_ms` has the times of the first and the last of them."""
         self.on_lost(kind, name, messages)
@@ -185,17 +194,17 @@ class DeliveryLog:
                 messages, from_ms = messages + earlier.messages, earlier.from_ms
                 break
         else:
-            if cause is not Cause.EXPIRED and self._may_warn(now_ms):
+            if cause is not LossCause.EXPIRED and self._may_warn(now_ms):
                 logger.warning("%s %s loses messages: %s", kind, name, cause)
         self.losses.append(Loss(kind.value, name, messages, from_ms, to_ms, cause.value, now_ms))
         while len(self.losses) > LOSSES_MAX:
-            expired = (at for at, each in enumerate(self.losses) if each.cause == Cause.EXPIRED)
+            expired = (at for at, each in enumerate(self.losses) if each.cause == LossCause.EXPIRED)
             del self.losses[next(expired, 0)]
         self._has_lost = self.entries.is_changed = True
 
     def _may_warn(self, now_ms: int) -> bool:
         """Return whether the rate limit allows another loss warning. Expired sessions do not count."""
-        losses = [each for each in self.losses if each.cause != Cause.EXPIRED]
+        losses = [each for each in self.losses if each.cause != LossCause.EXPIRED]
         return len(losses) < LOSSES_MAX or now_ms - losses[0].at_ms > LOSSES_LOGGED_MS
 
     def follow_clock(self) -> None:
@@ -230,7 +239,7 @@ class DeliveryLog:
         segments = self.entries.segments
         for segment in segments.all if by_slot else ():
             first, end = segment.contents.first, segment.contents.end
-            inside: dict[int, Reader] = {}
+            inside: dict[int, LogReader] = {}
             for slots, (messages, size_bytes) in segment.contents.amounts.items():
                 for reader in filter(None, map(by_slot.get, slots_of(slots))):
                     if reader.position <= first:
@@ -245,12 +254,12 @@ class DeliveryLog:
         for reader in by_slot.values():
             if (missing := reader.stored_waiting - reader.waiting) > 0:
                 times_ms = reader.since_ms, self.entries.clock.now_ms()
-                self.lose(reader.kind, reader.name, missing, times_ms, Cause.DAMAGED)
+                self.lose(reader.kind, reader.name, missing, times_ms, LossCause.DAMAGED)
                 reader.store()
 
 
-def _count(entries: Iterable[Entry], by_slot: dict[int, Reader]) -> None:
-    readers: dict[bytes, list[Reader]] = {}
+def _count(entries: Iterable[LogEntry], by_slot: dict[int, LogReader]) -> None:
+    readers: dict[bytes, list[LogReader]] = {}
     for entry in entries:
         if entry.slots not in readers:
             readers[entry.slots] = list(filter(None, map(by_slot.get, slots_of(entry.slots))))
@@ -261,14 +270,14 @@ def _count(entries: Iterable[Entry], by_slot: dict[int, Reader]) -> None:
                 reader.waiting_bytes += size_bytes
 
 
-def _stored_readers(values: dict[str, bytes]) -> dict[tuple[Kind, str], StoredReader]:
-    states: dict[tuple[Kind, str], StoredReader] = {}
+def _stored_readers(values: dict[str, bytes]) -> dict[tuple[ReaderKind, str], StoredReader]:
+    states: dict[tuple[ReaderKind, str], StoredReader] = {}
     for key in values:
         kind, _, name = key.removeprefix(READER).partition(" ")
-        if key.startswith(READER) and kind in tuple(Kind):
+        if key.startswith(READER) and kind in tuple(ReaderKind):
             state = _decode(values, key, StoredReader)
             if state is not None and 0 <= state.slot < SLOTS_MAX:
-                states[Kind(kind), name] = state
+                states[ReaderKind(kind), name] = state
     return states
 
 

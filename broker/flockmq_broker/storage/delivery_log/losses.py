@@ -6,10 +6,17 @@ from enum import StrEnum
 
 import msgspec
 
-__all__ = ["Cause", "Kind", "LogStatistics", "Loss", "Movable", "Waiting"]
+__all__ = [
+    "LogStatistics",
+    "Loss",
+    "LossCause",
+    "MigrationStatistics",
+    "ReaderBacklog",
+    "ReaderKind",
+]
 
 
-class Kind(StrEnum):
+class ReaderKind(StrEnum):
     """The kind of a log reader. The values are stored."""
 
     CLIENT = "client"
@@ -22,7 +29,7 @@ class Kind(StrEnum):
     """History that `[store] keep` holds for late subscribers; with a name, readings that sensors keep for gateways."""
 
 
-class Cause(StrEnum):
+class LossCause(StrEnum):
     """Why messages were lost."""
 
     LOG_FULL = "the log was full, and it had the most waiting"
@@ -43,7 +50,7 @@ class Cause(StrEnum):
     UNREACHABLE = "no device with its session answered, so it began a new one"
 
 
-class Waiting(msgspec.Struct, frozen=True):
+class ReaderBacklog(msgspec.Struct, frozen=True):
     """The backlog of one reader."""
 
     kind: str
@@ -69,7 +76,7 @@ class Loss(msgspec.Struct, frozen=True):
     """When the most recent of these losses happened."""
 
 
-class Movable(msgspec.Struct, frozen=True):
+class MigrationStatistics(msgspec.Struct, frozen=True):
     """Statistics of the sessions that can migrate to other devices."""
 
     sessions: int = 0
@@ -86,8 +93,8 @@ class LogStatistics(msgspec.Struct, frozen=True):
 
     size_bytes: int = 0
     bytes_max: int = 0
-    waiting: tuple[Waiting, ...] = ()
+    waiting: tuple[ReaderBacklog, ...] = ()
     """The readers' backlogs, the largest first."""
     lost: tuple[Loss, ...] = ()
     """The recent losses, the newest first."""
-    movable: Movable = Movable()
+    movable: MigrationStatistics = MigrationStatistics()

@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.storage.delivery_log.entry import Query, size_of
-from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+from flockmq_broker.storage.delivery_log.entry import LogQuery, size_of
+from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from flockmq_broker.storage.delivery_log.entries import Entries
-    from flockmq_broker.storage.delivery_log.entry import Entry, Read
+    from flockmq_broker.storage.delivery_log.entries import LogEntries
+    from flockmq_broker.storage.delivery_log.entry import LogEntry, ReadResult
 
-__all__ = ["NOTES", "READER", "Reader", "StoredReader"]
+__all__ = ["NOTES", "READER", "LogReader", "StoredReader"]
 
 logger = get_logger(__name__)
 
@@ -48,7 +48,7 @@ class StoredReader(msgspec.Struct, array_like=True):
     keep_s: float = 0.0
 
 
-class Reader:
+class LogReader:
     """Reads the entries of one slot.
 
     Args:
@@ -61,11 +61,11 @@ class Reader:
 
     def __init__(
         self,
-        kind: Kind,
+        kind: ReaderKind,
         name: str,
         stored: StoredReader,
-        entries: Entries,
-        lose: Callable[[Kind, str, int, tuple[int, int], Cause], None],
+        entries: LogEntries,
+        lose: Callable[[ReaderKind, str, int, tuple[int, int], LossCause], None],
     ) -> None:
         self.kind, self.name = kind, name
         self.slot = stored.slot
@@ -85,12 +85,12 @@ class Reader:
         """Number of messages lost since the start."""
         self.wants: Callable[[str, int, int], bool] = lambda *_: True
         """Decides whether to log a message that matches the reader's filters, given topic, QoS and bridge mark."""
-        self.takes_groups = False
+        self.allows_batching = False
         """Whether new entries may be batched until later in the turn; see `DeliveryLog.append`."""
-        self.takes_logged: Callable[[list[Entry]], bool] = lambda _: False
+        self.offer_logged: Callable[[list[LogEntry]], bool] = lambda _: False
         """Is offered new entries, and returns True if it consumed them directly, so that `wait` is not woken. It may
         call `advance`; `end` does not include the new entries yet."""
-        self.takes_unlogged: Callable[[Entry], bool] = lambda _: False
+        self.offer_unlogged: Callable[[LogEntry], bool] = lambda _: False
         """Is offered a message that cannot be logged, and returns True if it buffers the message itself."""
         self.notes = b""
         """The encoded data that the owner has stored with this reader."""
@@ -106,12 +106,12 @@ class Reader:
         messages_max: int = MESSAGES_AT_ONCE,
         bytes_max: int = BYTES_AT_ONCE,
         matches: Callable[[str], object] | None = None,
-    ) -> Read:
+    ) -> ReadResult:
         """Return the next entries from a position on whose topics match. Empty only at the end of the log."""
         position = max(position, self.position)
         is_oldest = position == self.position and matches is None
         result = await self._entries.read(
-            Query(self.slot, position, messages_max, bytes_max, matches)
+            LogQuery(self.slot, position, messages_max, bytes_max, matches)
         )
         if is_oldest and position == self.position:
             if result.entries:
@@ -123,7 +123,7 @@ class Reader:
     def lose_rest(self, position: int) -> None:
         """Record all pending entries as lost, because reading up to `position` did not find them."""
         times = self.since_ms, self._entries.clock.now_ms()
-        self._lose(self.kind, self.name, self.waiting, times, Cause.DAMAGED)
+        self._lose(self.kind, self.name, self.waiting, times, LossCause.DAMAGED)
         self._move(position, self.waiting, self.waiting_bytes, 0)
 
     async def wait(self, position: int) -> None:
@@ -153,7 +153,7 @@ class Reader:
             self.notes = encoded
             self._entries.set_value(f"{NOTES}{self.kind} {self.name}", encoded or None)
 
-    def advance(self, entries: Sequence[Entry]) -> int:
+    def advance(self, entries: Sequence[LogEntry]) -> int:
         """Mark the reader's oldest entries as done, and return how many of them were still pending."""
         done = entries
         if done and done[0].position < self.position:
@@ -162,7 +162,7 @@ class Reader:
             self._move(entries[-1].position + 1, len(done), size_of(done), entries[-1].at_ms)
         return len(done)
 
-    async def skip_to(self, position: int, cause: Cause | None = None) -> None:
+    async def skip_to(self, position: int, cause: LossCause | None = None) -> None:
         """Skip all entries before a position. With a `cause`, record them as lost."""
         position, slot = min(position, self._entries.end), self.slot
         while self.position < position:
@@ -213,13 +213,13 @@ class Reader:
 
     # Called by the log.
 
-    def on_logged(self, entries: list[Entry], size_bytes: int) -> None:
+    def on_logged(self, entries: list[LogEntry], size_bytes: int) -> None:
         """Count new entries."""
         if not self.waiting:
             self.position, self.since_ms = entries[0].position, entries[0].at_ms
         self.waiting += len(entries)
         self.waiting_bytes += size_bytes
-        if not self.takes_logged(entries):
+        if not self.offer_logged(entries):
             self.wake()
         self.end = entries[-1].position + 1
 
@@ -231,7 +231,7 @@ class Reader:
             state = StoredReader(self.slot, self.position, self.waiting, self.since_ms, keep_s)
             self._entries.set_value(self._key, msgspec.msgpack.encode(state))
 
-    def rename(self, kind: Kind, name: str) -> None:
+    def rename(self, kind: ReaderKind, name: str) -> None:
         """Store the reader under another name."""
         if self.is_stored:
             self._entries.set_value(self._key, None)

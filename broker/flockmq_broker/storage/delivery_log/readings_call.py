@@ -5,17 +5,17 @@ from typing import Final
 import msgspec
 
 from flockmq_broker.mesh.wire.bundle import Position, lane_of
-from flockmq_broker.storage.delivery_log.entry import Entry
+from flockmq_broker.storage.delivery_log.entry import LogEntry
 from flockmq_broker.topics.contract import Priority
 
-__all__ = ["LANE", "SERVICE", "Found", "Wanted"]
+__all__ = ["LANE", "SERVICE", "ReadingsRequest", "ReadingsResponse"]
 
 SERVICE: Final = "kept-readings"
 LANE: Final = lane_of(Priority.TELEMETRY, kept=True)
 """The lane of reliable readings."""
 
 
-class Wanted(msgspec.Struct, array_like=True):
+class ReadingsRequest(msgspec.Struct, array_like=True):
     """A request for the readings in a range of bundles."""
 
     after: Position
@@ -24,10 +24,10 @@ class Wanted(msgspec.Struct, array_like=True):
     """The `position` of the previous response; 0 in the first request."""
 
 
-class Found(msgspec.Struct, array_like=True):
+class ReadingsResponse(msgspec.Struct, array_like=True):
     """One page of the requested readings."""
 
-    entries: list[Entry]
+    entries: list[LogEntry]
     position: int
     """Where the next request continues; 0 if this is the last page."""
     oldest: Position | None

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from flockmq_broker.storage.threads import in_thread
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.log import DeliveryLog
     from flockmq_broker.storage.delivery_log.segments import Segment
 
-__all__ = ["Upkeep"]
+__all__ = ["LogCompactor"]
 
 logger = get_logger(__name__)
 
@@ -55,7 +55,7 @@ class _SegmentUsage(NamedTuple):
     needed_bytes: float
 
 
-class Upkeep:
+class LogCompactor:
     """Keeps one log within its limits.
 
     Args:
@@ -79,10 +79,10 @@ class Upkeep:
         while True:
             for _ in range(CHECKS_PER_COUNT):
                 await asyncio.sleep(CHECK_S)
-                await self.look()
+                await self.enforce_limits()
             self._log.store_counts()
 
-    async def look(self) -> None:
+    async def enforce_limits(self) -> None:
         """Drop entries that are too old or exceed the size limit, and reclaim unused space."""
         log = self._log
         log.follow_clock()
@@ -102,9 +102,11 @@ class Upkeep:
         for reader in list(log.readers.values()):
             keep_ms = reader.keep_s * 1000
             is_old = clock.now_ms() - reader.since_ms > keep_ms * (1 + AGE_SLACK)
-            if keep_ms and reader.waiting and is_old and not clock.is_doubted:
+            if keep_ms and reader.waiting and is_old and not clock.may_be_wrong:
                 position = await reader.position_at(int(clock.now_ms() - keep_ms))
-                await reader.skip_to(position, None if reader.kind is Kind.PAST else Cause.TOO_OLD)
+                await reader.skip_to(
+                    position, None if reader.kind is ReaderKind.PAST else LossCause.TOO_OLD
+                )
             if not reader.is_used and not reader.waiting:  # no longer configured
                 log.close(reader)
 
@@ -125,7 +127,7 @@ class Upkeep:
             behind = (each for each in self._log.readers.values() if each.position < ends[-1])
             largest = max(behind, key=lambda each: each.waiting_bytes)
             end = next(end for end in ends if end > largest.position)
-            await largest.skip_to(end, Cause.LOG_FULL)
+            await largest.skip_to(end, LossCause.LOG_FULL)
 
     def _uses(self) -> list[_SegmentUsage]:
         readers = sorted(self._log.readers.values(), key=lambda each: -each.position)

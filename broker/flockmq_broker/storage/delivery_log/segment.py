@@ -20,14 +20,22 @@ from zlib import crc32
 import lz4.block
 import msgspec
 
-from flockmq_broker.storage.delivery_log.entry import Entry, decode_entries, encode_entries
+from flockmq_broker.storage.delivery_log.entry import LogEntry, decode_entries, encode_entries
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from flockmq_broker.storage.delivery_log.entry import Query
+    from flockmq_broker.storage.delivery_log.entry import LogQuery
 
-__all__ = ["Index", "encode_block", "encode_index", "in_blocks", "read_block", "read_index", "scan"]
+__all__ = [
+    "SegmentIndex",
+    "encode_block",
+    "encode_index",
+    "in_blocks",
+    "read_block",
+    "read_index",
+    "scan",
+]
 
 BLOCK: Final = b"fqB1"
 INDEX: Final = b"fqI1"
@@ -40,10 +48,10 @@ _decode_parts: Final = msgspec.msgpack.Decoder(tuple[memoryview, memoryview, mem
 _decode_slots: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 _decode_topics: Final = msgspec.msgpack.Decoder(list[str]).decode
 _split_entries: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
-_decode_entry: Final = msgspec.msgpack.Decoder(Entry).decode
+_decode_entry: Final = msgspec.msgpack.Decoder(LogEntry).decode
 
 
-class Index(msgspec.Struct, array_like=True):
+class SegmentIndex(msgspec.Struct, array_like=True):
     """The index of a segment: its blocks, and the totals for each set of readers."""
 
     first: int = 0
@@ -62,7 +70,7 @@ class Index(msgspec.Struct, array_like=True):
         """The position after its last entry."""
         return self.ends[-1]
 
-    def add(self, block: list[Entry], offset: int) -> None:
+    def add(self, block: list[LogEntry], offset: int) -> None:
         """Add a block that begins at `offset`."""
         self.first, self.last_ms = self.first or block[0].position, block[-1].at_ms
         self.ends.append(block[-1].position + 1)
@@ -72,14 +80,16 @@ class Index(msgspec.Struct, array_like=True):
             messages, size_bytes = amounts.get(entry.slots, (0, 0))
             amounts[entry.slots] = messages + 1, size_bytes + entry.size_bytes
 
-    def copy(self) -> Index:
+    def copy(self) -> SegmentIndex:
         """Return a copy, to which blocks can be added while other threads read the original."""
-        return Index(self.first, self.last_ms, self.ends[:], self.offsets[:], dict(self.amounts))
+        return SegmentIndex(
+            self.first, self.last_ms, self.ends[:], self.offsets[:], dict(self.amounts)
+        )
 
 
-def in_blocks(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
+def in_blocks(entries: Iterable[LogEntry]) -> Iterator[list[LogEntry]]:
     """Divide entries into blocks."""
-    block: list[Entry] = []
+    block: list[LogEntry] = []
     size_bytes = 0
     for entry in entries:
         block.append(entry)
@@ -91,22 +101,22 @@ def in_blocks(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
         yield block
 
 
-def encode_block(block: list[Entry]) -> bytes:
+def encode_block(block: list[LogEntry]) -> bytes:
     """Return the frame of a block."""
     columns = _encode([entry.slots for entry in block]), _encode([entry.topic for entry in block])
     plain = _encode((*columns, encode_entries(block)))
     return _frame(BLOCK, _LENGTH.pack(len(plain)) + lz4.block.compress(plain, store_size=False))
 
 
-def encode_index(index: Index) -> bytes:
+def encode_index(index: SegmentIndex) -> bytes:
     """Return the frame that completes a segment."""
     encoded = _encode(index)
     return _frame(INDEX, encoded + _LENGTH.pack(_FRAME.size + len(encoded) + _LENGTH.size))
 
 
 def read_block(
-    file: BinaryIO, offset: int, size_bytes: int, query: Query | None = None
-) -> list[Entry] | None:
+    file: BinaryIO, offset: int, size_bytes: int, query: LogQuery | None = None
+) -> list[LogEntry] | None:
     """Return the entries of the block at an offset; None if it is corrupt or unreadable.
 
     `size_bytes` is the size of the file. Entries that do not match `query` may be left out.
@@ -122,7 +132,7 @@ def read_block(
         return None
 
 
-def _decode_matching(plain: bytes, query: Query | None) -> list[Entry]:
+def _decode_matching(plain: bytes, query: LogQuery | None) -> list[LogEntry]:
     slots, topics, entries = _decode_parts(plain)
     if query is None:
         return decode_entries(entries)
@@ -137,7 +147,7 @@ def _decode_matching(plain: bytes, query: Query | None) -> list[Entry]:
     return [_decode_entry(encoded[at]) for at, value in enumerate(column) if value in wanted]
 
 
-def read_index(file: BinaryIO, size_bytes: int) -> Index | None:
+def read_index(file: BinaryIO, size_bytes: int) -> SegmentIndex | None:
     """Return the index of a complete segment; None if it is missing or corrupt."""
     try:
         file.seek(size_bytes - _LENGTH.size)
@@ -145,12 +155,12 @@ def read_index(file: BinaryIO, size_bytes: int) -> Index | None:
         content = _content(file, INDEX, size_bytes - length, size_bytes)
         if content is None:
             return None
-        return msgspec.msgpack.decode(content[: -_LENGTH.size], type=Index)
+        return msgspec.msgpack.decode(content[: -_LENGTH.size], type=SegmentIndex)
     except (OSError, ValueError, struct.error):
         return None
 
 
-def scan(file: BinaryIO, before: int | None) -> tuple[Index, int]:
+def scan(file: BinaryIO, before: int | None) -> tuple[SegmentIndex, int]:
     """Rebuild the index of a segment from its blocks. Return it, and the offset where the last valid block ends.
 
     Args:
@@ -161,7 +171,7 @@ def scan(file: BinaryIO, before: int | None) -> tuple[Index, int]:
         OSError: The file cannot be read.
     """
     file.seek(0)
-    data, index, end = file.read(), Index(), 0
+    data, index, end = file.read(), SegmentIndex(), 0
     offset = data.find(BLOCK)
     while offset >= 0:
         block = read_block(file, offset, len(data))

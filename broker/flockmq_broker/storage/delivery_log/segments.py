@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 from flockmq_broker.base.files.journal import sync_directory
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.storage.delivery_log.entry import (
-    Read,
+    ReadResult,
     decode_entries,
     encode_entries,
     end_of,
@@ -30,7 +30,7 @@ from flockmq_broker.storage.delivery_log.entry import (
     slots_of,
 )
 from flockmq_broker.storage.delivery_log.segment import (
-    Index,
+    SegmentIndex,
     encode_block,
     encode_index,
     in_blocks,
@@ -43,9 +43,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
     from pathlib import Path
 
-    from flockmq_broker.storage.delivery_log.entry import Entry, Query
+    from flockmq_broker.storage.delivery_log.entry import LogEntry, LogQuery
 
-__all__ = ["LOG_BYTES_MAX", "Segment", "Segments"]
+__all__ = ["LOG_BYTES_MAX", "Segment", "SegmentFiles"]
 
 logger = get_logger(__name__)
 
@@ -69,13 +69,13 @@ class Segment(NamedTuple):
     """One segment file."""
 
     path: Path
-    contents: Index
+    contents: SegmentIndex
     size_bytes: int
     is_complete: bool
     """Whether the file ends with its index, so that nothing more is appended."""
 
 
-class Segments:
+class SegmentFiles:
     """All segments of one state folder. Nothing is read before `load`, and nothing written before the first entry.
 
     Args:
@@ -146,7 +146,7 @@ class Segments:
 
     # Reading.
 
-    def read(self, query: Query) -> Read:
+    def read(self, query: LogQuery) -> ReadResult:
         """Read from the next segment that has entries for a slot. Blocks."""
         end = self.end
         with self._renaming:
@@ -157,10 +157,10 @@ class Segments:
                     file = self._open(segment)
                     break
             else:
-                return Read([], end)
+                return ReadResult([], end)
         return pick(self._blocks(segment, file, query), query, segment.contents.end)
 
-    def entries_of(self, segment: Segment) -> Iterator[Entry]:
+    def entries_of(self, segment: Segment) -> Iterator[LogEntry]:
         """Yield the entries of a segment that is not being replaced. Blocks."""
         return chain.from_iterable(self._blocks(segment, self._open(segment), None))
 
@@ -172,8 +172,8 @@ class Segments:
             return None
 
     def _blocks(
-        self, segment: Segment, file: BinaryIO | None, query: Query | None
-    ) -> Iterator[list[Entry]]:
+        self, segment: Segment, file: BinaryIO | None, query: LogQuery | None
+    ) -> Iterator[list[LogEntry]]:
         """Yield the blocks that a query needs, or all, and close the file."""
         if file is None:
             return
@@ -215,13 +215,13 @@ class Segments:
             if batches:
                 self.end = max(self.end, end_of(batches[-1]))
 
-    def _append(self, first: list[Entry], others: Iterator[list[Entry]]) -> None:
+    def _append(self, first: list[LogEntry], others: Iterator[list[LogEntry]]) -> None:
         """Write blocks to the last segment or a new one, until it is full."""
         earlier = self.all
         if earlier and not earlier[-1].is_complete and _has_size(earlier[-1]):
             earlier, (path, contents, size_bytes, _) = earlier[:-1], earlier[-1]
         else:
-            path, contents, size_bytes = self._path_of(first[0]), Index(), 0
+            path, contents, size_bytes = self._path_of(first[0]), SegmentIndex(), 0
         is_new, contents = not size_bytes, contents.copy()
         with _for_writing(path, size_bytes) as file:
             size_bytes = _write(file, chain([first], others), contents, self._segment_bytes)
@@ -233,7 +233,7 @@ class Segments:
         self.all = [*earlier, Segment(path, contents, size_bytes, is_complete)]
         self.end = contents.end
 
-    def _path_of(self, entry: Entry) -> Path:
+    def _path_of(self, entry: LogEntry) -> Path:
         return self.folder / f"{PREFIX}{entry.position:016}"
 
     def reduce(self, segment: Segment, slots: int) -> None:
@@ -250,7 +250,7 @@ class Segments:
                 return
             start, rest = index, []
             if any(int.from_bytes(each, "little") & slots for each in segment.contents.amounts):
-                entries: Iterable[Entry] = (
+                entries: Iterable[LogEntry] = (
                     entry
                     for entry in self.entries_of(segment)
                     if int.from_bytes(entry.slots, "little") & slots
@@ -271,9 +271,9 @@ class Segments:
                 self._reported.discard(each.path)
                 each.path.unlink(missing_ok=True)
 
-    def _rewrite(self, path: Path, entries: Iterable[Entry]) -> list[Segment]:
+    def _rewrite(self, path: Path, entries: Iterable[LogEntry]) -> list[Segment]:
         """Write the replacement for the segment at `path`. Return an empty list if no entry could be read."""
-        contents = Index()
+        contents = SegmentIndex()
         try:
             with _for_writing(self.folder / _NEW, 0) as file:
                 size_bytes = _write(file, in_blocks(entries), contents, None)
@@ -284,7 +284,7 @@ class Segments:
         return [Segment(path, contents, size_bytes, is_complete=True)] if contents.ends else []
 
 
-def _needed(position: int, batches: list[bytes], passed: Mapping[int, int]) -> Iterator[Entry]:
+def _needed(position: int, batches: list[bytes], passed: Mapping[int, int]) -> Iterator[LogEntry]:
     """Yield the entries from a position on that some reader has not passed.
 
     Each entry is yielded once, although journals contain some batches twice after a failed sync.
@@ -327,7 +327,7 @@ def _for_writing(path: Path, size_bytes: int) -> Iterator[BinaryIO]:
 
 
 def _write(
-    file: BinaryIO, blocks: Iterator[list[Entry]], contents: Index, bytes_max: int | None
+    file: BinaryIO, blocks: Iterator[list[LogEntry]], contents: SegmentIndex, bytes_max: int | None
 ) -> int:
     """Write and sync blocks until the file has `bytes_max`, and add them to its index. Return the file's size."""
     size_bytes = synced_bytes = file.tell()

@@ -14,7 +14,7 @@ import msgspec
 from flockmq_broker.storage.delivery_log.entry import end_of
 
 if TYPE_CHECKING:
-    from flockmq_broker.storage.delivery_log.segments import Segments
+    from flockmq_broker.storage.delivery_log.segments import SegmentFiles
 
 __all__ = ["LogChanges", "StoredLog"]
 
@@ -49,7 +49,7 @@ class LogChanges(msgspec.Struct, array_like=True):
 class StoredLog(NamedTuple):
     """The state of the log as loaded at start."""
 
-    segments: Segments
+    segments: SegmentFiles
     values: dict[str, bytes]
     batches: list[bytes]
     """Entries that follow the segments and are only in memory, because the disk is unwritable."""

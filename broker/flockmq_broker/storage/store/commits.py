@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mesh.events import Changes
+from flockmq_broker.mesh.events import MeshChanges
 from flockmq_broker.storage.store.background_sync import BackgroundSync
 from flockmq_broker.storage.threads import in_thread
 
@@ -93,7 +93,7 @@ class Commits:
         self._durability = durability
         self._flush = flush
         self._report = tell
-        self._unstored: Changes | None = None
+        self._unstored: MeshChanges | None = None
         """Changes of turns whose commit has failed."""
         self._background = BackgroundSync(store, self._on_sync_end)
         self._is_syncing = False
@@ -139,7 +139,7 @@ class Commits:
         self.on_synced: Callable[[float], None] | None = None
         """Called with the duration of each sync, in seconds."""
 
-    def commit(self, changes: Changes | None, sessions: SessionChanges | None = None) -> bool:
+    def commit(self, changes: MeshChanges | None, sessions: SessionChanges | None = None) -> bool:
         """Store what a turn changed. Return False if this failed, or if a sync has failed since the last call.
 
         After a failed commit, the mesh's changes are kept for the next call, but the caller must supply a full snapshot
@@ -157,7 +157,7 @@ class Commits:
             except StoreFailed as error:
                 self.failed += 1
                 # Session changes are not kept: the caller supplies them again.
-                self._unstored = changes or Changes()
+                self._unstored = changes or MeshChanges()
                 if self.failed % UNSTORED_TURNS == 0:
                     self._unstored.drop_oldest_bundles()
                 self._fail_waiters(error)

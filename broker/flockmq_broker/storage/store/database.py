@@ -17,7 +17,7 @@ from flockmq_broker.storage.store.tables.sessions import SessionTable
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from flockmq_broker.mesh.events import Changes, Restored
+    from flockmq_broker.mesh.events import MeshChanges, RestoredState
     from flockmq_broker.storage.store.session_changes import PendingSessions
     from flockmq_broker.storage.store.session_journal import StoredSession
 
@@ -96,7 +96,7 @@ class Database:
         with self.connection:
             self._mesh_table.set_number(self.connection, "salvaged", 1)
 
-    def write(self, changes: Changes, sessions: PendingSessions, upto: int) -> None:
+    def write(self, changes: MeshChanges, sessions: PendingSessions, upto: int) -> None:
         """Write changes, together with the number of the last journal that they come from.
 
         Raises:
@@ -115,7 +115,7 @@ class Database:
             self._relay_table.on_rollback()
             raise
 
-    def boot(self) -> tuple[Restored, list[StoredSession]]:
+    def boot(self) -> tuple[RestoredState, list[StoredSession]]:
         """Load everything, and store the number of a new incarnation."""
         connection = self.connection
         restored = self._mesh_table.load(connection)

@@ -17,7 +17,7 @@ import lz4.block
 import msgspec
 from msgspec.structs import astuple
 
-from flockmq_broker.mesh.events import Changes
+from flockmq_broker.mesh.events import MeshChanges
 from flockmq_broker.storage.delivery_log.store_interface import LogChanges
 from flockmq_broker.storage.store.session_journal import SessionChanges
 
@@ -33,7 +33,7 @@ _Log: TypeAlias = tuple[list[bytes], dict[str, bytes | None]]
 """The delivery log's batches and metadata values."""
 
 
-class _Changes(Changes, omit_defaults=True):
+class _Changes(MeshChanges, omit_defaults=True):
     """The changes in the mesh, plus the extra fields that earlier releases ignore."""
 
     properties: dict[str, bytes] = msgspec.field(default_factory=dict)
@@ -50,7 +50,7 @@ _decode: Final = msgspec.msgpack.Decoder(tuple[_Changes, SessionChanges | None])
 _decode_log: Final = msgspec.msgpack.Decoder(_Log).decode
 
 
-def encode_record(changes: Changes, sessions: SessionChanges | None) -> tuple[bytes, bool]:
+def encode_record(changes: MeshChanges, sessions: SessionChanges | None) -> tuple[bytes, bool]:
     """Return the record for the changes of a turn, and whether earlier releases ignore some of it."""
     known = expiries = log = None
     if sessions is not None:
@@ -87,7 +87,7 @@ def encode_record(changes: Changes, sessions: SessionChanges | None) -> tuple[by
         changes.retained = retained
 
 
-def _dictionary(changes: Changes) -> bytes:
+def _dictionary(changes: MeshChanges) -> bytes:
     return b"".join([own.head + own.body for own in changes.own])
 
 
@@ -103,7 +103,7 @@ def _expiries(changes: list[Change]) -> dict[Any, Any] | None:
     return expiries
 
 
-def decode_record(record: bytes) -> tuple[Changes, SessionChanges | None]:
+def decode_record(record: bytes) -> tuple[MeshChanges, SessionChanges | None]:
     """Return the changes of a turn, also from a record of an earlier release.
 
     Raises:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq_broker.base.files.journal import JournalContent, read_journal
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mesh.events import Changes
+from flockmq_broker.mesh.events import MeshChanges
 from flockmq_broker.mesh.wire.bundle import decode_header
 from flockmq_broker.storage.store.records import decode_record
 from flockmq_broker.storage.store.session_changes import PendingSessions
@@ -20,23 +20,23 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-__all__ = ["Replayed", "drop_other_streams", "replay"]
+__all__ = ["ReplayResult", "drop_other_streams", "replay"]
 
 logger = get_logger(__name__)
 
 
-class Replayed(NamedTuple):
+class ReplayResult(NamedTuple):
     """The merged changes of all journals."""
 
-    changes: Changes
+    changes: MeshChanges
     sessions: PendingSessions
     damaged: dict[Path, str]
     """The corrupt journals, each with a description of the damage."""
 
 
-def replay(paths: Iterable[Path]) -> Replayed:
+def replay(paths: Iterable[Path]) -> ReplayResult:
     """Read journals, the oldest first."""
-    result = Replayed(Changes(), PendingSessions(), {})
+    result = ReplayResult(MeshChanges(), PendingSessions(), {})
     checksum: int | None = None
     broken = False
     for path in paths:
@@ -62,7 +62,7 @@ def replay(paths: Iterable[Path]) -> Replayed:
     return result
 
 
-def _merge(result: Replayed, record: bytes, *, broken: bool) -> None:
+def _merge(result: ReplayResult, record: bytes, *, broken: bool) -> None:
     """Add the changes of a turn; `broken` if there is a gap before them."""
     changes, sessions = decode_record(record)
     if broken:
@@ -73,7 +73,7 @@ def _merge(result: Replayed, record: bytes, *, broken: bool) -> None:
         result.sessions.merge(sessions)
 
 
-def drop_other_streams(changes: Changes) -> None:
+def drop_other_streams(changes: MeshChanges) -> None:
     """Drop the positions and bundles of other devices, so that neighbours resend those bundles."""
     device = decode_header(changes.own[0].head).origin if changes.own else ""
     changes.passed = {

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from flockmq_broker.storage.delivery_log.segments import Segments
+    from flockmq_broker.storage.delivery_log.segments import SegmentFiles
 
 __all__ = ["salvage"]
 
@@ -43,7 +43,7 @@ _TYPES: Final = {"TEXT": str, "INTEGER": int, "BLOB": bytes}
 _NUMBERS: Final = ("incarnation", "clock_bound")
 
 
-def salvage(damaged: Path, journals: dict[int, Path], to: Path, segments: Segments) -> int:
+def salvage(damaged: Path, journals: dict[int, Path], to: Path, segments: SegmentFiles) -> int:
     """Copy the readable parts of a database and its journals to a new database. Return the number of rows.
 
     Raises:

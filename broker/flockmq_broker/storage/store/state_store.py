@@ -43,8 +43,8 @@ from flockmq_broker.base.files.damaged_files import damaged_files, set_aside
 from flockmq_broker.base.files.disk_faults import is_damage, is_disk_fault, reason_of
 from flockmq_broker.base.files.journal import Journal, sync_directory
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mesh.events import Changes
-from flockmq_broker.storage.delivery_log.segments import LOG_BYTES_MAX, Segments
+from flockmq_broker.mesh.events import MeshChanges
+from flockmq_broker.storage.delivery_log.segments import LOG_BYTES_MAX, SegmentFiles
 from flockmq_broker.storage.delivery_log.store_interface import StoredLog
 from flockmq_broker.storage.store.database import Database
 from flockmq_broker.storage.store.folder_lock import lock_folder
@@ -57,7 +57,7 @@ from flockmq_broker.storage.store.tables.mesh import unstored_incarnation
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from flockmq_broker.mesh.events import Restored
+    from flockmq_broker.mesh.events import RestoredState
     from flockmq_broker.storage.delivery_log.store_interface import LogChanges
     from flockmq_broker.storage.store.session_journal import SessionChanges, StoredSession
 
@@ -112,7 +112,7 @@ class Store:
     ) -> None:
         self.sessions: Iterator[StoredSession] = iter(())
         """The MQTT sessions that `boot` loaded. An iterator, so that the store does not keep their messages."""
-        self.log = StoredLog(Segments(directory, log_bytes_max), {}, [])
+        self.log = StoredLog(SegmentFiles(directory, log_bytes_max), {}, [])
         """The delivery log that `boot` found."""
         self.unusable = ""
         """Why the disk has been unwritable since the start; empty if the store is usable."""
@@ -129,9 +129,9 @@ class Store:
         self._journals: list[Journal] = []
         """The open journals. Commits go to the last; an earlier journal is being checkpointed. Empty while `unusable`.
         """
-        self._pending, self._pending_sessions = Changes(), PendingSessions()
+        self._pending, self._pending_sessions = MeshChanges(), PendingSessions()
         """The changes in the last journal."""
-        self._unfinished: tuple[Changes, PendingSessions] | None = None
+        self._unfinished: tuple[MeshChanges, PendingSessions] | None = None
         """The changes in the previous journal, until its checkpoint has succeeded."""
         self._refused, self._retry_at_s = "", 0.0
         """Why a long record was not written, and when to retry unless a checkpoint ends first."""
@@ -145,7 +145,7 @@ class Store:
 
     # Start.
 
-    def boot(self) -> Restored:
+    def boot(self) -> RestoredState:
         """Load the stored state, and store the number of a new incarnation unless the disk cannot be written.
 
         Raises:
@@ -166,7 +166,7 @@ class Store:
         """The damaged files that are kept in the directory."""
         return damaged_files(self._path.parent)
 
-    def _open(self) -> tuple[Restored, list[StoredSession]]:
+    def _open(self) -> tuple[RestoredState, list[StoredSession]]:
         """Open the database, apply the previous process's journals, start a new journal, and return the state.
 
         Raises:
@@ -187,7 +187,7 @@ class Store:
         self.unusable = ""
         return loaded
 
-    def _open_once(self) -> tuple[Restored, list[StoredSession]]:
+    def _open_once(self) -> tuple[RestoredState, list[StoredSession]]:
         if self._lock is None:
             self._path.parent.mkdir(parents=True, exist_ok=True)
             self._lock = lock_folder(self._path.parent)
@@ -240,7 +240,7 @@ class Store:
             if path.suffix[1:].isdecimal()
         }
 
-    def _load_copy(self) -> tuple[Restored, list[StoredSession]]:
+    def _load_copy(self) -> tuple[RestoredState, list[StoredSession]]:
         """Load the state from a copy in memory, since the disk cannot be written.
 
         Raises:
@@ -269,7 +269,7 @@ class Store:
         restored.is_stored = False
         return restored, sessions
 
-    def _replace_damaged(self, error: Exception) -> tuple[Restored, list[StoredSession]]:
+    def _replace_damaged(self, error: Exception) -> tuple[RestoredState, list[StoredSession]]:
         """Start from the salvaged rows of a corrupt database, or else from a new one. The corrupt files are kept."""
         if not is_damage(error):
             raise error
@@ -314,7 +314,7 @@ class Store:
 
     # While the device runs.
 
-    def commit(self, changes: Changes | None, sessions: SessionChanges | None = None) -> None:
+    def commit(self, changes: MeshChanges | None, sessions: SessionChanges | None = None) -> None:
         """Store what a turn changed in the mesh and in MQTT sessions, all or nothing.
 
         Raises:
@@ -324,7 +324,7 @@ class Store:
             raise StoreFailed(self.unusable)
         if self._refused and time.monotonic() < self._retry_at_s:
             raise StoreFailed(self._refused)
-        changes = changes or Changes()
+        changes = changes or MeshChanges()
         record, partly_ignored = encode_record(changes, sessions)
         with self._commit_lock:
             journal = self._journals[-1]
@@ -462,7 +462,7 @@ class Store:
                 self._finish_journal(*self._unfinished)
             self._refused = ""
 
-    def _finish_journal(self, changes: Changes, sessions: PendingSessions) -> None:
+    def _finish_journal(self, changes: MeshChanges, sessions: PendingSessions) -> None:
         """Write the changes in the oldest journal to the database, and delete the journal.
 
         Raises:
@@ -510,7 +510,7 @@ class Store:
                 f"the delivery log in {self._path.parent} cannot be written: {reason}"
             ) from None
 
-    def _start_journal(self, number: int) -> tuple[Changes, PendingSessions]:
+    def _start_journal(self, number: int) -> tuple[MeshChanges, PendingSessions]:
         """Direct commits to a new journal, and return the changes in the previous journal.
 
         Raises:
@@ -523,7 +523,7 @@ class Store:
                 journal.start(self._journals[-1].checksum if self._journals else 0)
                 self._journals.append(journal)
                 earlier = self._pending, self._pending_sessions
-                self._pending, self._pending_sessions = Changes(), PendingSessions()
+                self._pending, self._pending_sessions = MeshChanges(), PendingSessions()
                 self._journal_began_s, self._is_partly_ignored = time.monotonic(), False
                 self.crowded = False
         except OSError:

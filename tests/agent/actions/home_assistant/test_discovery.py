@@ -12,10 +12,10 @@ import pytest
 
 from flockmq.testing import run
 from flockmq_agent.actions.home_assistant import part as home_assistant
-from flockmq_agent.actions.home_assistant.topics.part import FormerTopics
+from flockmq_agent.actions.home_assistant.topics.part import StaleTopicCleaner
 from flockmq_agent.actions.home_assistant.values import (
-    Kinds,
-    Value,
+    KindTracker,
+    MeasuredValue,
     _kind_of,
     _text,
     entity_of,
@@ -90,7 +90,7 @@ def test_link_to_the_live_page_is_shown_where_it_works(host, port, link, monkeyp
 
 
 def part(here, config):
-    return home_assistant.HomeAssistant(
+    return home_assistant.HomeAssistantPart(
         SimpleNamespace(here=here, world=None, config=config, sensors={})
     )
 
@@ -319,9 +319,9 @@ def test_values_in_readings_and_rules_become_entities(tmp_path):
     ],
 )
 def test_all_that_a_value_has_been_decides_what_it_is(values, kinds):
-    so_far = Kinds({})
+    so_far = KindTracker({})
     found = [
-        so_far.add(Value("reading", "air", (), "t", _kind_of(value), _text(value)))
+        so_far.add(MeasuredValue("reading", "air", (), "t", _kind_of(value), _text(value)))
         for value in values
     ]
     assert found == kinds.split()
@@ -379,7 +379,7 @@ def test_door_is_known_after_a_restart_of_home_assistant(tmp_path):
     ],
 )  # fmt: skip
 def test_unit_is_only_given_where_the_name_means_it(field, unit):
-    value = Value("reading", "meter", (field,), field, "number")
+    value = MeasuredValue("reading", "meter", (field,), field, "number")
     assert entity_of(value, "town", "lot-1").get("unit_of_measurement") == unit
 
 
@@ -492,7 +492,7 @@ def test_description_is_deleted_later_if_the_mesh_is_full(tmp_path):
         joining=False, retained_entries=lambda _: [(*each, 1) for each in retained.items()]
     )
     here = SimpleNamespace(node=node, site="town", device="lot-1", delete=delete)
-    made = FormerTopics(SimpleNamespace(here=here, config=config(tmp_path, prefix=None)))
+    made = StaleTopicCleaner(SimpleNamespace(here=here, config=config(tmp_path, prefix=None)))
     asyncio.run(made._delete())
     assert not retained
 

@@ -4,7 +4,7 @@ import itertools
 
 from msgspec.structs import replace
 
-from flockmq_agent.actions.rules.decisions import Decisions
+from flockmq_agent.actions.rules.engine import RuleEngine
 from flockmq_agent.actions.rules.rule import Rule
 from flockmq_agent.contract.messages import Resources, decode
 from flockmq_agent.core.config.tables.rules import CommandConfig, RuleConfig
@@ -64,7 +64,7 @@ class RuleFleet:
         """Start a device that gets what it missed, as after a restart."""
         self.dead.discard(device)
         world = self.worlds[device] = World(SITE, device)
-        self.decisions[device] = Decisions(
+        self.decisions[device] = RuleEngine(
             device,
             [Rule(r) for r in self.rules],
             self.now_ns,
@@ -119,7 +119,7 @@ class RuleFleet:
                 self.tell(delivered(device, 1, topic, resources))
 
     def _look(self, device, decisions, loses):
-        for act in decisions.look(self.worlds[device].snapshot(), self.now_ns, self.clock):
+        for act in decisions.evaluate(self.worlds[device].snapshot(), self.now_ns, self.clock):
             left = loses(device, act)
             for command in act.commands:
                 if left == 0:

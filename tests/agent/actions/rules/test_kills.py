@@ -19,8 +19,8 @@ PROGRAM = [
     sys.executable,
     "-c",
     """
-from flockmq_agent.actions.rules import decisions
-decisions.WAIT_NS = 6 * 10**9
+from flockmq_agent.actions.rules import engine
+engine.WAIT_NS = 6 * 10**9
 from flockmq_agent.cli.start import main
 main()
 """,

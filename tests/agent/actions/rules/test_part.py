@@ -9,7 +9,7 @@ import aiomqtt
 import pytest
 from aiohttp import web
 
-from flockmq_agent.actions.rules.part import DeviceRules
+from flockmq_agent.actions.rules.part import RulesPart
 from flockmq_agent.actions.rules.tuning import tuned
 from flockmq_agent.core.config.device_config import (
     BrokerConfig,
@@ -19,7 +19,7 @@ from flockmq_agent.core.config.device_config import (
 )
 from flockmq_agent.core.config.tables.rules import CommandConfig
 from flockmq_agent.device import Device
-from flockmq_agent.fleet.settings.publishing import Change, publish_setting
+from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
 from flockmq_agent.inference.models.publishing.node_access import NodeAccess
 from tests.agent.actions.rules.fleets import gas
 from tests.agent.actions.rules.servers import server
@@ -30,8 +30,8 @@ READING = "flock/v1/town/sensor/lot-1/air"
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
-    monkeypatch.setattr("flockmq_agent.actions.rules.decisions.WAIT_NS", 0)
-    monkeypatch.setattr("flockmq_agent.actions.rules.decisions.TAKEOVER_NS", 0)
+    monkeypatch.setattr("flockmq_agent.actions.rules.engine.WAIT_NS", 0)
+    monkeypatch.setattr("flockmq_agent.actions.rules.engine.TAKEOVER_NS", 0)
     monkeypatch.setattr("flockmq_agent.actions.rules.part.LOOK_S", 0.01)
 
 
@@ -255,7 +255,7 @@ def test_value_is_known_after_a_restart(tmp_path):
 
 def test_rules_go_on_after_a_bug(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.core.parts.supervisor.PAUSE_S", 0)
-    look, failures = DeviceRules._evaluate, []
+    look, failures = RulesPart._evaluate, []
 
     def fails_first(rules):
         if len(failures) < 3:
@@ -263,7 +263,7 @@ def test_rules_go_on_after_a_bug(tmp_path, monkeypatch):
             raise KeyError("a bug")
         look(rules)
 
-    monkeypatch.setattr(DeviceRules, "_evaluate", fails_first)
+    monkeypatch.setattr(RulesPart, "_evaluate", fails_first)
 
     async def story():
         async with Device(config(tmp_path, gas())) as lot, client(lot) as here:
@@ -292,7 +292,7 @@ def test_field_that_a_reading_lacks_is_named(tmp_path):
 def test_setting_changes_the_limits_of_a_rule(tmp_path):
     async def change(device, value):
         access = NodeAccess(device.node, None)
-        await publish_setting(access, Change("rule-gas", value))
+        await publish_setting(access, SettingChange("rule-gas", value))
 
     async def story():
         async with Device(config(tmp_path, gas())) as device, client(device) as connected:
@@ -323,7 +323,7 @@ def test_rule_with_an_invalid_setting_has_the_limits_of_device_toml(tmp_path):
 
             async def change(value):
                 access = NodeAccess(device.node, None)
-                await publish_setting(access, Change("rule-gas", value))
+                await publish_setting(access, SettingChange("rule-gas", value))
 
             await change('{"above": 20000, "until": 15000}')
             await measure(connected, 12_000)

@@ -6,7 +6,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from flockmq_agent.actions.rules.state_file import FILE, VALUES_MAX, Memory, Remembered
+from flockmq_agent.actions.rules.state_file import FILE, VALUES_MAX, RuleStateFile, SavedRuleValue
 from tests.agent.actions.rules.fleets import RuleFleet, gas
 from tests.agent.world.world_inputs import S, status
 
@@ -136,7 +136,7 @@ def test_values_of_removed_devices_and_changed_rules_are_forgotten():
 
 
 def known(**changes):
-    return Remembered(
+    return SavedRuleValue(
         **{"rule": "gas", "when": "x", "device": "a", "name": "air", "value": 1, "holds": None}
         | {"since_s": 1, "heard_s": 2, "deaf_s": 0}
         | changes
@@ -146,14 +146,14 @@ def known(**changes):
 def test_file_is_limited_and_keeps_what_came_last(tmp_path):
     async def story():
         values = [known(heard_s=number) for number in range(VALUES_MAX + 5)]
-        memory = Memory(tmp_path)
+        memory = RuleStateFile(tmp_path)
         assert memory.is_due(has_changed=True)
         await memory.write(values[::-1], 1_000 << 16)
         assert not memory.is_due(has_changed=True)
-        found, off_ns = Memory(tmp_path).recall(3_000 << 16)
+        found, off_ns = RuleStateFile(tmp_path).recall(3_000 << 16)
         assert found == values[:VALUES_MAX]
         assert off_ns == 2 * S
-        _, off_ns = Memory(tmp_path).recall(500 << 16)
+        _, off_ns = RuleStateFile(tmp_path).recall(500 << 16)
         assert off_ns == 0, "the clock was set back"
 
     asyncio.run(story())
@@ -162,5 +162,5 @@ def test_file_is_limited_and_keeps_what_came_last(tmp_path):
 @pytest.mark.parametrize("content", [b"", b"{", b"[]", json.dumps({"at_ms": 1}).encode()])
 def test_damaged_file_is_kept(content, tmp_path):
     (tmp_path / FILE).write_bytes(content)
-    assert Memory(tmp_path).recall(0)[0] == []
+    assert RuleStateFile(tmp_path).recall(0)[0] == []
     assert (tmp_path / f"{FILE}.damaged-1").read_bytes() == content

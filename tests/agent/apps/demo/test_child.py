@@ -17,8 +17,8 @@ from flockmq_agent.apps.demo.device_messages import (
     GetClock,
     GetDigest,
     GetStatus,
-    LineInvalid,
     LinkChanged,
+    MalformedLineError,
     ModelActive,
     PublishModel,
     StartFailed,
@@ -266,7 +266,7 @@ def test_malformed_commands_are_logged_and_ignored(caplog):
 
 @pytest.mark.parametrize("line", [b"", b"{}", b'[["z",1]]', b'[["d",1]]', b"\xff"])
 def test_malformed_records_are_rejected(line):
-    with pytest.raises(LineInvalid):
+    with pytest.raises(MalformedLineError):
         read_records(line)
 
 

@@ -13,7 +13,7 @@ import threading
 import psutil
 import pytest
 
-from flockmq_agent.apps.demo.plan import DEVICES, TLS_PORTS_ON, fleet_plan, free_fleet_plan
+from flockmq_agent.apps.demo.plan import DEVICES, TLS_PORT_OFFSET, fleet_plan, free_fleet_plan
 from tests.agent.inference.engine.processes import children as children_of
 from tests.agent.inference.engine.processes import wait_for_end, wait_until
 from tests.support.ports import free_ports
@@ -31,7 +31,7 @@ def free(port):
 
 @pytest.fixture
 def port():
-    return free_ports(5, beside=TLS_PORTS_ON)
+    return free_ports(5, beside=TLS_PORT_OFFSET)
 
 
 @pytest.fixture

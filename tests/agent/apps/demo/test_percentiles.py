@@ -4,7 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flockmq_agent.apps.demo.measure.percentiles import RECENT_MAX, PercentileHistogram, Recent
+from flockmq_agent.apps.demo.measure.percentiles import (
+    RECENT_MAX,
+    PercentileHistogram,
+    RecentDurations,
+)
 
 durations = st.lists(st.integers(1, 10**12), min_size=1, max_size=200)
 
@@ -26,7 +30,7 @@ def test_histogram_is_accurate_to_half_a_percent(values, percent):
 
 @given(durations, st.sampled_from([1, 50, 99, 100]))
 def test_recent_values_are_exact(values, percent):
-    recent = Recent(100)
+    recent = RecentDurations(100)
     for value in values:
         recent.add(7, value)
     assert recent.percentiles_ms(107, percent) == [nearest_rank(values, percent) / 1e6]
@@ -35,11 +39,11 @@ def test_recent_values_are_exact(values, percent):
 
 def test_there_is_no_percentile_without_values():
     assert PercentileHistogram().percentile_ms(50) is None
-    assert Recent(1).percentiles_ms(0, 50, 99) is None
+    assert RecentDurations(1).percentiles_ms(0, 50, 99) is None
 
 
 def test_number_of_recent_values_is_limited():
-    recent = Recent(10)
+    recent = RecentDurations(10)
     for value in range(RECENT_MAX + 5):
         recent.add(0, value)
     assert recent.percentiles_ms(0, 0.001) == [5 / 1e6]

@@ -7,14 +7,14 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq_agent.apps.demo import run
-from flockmq_agent.apps.demo.device_messages import DrillRequested, GetStatus, ModelActive
-from flockmq_agent.apps.demo.fleet.device_process import CommandFailed, DeviceProcess
+from flockmq_agent.apps.demo.device_messages import FaultRequested, GetStatus, ModelActive
+from flockmq_agent.apps.demo.fleet.device_process import DeviceCommandError, DeviceProcess
 from flockmq_agent.apps.demo.measure.ledger import EventLedger
 from flockmq_agent.apps.demo.measure.recorder import Recorder
 from flockmq_agent.apps.demo.measure.result import RunOutcome
 from flockmq_agent.apps.demo.plan import DEVICES
 from flockmq_agent.apps.demo.run import DemoRun
-from flockmq_agent.apps.demo.scenario import Act, Drill
+from flockmq_agent.apps.demo.scenario import FaultInjection, ScenarioAction
 
 
 def test_network_is_joined_again_if_a_device_is_killed_during_the_cut(monkeypatch):
@@ -23,8 +23,8 @@ def test_network_is_joined_again_if_a_device_is_killed_during_the_cut(monkeypatc
 
     async def perform(act):
         acts.append(act)
-        if act is Act.CUT:
-            raise CommandFailed("j-1-2 was killed")
+        if act is ScenarioAction.CUT:
+            raise DeviceCommandError("j-1-2 was killed")
 
     async def story():
         fleet = SimpleNamespace(perform=perform, all_back=True)
@@ -37,10 +37,10 @@ def test_network_is_joined_again_if_a_device_is_killed_during_the_cut(monkeypatc
             outcome=SimpleNamespace(began_ns=0),
             port=1,
         )
-        await demo._perform_drill(DrillRequested(Drill.CUT, ""), set())
+        await demo._perform_drill(FaultRequested(FaultInjection.CUT, ""), set())
 
     asyncio.run(story())
-    assert acts == [Act.CUT, Act.HEAL]
+    assert acts == [ScenarioAction.CUT, ScenarioAction.HEAL]
     assert events[-1] == "cut the network: j-1-2 was killed"
 
 
@@ -51,10 +51,10 @@ def test_network_is_joined_again_however_long_a_killed_device_takes(monkeypatch)
 
     async def perform(act):
         acts.append(act)
-        if acts == [Act.CUT]:
+        if acts == [ScenarioAction.CUT]:
             fleet.all_back = False
-        elif acts == [Act.CUT, Act.HEAL]:
-            raise CommandFailed("j-1-2 was killed")
+        elif acts == [ScenarioAction.CUT, ScenarioAction.HEAL]:
+            raise DeviceCommandError("j-1-2 was killed")
 
     def print_event(text):
         events.append(text)
@@ -67,8 +67,8 @@ def test_network_is_joined_again_however_long_a_killed_device_takes(monkeypatch)
     screen = SimpleNamespace(print_event=print_event)
     outcome = SimpleNamespace(began_ns=0)
     demo = DemoRun(fleet, recorder, screen, steps=(), seconds=None, outcome=outcome, port=1)
-    asyncio.run(demo._perform_drill(DrillRequested(Drill.CUT, ""), set()))
-    assert acts == [Act.CUT, Act.HEAL, Act.HEAL]
+    asyncio.run(demo._perform_drill(FaultRequested(FaultInjection.CUT, ""), set()))
+    assert acts == [ScenarioAction.CUT, ScenarioAction.HEAL, ScenarioAction.HEAL]
 
 
 def test_run_ends_after_a_restarted_device_has_its_history_back(monkeypatch):
@@ -110,9 +110,9 @@ def test_command_that_cannot_be_sent_waits_for_no_answer():
     """Otherwise asyncio would print an error when the device is killed."""
 
     def write(command):
-        raise CommandFailed(f"no {command}")
+        raise DeviceCommandError(f"no {command}")
 
     process = SimpleNamespace(_number=0, _answers={}, _write=write)
-    with pytest.raises(CommandFailed):
+    with pytest.raises(DeviceCommandError):
         asyncio.run(DeviceProcess.ask(process, GetStatus))
     assert process._answers == {}

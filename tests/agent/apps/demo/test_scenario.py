@@ -3,16 +3,16 @@
 import pytest
 
 from flockmq_agent.apps.demo.plan import CUT_OFF, DEVICES, KILLED, LINKS, WATCHED
-from flockmq_agent.apps.demo.scenario import Act, ScenarioStep, timeline
+from flockmq_agent.apps.demo.scenario import ScenarioAction, ScenarioStep, timeline
 
 
 def test_steps_of_a_run_of_30_s():
     assert timeline(30, calm=False) == (
-        ScenarioStep(10, Act.KILL),
-        ScenarioStep(13, Act.START_AGAIN),
-        ScenarioStep(15, Act.NEW_MODEL),
-        ScenarioStep(20, Act.CUT),
-        ScenarioStep(23, Act.HEAL),
+        ScenarioStep(10, ScenarioAction.KILL),
+        ScenarioStep(13, ScenarioAction.START_AGAIN),
+        ScenarioStep(15, ScenarioAction.NEW_MODEL),
+        ScenarioStep(20, ScenarioAction.CUT),
+        ScenarioStep(23, ScenarioAction.HEAL),
     )
 
 
@@ -23,10 +23,18 @@ def test_calm_run_has_no_steps():
 @pytest.mark.parametrize("seconds", [1, 6, 9, 12, 18, 60, 3600])
 def test_faults_never_overlap_and_end_before_the_run(seconds):
     steps = {step.act: step.at_s for step in timeline(seconds, calm=False)}
-    assert set(steps) == set(Act)
-    assert steps[Act.KILL] < steps[Act.START_AGAIN] < steps[Act.CUT] < steps[Act.HEAL] < seconds
-    assert steps[Act.HEAL] - steps[Act.CUT] == pytest.approx(min(3, seconds / 6))
-    assert steps[Act.NEW_MODEL] == seconds / 2
+    assert set(steps) == set(ScenarioAction)
+    assert (
+        steps[ScenarioAction.KILL]
+        < steps[ScenarioAction.START_AGAIN]
+        < steps[ScenarioAction.CUT]
+        < steps[ScenarioAction.HEAL]
+        < seconds
+    )
+    assert steps[ScenarioAction.HEAL] - steps[ScenarioAction.CUT] == pytest.approx(
+        min(3, seconds / 6)
+    )
+    assert steps[ScenarioAction.NEW_MODEL] == seconds / 2
 
 
 def connected(devices, links):

@@ -8,7 +8,7 @@ from rich.console import Console
 from flockmq_agent.apps.demo.measure.ledger import EventLedger
 from flockmq_agent.apps.demo.measure.recorder import Recorder
 from flockmq_agent.apps.demo.plan import DEVICES, LINKS
-from flockmq_agent.apps.demo.scenario import Act, ScenarioStep
+from flockmq_agent.apps.demo.scenario import ScenarioAction, ScenarioStep
 from flockmq_agent.apps.demo.table import TableData, render
 
 S = 1_000_000_000
@@ -25,7 +25,7 @@ def shown(board, now_ns):
 def board():
     board = TableData(1883, Recorder(DEVICES, EventLedger(DEVICES, 60 * S)), began_ns=0)
     board.pids = {name: 4_000 + index for index, name in enumerate(DEVICES)}
-    board.next_step = ScenarioStep(30.0, Act.CUT)
+    board.next_step = ScenarioStep(30.0, ScenarioAction.CUT)
     everybody = dict.fromkeys(DEVICES, True)
     for name in DEVICES:
         board.reports[name] = {

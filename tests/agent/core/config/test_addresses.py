@@ -2,7 +2,7 @@
 
 import pytest
 
-from flockmq_agent.core.config.addresses import Address, AddressInvalid, is_loopback, parse_address
+from flockmq_agent.core.config.addresses import Address, AddressError, is_loopback, parse_address
 
 
 @pytest.mark.parametrize(
@@ -64,20 +64,20 @@ def test_ipv6_host_without_brackets_has_no_port_if_none_is_expected():
     ],
 )
 def test_invalid_address_is_explained(text, reason):
-    with pytest.raises(AddressInvalid, match=reason) as told:
+    with pytest.raises(AddressError, match=reason) as told:
         parse_address(text)
     assert "\n" not in str(told.value)
 
 
 def test_password_in_an_address_is_not_shown():
-    with pytest.raises(AddressInvalid, match="password") as told:
+    with pytest.raises(AddressError, match="password") as told:
         parse_address("mqtt://anna:hunter2@lot-2")
     assert "hunter2" not in str(told.value)
 
 
 def test_scheme_for_tls_is_honoured_or_refused():
     assert parse_address("mqtts://lot-2", tls=True).host == "lot-2"
-    with pytest.raises(AddressInvalid, match="asks for TLS"):
+    with pytest.raises(AddressError, match="asks for TLS"):
         parse_address("mqtts://lot-2", tls=False)
 
 

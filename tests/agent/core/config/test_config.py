@@ -9,7 +9,7 @@ from flockmq_agent.cli.commands.doctor.checks import findings
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
 from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.bridge.client.mqtt_client import BrokerRefuses
+from flockmq_broker.bridge.client.mqtt_client import BrokerRefusedError
 from tests.agent.core.config.device_toml import written
 
 
@@ -339,10 +339,10 @@ def test_password_for_a_foreign_broker_is_tried_with_and_without_trailing_space(
         address, seen = hub.at().address, []
         for _ in passwords:
             seen.append(address.password)
-            address = address.after(BrokerRefuses(4))
+            address = address.after(BrokerRefusedError(4))
         assert seen == passwords
         assert address.password == passwords[0]
-        assert address.after(BrokerRefuses(3)) == address
+        assert address.after(BrokerRefusedError(3)) == address
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

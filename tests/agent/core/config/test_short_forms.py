@@ -35,7 +35,10 @@ def loaded(tmp_path, text):
         ),
         (
             f'[model]\nname = "m"\nthreads = 2\n{INPUTS}',
-            f'[model]\nname = "m"\nthreads = 2\nfeatures = "flockmq_agent.inference.local.field_inputs:make"\noptions.{INPUTS}',
+            (
+                '[model]\nname = "m"\nthreads = 2\n'
+                f'features = "flockmq_agent.inference.local.field_inputs:make"\noptions.{INPUTS}'
+            ),
         ),
     ],
 )

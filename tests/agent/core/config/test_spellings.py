@@ -164,7 +164,8 @@ def test_path_in_a_folder_of_another_user_is_left_to_the_factory(tmp_path, monke
 
 @pytest.mark.parametrize("source", ["0", "picamera:1", "rtsp://192.0.2.40/stream"])
 def test_source_of_a_camera_that_is_no_path_is_unchanged(tmp_path, source):
-    text = f'device = "a"\n[sensor]\nfactory = "flockmq_agent.sensors.camera.sensor:make"\noptions = {{ source = "{source}" }}'
+    factory = "flockmq_agent.sensors.camera.sensor:make"
+    text = f'device = "a"\n[sensor]\nfactory = "{factory}"\noptions = {{ source = "{source}" }}'
     assert load(written(tmp_path, text)).sensor.options["source"] == source
 
 

@@ -15,7 +15,7 @@ from rich.console import Console
 from flockmq_agent.cli.commands.status.summary import render
 from flockmq_agent.cli.commands.top.layout import as_text
 from flockmq_agent.cli.commands.top.tables import sheets
-from flockmq_agent.cli.commands.top.view_model import draw
+from flockmq_agent.cli.commands.top.view_model import build_overview
 from flockmq_agent.contract import messages
 from flockmq_agent.contract.payloads.problem import Problem
 from flockmq_agent.core.problems.device_problems import DeviceProblems
@@ -191,9 +191,9 @@ def found(staged):
     report = {"device": "a", "incarnation": 1, "uptime_s": 1_000.0, "site": SITE} | dict(
         staged.report
     )
-    problems.look(report)
+    problems.update(report)
     now_ns = NOW_NS
-    return report | {"problems": msgspec.to_builtins(problems.look(report))}
+    return report | {"problems": msgspec.to_builtins(problems.update(report))}
 
 
 def text_of(draws):
@@ -206,7 +206,9 @@ def text_of(draws):
 def test_status_and_top_name_the_problem(staged):
     report = msgspec.convert(found(staged), DeviceReport)
     in_status = text_of(lambda console: render(report, console))
-    in_top = text_of(lambda console: console.print(as_text(draw(report, None, ()), sheets())))
+    in_top = text_of(
+        lambda console: console.print(as_text(build_overview(report, None, ()), sheets()))
+    )
     assert " problem" in in_status.splitlines()[0]
     for part in (staged.what, staged.why, staged.do):
         assert part in in_status

@@ -9,10 +9,10 @@ import pytest
 
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, NeighbourConfig, TlsConfig
-from flockmq_agent.core.signed_documents.deferred_writes import LateWrites
+from flockmq_agent.core.signed_documents.deferred_writes import WriteRetrier
 from flockmq_agent.core.signed_documents.history import PAST_MAX, ManifestHistory
 from flockmq_agent.core.signed_documents.kinds import key_of, kind_of
-from flockmq_agent.core.signed_documents.selection import SignedDocuments, read_document
+from flockmq_agent.core.signed_documents.selection import DocumentValidator, read_document
 from flockmq_agent.core.signed_documents.signer import Signer, trust_of
 from flockmq_agent.device import Device
 from flockmq_agent.fleet.settings.setting import Setting
@@ -72,7 +72,7 @@ def test_next_counter_follows_the_others_although_a_thief_used_the_highest_ones(
     """There are so many that they fill the history of a device."""
     trust = trust_of(fleet.directory / "anna", {})
     history = ManifestHistory(fleet.directory / "history.json", trust.is_revoked)
-    rules = SignedDocuments(history, trust)
+    rules = DocumentValidator(history, trust)
     rules.store(key_of(topic), read_document(trust, topic, signed(fleet, "anna", topic, 7)))
     for counter in range(COUNTER_MAX - PAST_MAX, COUNTER_MAX + 1):
         last = signed(fleet, "bert", topic, counter)
@@ -128,7 +128,7 @@ def test_setting_ends_if_its_operator_is_revoked_before_it_is_stored(fleet, monk
     async def slow_disk(*_):
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(LateWrites, "write", slow_disk)
+    monkeypatch.setattr(WriteRetrier, "write", slow_disk)
 
     async def story():
         async with running(fleet, "a") as a:

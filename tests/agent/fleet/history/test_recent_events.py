@@ -4,7 +4,7 @@ import pytest
 
 from flockmq_agent.contract.messages import ModelStatus, encode
 from flockmq_agent.contract.payloads.alert import Alert
-from flockmq_agent.fleet.history.recent_events import Journal
+from flockmq_agent.fleet.history.recent_events import EventJournal
 from flockmq_agent.world.reducer import World
 from flockmq_broker.topics import topic_names
 from flockmq_broker.topics.delivered import Delivered
@@ -21,7 +21,7 @@ class Fleet:
         self.now_ns = S
         self.clock = 0
         self.world = World(SITE, "a")
-        self.journal = Journal(lambda: self.now_ns)
+        self.journal = EventJournal(lambda: self.now_ns)
 
     def send(self, *messages):
         for topic, payload in messages:
@@ -29,11 +29,11 @@ class Fleet:
             sent = Delivered("x", 1, self.clock, 0, topic, payload, retained=False, rebuild=False)
             self.world.apply(sent, self.now_ns)
 
-    def look(self, after_s=1, **report):
+    def update(self, after_s=1, **report):
         """Return what the journal says about the next second."""
         before = len(self.journal.events)
         self.now_ns += after_s * S
-        self.journal.look(self.world.snapshot(), REPORT | report)
+        self.journal.update(self.world.snapshot(), REPORT | report)
         return [(event.level, event.text) for event in list(self.journal.events)[before:]]
 
 
@@ -43,25 +43,25 @@ def fleet():
     names = "bcdefg"
     fleet.send(*map(status, names), *map(heartbeat, names))
     fleet.send(link("b", "c"), link("c", "b"), link("b", "d"), link("e", "f"))
-    assert fleet.look() == []
+    assert fleet.update() == []
     return fleet
 
 
 def test_devices_that_fall_silent_together_are_one_event(fleet):
-    assert fleet.look(60) == [("bad", "b, c, d and 3 more are lost")]
+    assert fleet.update(60) == [("bad", "b, c, d and 3 more are lost")]
     fleet.send(heartbeat("c"))
-    assert fleet.look() == [("good", "c is back")]
+    assert fleet.update() == [("good", "c is back")]
     fleet.send(status("c", "down"))
-    assert ("note", "c was stopped") in fleet.look()
+    assert ("note", "c was stopped") in fleet.update()
 
 
 def test_sensor_that_stops_and_returns_is_named(fleet):
     fleet.send(resources("b", 0, sensors={"door": "starting", "till": "delivering"}))
-    assert fleet.look() == []
+    assert fleet.update() == []
     fleet.send(resources("b", 1, sensors={"door": "away", "till": "delivering"}))
-    assert fleet.look() == [("bad", "door of b is silent")]
+    assert fleet.update() == [("bad", "door of b is silent")]
     fleet.send(resources("b", 2, sensors={"door": "delivering", "till": "delivering"}))
-    assert fleet.look() == [("good", "door of b delivers again")]
+    assert fleet.update() == [("good", "door of b delivers again")]
 
 
 def test_alerts_of_rules_are_events(fleet):
@@ -73,25 +73,25 @@ def test_alerts_of_rules_are_events(fleet):
         return topic, encode(about)
 
     fleet.send(alert(1, "on", 12_000))
-    assert fleet.look() == [("bad", "gas: hall of b is 12000")]
+    assert fleet.update() == [("bad", "gas: hall of b is 12000")]
     fleet.send(alert(2, "off", 7_000))
-    assert fleet.look() == [("good", "gas is over: hall of b is 7000")]
+    assert fleet.update() == [("good", "gas is over: hall of b is 7000")]
 
 
 def test_links_of_one_device_are_one_event(fleet):
     fleet.send(link("c", "b", "down"), link("b", "d", "down"), link("e", "f", "down"))
-    assert fleet.look() == [
+    assert fleet.update() == [
         ("bad", "b lost its links to c and d"),
         ("bad", "e lost its link to f"),
     ]
     fleet.send(*map(heartbeat, "bcdefg"), link("c", "b"))
-    assert fleet.look() == [("good", "b has a link to c")]
+    assert fleet.update() == [("good", "b has a link to c")]
 
 
 def test_stopped_device_has_not_lost_its_links(fleet):
     fleet.send(status("b", "down"), link("c", "b", "down"), link("b", "c", "down"))
     fleet.send(link("e", "f", "down"))
-    assert fleet.look() == [("note", "b was stopped"), ("bad", "e lost its link to f")]
+    assert fleet.update() == [("note", "b was stopped"), ("bad", "e lost its link to f")]
 
 
 def test_rollout_is_told_by_version(fleet):
@@ -111,7 +111,7 @@ def test_rollout_is_told_by_version(fleet):
         return topic_names.model_status_topic(site=SITE, device=device, name="m"), encode(about)
 
     fleet.send(runs("b"), runs("c"), runs("d", "failed", "1", "no memory"))
-    assert fleet.look() == [
+    assert fleet.update() == [
         ("good", "m version 2 runs on b and c"),
         ("bad", "m version 2 could not be started (no memory) on d"),
     ]
@@ -122,6 +122,6 @@ def test_latencies_are_those_of_the_last_second(fleet):
         {"name": n, "established": True, "rtt_ms": n, "queued_bundles": 0, "dropped": 0}
         for n in (1, 2, 9)
     ]
-    fleet.look(links=links, counters={"delivered": 50})
+    fleet.update(links=links, counters={"delivered": 50})
     assert fleet.journal.seconds[-1][1:] == (None, None, 2, 9)
     assert fleet.journal.figures["rate"] == 50

@@ -10,7 +10,7 @@ import pytest
 from flockmq_agent.contract import messages
 from flockmq_agent.core.reports.fields import HistoryStatus
 from flockmq_agent.fleet.history.limits import SILENT_HOURS, VALUES_MAX
-from flockmq_agent.fleet.history.recorder import FILE, Recorder
+from flockmq_agent.fleet.history.recorder import FILE, HistoryRecorder
 from flockmq_agent.world.reducer import World
 from flockmq_broker.topics import topic_names
 from flockmq_broker.topics.delivered import Delivered
@@ -26,7 +26,7 @@ class Here:
         self.now_ms = START_MS
         self.clock = 0
         self.world = World(SITE, "a")
-        self.recorder = Recorder(folder, self.world, lambda: self.now_ms, 7, 10)
+        self.recorder = HistoryRecorder(folder, self.world, lambda: self.now_ms, 7, 10)
 
     def send(self, device="a", name="gas", **reading):
         self.clock += 1
@@ -197,7 +197,7 @@ def test_a_file_that_is_damaged_while_it_is_open_is_replaced(tmp_path, how):
         here.send(ppm=1)
         await here.pass_time()
         await here.recorder.stop()
-        here.recorder = Recorder(tmp_path, here.world, lambda: here.now_ms, 7, 10)
+        here.recorder = HistoryRecorder(tmp_path, here.world, lambda: here.now_ms, 7, 10)
         await here.recorder.start()
         if how == "removed":
             (tmp_path / FILE).unlink()

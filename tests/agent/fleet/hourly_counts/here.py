@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 from flockmq_agent.contract.messages import decode, encode
 from flockmq_agent.core.config.tables.hourly import HourlyConfig
-from flockmq_agent.fleet.hourly_counts.part import HOUR_MS, HourlyCounts
+from flockmq_agent.fleet.hourly_counts.part import HOUR_MS, HourlyCountsPart
 from flockmq_broker.topics.delivered import Delivered
 
 START = 500_000
@@ -31,7 +31,7 @@ class Here:
     def start(self):
         """Start the device, as after a crash."""
         config = SimpleNamespace(hourly=self.hourly, state=self.folder)
-        self.counts = HourlyCounts(SimpleNamespace(config=config, here=self, world=self))
+        self.counts = HourlyCountsPart(SimpleNamespace(config=config, here=self, world=self))
 
     def snapshot(self):
         resources = SimpleNamespace(message=SimpleNamespace(sensors=self.sensors))

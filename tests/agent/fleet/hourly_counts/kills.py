@@ -1,4 +1,4 @@
-"""Kills a real device again and again while it publishes an hourly count: `python -m tests.agent.fleet.hourly_counts.kills FOLDER KILLS`.
+"""Kills a real device again and again while it publishes an hourly count. Run it with the arguments FOLDER KILLS.
 
 Hours last 50 ms, and the disk takes up to 10 ms to write, so many kills come between two steps. At each start the clock
 may be ahead of the others', or behind. The device notes each count before it publishes it, so that none is missed.

@@ -13,7 +13,7 @@ from flockmq_agent.core.config.device_config import (
 )
 from flockmq_agent.core.config.tables.hourly import HourlyConfig
 from flockmq_agent.device import Device
-from flockmq_agent.http.page.readings import AskReadings, find_readings
+from flockmq_agent.http.page.readings import ReadingsQuery, find_readings
 from tests.agent.actions.home_assistant.home_assistant import HomeAssistant
 from tests.support.program import output_of
 from tests.support.waiting import until
@@ -45,7 +45,7 @@ def test_counts_are_shown_until_device_toml_no_longer_names_them(tmp_path):
             entity = "flockmq_home_shop_hourly_visitors"
             await until(lambda: shown.state(entity) not in {None, "unknown"}, "the count")
             world = device.world.snapshot()
-            rows = (await find_readings(world, AskReadings(find=PATH), 0))["rows"]
+            rows = (await find_readings(world, ReadingsQuery(find=PATH), 0))["rows"]
             assert [path for path, *_ in rows] == [PATH]
             text = await asyncio.to_thread(output_of, "world", "-p", device.node.port)
             assert "hourly visitors of shop: " in text

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from flockmq_agent.core.config.tables.hourly import HourlyConfig
-from flockmq_agent.core.parts.base import Counted
+from flockmq_agent.core.parts.base import CountEvent
 from flockmq_agent.core.privacy_noise import noise
 from flockmq_agent.fleet.hourly_counts import ledger
 from flockmq_agent.fleet.hourly_counts import part as hourly_counts
@@ -290,7 +290,7 @@ def test_all_that_sensors_count_can_be_used(tmp_path, quiet):
     for vehicles in ([0, 3], [1, 1], [1, 4]):
         here.see(vehicles, name="north", field="vehicles")
         here.see(vehicles, name="south", field="vehicles")
-    here.counts._add(Counted([("obstacles", 2), ("obstacles", -1), ("entry", 5)]))
+    here.counts._add(CountEvent([("obstacles", 2), ("obstacles", -1), ("entry", 5)]))
     here.hour += 1
     here.look()
     assert here.sent == [("people", START, 2), ("cars", START, 8), ("stopped", START, 2)]

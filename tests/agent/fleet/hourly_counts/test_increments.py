@@ -4,7 +4,12 @@ import math
 
 import pytest
 
-from flockmq_agent.fleet.hourly_counts.increments import NotCounted, at_once, numbers_of, risen
+from flockmq_agent.fleet.hourly_counts.increments import (
+    InvalidCountError,
+    checked_increase,
+    numbers_of,
+    total_increase,
+)
 
 
 @pytest.mark.parametrize(
@@ -22,7 +27,7 @@ from flockmq_agent.fleet.hourly_counts.increments import NotCounted, at_once, nu
 def test_what_a_number_rises_by_counts(readings, seen):
     before, total = None, 0
     for now in map(numbers_of, readings):
-        total += risen(before, now)
+        total += total_increase(before, now)
         before = now
     assert total == seen
 
@@ -42,11 +47,11 @@ def test_what_a_number_rises_by_counts(readings, seen):
     ],
 )
 def test_value_that_is_no_count_is_explained(value, reason):
-    with pytest.raises(NotCounted, match=reason):
+    with pytest.raises(InvalidCountError, match=reason):
         numbers_of(value)
 
 
 def test_more_than_a_million_at_once_is_a_mistake():
-    assert at_once(1_000_000) == 1_000_000
-    with pytest.raises(NotCounted, match="the limit is"):
-        risen((0,), (2**40,))
+    assert checked_increase(1_000_000) == 1_000_000
+    with pytest.raises(InvalidCountError, match="the limit is"):
+        total_increase((0,), (2**40,))

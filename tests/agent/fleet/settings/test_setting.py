@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from flockmq_agent.contract.errors import SettingUnusable
+from flockmq_agent.contract.errors import SettingError
 from flockmq_agent.fleet.settings.setting import (
     VALUE_BYTES_MAX,
     Setting,
@@ -56,7 +56,7 @@ def test_any_json_is_a_value(text, value):
     ],
 )
 def test_other_values_are_refused_with_the_remedy(text, reason):
-    with pytest.raises(SettingUnusable) as error:
+    with pytest.raises(SettingError) as error:
         encode_value(text)
     assert reason in str(error.value)
     assert len(str(error.value)) < 400
@@ -67,7 +67,7 @@ def test_other_values_are_refused_with_the_remedy(text, reason):
     [("Speed", "write speed"), ("max speed_1", "write max-speed-1"), ("", "a-z"), ("é", "a-z")],
 )
 def test_invalid_names_are_refused_with_a_better_one(name, advice):
-    with pytest.raises(SettingUnusable) as error:
+    with pytest.raises(SettingError) as error:
         check_name(name)
     assert str(error.value).endswith(advice) or advice == "a-z"
 
@@ -77,5 +77,5 @@ def test_invalid_names_are_refused_with_a_better_one(name, advice):
     [b"{}", b'{"site":"t","name":"a","counter":0,"made_ms":0,"value":1}', b"[" * 100_000],
 )
 def test_invalid_manifests_are_no_settings(manifest):
-    with pytest.raises(SettingUnusable):
+    with pytest.raises(SettingError):
         read_setting(manifest)

@@ -8,10 +8,10 @@ import pytest
 
 from flockmq.testing import run
 from flockmq_agent.cli.commands.model.history import _conflict
-from flockmq_agent.contract.errors import SettingUnusable
+from flockmq_agent.contract.errors import SettingError
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, NeighbourConfig
 from flockmq_agent.device import Device
-from flockmq_agent.fleet.settings.publishing import Change, publish_setting
+from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
 from flockmq_agent.inference.models.publishing.node_access import NodeAccess
 from flockmq_broker.base.errors import SecretUnusable
 from tests.support.waiting import until
@@ -32,7 +32,9 @@ async def running(directory, name, *neighbours):
 
 
 async def change(device, name, value, after=None, only=""):
-    return await publish_setting(NodeAccess(device.node, None), Change(name, value, after, only))
+    return await publish_setting(
+        NodeAccess(device.node, None), SettingChange(name, value, after, only)
+    )
 
 
 def past(device, name="speed"):
@@ -51,7 +53,7 @@ def test_setting_reaches_all_devices_and_outlives_a_restart(tmp_path):
                 payload for _, payload, _ in b.node.retained_matching("local/flockmq/setting/+")
             ]
             assert shown == [b"5"]
-            with pytest.raises(SettingUnusable, match="not the current counter of speed"):
+            with pytest.raises(SettingError, match="not the current counter of speed"):
                 await change(b, "speed", "6", after=0)
             assert (await change(b, "speed", '{"max": 6}', after=1)).counter == 2
             await until(lambda: a.setting("speed") == {"max": 6}, "the next one")
@@ -76,9 +78,9 @@ def test_setting_of_one_device_counts_there_until_it_is_taken_back(tmp_path):
             await change(a, "speed", "5")
             assert (await change(a, "speed", "7", only="b")).counter == 1
             await until(lambda: both() == (5, 7), "the value of b")
-            with pytest.raises(SettingUnusable, match="of speed for b, since it is 7, with 1"):
+            with pytest.raises(SettingError, match="of speed for b, since it is 7, with 1"):
                 await change(a, "speed", "8", after=0, only="b")
-            with pytest.raises(SettingUnusable, match="site town has no device 'c'; it has: a, b"):
+            with pytest.raises(SettingError, match="site town has no device 'c'; it has: a, b"):
                 await change(a, "speed", "8", only="c")
             await change(b, "speed", "6")
             await until(lambda: both() == (6, 7), "the next value for all")
@@ -186,7 +188,7 @@ def test_hundreds_of_settings_that_arrive_together_all_count(tmp_path):
 
 
 def test_setting_beyond_the_limit_is_refused_and_the_full_table_named(tmp_path, monkeypatch):
-    for module in ("settings", "publishing"):
+    for module in ("store", "publishing"):
         monkeypatch.setattr(f"flockmq_agent.fleet.settings.{module}.SETTINGS_MAX", 2)
 
     async def story():
@@ -194,7 +196,7 @@ def test_setting_beyond_the_limit_is_refused_and_the_full_table_named(tmp_path, 
             for name in ("speed-1", "speed-2"):
                 assert not a._parts.get("settings").problems()
                 await change(a, name, "1")
-            with pytest.raises(SettingUnusable, match="site town has 2 settings already"):
+            with pytest.raises(SettingError, match="site town has 2 settings already"):
                 await change(a, "speed-3", "1")
             await change(a, "speed-2", "2")
             await until(lambda: a.setting("speed-2") == 2, "the change of a known one")

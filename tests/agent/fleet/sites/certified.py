@@ -119,5 +119,5 @@ def operators_of(folder, names):
     Authority.create(folder / "ca", "shops", now_ms)
     with Authority.at(folder / "ca", now_ms) as authority:
         for name in names:
-            authority.equip(folder / name, name, Role.OPERATOR, now_ms)
+            authority.create_identity_folder(folder / name, name, Role.OPERATOR, now_ms)
     return [folder / name for name in names]

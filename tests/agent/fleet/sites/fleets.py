@@ -7,7 +7,7 @@ import msgspec
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, NeighbourConfig
 from flockmq_agent.core.config.tables.brokers import BridgeConfig
 from flockmq_agent.device import Device
-from flockmq_agent.fleet.sites.messages import decode_wanted
+from flockmq_agent.fleet.sites.messages import decode_interest
 
 
 def backbone(port, **options):
@@ -44,7 +44,7 @@ async def site(directory, name, gateways, others=(), *, port, **options):
 
 def wishes(device):
     """What a device of the south wants of other sites now."""
-    wanted = decode_wanted(
+    wanted = decode_interest(
         device.node.retained_value(f"flock/v1/south/wanted/{device.node.device}")
     )
     return wanted.filters

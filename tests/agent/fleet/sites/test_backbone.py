@@ -16,8 +16,8 @@ import pytest
 
 from flockmq_agent.core.config.device_config import ModelConfig
 from flockmq_agent.fleet.settings.setting import Setting
-from flockmq_agent.fleet.sites.backbone import Backbone
-from flockmq_agent.fleet.sites.gateway.model_rollout import Rollout
+from flockmq_agent.fleet.sites.backbone import BackboneConnection
+from flockmq_agent.fleet.sites.gateway.model_rollout import VersionImporter
 from flockmq_agent.inference.models.manifest import encode_manifest
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.authority.certificate_authority import Authority
@@ -203,12 +203,12 @@ def test_older_version_does_not_stop_one_whose_files_are_still_coming(fleet, cal
         finally:
             ended.append(versions.index(message.payload))
 
-    def enter(backbone, message, enter=Backbone._enter):
+    def enter(backbone, message, enter=BackboneConnection._enter):
         enter(backbone, message)
         entered.append(message.payload)
 
-    monkeypatch.setattr(Rollout, "adopt", adopt)
-    monkeypatch.setattr(Backbone, "_enter", enter)
+    monkeypatch.setattr(VersionImporter, "adopt", adopt)
+    monkeypatch.setattr(BackboneConnection, "_enter", enter)
 
     async def story():
         port, topic = free_ports(1), "flock/v1/north/model/forecast"

@@ -11,7 +11,7 @@ from flockmq_agent.cli.commands.status.sites import render, sites
 from flockmq_agent.cli.connection.connect import Target
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
-from flockmq_agent.fleet.sites.messages import Summary
+from flockmq_agent.fleet.sites.messages import SiteSummary
 from tests.agent.fleet.sites.fleets import site
 from tests.broker.bridge.brokers import foreign, needs_mosquitto
 from tests.support.waiting import until
@@ -53,8 +53,10 @@ def test_all_sites_are_shown_with_their_devices(tmp_path, capsys):
 def test_site_that_is_silent_is_away():
     out = io.StringIO()
     found = {
-        "north": Summary("n-1", 1_000_000, {"up": 4, "lost": 1}, ("n-3",), problems=("n-2: [x]",)),
-        "south": Summary("s-1", 0, models={"forecaster": {"2": 3}}),
+        "north": SiteSummary(
+            "n-1", 1_000_000, {"up": 4, "lost": 1}, ("n-3",), problems=("n-2: [x]",)
+        ),
+        "south": SiteSummary("s-1", 0, models={"forecaster": {"2": 3}}),
     }
     render(found, Console(file=out, width=200), now_ms=1_100_000)
     north, south, problem = out.getvalue().splitlines()[1:]

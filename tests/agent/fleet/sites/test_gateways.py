@@ -5,11 +5,11 @@ from functools import partial
 
 import pytest
 
-from flockmq_agent.fleet.sites.gateway.exporter import VALID_MS
-from flockmq_agent.fleet.sites.gateway.outbox import Message
-from flockmq_agent.fleet.sites.messages import Wanted, decode_summary
+from flockmq_agent.fleet.sites.gateway.exporter import INTEREST_LIFETIME_MS
+from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
+from flockmq_agent.fleet.sites.messages import SubscriptionInterest, decode_summary
 from flockmq_broker.topics.topic_names import topic_matcher
-from sim.sites import Backbone, Clock, Member, Site
+from sim.sites import Backbone, Clock, SimulatedGateway, Site
 
 FILTER = "flock/v1/north/status/#"
 COUNTS = "flock/v1/north/count/#"
@@ -24,15 +24,15 @@ def sites(seed):
     north, south = Site(clock, "north"), Site(clock, "south")
     for site in (north, south):
         for name in ("a", "b"):
-            Member(site, f"{site.name}-{name}", broker)
+            SimulatedGateway(site, f"{site.name}-{name}", broker)
     for number in range(5):
         north.write(f"flock/v1/north/status/n-{number}", b"up")
-    south.wishes["s-3"] = Wanted((FILTER,), "1")
+    south.wishes["s-3"] = SubscriptionInterest((FILTER,), "1")
     return clock, broker, north, south
 
 
 def active(site):
-    return next(member for member in site.members.values() if member.gateway.takes_part)
+    return next(member for member in site.members.values() if member.gateway.is_exchanging)
 
 
 def knows(south, north):
@@ -56,13 +56,13 @@ def test_asking_site_has_the_right_state_again_soon_after_a_fault(seed, fault):
     clock.run(500)
     took_ms = clock.run_until(knows(south, north), LIMITS_MS[fault] - 500)
     assert took_ms is not None
-    assert len([m for m in north.members.values() if m.is_alive and m.gateway.takes_part]) == 1
+    assert len([m for m in north.members.values() if m.is_alive and m.gateway.is_exchanging]) == 1
 
 
 @pytest.mark.parametrize("seed", range(100))
 def test_both_parts_of_a_split_site_get_what_they_want(seed):
     clock, broker, north, south = sites(seed)
-    south.wishes["s-4"] = Wanted((COUNTS,), "1")
+    south.wishes["s-4"] = SubscriptionInterest((COUNTS,), "1")
     versions = itertools.count()
 
     def right_after_changes(limit_ms):
@@ -104,7 +104,9 @@ def test_others_know_the_right_state_soon_after_a_split(seed):
     for number in range(5):
         side = part if number > 2 else north
         side.write(f"flock/v1/north/status/n-{number}", b"new")
-    south.wishes["s-5"] = Wanted(("flock/v1/north/status/+",), "1")  # so both parts tell everything
+    south.wishes["s-5"] = SubscriptionInterest(
+        ("flock/v1/north/status/+",), "1"
+    )  # so both parts tell everything
     clock.run(clock.random.randrange(3_000, 10_000))
     north.join(part)
     assert set(north.state.values()) == {b"new"}
@@ -139,7 +141,7 @@ def test_others_get_the_newest_value_of_each_part_of_a_split_site(seed):
     for step in range(4):
         for number in range(5):
             clock.after(clock.random.uniform(0, 5_000), partial(write, number))
-        south.wishes[f"s-{5 + step}"] = Wanted(("flock/v1/north/status/+",), "1")
+        south.wishes[f"s-{5 + step}"] = SubscriptionInterest(("flock/v1/north/status/+",), "1")
         if step == 2:
             active(south).stop()
         clock.run(10_000)
@@ -158,10 +160,10 @@ def test_wishes_of_a_gateway_that_died_expire(successor):
         south.members.pop(name).kill()
     assert broker.retained["flock/v1/north/wanted-by/south/south-a"]
     south.wishes.clear()
-    Member(south, successor, broker)
-    clock.run(10_000 if successor == "south-a" else VALID_MS + 10_000)
+    SimulatedGateway(south, successor, broker)
+    clock.run(10_000 if successor == "south-a" else INTEREST_LIFETIME_MS + 10_000)
     assert [topic for topic in broker.retained if "/wanted-by/" in topic] == []
-    assert active(north).gateway.telling.askers == []
+    assert active(north).gateway.exporter.subscribers == []
 
 
 def test_revoked_gateway_that_stays_at_the_broker_does_not_silence_its_site():
@@ -172,7 +174,7 @@ def test_revoked_gateway_that_stays_at_the_broker_does_not_silence_its_site():
     north.away.clear()
     north.revoked.add("north-a")
     clock.run(300_000)
-    assert north.members["north-b"].gateway.takes_part
+    assert north.members["north-b"].gateway.is_exchanging
     assert (
         clock.run_until(
             lambda: decode_summary(broker.retained["flock/v1/north/summary"]).by == "north-b",
@@ -186,16 +188,16 @@ def test_second_mesh_with_the_same_name_stays_out():
     clock, broker, north, south = sites(1)
     assert clock.run_until(knows(south, north), 10_000) is not None
     other = Site(clock, "north")
-    Member(other, "a-stranger", broker)
+    SimulatedGateway(other, "a-stranger", broker)
     other.write("flock/v1/north/status/n-0", b"wrong")
     clock.run(300_000)
     stranger = other.members["a-stranger"].gateway
-    assert (stranger.takes_part, stranger.namesake) == (False, "north-a")
-    assert active(north).gateway.namesake == ""
+    assert (stranger.is_exchanging, stranger.conflicting_gateway) == (False, "north-a")
+    assert active(north).gateway.conflicting_gateway == ""
     assert knows(south, north)()
     for member in north.members.values():
         member.kill()
-    assert clock.run_until(lambda: stranger.takes_part, 200_000) is not None
+    assert clock.run_until(lambda: stranger.is_exchanging, 200_000) is not None
 
 
 def test_part_of_a_split_mesh_with_the_smaller_id_writes_the_summary():
@@ -203,9 +205,9 @@ def test_part_of_a_split_mesh_with_the_smaller_id_writes_the_summary():
     clock.run(10_000)
     first, second = north.members.values()
     part = north.split("north-b")
-    assert clock.run_until(lambda: second.gateway.takes_part, 10_000) is not None
+    assert clock.run_until(lambda: second.gateway.is_exchanging, 10_000) is not None
     clock.run(100_000)
-    assert first.gateway.takes_part
+    assert first.gateway.is_exchanging
     writers = set()
     for _ in range(30):
         clock.run(10_000)
@@ -233,7 +235,7 @@ def test_site_that_nobody_asks_about_sends_little():
 def test_wishes_of_many_devices_are_sent_once():
     clock, broker, north, south = sites(1)
     for number in range(4, 14):
-        south.wishes[f"s-{number}"] = Wanted((FILTER,), "1")
+        south.wishes[f"s-{number}"] = SubscriptionInterest((FILTER,), "1")
     clock.run(10_000)
     assert all(south.received[device] == north.state for device in south.wishes)
     before = broker.received_bytes
@@ -270,7 +272,7 @@ def test_site_gets_everything_that_its_devices_want():
     for number in range(100):
         topic = f"flock/v1/north/status/m-{number}"
         north.write(topic, b"up")
-        south.wishes[f"m-{number}"] = Wanted((topic,), "1")
+        south.wishes[f"m-{number}"] = SubscriptionInterest((topic,), "1")
     clock.run(10_000)
     assert len([device for device, got in south.received.items() if got]) == 100
 
@@ -280,7 +282,7 @@ def test_endless_topics_of_the_broker_are_not_kept():
     clock.run(10_000)
     member = active(south)
     topic = "flock/v1/north/status/" + "x" * 60_000
-    member.on_backbone(Message(topic, b"up"))
+    member.on_backbone(SiteMessage(topic, b"up"))
     clock.run(1_000)
     assert topic not in south.received["s-3"]
 
@@ -290,16 +292,16 @@ def test_gateway_that_meets_its_own_mesh_late_takes_part():
     clock, broker, north, _ = sites(1)
     north.members.pop("north-a").kill()
     clock.run(10_000)
-    late = Member(north, "north-a", broker)
+    late = SimulatedGateway(north, "north-a", broker)
     late.knows = lambda _: False
     both = north.members.values()
     for member in both:
         member.on_claim = lambda *_: None
-    assert clock.run_until(lambda: late.gateway.namesake, 20_000) is not None
+    assert clock.run_until(lambda: late.gateway.conflicting_gateway, 20_000) is not None
     for member in both:
         del member.on_claim
     del late.knows
-    assert clock.run_until(lambda: late.gateway.takes_part, 1_000) is not None
+    assert clock.run_until(lambda: late.gateway.is_exchanging, 1_000) is not None
 
 
 def test_summary_of_a_gateway_that_was_replaced_long_ago_keeps_nobody_out():
@@ -308,5 +310,5 @@ def test_summary_of_a_gateway_that_was_replaced_long_ago_keeps_nobody_out():
     for name in list(north.members):
         north.members.pop(name).kill()
     clock.run(200_000)
-    successor = Member(north, "north-c", broker)
-    assert clock.run_until(lambda: successor.gateway.takes_part, 10_000) is not None
+    successor = SimulatedGateway(north, "north-c", broker)
+    assert clock.run_until(lambda: successor.gateway.is_exchanging, 10_000) is not None

@@ -5,12 +5,12 @@ import hashlib
 
 import pytest
 
-from flockmq_agent.cli.commands.ca.backbone import Published
-from flockmq_agent.fleet.sites.gateway.importer import HANDED_BYTES_S, Asking
-from flockmq_agent.fleet.sites.gateway.model_rollout import Rollout
-from flockmq_agent.fleet.sites.gateway.outbox import Message
-from flockmq_agent.fleet.sites.gateway.rate_limit import BUSY_MS_MAX, BYTES_MAX, Pace
-from flockmq_agent.fleet.sites.messages import Wanted
+from flockmq_agent.cli.commands.ca.backbone import BackbonePublishCache
+from flockmq_agent.fleet.sites.gateway.importer import DELIVERY_BYTES_S, SiteImporter
+from flockmq_agent.fleet.sites.gateway.model_rollout import VersionImporter
+from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
+from flockmq_agent.fleet.sites.gateway.rate_limit import BUSY_MS_MAX, BYTES_MAX, IngressLimit
+from flockmq_agent.fleet.sites.messages import SubscriptionInterest
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.publishing.site_rollout import FILES_PREFIX
 from flockmq_broker.mesh.limits import MS
@@ -21,7 +21,7 @@ TOPIC = "flock/v1/south/count/s-1/c-"
 
 @pytest.mark.parametrize("spent", [(BYTES_MAX, 0), (0, BUSY_MS_MAX * MS)])
 def test_gateway_takes_in_a_bounded_amount_in_each_tick(spent):
-    pace = Pace()
+    pace = IngressLimit()
     pace.count(*(each // 2 for each in spent))
     assert not pace.is_full
     pace.count(*spent)
@@ -31,16 +31,16 @@ def test_gateway_takes_in_a_bounded_amount_in_each_tick(spent):
 
 
 def test_all_devices_together_get_a_bounded_amount():
-    asking = Asking("north", "n-1", "1")
+    importer = SiteImporter("north", "n-1", "1")
     devices = [f"n-{number}" for number in range(50)]
-    asking.update({name: Wanted(("flock/v1/south/#",)) for name in devices}, 0)
+    importer.update({name: SubscriptionInterest(("flock/v1/south/#",)) for name in devices}, 0)
     got = dict.fromkeys(devices, 0)
     for ms in range(0, 2_000, 10):
-        asking.on_message(Message(f"{TOPIC}{ms}", bytes(50_000)), ms * MS)
-        for device, messages in asking.take(ms * MS):
+        importer.on_message(SiteMessage(f"{TOPIC}{ms}", bytes(50_000)), ms * MS)
+        for device, messages in importer.take(ms * MS):
             got[device] += sum(message.size_bytes for message in messages)
-            asking.handed(device, ms * MS, arrived=True)
-    assert sum(got.values()) < 3.2 * HANDED_BYTES_S  # the last message of each turn may exceed it
+            importer.on_delivery_result(device, ms * MS, arrived=True)
+    assert sum(got.values()) < 3.2 * DELIVERY_BYTES_S  # the last message of each turn may exceed it
     assert min(got.values()) > 0.5 * max(got.values())
 
 
@@ -49,14 +49,14 @@ def test_only_the_parts_of_a_file_are_kept_while_it_is_fetched():
     content = content_of(data)
 
     async def story():
-        rollout = Rollout(None, lambda *_: None)
+        rollout = VersionImporter(None, lambda *_: None)
         fetching = asyncio.ensure_future(rollout.fetch(content))
         await asyncio.sleep(0)
         topic = f"{FILES_PREFIX}{content.sha256}/"
         for index in ("1", "99999", "9" * 5_000, "-1", "x"):
-            rollout.on_chunk(Message(f"{topic}{index}", b"more"))
+            rollout.on_chunk(SiteMessage(f"{topic}{index}", b"more"))
         assert list(rollout._chunks[content.sha256]) == [0]
-        rollout.on_chunk(Message(f"{topic}0", data))
+        rollout.on_chunk(SiteMessage(f"{topic}0", data))
         return await fetching
 
     assert hashlib.sha256(asyncio.run(story())).hexdigest() == content.sha256
@@ -65,14 +65,14 @@ def test_only_the_parts_of_a_file_are_kept_while_it_is_fetched():
 def test_file_is_fetched_for_a_version_while_the_one_before_still_waits_for_it():
     data = b"weights" * 100
     content = content_of(data)
-    part = Message(f"{FILES_PREFIX}{content.sha256}/0", data)
+    part = SiteMessage(f"{FILES_PREFIX}{content.sha256}/0", data)
 
     async def story():
         def listen(_, start):
             if start:
                 asyncio.get_running_loop().call_soon(rollout.on_chunk, part)
 
-        rollout = Rollout(None, listen)
+        rollout = VersionImporter(None, listen)
         return await asyncio.gather(rollout.fetch(content), rollout.fetch(content))
 
     assert asyncio.run(story()) == [data, data]
@@ -83,11 +83,11 @@ def test_file_that_does_not_come_holds_up_no_other():
 
     async def story():
         listening = []
-        rollout = Rollout(None, lambda topic_filter, _: listening.append(topic_filter))
+        rollout = VersionImporter(None, lambda topic_filter, _: listening.append(topic_filter))
         waiting, fetching = (asyncio.create_task(rollout.fetch(each)) for each in (gone, wanted))
         await asyncio.sleep(0)
         assert len(listening) == 2
-        rollout.on_chunk(Message(f"{FILES_PREFIX}{wanted.sha256}/0", b"wanted"))
+        rollout.on_chunk(SiteMessage(f"{FILES_PREFIX}{wanted.sha256}/0", b"wanted"))
         assert await fetching == b"wanted"
         assert not waiting.done()
 
@@ -96,7 +96,7 @@ def test_file_that_does_not_come_holds_up_no_other():
 
 def test_certificates_are_published_again_once_a_day_and_to_an_empty_broker():
     """Each site receives them, and pays for its connection."""
-    published, values = Published(), {"a": b"1", "b": b"1"}
+    published, values = BackbonePublishCache(), {"a": b"1", "b": b"1"}
     assert published.new_in(values, DAY_MS) == values
     published.add(values)
     values["b"] = b"2"

@@ -6,8 +6,8 @@ import itertools
 
 import pytest
 
-from flockmq_agent.contract.errors import ModelUnusable, NoDevice, SettingUnusable
-from flockmq_agent.fleet.settings.publishing import Change, publish_setting_to_sites
+from flockmq_agent.contract.errors import ModelUnusable, NoDevice, SettingError
+from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting_to_sites
 from flockmq_agent.fleet.settings.setting import read_setting
 from flockmq_agent.inference.models.content import sha256_of
 from flockmq_agent.inference.models.manifest import read_manifest
@@ -41,8 +41,8 @@ def test_all_sites_end_on_one_value_and_the_others_are_told(operators, seed):
     broker = Broker(seed)
 
     async def change(number, identity):
-        change = Change("limit", str(number))
-        with contextlib.suppress(SettingUnusable):
+        change = SettingChange("limit", str(number))
+        with contextlib.suppress(SettingError):
             await publish_setting_to_sites(Access(broker, identity), change, ["all"])
             return number
 
@@ -104,7 +104,7 @@ def test_number_that_no_operator_has_signed_blocks_nobody(operators):
     forged = b'{"manifest":{"site":"north","name":"limit","counter":9007199254740991,"made_ms":0,"value":7}}'
     broker.retained["flock/v1/north/setting/limit"] = forged
     access = Access(broker, operators[0])
-    done = asyncio.run(publish_setting_to_sites(access, Change("limit", "5"), ["all"]))
+    done = asyncio.run(publish_setting_to_sites(access, SettingChange("limit", "5"), ["all"]))
     assert {each.site for each in done} == set(SITES)
     assert {value_of(broker.retained[f"flock/v1/{site}/setting/limit"]) for site in SITES} == {5}
 
@@ -115,10 +115,10 @@ def test_setting_that_a_full_site_would_refuse_is_not_published(operators, monke
 
     def change(name, value, site):
         access = Access(broker, operators[0])
-        asyncio.run(publish_setting_to_sites(access, Change(name, value), [site]))
+        asyncio.run(publish_setting_to_sites(access, SettingChange(name, value), [site]))
 
     change("limit", "null", "north")
-    with pytest.raises(SettingUnusable, match=r"site north has 1 settings .* null keeps its place"):
+    with pytest.raises(SettingError, match=r"site north has 1 settings .* null keeps its place"):
         change("speed", "5", "all")
     assert not any(topic.endswith("/speed") for topic in broker.retained)
     change("limit", "5", "all")
@@ -134,4 +134,4 @@ def test_broker_that_keeps_nothing_is_named(operators):
 
     access = Access(broker, operators[0], Forgetful)
     with pytest.raises(NoDevice, match="does not keep"):
-        asyncio.run(publish_setting_to_sites(access, Change("limit", "5"), ["north"]))
+        asyncio.run(publish_setting_to_sites(access, SettingChange("limit", "5"), ["north"]))

@@ -2,10 +2,10 @@
 
 import pytest
 
-from sim.owner import Owner
+from sim.owner import SitesFaultRun
 
 
 @pytest.mark.parametrize("seed", range(40))
 def test_all_sites_agree_after_any_faults(seed):
-    owner = Owner(seed)
+    owner = SitesFaultRun(seed)
     assert owner.run() == [], "\n".join(owner.log)

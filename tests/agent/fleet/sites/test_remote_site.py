@@ -12,8 +12,8 @@ import pytest
 
 from flockmq_agent.contract.messages import Heartbeat, Status, encode
 from flockmq_agent.core.config.device_config import HttpConfig
-from flockmq_agent.fleet.sites.gateway.outbox import Message
-from flockmq_agent.fleet.sites.remote_site import OtherSite
+from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
+from flockmq_agent.fleet.sites.remote_site import RemoteSiteView
 from flockmq_agent.http.page import remote_sites
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from tests.agent.fleet.sites.fleets import obstacle, site, wishes
@@ -26,23 +26,23 @@ S = 1_000_000_000
 
 def alive(device, incarnation=1):
     beat = Heartbeat(at_ms=0, incarnation=incarnation, uptime_s=1, links=1, sequence=1)
-    return Message(f"flock/v1/north/heartbeat/{device}", encode(beat))
+    return SiteMessage(f"flock/v1/north/heartbeat/{device}", encode(beat))
 
 
 def status(device):
     known = Status(state="up", incarnation=1, refutation=0, at_ms=0, by=device)
-    return Message(f"flock/v1/north/status/{device}", encode(known))
+    return SiteMessage(f"flock/v1/north/status/{device}", encode(known))
 
 
 def summary(at_ms):
-    return Message("flock/v1/north/summary", b'{"by":"n-1","at_ms":%d}' % at_ms)
+    return SiteMessage("flock/v1/north/summary", b'{"by":"n-1","at_ms":%d}' % at_ms)
 
 
 @pytest.fixture
 def north():
     """A site at a time that the test sets; the fleet's time is 1,000 s ahead."""
     at = SimpleNamespace(s=100)
-    at.site = OtherSite(
+    at.site = RemoteSiteView(
         "north",
         lambda _: (),
         lambda: int(at.s * S),

@@ -9,7 +9,7 @@ import pytest
 import flockmq
 from flockmq_broker.mesh.retained.retained_map import RetainedMap
 from flockmq_broker.node import site_filter
-from flockmq_broker.node.site_filter import Border, find_gateways, must_repeat
+from flockmq_broker.node.site_filter import SiteFilter, find_gateways, is_announcement_due
 from flockmq_broker.server.links.link import Neighbour
 from sim.network import Network
 from tests.agent.fleet.sites.fleets import site
@@ -59,7 +59,7 @@ def test_mesh_has_a_border_until_its_gateways_have_been_away_for_a_day():
     network.restart("g")
     network.run(5_000)
     mesh = network.devices["g"].running
-    assert must_repeat(mesh.retained.get(WANTED).clock, mesh.clock(network.now_ns))
+    assert is_announcement_due(mesh.retained.get(WANTED).clock, mesh.clock(network.now_ns))
     say()
     assert found(network) == {"a": joined, "b": joined, "g": joined}
     network.publish("g", WANTED, b"", qos=1, retained=True)
@@ -90,7 +90,7 @@ def test_broker_with_many_topics_looks_less_often(monkeypatch):
 
     monkeypatch.setattr(asyncio, "sleep", sleep)
     with pytest.raises(asyncio.CancelledError):
-        asyncio.run(Border(RetainedMap(), SimpleNamespace(site=""), clock, print).keep())
+        asyncio.run(SiteFilter(RetainedMap(), SimpleNamespace(site=""), clock, print).keep())
     assert pauses[0] >= 10
 
 

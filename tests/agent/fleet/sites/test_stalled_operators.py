@@ -11,7 +11,7 @@ import pytest
 from flockmq_agent.contract.errors import AgentError, NoDevice
 from flockmq_agent.core.signed_documents import backbone, signer
 from flockmq_agent.core.signed_documents.selection import read_document
-from flockmq_agent.fleet.settings.publishing import Change, publish_setting_to_sites
+from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting_to_sites
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.manifest import Variant, read_manifest
@@ -72,7 +72,9 @@ class Story:
             if kind == "model":
                 await publish_to_sites(access, package, draft, ["all"], 1)
             else:
-                await publish_setting_to_sites(access, Change("forecast", f'"{value}"'), ["all"])
+                await publish_setting_to_sites(
+                    access, SettingChange("forecast", f'"{value}"'), ["all"]
+                )
         except AgentError as error:
             return str(error)
         return ""

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq_agent.contract.messages import decode
-from flockmq_agent.fleet.telemetry.counters import COUNTERS_MAX, Counts
+from flockmq_agent.fleet.telemetry.counters import COUNTERS_MAX, FleetCounters
 from flockmq_agent.world.replicas import counter_of
 
 OTHER = counter_of("back", decode("count", b'{"replicas": {"1": [10, 3]}}'))
@@ -20,7 +20,7 @@ class Fleet:
         self.device = "shop"
         self.site = "town"
         self.node = SimpleNamespace(incarnation=7, publish_nowait=self._retain)
-        self.counts = Counts(self, self)
+        self.counts = FleetCounters(self, self)
 
     def _retain(self, topic, payload, *, retained):
         assert retained

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq_agent.contract.messages import Resources
-from flockmq_agent.core.parts.supervisor import Home, Parts
-from flockmq_agent.fleet.telemetry.part import PeriodicPublisher
+from flockmq_agent.core.parts.supervisor import PartContext, PartSupervisor
+from flockmq_agent.fleet.telemetry.part import TelemetryPart
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.snapshot import Heard
 
@@ -29,8 +29,10 @@ def heartbeats(others, *, releases=()):
         resources = Resources(0, 0, 0, None, 0, release=release)
         world._views["resources"].set(f"d{number}", Heard(resources, 0, 0))
     config = SimpleNamespace(rule=(), neighbour=())
-    home = Home(config, here.node, world, here, None, None, {}, None, Parts(world))
-    periodic = PeriodicPublisher(home)
+    context = PartContext(
+        config, here.node, world, here, None, None, {}, None, PartSupervisor(world)
+    )
+    periodic = TelemetryPart(context)
     for _ in range(12):
         periodic._publish_often()
     return topics.count("flock/v1/s/heartbeat/a")

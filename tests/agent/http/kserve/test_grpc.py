@@ -8,7 +8,7 @@ from collections import Counter
 import numpy as np
 import pytest
 
-from flockmq_agent.http.kserve.service import Inferred
+from flockmq_agent.http.kserve.service import InferenceResponse
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.passwords import hash_password
 from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
@@ -20,7 +20,7 @@ from tests.support.waiting import DEADLINE_S, until
 
 grpc = pytest.importorskip("grpc", reason="needs grpcio, from flockmq[grpc]")
 
-from flockmq_agent.http.kserve.errors import InferenceRefused, Reason  # noqa: E402 - needs grpcio
+from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError  # noqa: E402 - needs grpcio
 from flockmq_agent.http.kserve.grpc_access import MemberAccess, ProgramAccess  # noqa: E402 - as above
 from flockmq_agent.http.kserve.grpc_messages import SERVICE, message  # noqa: E402 - as above
 from flockmq_agent.http.kserve.grpc_server import GrpcServer  # noqa: E402 - as above
@@ -41,9 +41,9 @@ class Doubles:
 
     async def infer(self, name, version, inputs, outputs, timeout_us):
         if name != "double":
-            raise InferenceRefused(Reason.UNKNOWN, f"no model {name}")
+            raise InferenceRefusedError(InferenceErrorCode.UNKNOWN, f"no model {name}")
         parameters = {"device": "a", "ran_ms": 0.5}
-        return Inferred(name, "1", {"y": 2 * inputs[0].values()}, parameters)
+        return InferenceResponse(name, "1", {"y": 2 * inputs[0].values()}, parameters)
 
 
 class Anybody:

@@ -15,7 +15,7 @@ from flockmq_agent.core.config.device_config import HttpConfig
 from flockmq_agent.core.config.tables.offload import ShareConfig
 from flockmq_agent.http.kserve.http_routes import InferenceRoutes
 from flockmq_agent.http.kserve.limits import BODY_BYTES_MAX, JSON_BYTES_MAX, NUMBERS_MAX
-from flockmq_agent.http.kserve.service import Inferred
+from flockmq_agent.http.kserve.service import InferenceResponse
 from tests.agent.http.servers import ask as http
 from tests.agent.http.servers import serving
 from tests.agent.inference.models.follow import good, payload
@@ -155,7 +155,7 @@ class Segments:
         return {"outputs": [{"name": "y", "datatype": "FP32", "shape": self.output.shape}]}
 
     async def infer(self, name, version, inputs, outputs, timeout_us):
-        return Inferred(name, "1", {"y": self.output}, {})
+        return InferenceResponse(name, "1", {"y": self.output}, {})
 
 
 def test_large_tensors_are_sent_as_bytes_only(tmp_path):

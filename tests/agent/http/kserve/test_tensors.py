@@ -9,10 +9,10 @@ import pytest
 
 from flockmq_agent.core.config.device_config import HttpConfig
 from flockmq_agent.core.config.tables.offload import ShareConfig
-from flockmq_agent.http.kserve.errors import InferenceRefused, Reason
-from flockmq_agent.http.kserve.tensors import GivenTensor, as_bytes, datatype_of
+from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
+from flockmq_agent.http.kserve.tensors import RequestTensor, as_bytes, datatype_of
 from flockmq_agent.inference.engine.runtimes.onnx import is_installed
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
 from tests.agent.inference.models.follow import payload
@@ -28,7 +28,7 @@ ROWS = [[5.1, 3.5, 1.4, 0.2], [6.3, 3.3, 6.0, 2.5]]
 def test_classifier_answers_with_all_outputs(tmp_path):
     from tests.agent.inference.engine import onnx_models  # noqa: PLC0415 - it needs onnx
 
-    described = VersionDescription("occupancy", "1", "a test", Rollout(), 0.0, 7.0, 1, None)
+    described = VersionDescription("occupancy", "1", "a test", RolloutPolicy(), 0.0, 7.0, 1, None)
     draft, contents = pack(described, [("a.onnx", onnx_models.classifier())])
     write_package(tmp_path / "models" / "occupancy-1", draft, contents)
     numbers, probabilities = onnx_models.classifier_results(np.array(ROWS))
@@ -81,7 +81,7 @@ def test_texts_are_bytes_over_http_and_grpc(tmp_path):
     from flockmq_agent.http.kserve.grpc_messages import SERVICE, message  # noqa: PLC0415 - it needs protobuf
     from tests.agent.inference.engine import onnx_models  # noqa: PLC0415 - it needs onnx
 
-    described = VersionDescription("occupancy", "1", "a test", Rollout(), 0.0, 7.0, 1, None)
+    described = VersionDescription("occupancy", "1", "a test", RolloutPolicy(), 0.0, 7.0, 1, None)
     draft, contents = pack(described, [("a.onnx", onnx_models.door())])
     write_package(tmp_path / "models" / "occupancy-1", draft, contents)
     rooms = {"name": "room", "datatype": "BYTES", "shape": [2, 1], "data": [["hall"], ["cellar"]]}
@@ -149,8 +149,8 @@ def test_texts_are_bytes_over_http_and_grpc(tmp_path):
     ],
 )
 def test_unclear_texts_are_refused(shape, data, reason):
-    with pytest.raises(InferenceRefused) as refused:
-        GivenTensor("x", "BYTES", shape, data).array()
+    with pytest.raises(InferenceRefusedError) as refused:
+        RequestTensor("x", "BYTES", shape, data).array()
     assert reason in str(refused.value)
 
 
@@ -162,9 +162,11 @@ def test_texts_are_read_in_each_form():
         [text.encode() for text in texts],
         msgspec.Raw(msgspec.json.encode([texts])),
     ):
-        assert GivenTensor("x", "BYTES", (1, 2), data).array().tolist() == [texts]
-    with pytest.raises(InferenceRefused, match="is BYTES, and the model takes numbers; send FP32"):
-        GivenTensor("x", "BYTES", (1, 2), sent).values()
+        assert RequestTensor("x", "BYTES", (1, 2), data).array().tolist() == [texts]
+    with pytest.raises(
+        InferenceRefusedError, match="is BYTES, and the model takes numbers; send FP32"
+    ):
+        RequestTensor("x", "BYTES", (1, 2), sent).values()
 
 
 def test_types_have_the_names_of_the_protocol():
@@ -177,7 +179,7 @@ def test_types_have_the_names_of_the_protocol():
 
 def test_large_integers_are_not_rounded():
     data = np.array([2**60 + 1]).tobytes()
-    assert GivenTensor("x", "INT64", (1,), data).array().tolist() == [2**60 + 1]
-    with pytest.raises(InferenceRefused) as refused:
-        GivenTensor("x", "INT64", (2,), data).array()
-    assert refused.value.reason is Reason.INVALID
+    assert RequestTensor("x", "INT64", (1,), data).array().tolist() == [2**60 + 1]
+    with pytest.raises(InferenceRefusedError) as refused:
+        RequestTensor("x", "INT64", (2,), data).array()
+    assert refused.value.reason is InferenceErrorCode.INVALID

@@ -10,7 +10,7 @@ import pytest
 
 from flockmq_agent.core.config.device_config import HttpConfig
 from flockmq_agent.core.config.tables.offload import ShareConfig
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
 from tests.agent.inference.models.follow import good, payload
@@ -80,7 +80,7 @@ def test_tritonclient_sends_and_gets_texts(tmp_path, protocol):
     from tests.agent.inference.engine import onnx_models  # noqa: PLC0415 - it needs onnx
 
     model = onnx_models.echo(None, 2, element=TensorProto.STRING)
-    described = VersionDescription("occupancy", "1", "a test", Rollout(), 0.0, 1.0, 1, None)
+    described = VersionDescription("occupancy", "1", "a test", RolloutPolicy(), 0.0, 1.0, 1, None)
     draft, contents = pack(described, [("own.onnx", model)])
     write_package(tmp_path / "models" / "occupancy-1", draft, contents)
     stocked = msgspec.structs.replace(MODEL, directory=str(tmp_path / "models"))

@@ -11,8 +11,8 @@ from flockmq_agent.contract.messages import Heartbeat, Link, Obstacle, Resources
 from flockmq_agent.core.config.device_config import HttpConfig
 from flockmq_agent.core.problems.device_problems import DeviceProblems
 from flockmq_agent.core.reports.builder import device_report
-from flockmq_agent.fleet.history.recent_events import Journal
-from flockmq_agent.http.page.routes import Page
+from flockmq_agent.fleet.history.recent_events import EventJournal
+from flockmq_agent.http.page.routes import LivePage
 from flockmq_agent.http.server import HttpServer
 from flockmq_agent.world.reducer import World
 from flockmq_broker.node.node import Node
@@ -27,16 +27,16 @@ class Served(NamedTuple):
 
     node: Node
     world: World
-    page: Page
+    page: LivePage
     server: HttpServer
     browser: aiohttp.ClientSession
     problems: DeviceProblems
 
-    def look(self):
+    def update(self):
         """Do what the device does once a second."""
         report = device_report(self.node.statistics(), self.world, 1.0)
-        report["problems"] = msgspec.to_builtins(self.problems.look(report))
-        self.page.journal.look(self.world.snapshot(), report)
+        report["problems"] = msgspec.to_builtins(self.problems.update(report))
+        self.page.journal.update(self.world.snapshot(), report)
 
     async def ask(self, path, **question):
         """Send a request like the page; return the status and the answer."""
@@ -60,7 +60,7 @@ async def served(directory, drills=None, recorder=None, **options):
     node = await start("a", directory, **options)
     world = World(SITE, "a")
     node.subscribe(lambda batch: world.apply_batch(batch, time.monotonic_ns()))
-    page = Page(node, world, Journal(), recorder, drills)
+    page = LivePage(node, world, EventJournal(), recorder, drills)
     server = HttpServer(HttpConfig(port=0), node, [page.add_to])
     await server.start()
     try:

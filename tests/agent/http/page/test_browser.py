@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-from flockmq_agent.apps.demo.plan import DEVICES, HTTP_PORTS_ON, KILLED, LINKS, TLS_PORTS_ON
+from flockmq_agent.apps.demo.plan import DEVICES, HTTP_PORT_OFFSET, KILLED, LINKS, TLS_PORT_OFFSET
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.program import poll_until, started
@@ -37,7 +37,7 @@ pytestmark = [
 @pytest.fixture
 def address(tmp_path):
     """Run the demo, and return the address that it prints first."""
-    port = free_ports(2 * HTTP_PORTS_ON, beside=TLS_PORTS_ON)
+    port = free_ports(2 * HTTP_PORT_OFFSET, beside=TLS_PORT_OFFSET)
     code = (
         f"from flockmq_agent.apps.demo.command import demo; demo(port={port}, calm=True, speed=1.0)"
     )

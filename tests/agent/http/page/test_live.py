@@ -8,7 +8,7 @@ import pytest
 
 from flockmq_agent.http.page.files import FILES
 from flockmq_agent.http.page.limits import FRAMES_MAX
-from flockmq_agent.http.page.live import _Page
+from flockmq_agent.http.page.live import _PageQueue
 from flockmq_broker.security.users.passwords import hash_password
 from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
 from tests.agent.http.page.pages import heartbeat, link, obstacle, resources, served, status
@@ -87,7 +87,7 @@ def test_nothing_runs_without_a_page(tmp_path):
 
 
 def test_slow_page_gets_a_full_frame_instead_of_a_queue():
-    page = _Page(None)
+    page = _PageQueue(None)
     page.is_behind = False
     for number in range(FRAMES_MAX + 3):
         page.add(b"%d" % number)

@@ -32,7 +32,7 @@ def run():
 
     async def tick(here):
         while True:
-            here.look()
+            here.update()
             await asyncio.sleep(1)
 
     async def whole(story, directory, options):
@@ -218,7 +218,7 @@ def test_page_stands_still_and_can_be_read_also_without_a_connection(
         reading = topic_names.sensor_topic(site=SITE, device="a", name="hall"), b'{"ppm": 400}'
         for topic, payload in (reading, status("a"), status("b", "lost"), status("c", "lost")):
             here.node.publish_nowait(topic, payload)
-        await until(lambda: here.look() or len(here.problems.now) == 2, "the problems")
+        await until(lambda: here.update() or len(here.problems.now) == 2, "the problems")
         await page.goto("/")
         await page.get_by_role("button", name="hall ppm", exact=True).wait_for()
         assert await page.evaluate(SHIFTED) <= 0.1

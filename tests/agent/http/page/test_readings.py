@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq_agent.http.page.limits import QUIET_S
-from flockmq_agent.http.page.readings import AskReadings, find_readings
+from flockmq_agent.http.page.readings import ReadingsQuery, find_readings
 from flockmq_agent.world.reducer import World
 from flockmq_broker.topics import topic_names
 from flockmq_broker.topics.delivered import Delivered
@@ -33,7 +33,7 @@ def find():
     send("gas", "hall", now_ns, {"ppm": 2**60, "alarm": True, "note": "x" * 500})
 
     def found(recorded=(), **question):
-        ask = AskReadings(**question)
+        ask = ReadingsQuery(**question)
         return asyncio.run(find_readings(world.snapshot(), ask, now_ns, recorded))
 
     return found
@@ -98,7 +98,7 @@ def test_results_of_models_have_rows_unless_they_are_many():
         }  # fmt: skip
         payload = json.dumps(result).encode()
         world.apply(Delivered("a", 1, 1, 0, topic, payload, retained=False, rebuild=False), S)
-    found = asyncio.run(find_readings(world.snapshot(), AskReadings(), S))
+    found = asyncio.run(find_readings(world.snapshot(), ReadingsQuery(), S))
     assert found["rows"] == [
         ("inference/a/heating/outputs.label.0", "waste", 0),
         ("inference/a/heating/outputs.odds.0.fine", 0.1, 0),

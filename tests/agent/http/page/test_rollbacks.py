@@ -148,7 +148,7 @@ def expired(here):
 
 
 def revoked(here):
-    here.device._home.tls.trust.adopt_revocations(here.fleet.revoke("desk"))
+    here.device._context.tls.trust.adopt_revocations(here.fleet.revoke("desk"))
 
 
 def foreign(here):

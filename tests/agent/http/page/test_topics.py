@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from flockmq_agent.http.page import topics as module
-from flockmq_agent.http.page.topics import Topics
+from flockmq_agent.http.page.topics import TopicTree
 from flockmq_broker.topics.delivered import Delivered
 
 
@@ -36,7 +36,7 @@ def node():
 
 @pytest.fixture
 def topics(node):
-    found = Topics(node, lambda: 10**12)
+    found = TopicTree(node, lambda: 10**12)
     found.watch(True)
     return found
 
@@ -83,7 +83,7 @@ def test_search_takes_words_and_filters(node, topics):
 def test_only_the_obstacles_of_devices_are_forgotten(node):
     """Devices keep them without being retained, so nothing deletes them."""
     now_ns = 10**12
-    topics = Topics(node, lambda: now_ns)
+    topics = TopicTree(node, lambda: now_ns)
     topics.watch(True)
     node.retained = {"garage/obstacle/1": b"x", "flock/v1/town/obstacle/a/1": b"{}"}
     assert topics.below("", 10)["all"] == 2

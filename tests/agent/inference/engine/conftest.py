@@ -12,5 +12,5 @@ __all__ = ["library", "tpu"]
 
 @pytest.fixture
 def own_fork_server(monkeypatch):
-    """Start fork servers as devices do, so that they are children of this process: see tests/support/fork_servers.py."""
+    """Start fork servers as devices do, so that they are children of this process: see support/fork_servers.py."""
     monkeypatch.setattr(asyncio, "create_subprocess_exec", start_program)

@@ -12,9 +12,9 @@ from tests.support.waiting import DEADLINE_S
 DEVICE = """
 import asyncio, os, signal, sys
 from pathlib import Path
-from flockmq_agent.inference.engine.worker.fork_server.bootstrap import fork_template
+from flockmq_agent.inference.engine.worker.fork_server.bootstrap import start_early_fork_server
 
-fork_template(Path(sys.argv[1]))
+start_early_fork_server(Path(sys.argv[1]))
 
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.limits import InferenceLimits
@@ -22,7 +22,7 @@ from flockmq_agent.inference.engine.results import WorkerLost
 from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
 from flockmq_agent.inference.engine.worker import protocol
 from flockmq_agent.inference.engine.worker.settings import WorkerSettings
-from flockmq_agent.inference.engine.worker.fork_server.shared import SharedTemplate
+from flockmq_agent.inference.engine.worker.fork_server.shared import SharedForkServer
 from flockmq_agent.inference.engine.worker.process import WorkerProcess
 from tests.agent.inference.engine.processes import children
 
@@ -32,7 +32,7 @@ def command(pid):
     return Path(f"/proc/{pid}/cmdline").read_bytes()
 
 async def device():
-    fork_server = SharedTemplate.hold()
+    fork_server = SharedForkServer.hold()
     with protocol.nameless_file() as memory:
         start = lambda: WorkerProcess.start(fork_server, memory.fileno(), SETTINGS, InferenceLimits())
         for _ in range(2):
@@ -73,14 +73,14 @@ def test_first_fork_server_is_forked_and_later_ones_are_programs(tmp_path):
 def test_devices_without_a_model_fork_none(tmp_path, monkeypatch, config):
     monkeypatch.setattr("os.fork", lambda: pytest.fail("it has forked"))
     (tmp_path / "device.toml").write_text(config)
-    bootstrap.fork_template(tmp_path / "device.toml")
-    bootstrap.fork_template(tmp_path / "missing.toml")  # which is explained later
-    assert bootstrap.take_template() is None
+    bootstrap.start_early_fork_server(tmp_path / "device.toml")
+    bootstrap.start_early_fork_server(tmp_path / "missing.toml")  # which is explained later
+    assert bootstrap.take_early_fork_server() is None
 
 
 def test_pipe_is_left_for_the_device_to_read(tmp_path):
     os.mkfifo(tmp_path / "pipe")
     with subprocess.Popen(["sh", "-c", "echo '[model]' > pipe"], cwd=tmp_path) as writer:
-        bootstrap.fork_template(tmp_path / "pipe")
+        bootstrap.start_early_fork_server(tmp_path / "pipe")
         assert (tmp_path / "pipe").read_text() == "[model]\n"
     assert writer.returncode == 0

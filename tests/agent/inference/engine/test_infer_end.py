@@ -132,7 +132,8 @@ def test_worker_ignores_signals_to_the_process_group():
 @pytest.mark.parametrize("busy", [False, True])
 def test_worker_ends_when_its_device_is_killed(busy):
     program = """
-import asyncio, os, signal, sys, tiny_models
+import asyncio, os, signal, sys
+from tests.agent.inference.engine import tiny_models
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 async def main(busy):
     async with InferenceClient() as client:

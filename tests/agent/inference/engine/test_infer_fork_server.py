@@ -18,7 +18,7 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import WorkerLost
 from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
 from flockmq_agent.inference.engine.worker import protocol as wire
-from flockmq_agent.inference.engine.worker.fork_server.shared import SharedTemplate
+from flockmq_agent.inference.engine.worker.fork_server.shared import SharedForkServer
 from flockmq_agent.inference.engine.worker.process import WorkerProcess
 from flockmq_agent.inference.engine.worker.settings import WorkerSettings
 from tests.agent.inference.engine.dense_client import answers, load
@@ -60,7 +60,7 @@ os.fork = refused
 @asynccontextmanager
 async def held():
     """Yield a function that starts workers from the loop's fork server."""
-    fork_server = SharedTemplate.hold()
+    fork_server = SharedForkServer.hold()
 
     async def fork():
         return await WorkerProcess.start(fork_server, memory.fileno(), SETTINGS, InferenceLimits())
@@ -264,7 +264,7 @@ def test_start_of_a_fork_server_times_out(monkeypatch, tmp_path):
 @pytest.mark.slow
 def test_stuck_fork_server_is_replaced():
     async def scenario():
-        limits = InferenceLimits(template_timeout_s=0.2, restart_backoff_s=0.001)
+        limits = InferenceLimits(fork_server_timeout_s=0.2, restart_backoff_s=0.001)
         async with InferenceClient(limits) as client, asyncio.timeout(DEADLINE_S):
             await load(client)
             stuck = fork_server_pid()

@@ -17,7 +17,7 @@ from flockmq_agent.inference.engine.results import (
     NoModel,
     WorkerLost,
 )
-from flockmq_agent.inference.loop import Filled, InferenceLoop
+from flockmq_agent.inference.loop import InferenceLoop, InputAge
 from tests.agent.inference.engine import tiny_models
 from tests.support.waiting import DEADLINE_S
 
@@ -55,7 +55,7 @@ class Bench:
     def fill(self, reading, into):
         captured_ns, value = reading
         into[...] = value
-        return Filled(captured_ns, self.state_age_ns)
+        return InputAge(captured_ns, self.state_age_ns)
 
     def decide(self, decision):
         self.decisions.append(decision)
@@ -320,7 +320,7 @@ def test_loop_with_a_real_worker_makes_a_decision():
 
             def fill(reading, into):
                 into[...] = x
-                return Filled(reading, state_age_ns=0)
+                return InputAge(reading, state_age_ns=0)
 
             def decide(decision):
                 decisions.append(decision)

@@ -9,7 +9,7 @@ from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
-from flockmq_agent.inference.engine.tensors.image_input import PictureBackend, Pixels
+from flockmq_agent.inference.engine.tensors.image_input import ImageBackend, Pixels
 from tests.agent.inference.engine import tiny_models
 from tests.support.waiting import DEADLINE_S
 
@@ -28,7 +28,7 @@ def test_picture_gives_the_same_result_as_its_float32_values(name):
     plain = find_runtime().load(model, 1)
     for pixels in PICTURES:
         picture = np.array([pixels], np.uint8)
-        backend = PictureBackend(find_runtime().load(model, 1), PIXELS)
+        backend = ImageBackend(find_runtime().load(model, 1), PIXELS)
         expected = plain.invoke(normalised(picture))
         assert expected.any()
         np.testing.assert_array_equal(backend.invoke(picture), expected)
@@ -47,7 +47,7 @@ def test_each_pixel_value_maps_to_the_nearest_integer_without_overflow(dtype):
             return features
 
     seeing, picture = Seeing(), np.arange(256, dtype=np.uint8).reshape(1, 16, 16, 1)
-    PictureBackend(seeing, PIXELS).invoke(picture)
+    ImageBackend(seeing, PIXELS).invoke(picture)
     bounds = np.iinfo(dtype)
     steps = np.rint((np.arange(256) - PIXELS.mean) / PIXELS.deviation * 200).astype(int) + 3
     assert steps.min() < bounds.min

@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from flockmq_agent.core.interfaces.backend import NoRoom, NoTime, RuntimeUnavailable
+from flockmq_agent.core.interfaces.backend import LoadTimeoutError, NoRoom, RuntimeUnavailable
 from flockmq_agent.inference.engine.failover_client import FailoverClient, ModelFile
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
@@ -14,7 +14,7 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import WorkerLost
 from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
 from flockmq_agent.inference.engine.worker import protocol as wire
-from flockmq_agent.inference.engine.worker.fork_server.shared import SharedTemplate
+from flockmq_agent.inference.engine.worker.fork_server.shared import SharedForkServer
 from flockmq_agent.inference.engine.worker.process import WorkerProcess
 from flockmq_agent.inference.engine.worker.protocol import Verb
 from flockmq_agent.inference.engine.worker.settings import WorkerSettings
@@ -110,7 +110,7 @@ def test_worker_stuck_on_a_new_model_is_replaced_with_the_previous_model():
             await load(client)
             os.kill(client.statistics().worker_pid, signal.SIGSTOP)
             client._limits = InferenceLimits(load_timeout_s=0.2)
-            with pytest.raises(NoTime, match="sent no reply"):
+            with pytest.raises(LoadTimeoutError, match="sent no reply"):
                 await load(client, OTHER)
             client._limits = InferenceLimits()
             await answers(client)
@@ -130,7 +130,7 @@ def test_model_is_not_rejected_if_the_worker_ends_itself_since_it_is_late():
             await until(lambda: worker._reply is not None, "the model is sent")
             os.kill(worker.pid, signal.SIGALRM)
             os.kill(worker.pid, signal.SIGCONT)
-            with pytest.raises(NoTime, match="SIGALRM"):
+            with pytest.raises(LoadTimeoutError, match="SIGALRM"):
                 await loading
 
     asyncio.run(scenario())
@@ -273,7 +273,7 @@ def test_repeated_loss_is_logged_once(caplog):
 def test_worker_with_an_invalid_reply_is_replaced():
     async def scenario():
         with wire.nameless_file() as memory:
-            fork_server = SharedTemplate.hold()
+            fork_server = SharedForkServer.hold()
             worker = await WorkerProcess.start(
                 fork_server, memory.fileno(), SETTINGS, InferenceLimits()
             )
@@ -297,7 +297,7 @@ def test_each_request_has_its_own_timeout():
 
     async def scenario():
         with wire.nameless_file() as memory:
-            fork_server = SharedTemplate.hold()
+            fork_server = SharedForkServer.hold()
             for first_s, second_s in ((2.0, 2.2), (DEADLINE_S, 0.2)):
                 worker = await WorkerProcess.start(
                     fork_server, memory.fileno(), SETTINGS, InferenceLimits()

@@ -13,7 +13,7 @@ from flockmq_agent.inference.engine.results import InputRefused, WorkerLost
 from flockmq_agent.inference.engine.runtimes.onnx import is_installed
 from flockmq_agent.inference.engine.tensors.image_input import Pixels
 from flockmq_agent.inference.engine.tensors.shared_arrays import SharedArrays
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packing.builder import VersionDescription, check_sample, pack
 from tests.agent.inference.engine import tiny_models
 from tests.agent.inference.engine.named_inputs import infer, run
@@ -49,7 +49,7 @@ def test_classifier_gives_labels_and_probabilities_of_a_batch(text, maps):
 def test_output_may_have_another_shape_than_its_file_says(shape):
     """CatBoost leaves out a dimension, and PyTorch writes the batch of its example."""
     model = onnx_models.regressor(shape)
-    described = VersionDescription("heat", "1", "a test", Rollout(), 0.0, 1.0, 1, None)
+    described = VersionDescription("heat", "1", "a test", RolloutPolicy(), 0.0, 1.0, 1, None)
     draft, _ = pack(described, [("model.onnx", model)])
     assert draft.outputs[0].shape == (1, 1)
     assert "is off by 0;" in check_sample(draft, Kind.ONNX, model, "it")

@@ -3,12 +3,12 @@
 import numpy as np
 import pytest
 
-from flockmq_agent.core.interfaces.backend import InputUnknown, ModelRejected
+from flockmq_agent.core.interfaces.backend import ModelRejected, UnknownCategoryError
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.runtimes.onnx import find_runtime, is_installed
 from flockmq_agent.inference.engine.runtimes.onnx_categories import known_categories
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packing.builder import VersionDescription, check_sample, pack
 from tests.agent.inference.engine.named_inputs import infer, run
 
@@ -109,7 +109,7 @@ def test_unknown_number_is_refused_like_a_text():
     for rows in (None, 1):  # the second one is plain
         x, given = ("x", TensorProto.FLOAT, [rows, 2]), (*y[:2], [rows, 1, 2])
         model = onnx_models.build(nodes, [x], [given], [("second", np.array([1]))])
-        described = VersionDescription("own", "1", "a test", Rollout(), 0.0, 1.0, 1, None)
+        described = VersionDescription("own", "1", "a test", RolloutPolicy(), 0.0, 1.0, 1, None)
         draft, _ = pack(described, [("own.onnx", model)])
         assert "is off by 0;" in check_sample(draft, Kind.ONNX, model, "it")
         run(story, model)
@@ -150,14 +150,17 @@ def test_other_values_are_refused(x, reason):
 
 
 def test_damaged_graph_names_no_texts():
-    from flockmq_agent.inference.engine.runtimes.onnx_categories import Known, known_categories  # noqa: PLC0415 - as the runtime does
+    from flockmq_agent.inference.engine.runtimes.onnx_categories import (  # noqa: PLC0415 - as the runtime does
+        ColumnCategories,
+        known_categories,
+    )
 
     model, known = onnx_models.door(), ("closed", "open")
     assert known_categories(model[:-40], {"state": 1})["state"] in (
-        [Known()],
-        [Known(known, frozenset(known))],
+        [ColumnCategories()],
+        [ColumnCategories(known, frozenset(known))],
     )
-    assert known_categories(b"\xff" * 64, {"state": 1}) == {"state": [Known()]}
+    assert known_categories(b"\xff" * 64, {"state": 1}) == {"state": [ColumnCategories()]}
 
 
 def test_input_with_too_many_texts_is_rejected():
@@ -168,7 +171,7 @@ def test_input_with_too_many_texts_is_rejected():
 
 def test_pack_and_runtime_agree_on_unknown_categories():
     backend = find_runtime().load(onnx_models.door(), 1)
-    with pytest.raises(InputUnknown, match="does not know"):
+    with pytest.raises(UnknownCategoryError, match="does not know"):
         backend.run([np.array([["x"]]), np.array([["hall"]]), np.float32([[1]])])
 
 

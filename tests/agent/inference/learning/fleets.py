@@ -13,7 +13,7 @@ from flockmq_agent.core.config.device_config import (
     NeighbourConfig,
 )
 from flockmq_agent.device import Device
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
 from tests.agent.inference.engine.onnx_models import build
@@ -46,7 +46,7 @@ def model(seed=1, strength=1.0, *, window=WINDOW, features=6, beside=False):
     return build(nodes, given, outputs, [("weights", weights)])
 
 
-def packed(folder, version="1", rollout=Rollout(), **options):
+def packed(folder, version="1", rollout=RolloutPolicy(), **options):
     """Write a version, and return its description."""
     described = VersionDescription("motion", version, "a test", rollout, 0.0, 1.0, 1, None)
     draft, contents = pack(described, [("motion.onnx", model(**options))])
@@ -91,7 +91,7 @@ async def runs(each, version):
         lambda: each.report()["models"].get("motion", {}).get("version") == version, version
     )
     if each._learner is not None:
-        each._learner.look()
+        each._learner.wake()
         await until(lambda: each._learner.report()["version"] == version, "that it learns")
 
 

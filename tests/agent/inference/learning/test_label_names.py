@@ -2,29 +2,29 @@
 
 import pytest
 
-from flockmq_agent.inference.learning.label_names import key_of, name_problem, tidied
+from flockmq_agent.inference.learning.label_names import label_key, name_problem, normalise_label
 
 
 @pytest.mark.parametrize(
     "other", ["drill", " Drill ", "DRILL", "drill\n", "\tdrill\u00a0", "\u3000drill"]
 )
 def test_case_and_spaces_around_a_name_do_not_matter(other):
-    assert key_of(other) == key_of("Drill")
+    assert label_key(other) == label_key("Drill")
 
 
 def test_spellings_in_unicode_do_not_matter():
     for one, other in (("Tür", "Tu\u0308r"), ("STRASSE", "straße"), ("gate  open", "Gate\nopen")):
-        assert key_of(one) == key_of(other)
+        assert label_key(one) == label_key(other)
     for one, other in (
         ("pump 2", "\uff50ump\u3000\uff12"),  # as Japanese keyboards write it
         ("می\u200cچکد", "میچکد"),
         ("👩\u200d🔧", "👩🔧"),
         ("ΟΔΟΣ", "οδος"),
     ):
-        assert key_of(one) == key_of(other)
-        assert not name_problem(tidied(one))
-    assert tidied(" Tu\u0308r  offen ") == "Tür offen"
-    assert key_of("saw") != key_of("saws")
+        assert label_key(one) == label_key(other)
+        assert not name_problem(normalise_label(one))
+    assert normalise_label(" Tu\u0308r  offen ") == "Tür offen"
+    assert label_key("saw") != label_key("saws")
 
 
 @pytest.mark.parametrize(
@@ -40,9 +40,9 @@ def test_spellings_in_unicode_do_not_matter():
     ],
 )
 def test_unusable_name_has_a_reason(name, reason):
-    assert reason in name_problem(tidied(name))
+    assert reason in name_problem(normalise_label(name))
 
 
 def test_usual_names_are_accepted():
     for name in ("x", "x" * 32, "gate open", "Lager defekt (links)", "門が開いた", "🚪"):
-        assert not name_problem(tidied(name))
+        assert not name_problem(normalise_label(name))

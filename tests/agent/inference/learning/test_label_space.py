@@ -8,7 +8,7 @@ from flockmq_agent.inference.learning.label_space import (
     FEATURES_MAX,
     MAKER_LABELS_MAX,
     VALUES_MAX,
-    LabelFileInvalid,
+    LabelFileError,
     LabelSpace,
 )
 
@@ -153,7 +153,7 @@ WRONG = {
 @pytest.mark.parametrize("reason", WRONG)
 def test_damaged_or_foreign_file_is_refused_with_a_reason(reason):
     assert LabelSpace.decode(changed()).features == 2
-    with pytest.raises(LabelFileInvalid, match=reason) as raised:
+    with pytest.raises(LabelFileError, match=reason) as raised:
         LabelSpace.decode(WRONG[reason])
     assert "\n" not in str(raised.value)
 
@@ -167,5 +167,5 @@ def test_no_damage_raises_anything_else():
         for data in (bytes(damaged), bytes(whole[:at])):
             try:
                 LabelSpace.decode(data)
-            except LabelFileInvalid:
+            except LabelFileError:
                 continue

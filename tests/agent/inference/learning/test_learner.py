@@ -13,7 +13,7 @@ from flockmq_agent.contract.payloads.lesson import LabelMean, Lesson
 from flockmq_agent.core.config.device_config import HttpConfig, LearnConfig
 from flockmq_agent.inference.engine.runtimes.onnx import is_installed
 from flockmq_agent.inference.learning import learner, local_lessons
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.limits import DAY_MS
@@ -109,7 +109,7 @@ def test_examples_outlive_restarts_and_new_versions(tmp_path):
 def test_version_that_recognises_fewer_examples_is_rolled_back(tmp_path, monkeypatch):
     monkeypatch.setattr(local_lessons, "DEVIATIONS", 1.0)
     first = packed(tmp_path / "models")
-    watched = Rollout(health_window_s=60)
+    watched = RolloutPolicy(health_window_s=60)
     second = packed(tmp_path / "models", "2", watched, strength=0.0)
 
     async def story():
@@ -247,7 +247,7 @@ def test_lessons_that_do_not_fit_change_nothing(tmp_path):
             for device, about, vector in (("b", "0" * 64, mean), ("c", space, mean[:-2])):
                 lesson = Lesson(space=about, labels={"drill": LabelMean(examples=9, mean=vector)})
                 topic = topic_names.lesson_topic(site=SITE, device=device, name="motion")
-                each._home.here.publish(topic, lesson)
+                each._context.here.publish(topic, lesson)
             await until(lambda: len(each._learner.report()["ignored"]) == 2, "both")
             assert each._learner.report()["ignored"] == {
                 "b": "it is about another version of the model",
@@ -259,7 +259,7 @@ def test_lessons_that_do_not_fit_change_nothing(tmp_path):
             await until(lambda: "lesson" in each.world.statistics().last_invalid, "a refusal")
             assert labels(each)["drill"]["devices"] == []
             each.world.remove_device("b")  # as when its certificate is revoked
-            each._learner.look()
+            each._learner.wake()
             await until(lambda: [*each._learner.report()["ignored"]] == ["c"], "that it is gone")
 
     asyncio.run(story())

@@ -63,7 +63,7 @@ def test_lesson_that_is_stored_while_the_version_changes_is_seen_by_the_new_one(
             await until(each._learner._changing.locked, "the lesson")
             await each.publish_model(payload(second, 2))
             await until(lambda: each.report()["models"]["motion"]["version"] == "2", "2")
-            each._learner.look()
+            each._learner.wake()
             await until(lambda: seen, "that the new version looks at the examples")
             goes_on.set()
             assert await lesson == 3
@@ -159,7 +159,7 @@ def test_control_characters_in_labels_of_other_devices_do_not_count(tmp_path):
             known = {" gate\nopen ": mean, "\x1b[31mred": mean, "\u202etrat": mean}
             lesson = Lesson(space=each._learner._space_id, labels=known)
             topic = topic_names.lesson_topic(site=SITE, device="b", name="motion")
-            each._home.here.publish(topic, lesson)
+            each._context.here.publish(topic, lesson)
             await until(lambda: labels(each), "the lesson")
             assert [*labels(each)] == ["gate open"]
 
@@ -177,8 +177,8 @@ def test_refusal_reaches_whoever_has_asked(tmp_path):
     async def story():
         async with fleets.device(tmp_path) as each:
             answers = []
-            publish = each._home.here.publish_local
-            each._home.here.publish_local = lambda topic, value: (
+            publish = each._context.here.publish_local
+            each._context.here.publish_local = lambda topic, value: (
                 answers.append(value) if topic == TAUGHT_TOPIC else publish(topic, value)
             )
             for request in ({"label": 7}, {"label": "x", "by": "y" * 65}):

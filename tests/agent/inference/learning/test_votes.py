@@ -5,7 +5,7 @@ import itertools
 import numpy as np
 import pytest
 
-from flockmq_agent.inference.learning.votes import MAKER, OWN, Votes, weighted_median
+from flockmq_agent.inference.learning.votes import MAKER, OWN, LabelVotes, weighted_median
 
 
 def at(*values):
@@ -14,7 +14,7 @@ def at(*values):
 
 def joined(lessons):
     """Return all means after these lessons."""
-    votes = Votes()
+    votes = LabelVotes()
     for teacher, means in lessons:
         votes.teach(teacher, means)
     while votes.refresh():

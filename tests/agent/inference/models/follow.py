@@ -12,10 +12,10 @@ from flockmq_agent.core.signed_documents.restorer import ManifestRestorer
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.loop import Filled, InferenceLoop
+from flockmq_agent.inference.loop import InferenceLoop, InputAge
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.manifest import (
-    Rollout,
+    RolloutPolicy,
     Variant,
     encode_manifest,
     manifest_from_draft,
@@ -24,7 +24,11 @@ from flockmq_agent.inference.models.packages.library import ModelLibrary
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
-from flockmq_agent.inference.models.rollout.acceptance import KINDS, Acceptance, manifest_digest
+from flockmq_agent.inference.models.rollout.acceptance import (
+    KINDS,
+    ManifestValidator,
+    manifest_digest,
+)
 from flockmq_agent.inference.models.rollout.follower import ModelFollower
 from flockmq_agent.inference.models.rollout.follower_context import FleetStatus, FollowerContext
 from flockmq_agent.inference.models.transfer.content_store import ContentStore
@@ -106,7 +110,9 @@ def faulty(faults):
 
 def package(models, version, data, base=DENSE, **changes):
     """Write a version with the file `data` and the description of `base`."""
-    described = VersionDescription("occupancy", version, "a test", Rollout(), 0.0, 1.0, 1, None)
+    described = VersionDescription(
+        "occupancy", version, "a test", RolloutPolicy(), 0.0, 1.0, 1, None
+    )
     draft, _ = pack(described, [("a file", base)])
     variants = (Variant(kind=Kind.TFLITE, content=content_of(data)),)
     draft = msgspec.structs.replace(draft, version=version, variants=variants, **changes)
@@ -187,7 +193,7 @@ class FollowerHarness:
         self.neighbours = NoNeighbours(self.store)
         library = ModelLibrary(PackageFolder(str(models)), self.store, self.neighbours)
         self.memory = ManifestHistory(directory / MODEL.file, lambda _: False)
-        acceptance = Acceptance(
+        acceptance = ManifestValidator(
             TOPIC,
             trust,
             self.memory,
@@ -215,7 +221,7 @@ class FollowerHarness:
 
     def _fill(self, reading, into):
         into[...] = 0.5
-        return Filled(reading, 0)
+        return InputAge(reading, 0)
 
     def _decide(self, decision):
         self.decided.append(decision)

@@ -4,7 +4,7 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.manifest import (
     Manifest,
-    Rollout,
+    RolloutPolicy,
     Sample,
     Stage,
     Tensor,
@@ -45,6 +45,6 @@ def manifest(**changes):
         "outputs": (GIVEN,),
         "variants": (Variant(kind=Kind.TFLITE, content=content_of(b"weights")),),
         "sample": Sample(low=0, high=1, seed=7, expected=(0.5, 1.5, -2.0), tolerance=0.1),
-        "rollout": Rollout(canary_share=0.2, health_window_s=60, error_share_max=0.01),
+        "rollout": RolloutPolicy(canary_share=0.2, health_window_s=60, error_share_max=0.01),
     }
     return Manifest(**fields | changes)

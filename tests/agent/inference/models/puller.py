@@ -1,4 +1,4 @@
-"""Fetches a file in its own process, for tests that kill it: `python -m tests.agent.inference.models.puller STATE PORT`.
+"""Fetches a file in its own process, for tests that kill it. Run it with the arguments STATE PORT.
 
 Links to the publisher at PORT, reads the content from its standard input as a line of JSON, writes `have N` for the
 chunks that are there as it begins and whenever there are more, and `whole TWICE` when all are.

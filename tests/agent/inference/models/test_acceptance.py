@@ -9,18 +9,18 @@ import pytest
 
 from flockmq_agent.core.signed_documents.history import (
     OPERATORS_MAX,
-    Floor,
-    KeySeen,
+    CounterFloor,
     ManifestHistory,
+    OperatorKey,
     PastVersion,
 )
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.manifest import Variant, encode_manifest
 from flockmq_agent.inference.models.rollout.acceptance import (
-    Acceptance,
-    CounterConflict,
-    ManifestRefused,
+    CounterConflictError,
+    ManifestRefusedError,
+    ManifestValidator,
     manifest_digest,
 )
 from flockmq_broker.security.identity.limits import DAY_MS
@@ -53,7 +53,7 @@ def device(fleet, tmp_path):
     def boot(*, secured=True, unsigned=False):
         trust = ModelTrust("town", authority, lambda: it.revoked) if secured else None
         memory = ManifestHistory(tmp_path / "manifests.json", trust.is_revoked if trust else bool)
-        it.acceptance = Acceptance(
+        it.acceptance = ManifestValidator(
             TOPIC,
             trust,
             memory,
@@ -63,7 +63,7 @@ def device(fleet, tmp_path):
         )
 
     def refusal(payload):
-        with pytest.raises(ManifestRefused) as refused:
+        with pytest.raises(ManifestRefusedError) as refused:
             it.acceptance.accept(payload)
         return refused.value.reason
 
@@ -115,7 +115,7 @@ def test_same_manifest_wins_a_counter_conflict_in_any_order(device, key, rivals)
     device.take(counts)
     for _ in range(2):
         with pytest.raises(
-            CounterConflict, match="has the same counter, 5, and wins; publish"
+            CounterConflictError, match="has the same counter, 5, and wins; publish"
         ) as outdone:
             device.take(other)
         assert outdone.value.other.payload == counts
@@ -132,7 +132,7 @@ def test_last_good_manifest_from_an_older_release_wins_a_counter_conflict(device
     del remembered["taken"]
     device.path.write_text(json.dumps(remembered))
     device.boot()
-    with pytest.raises(CounterConflict) as outdone:
+    with pytest.raises(CounterConflictError) as outdone:
         device.take(other)
     assert outdone.value.other.payload == counts
 
@@ -332,9 +332,9 @@ def test_number_of_remembered_operators_is_limited(device, key):
     memory = device.acceptance._history
     keys = {}
     for number in range(OPERATORS_MAX + 9):
-        keys[f"o-{number}"] = KeySeen(1, bytes(32), number)
+        keys[f"o-{number}"] = OperatorKey(1, bytes(32), number)
         version = PastVersion("1", 1, f"o-{number}", 0, "a")
-        memory.store_accepted("forecast", Floor(1, "a", number), keys, b"", version)
+        memory.store_accepted("forecast", CounterFloor(1, "a", number), keys, b"", version)
     assert len(memory._history.keys) == len(memory._history.floors["forecast"])
     assert len(memory._history.keys) == OPERATORS_MAX
 

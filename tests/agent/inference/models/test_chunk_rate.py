@@ -5,7 +5,7 @@ import pytest
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.limits import BURST_CHUNKS, LATE_NS, REST_FACTOR, REST_MAX_NS
 from flockmq_agent.inference.models.transfer.chunk_rate import ChunkRateLimit
-from flockmq_agent.inference.models.transfer.pull import Puller
+from flockmq_agent.inference.models.transfer.pull import ChunkScheduler
 
 DATA = bytes(range(256)) * 8_000
 CONTENT = content_of(DATA)
@@ -48,7 +48,7 @@ def test_pause_is_limited():
 
 def fetch(late_ns):
     """Return the seconds of a fetch from an immediate neighbour if each timer is this late."""
-    pull, now_ns = Puller(CONTENT, 0, "me", 0), 0
+    pull, now_ns = ChunkScheduler(CONTENT, 0, "me", 0), 0
     pull.link_up("peer", 0)
     while not pull.whole:
         asks = pull.queries(now_ns)

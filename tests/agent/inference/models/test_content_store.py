@@ -16,11 +16,11 @@ import pytest
 
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.errors import (
-    ContentDamaged,
-    ContentMissing,
+    ContentDamagedError,
+    ContentMissingError,
+    ContentStoreFullError,
+    ContentTooLargeError,
     DiskFailed,
-    StoreFull,
-    TooLarge,
 )
 from flockmq_agent.inference.models.transfer import content_store
 from flockmq_agent.inference.models.transfer.content_store import ContentStore
@@ -67,7 +67,7 @@ def test_file_is_available_once_all_chunks_were_written_in_any_order(tmp_path):
     assert not partial.whole
     assert not store.holds(CONTENT.sha256)
     assert store.content(CONTENT.sha256) is None
-    with pytest.raises(ContentMissing):
+    with pytest.raises(ContentMissingError):
         store.read(CONTENT.sha256)
     assert partial.read(order[0]) == piece(DATA, CONTENT, order[0])
     assert partial.read(order[-1]) is None
@@ -151,7 +151,7 @@ def test_file_added_by_two_threads_is_written_once(tmp_path):
 def meet_damage(store, name, how):
     """Detect the damage in this way."""
     if how == "read":
-        with pytest.raises(ContentDamaged):
+        with pytest.raises(ContentDamagedError):
             store.read(name)
     else:
         assert store.chunk(name, 2) is None
@@ -235,7 +235,7 @@ def test_contradictory_digests_leave_no_file(tmp_path):
     )
     partial = store.open(contradictory)
     fill(partial, range(CONTENT.count))
-    with pytest.raises(ContentDamaged, match="contradicts itself"):
+    with pytest.raises(ContentDamagedError, match="contradicts itself"):
         store.finish(partial)
     store.release(partial)
     assert list(tmp_path.iterdir()) == []
@@ -263,9 +263,9 @@ def test_file_over_the_limit_is_refused_without_evicting_others(tmp_path):
     good, spare = put(store, 1), put(store, 2)
     store.protect([[good]])
     before = {path.name for path in tmp_path.iterdir()}
-    with pytest.raises(TooLarge):
+    with pytest.raises(ContentTooLargeError):
         store.open(CONTENT)
-    with pytest.raises(StoreFull, match="fewer or smaller"):
+    with pytest.raises(ContentStoreFullError, match="fewer or smaller"):
         put(store, 3, 200 * KIB)
     assert {path.name for path in tmp_path.iterdir()} == before
     assert store.holds(spare)
@@ -275,7 +275,7 @@ def test_file_in_progress_is_not_evicted(tmp_path):
     store = ContentStore(tmp_path, limit_bytes=600 * KIB)
     partial = store.open(CONTENT)
     fill(partial, [0])
-    with pytest.raises(StoreFull):
+    with pytest.raises(ContentStoreFullError):
         put(store, 1, 200 * KIB)
     store.release(partial)
     put(store, 1, 200 * KIB)
@@ -296,7 +296,7 @@ def test_file_is_not_evicted_while_it_is_opened(tmp_path, monkeypatch):
             super().__init__(path, content)
 
     def put_quietly():
-        with contextlib.suppress(StoreFull):
+        with contextlib.suppress(ContentStoreFullError):
             put(store, 1, 200 * KIB)
 
     monkeypatch.setattr(content_store, "PartialFile", Slow)

@@ -12,7 +12,7 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.tflite import RUNTIMES
 from flockmq_agent.inference.models.cutting.stages import StagePlan, cut, open_file, split_compiled
 from flockmq_agent.inference.models.cutting.tflite_file import TfliteFile
-from flockmq_agent.inference.models.manifest import Needs, Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy, StageRequirements
 from flockmq_agent.inference.models.packing.builder import VersionDescription, load, pack
 from tests.agent.inference.engine import tiny_models
 from tests.agent.inference.models.follow import DATA
@@ -22,7 +22,7 @@ pytest.importorskip("ai_edge_litert", reason="tflite-runtime has no schema")
 
 FORECASTER = (SHIPPED_MODELS / "forecaster-2/forecaster.tflite").read_bytes()
 DETECTOR = (DATA / "detector.tflite").read_bytes()
-DESCRIBED = VersionDescription("x", "1", "a test", Rollout(), 0.0, 1.0, 1, None)
+DESCRIBED = VersionDescription("x", "1", "a test", RolloutPolicy(), 0.0, 1.0, 1, None)
 
 
 @pytest.fixture
@@ -78,7 +78,11 @@ def test_signature_of_a_stage_runs():
 
 def test_version_in_stages_has_samples_and_needs():
     draft, _ = pack(DESCRIBED, [("f.tflite", FORECASTER)])
-    plans = [StagePlan("see", Needs(sensor=True)), StagePlan("encode"), StagePlan("forecast")]
+    plans = [
+        StagePlan("see", StageRequirements(sensor=True)),
+        StagePlan("encode"),
+        StagePlan("forecast"),
+    ]
     files = {Kind.TFLITE: ("f.tflite", FORECASTER)}
     made = cut(draft, DESCRIBED, files, ["layer4", "layer1"], plans)
     see, encode, forecast = made.draft.stages

@@ -11,7 +11,7 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.onnx import find_runtime
 from flockmq_agent.inference.models.cutting.onnx_file import OnnxFile
 from flockmq_agent.inference.models.cutting.stages import cut, open_file
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packing.builder import VersionDescription, load, pack
 from tests.agent.inference.engine import tiny_models
 
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.skipif(
     find_spec("onnx") is None, reason="operators install it to cut ONNX files"
 )
 
-DESCRIBED = VersionDescription("x", "1", "a test", Rollout(), -1.0, 1.0, 1, None)
+DESCRIBED = VersionDescription("x", "1", "a test", RolloutPolicy(), -1.0, 1.0, 1, None)
 
 
 def onnx():

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flockmq_agent.inference.models.errors import DeltaRefused
+from flockmq_agent.inference.models.errors import DeltaRefusedError
 from flockmq_agent.inference.models.limits import DELTA_SHARE_MAX
 from flockmq_agent.inference.models.transfer.delta import apply_delta, make_delta
 
@@ -159,9 +159,9 @@ DELTA = make_delta(SMALL, TARGET)
 
 
 def test_delta_for_another_base_is_refused():
-    with pytest.raises(DeltaRefused, match="another base"):
+    with pytest.raises(DeltaRefusedError, match="another base"):
         apply_delta(DELTA, TARGET)
-    with pytest.raises(DeltaRefused, match="it is for a base of 20000 bytes"):
+    with pytest.raises(DeltaRefusedError, match="it is for a base of 20000 bytes"):
         apply_delta(DELTA, SMALL[1:])
 
 
@@ -176,7 +176,7 @@ def test_damaged_delta_is_refused_or_gives_the_right_result(data):
         damaged[data.draw(st.integers(0, len(damaged) - 1))] ^= data.draw(st.integers(1, 255))
     try:
         made = apply_delta(bytes(damaged), SMALL)
-    except DeltaRefused:
+    except DeltaRefusedError:
         return
     assert made == TARGET
 
@@ -228,5 +228,5 @@ def forged(gaps, differences, listed, *, extra=b"", sorted_by=(0, 0, 0), levels=
     ],
 )
 def test_delta_with_positions_out_of_range_is_refused(delta, reason):
-    with pytest.raises(DeltaRefused, match=reason):
+    with pytest.raises(DeltaRefusedError, match=reason):
         apply_delta(delta(), SMALL)

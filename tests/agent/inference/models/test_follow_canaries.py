@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from flockmq_agent.core.signed_documents import restorer
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.rollout import follower
-from flockmq_agent.inference.models.rollout.acceptance import Acceptance
+from flockmq_agent.inference.models.rollout.acceptance import ManifestValidator
 from flockmq_agent.inference.models.rollout.canaries import gate as canary_gate
 from flockmq_agent.inference.models.rollout.follower_context import FleetStatus
 from tests.agent.inference.models.follow import (
@@ -29,7 +29,7 @@ from tests.agent.inference.models.follow import (
 from tests.broker.security.identity.fleet import T_MS
 from tests.support.waiting import DEADLINE_S, until
 
-CAREFUL = Rollout(canary_share=0.01)
+CAREFUL = RolloutPolicy(canary_share=0.01)
 
 
 @pytest.fixture(autouse=True)
@@ -127,7 +127,7 @@ def test_waiting_for_canaries_is_no_warning(tmp_path, models, caplog):
 @pytest.mark.slow
 def test_refused_manifest_does_not_replace_one_in_progress(tmp_path, models):
     first = good(models)
-    second = good(models, "2", OTHER, rollout=Rollout(canary_share=0.5))
+    second = good(models, "2", OTHER, rollout=RolloutPolicy(canary_share=0.5))
 
     async def story():
         async with running_follower(tmp_path, models) as it:
@@ -187,7 +187,7 @@ def test_winner_of_a_counter_conflict_does_not_replace_a_newer_manifest(
     async def story():
         async with running_follower(tmp_path, models) as it:
             counts, other = rivals(second, package(models, "3", faulty(""), OTHER), 2)
-            newer, accept = payload(first, 3), Acceptance.accept
+            newer, accept = payload(first, 3), ManifestValidator.accept
             loop, arrived = asyncio.get_running_loop(), threading.Event()
 
             def arrive():
@@ -202,7 +202,7 @@ def test_winner_of_a_counter_conflict_does_not_replace_a_newer_manifest(
 
             await begin(it, first)
             await waits(it, counts)
-            monkeypatch.setattr(Acceptance, "accept", accept_slowly)
+            monkeypatch.setattr(ManifestValidator, "accept", accept_slowly)
             it.follower.on_manifest(other)
             await it.wait_for_status("1", "active")
             assert it.status.refused == {"counter used twice": 1}

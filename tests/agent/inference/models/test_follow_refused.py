@@ -17,8 +17,13 @@ from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import WorkerLost
 from flockmq_agent.inference.models.content import content_of
-from flockmq_agent.inference.models.errors import ContentDamaged, DiskFailed, StoreFull, TooLarge
-from flockmq_agent.inference.models.manifest import Rollout, Variant
+from flockmq_agent.inference.models.errors import (
+    ContentDamagedError,
+    ContentStoreFullError,
+    ContentTooLargeError,
+    DiskFailed,
+)
+from flockmq_agent.inference.models.manifest import RolloutPolicy, Variant
 from flockmq_agent.inference.models.rollout import follower as follower_module
 from flockmq_agent.inference.models.rollout import status_reporter, trial_runner, version_fetcher
 from flockmq_agent.inference.models.rollout.canaries import selection as canary_selection
@@ -41,7 +46,7 @@ from tests.agent.inference.models.follow import (
 from tests.broker.security.identity.fleet import T_MS
 from tests.support.waiting import until
 
-WATCHED = Rollout(health_window_s=600, error_share_max=0.0)
+WATCHED = RolloutPolicy(health_window_s=600, error_share_max=0.0)
 
 
 async def refused(it, wanted, reason, state=None):
@@ -133,7 +138,12 @@ def test_failed_fetch_is_reported_with_the_reason_and_retried(tmp_path, models, 
             assert (
                 "bytes from other devices" in (await it.wait_for_status("2", "missing", "1")).reason
             )
-            for error in (TooLarge("x"), StoreFull("x"), DiskFailed("x"), ContentDamaged("x")):
+            for error in (
+                ContentTooLargeError("x"),
+                ContentStoreFullError("x"),
+                DiskFailed("x"),
+                ContentDamagedError("x"),
+            ):
                 it.neighbours.error = error
                 it.follower.on_manifest(payload(lost, 3 + it.follower.refused.total()))
                 reason = error.reason
@@ -249,7 +259,7 @@ def test_last_good_version_runs_once_its_files_arrive(tmp_path, models, monkeypa
 
 def test_last_good_version_runs_while_a_newer_one_waits_for_canaries(tmp_path, models, monkeypatch):
     monkeypatch.setattr(canary_selection, "SETTLE_NS", 600_000_000_000)
-    third = good(models, "3", OTHER, rollout=Rollout(canary_share=0.01))
+    third = good(models, "3", OTHER, rollout=RolloutPolicy(canary_share=0.01))
 
     async def story():
         async with beginning_late(tmp_path, models, monkeypatch) as (it, come_back):

@@ -9,7 +9,7 @@ import threading
 import msgspec
 import pytest
 
-from flockmq_agent.core.interfaces.backend import NoTime
+from flockmq_agent.core.interfaces.backend import LoadTimeoutError
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.model_kinds import Kind
@@ -151,7 +151,7 @@ def test_late_version_is_tried_again_with_more_time(tmp_path, models, monkeypatc
     async def late(self, files, check, begin, late_tries):
         tries.append(late_tries)
         if len(tries) < 4:
-            raise NoTime("the worker sent no reply within 30 s")
+            raise LoadTimeoutError("the worker sent no reply within 30 s")
         return await prepare(self, files, check, begin, late_tries)
 
     monkeypatch.setattr(FailoverClient, "prepare", late)

@@ -9,7 +9,7 @@ from flockmq_agent.core.interfaces.backend import NoRoom
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.content import content_of
-from flockmq_agent.inference.models.manifest import Needs, Rollout, Variant
+from flockmq_agent.inference.models.manifest import RolloutPolicy, StageRequirements, Variant
 from flockmq_agent.inference.models.rollout import follower as follower_module
 from flockmq_agent.inference.models.rollout import trial_runner
 from flockmq_agent.inference.models.rollout import version_switcher as running_module
@@ -28,8 +28,8 @@ from tests.agent.inference.models.follow import (
 )
 from tests.support.waiting import until
 
-WATCHED = Rollout(health_window_s=600, error_share_max=0.0)
-SHORT = Rollout(health_window_s=0.6)
+WATCHED = RolloutPolicy(health_window_s=600, error_share_max=0.0)
+SHORT = RolloutPolicy(health_window_s=0.6)
 
 
 async def watch(it, first, second):
@@ -259,7 +259,7 @@ def test_power_cut_while_a_version_waits_for_memory_does_not_count(
     async def story():
         with monkeypatch.context() as full:
             if known:
-                full.setattr(trial_runner, "needs_of", lambda _: Needs(memory_mb=1))
+                full.setattr(trial_runner, "needs_of", lambda _: StageRequirements(memory_mb=1))
                 full.setattr(trial_runner, "memory_free_mb", lambda: 0.0)
             else:
                 full.setattr(FailoverClient, "prepare", no_room)
@@ -324,7 +324,9 @@ def test_operator_can_roll_back_after_an_automatic_rollback(tmp_path, models, fa
     asyncio.run(story())
 
 
-@pytest.mark.parametrize("careful", [Rollout(health_window_s=0.1), Rollout(canary_share=0.1)])
+@pytest.mark.parametrize(
+    "careful", [RolloutPolicy(health_window_s=0.1), RolloutPolicy(canary_share=0.1)]
+)
 def test_version_without_inferences_is_not_active(tmp_path, models, faults, monkeypatch, careful):
     """Its first inference fails, and the version before it answers, which had made none either."""
     monkeypatch.setattr(follower_module, "IDLE_CHECK_S", 0.1)

@@ -18,7 +18,7 @@ def test_writes_are_repeated_until_the_disk_takes_them(monkeypatch, caplog):
         disk[name] = value
 
     async def story():
-        late = deferred_writes.LateWrites()
+        late = deferred_writes.WriteRetrier()
         for name, value in (("good", 1), ("bad", 2), ("good", 3)):
             await late.write(name, lambda n=name, v=value: write(n, v), f"{name} is lost")
         await until(lambda: disk["tries"] > 5, "more attempts")

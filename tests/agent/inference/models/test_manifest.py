@@ -16,9 +16,9 @@ from flockmq_agent.inference.models.manifest import (
     INPUT_BYTES_MAX,
     MANIFEST_BYTES_MAX,
     Delta,
-    ManifestInvalid,
-    Needs,
+    InvalidManifestError,
     Sample,
+    StageRequirements,
     Tensor,
     TensorForm,
     Tensors,
@@ -54,7 +54,7 @@ def test_manifest_survives_encoding():
 
 
 def test_stages_survive_encoding():
-    needs = Needs(accelerator="gpu", memory_mb=200, sensor=True)
+    needs = StageRequirements(accelerator="gpu", memory_mb=200, sensor=True)
     written = manifest(stages=(stage("see", TAKEN, CROSSING, needs=needs), STAGES[1]))
     assert read_manifest(encode_manifest(written)) == written
     assert written.stages[0].id == content_of(b"see").sha256
@@ -66,7 +66,7 @@ def test_stages_survive_encoding():
 def test_published_manifest_in_stages_opens_in_every_later_release():
     """The file never changes."""
     data = (DATA / "manifest_in_stages.json").read_bytes()
-    needs = Needs(accelerator="edgetpu", memory_mb=200, sensor=True)
+    needs = StageRequirements(accelerator="edgetpu", memory_mb=200, sensor=True)
     stages = (stage("see", TAKEN, CROSSING, needs=needs), STAGES[1])
     assert read_manifest(data) == manifest(stages=stages)
 
@@ -126,7 +126,7 @@ def test_releases_read_manifests_of_models_that_they_run_and_refuse_others(relea
         )
         assert done.stdout.decode() == expected, done.stderr
         assert bool(done.returncode) is not described.plain
-        assert (b"ManifestInvalid" in done.stderr) is not described.plain
+        assert (b"InvalidManifestError" in done.stderr) is not described.plain
 
 
 @pytest.mark.parametrize(
@@ -187,7 +187,7 @@ def test_contradictory_manifest_is_rejected(changes, reason):
     ],
 )
 def test_malformed_manifest_is_rejected(data):
-    with pytest.raises(ManifestInvalid):
+    with pytest.raises(InvalidManifestError):
         read_manifest(data)
 
 

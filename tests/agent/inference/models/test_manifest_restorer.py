@@ -21,8 +21,8 @@ from flockmq_agent.inference.models.publishing import signing
 from flockmq_agent.inference.models.publishing.history import remember
 from flockmq_agent.inference.models.publishing.signing import SignedManifest
 from flockmq_agent.inference.models.rollout.acceptance import (
-    Acceptance,
-    CounterConflict,
+    CounterConflictError,
+    ManifestValidator,
     manifest_digest,
 )
 from flockmq_broker.base.runtime.wall_clock import wall_ms
@@ -53,7 +53,9 @@ class Device:
         memory = ManifestHistory(self._path, lambda _: False)
         moment = Moment(MADE_MS, synchronised=True)
         kinds = (Kind.TFLITE,)
-        self._acceptance = Acceptance(TOPIC, None, memory, lambda: moment, kinds, unsigned=True)
+        self._acceptance = ManifestValidator(
+            TOPIC, None, memory, lambda: moment, kinds, unsigned=True
+        )
 
     def hear(self, stands):
         if stands <= self.stands:
@@ -61,7 +63,7 @@ class Device:
         self.stands, self.puts_back = stands, None
         try:
             self.protect = self._acceptance.accept(stands[1]).payload
-        except CounterConflict as outdone:
+        except CounterConflictError as outdone:
             self.puts_back = outdone.other.payload if outdone.other else None
 
 

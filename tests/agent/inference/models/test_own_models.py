@@ -18,7 +18,7 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.onnx import is_installed
 from flockmq_agent.inference.engine.tensors.outputs import named_outputs
 from flockmq_agent.inference.models.cutting.stages import open_file
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, check_sample, pack
 from tests.agent.inference.models.follow import SITE, payload
@@ -37,7 +37,7 @@ TOPIC = f"flock/v1/{SITE}/sensor/a/flower"
 
 def packed(folder, model, version="1"):
     """Write a version, and return its description."""
-    described = VersionDescription("own", version, "a test", Rollout(), 0.0, 7.0, 1, None)
+    described = VersionDescription("own", version, "a test", RolloutPolicy(), 0.0, 7.0, 1, None)
     draft, contents = pack(described, [("own.onnx", model)])
     write_package(folder / f"own-{version}", draft, contents)
     return draft

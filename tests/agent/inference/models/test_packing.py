@@ -11,7 +11,7 @@ from flockmq_agent.cli.commands.doctor.device_toml import check_models
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.onnx import is_installed
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages import package_folder
 from flockmq_agent.inference.models.packages.package import read_package, write_package
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
@@ -25,7 +25,7 @@ from tests.agent.inference.engine import tiny_models
 from tests.agent.inference.models.follow import DATA
 from tests.support.paths import SHIPPED_MODELS
 
-DESCRIBED = VersionDescription("x", "1", "a test", Rollout(), 0.0, 1.0, 1, None)
+DESCRIBED = VersionDescription("x", "1", "a test", RolloutPolicy(), 0.0, 1.0, 1, None)
 TFLITE = (DATA / "dense.tflite").read_bytes()
 FORECASTER = (SHIPPED_MODELS / "forecaster-2/forecaster.tflite").read_bytes()
 COMPILED = TFLITE + b"edgetpu-custom-op"

@@ -18,7 +18,7 @@ from flockmq_agent.inference.models.limits import (
     SOURCES_MAX,
     STRIKES_MAX,
 )
-from flockmq_agent.inference.models.transfer.pull import Puller
+from flockmq_agent.inference.models.transfer.pull import ChunkScheduler
 
 DATA = Random(1).randbytes(2_000_000)
 CONTENT = content_of(DATA)
@@ -33,7 +33,7 @@ def piece(index):
 
 
 def puller(*peers, have=0):
-    pull = Puller(CONTENT, have, "me", 0)
+    pull = ChunkScheduler(CONTENT, have, "me", 0)
     for peer in peers:
         pull.link_up(peer, 0)
     assert {ask.peer for ask in pull.queries(0)} == set(peers)
@@ -222,14 +222,14 @@ def test_neighbour_that_does_not_know_the_file_is_queried_less_and_less_often():
 
 
 def test_number_of_sources_is_limited():
-    pull = Puller(CONTENT, 0, "me", 0)
+    pull = ChunkScheduler(CONTENT, 0, "me", 0)
     for number in range(2 * SOURCES_MAX):
         pull.link_up(f"n{number}", 0)
     assert len(pull.queries(0)) == SOURCES_MAX
 
 
 def test_new_link_does_not_end_the_avoidance_however_many_were_avoided_before():
-    pull = Puller(CONTENT, 0, "me", 0)
+    pull = ChunkScheduler(CONTENT, 0, "me", 0)
     for number in range(2 * SOURCES_MAX):
         peer, now_ns = f"n{number}", number * AVOID_MAX_NS
         pull.link_up(peer, now_ns)

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from flockmq_agent.core.config.device_config import NeighbourConfig
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.rollout import follower
 from flockmq_agent.inference.models.rollout.canaries import gate as canary_gate
 from flockmq_agent.inference.models.rollout.follower import IDLE
@@ -92,7 +92,7 @@ def reason(each):
 def test_other_devices_follow_when_the_canaries_are_healthy(tmp_path, monkeypatch):
     monkeypatch.setattr(canary_gate, "CHECK_INTERVAL_S", 0.05)
     models = tmp_path / "models"
-    rollout = Rollout(canary_share=0.25, health_window_s=1.0)
+    rollout = RolloutPolicy(canary_share=0.25, health_window_s=1.0)
     second = good(models, "2", OTHER, rollout=rollout)
 
     async def story():
@@ -115,7 +115,7 @@ def test_other_devices_follow_when_the_canaries_are_healthy(tmp_path, monkeypatc
 def test_bad_version_stays_on_its_canaries_and_the_next_one_is_used(tmp_path, monkeypatch):
     monkeypatch.setattr(canary_gate, "CHECK_INTERVAL_S", 0.05)
     models = tmp_path / "models"
-    rollout = Rollout(canary_share=0.25, health_window_s=1.0)
+    rollout = RolloutPolicy(canary_share=0.25, health_window_s=1.0)
     second = package(models, "2", OTHER, DENSE, rollout=rollout)  # its sample is another's
 
     async def story():
@@ -144,7 +144,7 @@ def test_canary_without_inferences_releases_no_version(tmp_path, monkeypatch):
     models, faults = tmp_path / "models", tmp_path / "faulty"
     faults.mkdir()
     inject_faults(monkeypatch, faults)
-    rollout = Rollout(canary_share=0.25, health_window_s=0.1)
+    rollout = RolloutPolicy(canary_share=0.25, health_window_s=0.1)
     second = package(models, "2", faulty("later"), OTHER, rollout=rollout)
 
     async def story():

@@ -19,9 +19,9 @@ from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.signing.model_envelope import (
     ENVELOPE_BYTES_MAX,
     KEYS_MAX,
-    SignatureInvalid,
+    KeyStatement,
+    ManifestSignatureError,
     SignedKey,
-    Statement,
     manifest_in,
     read_envelope,
     write_envelope,
@@ -89,10 +89,10 @@ def test_signature_covers_the_exact_bytes(fleet, key):
     payload = key.sign(spaced)
     assert check(payload, fleet).head.name == "forecast"
     assert manifest_in(read_envelope(payload)) == spaced
-    with pytest.raises(SignatureInvalid, match="wrong signature: of the manifest"):
+    with pytest.raises(ManifestSignatureError, match="wrong signature: of the manifest"):
         check(altered(payload, manifest=msgspec.Raw(made_now())), fleet)
     with pytest.raises(
-        SignatureInvalid, match="unreadable: it was encoded anew after it was signed"
+        ManifestSignatureError, match="unreadable: it was encoded anew after it was signed"
     ):
         check(json.dumps(json.loads(payload)).encode(), fleet)
 
@@ -177,7 +177,7 @@ def altered(payload, **fields):
 )
 def test_changed_envelope_is_rejected(fleet, key, spoil, reason):
     key.rotate(T_MS)
-    with pytest.raises(SignatureInvalid) as broken:
+    with pytest.raises(ManifestSignatureError) as broken:
         check(spoil(key.sign(made_now())), fleet)
     assert broken.value.reason == reason
 
@@ -186,19 +186,19 @@ def test_valid_signature_for_another_model_time_or_fleet_is_rejected(fleet, key,
     good = key.sign(made_now())
     for topic in ("flock/v1/town/model/other", "flock/v1/city/model/forecast"):
         with pytest.raises(
-            SignatureInvalid, match="another model's: it is for forecast of site town"
+            ManifestSignatureError, match="another model's: it is for forecast of site town"
         ):
             check(good, fleet, topic)
     late_ms = T_MS + (LIFE_DAYS + 1) * DAY_MS
     late = key.sign(encode_manifest(manifest(made_ms=late_ms, expires_ms=late_ms + DAY_MS)))
-    with pytest.raises(SignatureInvalid, match="certificate expired"):
+    with pytest.raises(ManifestSignatureError, match="certificate expired"):
         check(late, fleet)
-    with pytest.raises(SignatureInvalid, match="unreadable"):
+    with pytest.raises(ManifestSignatureError, match="unreadable"):
         check(key.sign(b"{}"), fleet)
     stranger = Fleet(tmp_path / "elsewhere")
     stranger.join("desk", Role.OPERATOR)
     foreign = ModelKey(stranger.directory / "desk", T_MS)
-    with pytest.raises(SignatureInvalid, match="wrong signature: the certificate"):
+    with pytest.raises(ManifestSignatureError, match="wrong signature: the certificate"):
         check(foreign.sign(made_now()), fleet)
     assert check(foreign.sign(made_now()), stranger).operator == "desk"
 
@@ -216,11 +216,11 @@ def test_device_certificate_cannot_sign_a_manifest(fleet, key):
         ("c", own_pem.public_bytes(Encoding.DER)),
         ("desk", published.certificate),
     ):
-        statement = msgspec.json.encode(Statement("town", operator, 2**40, public))
+        statement = msgspec.json.encode(KeyStatement("town", operator, 2**40, public))
         said = SignedKey(
             msgspec.Raw(statement),
             device_key.sign(signed_key(statement), ec.ECDSA(hashes.SHA256())),
         )
         for keys in ((said,), (*published.keys, said)):
-            with pytest.raises(SignatureInvalid, match=r"not an operator|wrong signature"):
+            with pytest.raises(ManifestSignatureError, match=r"not an operator|wrong signature"):
                 check(write_envelope(data, signature, keys, certificate), fleet)

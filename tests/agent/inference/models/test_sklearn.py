@@ -13,7 +13,7 @@ from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.onnx import find_runtime, is_installed
 from flockmq_agent.inference.local.field_inputs import make
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packing.builder import VersionDescription, check_sample, pack
 from flockmq_agent.world.reducer import World
 from tests.agent.world.world_inputs import SITE, measurement
@@ -41,7 +41,7 @@ def trained(tmp_path_factory):
 
 async def results(model, inputs, readings):
     """Return what a device publishes of each reading, and how the runtime alone calls the outputs."""
-    described = VersionDescription("own", "1", "a test", Rollout(), 0.0, 1.0, 1, None)
+    described = VersionDescription("own", "1", "a test", RolloutPolicy(), 0.0, 1.0, 1, None)
     draft, contents = pack(described, [("own.onnx", model)])
     assert "is off by 0;" in check_sample(draft, Kind.ONNX, model, "it")
     digest = draft.variant(Kind.ONNX).content.sha256

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from flockmq_agent.inference.models.content import content_of
-from flockmq_agent.inference.models.errors import DiskFailed, TooLarge
+from flockmq_agent.inference.models.errors import ContentTooLargeError, DiskFailed
 from flockmq_agent.inference.models.limits import FAR_NS, PULLS_MAX
 from flockmq_agent.inference.models.transfer import transfers as transfers_module
 from flockmq_agent.inference.models.transfer.chunks import (
@@ -371,7 +371,7 @@ def test_file_that_is_too_large_is_not_requested(tmp_path):
         async with members(tmp_path, ["ab"]) as fleet:
             fleet["a"].store.add(DATA)
             small = Member(fleet["b"].node, tmp_path / "small", limit_bytes=1_000_000)
-            with pytest.raises(TooLarge):
+            with pytest.raises(ContentTooLargeError):
                 await small.transfers.fetch(CONTENT)
             assert "unicast_sent" not in fleet["b"].node.statistics().mesh.counters
 

@@ -7,9 +7,13 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq_agent.core.interfaces.backend import InvokeFailed, TensorInfo
-from flockmq_agent.inference.models.manifest import Rollout, Sample
+from flockmq_agent.inference.models.manifest import RolloutPolicy, Sample
 from flockmq_agent.inference.models.rollout import trial
-from flockmq_agent.inference.models.rollout.trial import VersionRejected, inference_ns, run_trial
+from flockmq_agent.inference.models.rollout.trial import (
+    VersionRejectedError,
+    inference_ns,
+    run_trial,
+)
 from tests.agent.inference.models.manifests import manifest
 
 
@@ -83,7 +87,7 @@ def loaded(random, threads, compute_ms):
 
 MANIFEST = manifest(
     sample=Sample(low=0, high=1, seed=7, expected=(0.0, 0.0, 0.0), tolerance=0.1),
-    rollout=Rollout(latency_factor_max=3.0),
+    rollout=RolloutPolicy(latency_factor_max=3.0),
 )
 
 
@@ -111,7 +115,7 @@ def refused(trials, threads, compute_ms, times_as_slow):
             new = loaded(random, threads, compute_ms * times_as_slow)
             try:
                 await run_trial(new, MANIFEST, loaded(random, threads, compute_ms), lambda _: "")
-            except VersionRejected as error:
+            except VersionRejectedError as error:
                 count += error.reason == "slow"
         return count
 

@@ -12,7 +12,7 @@ from flockmq_agent.core.config.device_config import NeighbourConfig
 from flockmq_agent.core.signed_documents.retained import fetch_retained, publish_retained
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.content import content_of
-from flockmq_agent.inference.models.errors import StoreFull
+from flockmq_agent.inference.models.errors import ContentStoreFullError
 from flockmq_agent.inference.models.manifest import Variant, read_manifest
 from flockmq_agent.inference.models.packages.package import read_package, write_package
 from flockmq_agent.inference.models.packing.deltas import add_deltas, make_deltas
@@ -291,7 +291,7 @@ def ail(device, why, monkeypatch):
     if why == "full":
 
         def full(content):
-            raise StoreFull("no room")
+            raise ContentStoreFullError("no room")
 
         monkeypatch.setattr(store_of(device), "open", full)
     elif why == "no variant":

@@ -12,14 +12,14 @@ from flockmq_agent.core.config.device_config import BrokerConfig, Config, ModelC
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.device import Device
 from flockmq_agent.inference.local.forecast_errors import VersionErrors
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.rollout.error_comparison import ErrorComparison
-from flockmq_agent.inference.models.rollout.version_switcher import Compared
+from flockmq_agent.inference.models.rollout.version_switcher import ComparedVersions
 from tests.agent.inference.models.devices import running, state
 from tests.agent.inference.models.follow import OTHER, SITE, faulty, good, package, payload
 from tests.support.waiting import until
 
-WATCHED = Rollout(health_window_s=600)
+WATCHED = RolloutPolicy(health_window_s=600)
 STEP_S = 10
 """Time between two observations."""
 
@@ -229,10 +229,10 @@ def compare(*, horizon_s=30.0, on_edge_tpu=False, seconds=0, start_s=0):
         for second in range(start_s + seconds):
             if second == start_s:
                 follower.active = versions[1]
-                follower.compared = Compared("2", "1", clients, comparison)
+                follower.compared = ComparedVersions("2", "1", clients, comparison)
             version = follower.active.manifest.version
             errors.came(float(second), [0.0])
-            errors.keep_input(np.zeros(1))
+            errors.save_input(np.zeros(1))
             served = 9.0 if on_edge_tpu else clients[version].output[0]
             errors.add_forecast(version, float(second), [0.0], [served], on_edge_tpu=on_edge_tpu)
             await asyncio.sleep(0)

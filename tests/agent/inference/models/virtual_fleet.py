@@ -7,7 +7,7 @@ a bandwidth of its own, behind what it sends on its other links.
 import heapq
 from itertools import count
 
-from flockmq_agent.inference.models.transfer.pull import Puller
+from flockmq_agent.inference.models.transfer.pull import ChunkScheduler
 
 MS = 1_000_000
 S = 1_000_000_000
@@ -18,7 +18,7 @@ class Device:
     def __init__(self, name, content, data, have, now_ns):
         self.name = name
         self.data = data
-        self.puller = Puller(content, have, name, now_ns)
+        self.puller = ChunkScheduler(content, have, name, now_ns)
         self.alive = True
         self.uploaded = 0
         self.fetched = 0

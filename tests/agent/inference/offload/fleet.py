@@ -18,9 +18,9 @@ from flockmq_agent.core.config.device_config import (
 from flockmq_agent.core.interfaces.features import InputOrigin
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_agent.device import Device
-from flockmq_agent.inference.offload.runner import Job
-from flockmq_agent.inference.offload.scheduling.latency_estimate import UsualTime
-from flockmq_agent.inference.offload.wire.tensors import Form, Packed, pack
+from flockmq_agent.inference.offload.runner import InferenceJob
+from flockmq_agent.inference.offload.scheduling.latency_estimate import LatencyEstimate
+from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo, pack
 from tests.agent.inference.models.follow import SITE
 from tests.support.waiting import until
 
@@ -73,10 +73,14 @@ async def offered(device, wanted, *names):
 
 
 def job(draft, values, wanted=(), model=""):
-    form = Form.of(draft.inputs[0])
+    form = WireTensorInfo.of(draft.inputs[0])
     now_s = time.monotonic()
-    return Job(
-        Packed(form, pack(values, form)), now_s + PATIENT_MS / 1000, now_s, tuple(wanted), model
+    return InferenceJob(
+        PackedTensor(form, pack(values, form)),
+        now_s + PATIENT_MS / 1000,
+        now_s,
+        tuple(wanted),
+        model,
     )
 
 
@@ -97,7 +101,7 @@ async def answers(device, values):
 def seems_to_take(device, own_ms):
     """Let the device's own model seem to take so long."""
     client = device._inference._own_model._loop._client
-    client._usual = UsualTime()
+    client._usual = LatencyEstimate()
     client._usual.add(own_ms, time.monotonic())
 
 

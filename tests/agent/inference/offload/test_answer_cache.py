@@ -4,13 +4,13 @@ import numpy as np
 
 from flockmq_agent.inference.offload.limits import CACHE_BYTES_MAX, CACHE_REST, CACHE_TRIAL
 from flockmq_agent.inference.offload.serving.answer_cache import AnswerCache
-from flockmq_agent.inference.offload.wire.tensors import Form, Packed
+from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo
 
-FORM = Form((1,))
+FORM = WireTensorInfo((1,))
 
 
 def ask(cache, data, answer=b"answer"):
-    key = cache.key(Packed(FORM, data))
+    key = cache.key(PackedTensor(FORM, data))
     found = cache.get(key) if key else None
     if found is None:
         cache.put(key, answer)
@@ -50,7 +50,7 @@ def test_nothing_is_packed_while_the_cache_is_off():
     cache = AnswerCache()
     for number in range(CACHE_TRIAL + 1):
         ask(cache, number.to_bytes(4))
-    tensor = Packed(FORM, values=np.zeros(1, np.float32))
+    tensor = PackedTensor(FORM, values=np.zeros(1, np.float32))
     assert cache.key(tensor) == b""
     assert tensor._data is None
 
@@ -58,7 +58,7 @@ def test_nothing_is_packed_while_the_cache_is_off():
 def test_answers_to_others_are_not_used():
     """A caller could test what they asked: an earlier answer comes sooner."""
     cache = AnswerCache()
-    tensor = Packed(FORM, values=np.zeros(1, np.float32))
+    tensor = PackedTensor(FORM, values=np.zeros(1, np.float32))
     cache.put(cache.key(tensor, "lot-1"), b"answer")
     assert cache.get(cache.key(tensor, "lot-2")) is None
     assert cache.get(cache.key(tensor, "lot-1")) == b"answer"

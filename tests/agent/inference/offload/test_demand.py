@@ -6,11 +6,11 @@ import pytest
 
 from flockmq_agent.contract.messages import Offer
 from flockmq_agent.core.config.tables.offload import AskConfig
-from flockmq_agent.core.reports.fields import WantedStatus
+from flockmq_agent.core.reports.fields import OffloadedModelStatus
 from flockmq_agent.inference.models.manifest import NOT_SHARED
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
-from flockmq_agent.inference.offload.scheduling.demand import describe, wanted_by
-from flockmq_agent.inference.offload.scheduling.remote_workers import Helper
+from flockmq_agent.inference.offload.scheduling.remote_workers import RemoteWorker
+from flockmq_agent.inference.offload.scheduling.status import describe, offload_targets
 
 DRAFT = PackageFolder().package("forecaster", "2").draft
 WHOLE = DRAFT.variants[0].content.sha256
@@ -19,7 +19,7 @@ WHOLE = DRAFT.variants[0].content.sha256
 def helpers(offers):
     """Return a function like `Runner.ranked`, from the devices that offer each id or name."""
     offer = Offer("0" * 64, "forecaster", "2", 1.0, 0)
-    return lambda wanted: [Helper(device, offer, 3.0, 0) for device in offers.get(wanted, "")]
+    return lambda wanted: [RemoteWorker(device, offer, 3.0, 0) for device in offers.get(wanted, "")]
 
 
 @pytest.mark.parametrize(
@@ -35,7 +35,7 @@ def helpers(offers):
     ],
 )
 def test_reason_is_given(ask, offers, why_not):
-    (wanted,) = wanted_by(ask, DRAFT, own_ms=5.0)
+    (wanted,) = offload_targets(ask, DRAFT, own_ms=5.0)
     assert describe(wanted, helpers(offers)).why_not == why_not
 
 
@@ -50,17 +50,17 @@ def test_reason_is_given(ask, offers, why_not):
 )
 def test_model_that_others_can_never_help_with_is_explained(stages, changes, why_not):
     known = {"name": "forecaster", "plain": True, "inputs": DRAFT.inputs, "stages": DRAFT.stages}
-    (wanted,) = wanted_by(AskConfig(stages=stages), SimpleNamespace(**known | changes), 5.0)
-    assert describe(wanted, helpers({"": "a"})) == WantedStatus(devices={}, why_not=why_not)
+    (wanted,) = offload_targets(AskConfig(stages=stages), SimpleNamespace(**known | changes), 5.0)
+    assert describe(wanted, helpers({"": "a"})) == OffloadedModelStatus(devices={}, why_not=why_not)
 
 
 def test_quicker_device_is_not_helped():
-    (wanted,) = wanted_by(AskConfig(), DRAFT, own_ms=2.0)
+    (wanted,) = offload_targets(AskConfig(), DRAFT, own_ms=2.0)
     said = describe(wanted, helpers({WHOLE: "a"}))
-    assert said == WantedStatus({"a": 3.0}, "this device needs 2.0 ms, and a 3.0 ms")
+    assert said == OffloadedModelStatus({"a": 3.0}, "this device needs 2.0 ms, and a 3.0 ms")
 
 
 def test_stages_that_run_elsewhere_are_wanted():
-    found = wanted_by(AskConfig(stages=("see",)), DRAFT, 0.0)
+    found = offload_targets(AskConfig(stages=("see",)), DRAFT, 0.0)
     assert [wanted.name for wanted in found] == ["forecaster-encode", "forecaster-forecast"]
     assert {wanted.dtype for wanted in found} == {"int8"}

@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 
 from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
-from flockmq_agent.inference.offload.serving.served_model import Refusal
-from flockmq_agent.inference.offload.wire.tensors import Form, Packed
+from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
+from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo
 from tests.agent.inference.models.follow import good, payload
 from tests.agent.inference.offload.fleet import (
     MODEL,
@@ -54,17 +54,21 @@ def test_impossible_requests_are_refused_with_the_reason(fleet):
         asks = runner(members["asks"])
         (values,) = inputs(draft, 1)
         good_job = job(draft, values, [wanted])
-        wrong = Packed(Form((1, 7)), np.zeros(7, np.float32).tobytes())
-        nan = Packed(Form(values.shape), np.full_like(values, np.nan).tobytes())
+        wrong = PackedTensor(WireTensorInfo((1, 7)), np.zeros(7, np.float32).tobytes())
+        nan = PackedTensor(WireTensorInfo(values.shape), np.full_like(values, np.nan).tobytes())
         for changes, failure, text in (
             ({"packed": wrong}, "invalid", "takes a tensor of shape"),
             ({"packed": nan}, "invalid", "NaN"),
-            ({"packed": Packed(Form(values.shape), b"short")}, "invalid", "5 bytes"),
+            (
+                {"packed": PackedTensor(WireTensorInfo(values.shape), b"short")},
+                "invalid",
+                "5 bytes",
+            ),
         ):
-            with pytest.raises(Refusal, match=text) as refused:
-                await asks.run_elsewhere(good_job._replace(**changes))
+            with pytest.raises(JobRefusedError, match=text) as refused:
+                await asks.run_remotely(good_job._replace(**changes))
             assert refused.value.failure == failure
-        assert (await asks.run_elsewhere(good_job)).steps  # it is still asked
+        assert (await asks.run_remotely(good_job)).steps  # it is still asked
         report = members["shares"].report()["together"]["serves"]["occupancy"]
         assert report["refused"]["invalid"] == 3
         assert report["served"] == 1
@@ -77,12 +81,12 @@ def test_hundred_requests_at_once_are_answered_or_refused_as_busy(fleet):
         asks = runner(members["asks"])
         jobs = [job(draft, values, [wanted]) for values in inputs(draft, 100)]
         results = await asyncio.gather(
-            *(asks.run_elsewhere(each) for each in jobs), return_exceptions=True
+            *(asks.run_remotely(each) for each in jobs), return_exceptions=True
         )
-        refused = [each.failure for each in results if isinstance(each, Refusal)]
+        refused = [each.failure for each in results if isinstance(each, JobRefusedError)]
         assert set(refused) == {"busy"}
         assert 0 < len(results) - len(refused) < 100
-        assert await asks.run_elsewhere(jobs[0])
+        assert await asks.run_remotely(jobs[0])
 
     fleet(story, "shares", share=ShareConfig(waiting_max=2))
 

@@ -19,10 +19,10 @@ from flockmq_agent.core.config.tables.offload import (
 from flockmq_agent.core.interfaces.backend import InvokeFailed, OutputNotFinite
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.runtimes.onnx import GPU
-from flockmq_agent.inference.offload.service import SharedInference
+from flockmq_agent.inference.offload.service import OffloadManager
 from flockmq_agent.inference.offload.serving import second_worker
 from flockmq_agent.inference.offload.serving.second_worker import SecondWorker
-from flockmq_agent.inference.part import DeviceInference
+from flockmq_agent.inference.part import InferencePart
 from tests.support.waiting import until
 
 
@@ -91,7 +91,7 @@ def test_unsigned_versions_of_others_models_do_not_open_the_own_one():
         _documents=SimpleNamespace(history=None),
         _moment=None,
     )
-    unsigned = [DeviceInference._rules(device, name, "")._unsigned for name in ("own", "other")]
+    unsigned = [InferencePart._rules(device, name, "")._unsigned for name in ("own", "other")]
     assert unsigned == [False, True]
 
 
@@ -113,7 +113,7 @@ def test_stage_whose_name_is_too_long_is_explained():
 def test_other_devices_can_read_the_offers_of_a_device_with_an_accelerator(runtime, accelerators):
     served = SimpleNamespace(runtime=runtime, offer=lambda: Offer("0" * 64, "m", "1", 1.0, 0))
     plain = Resources(cpu_percent=0, rss_mb=0, loop_lag_ms=0, temperature_c=None, at_ms=0)
-    offered = SharedInference.add_offers(SimpleNamespace(_served=[served]), plain)
+    offered = OffloadManager.add_offers(SimpleNamespace(_served=[served]), plain)
     read = msgspec.json.decode(msgspec.json.encode(offered), type=Resources)
     assert read.serves == (served.offer(),)
     assert read.accelerators == accelerators

@@ -7,7 +7,7 @@ import pytest
 
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.onnx import GPU
-from flockmq_agent.inference.models.manifest import Needs, manifest_of_stage, needs_of
+from flockmq_agent.inference.models.manifest import StageRequirements, manifest_of_stage, needs_of
 from flockmq_agent.inference.offload.serving.served_model import ServedModel
 from tests.agent.inference.models.manifests import STAGES, manifest
 
@@ -24,10 +24,10 @@ def served(needs, kind=Kind.TFLITE, runtime="LiteRT", *, shared=True):
 @pytest.mark.parametrize(
     ("needs", "enough", "missing"),
     [
-        (Needs(accelerator="edgetpu"), {"kind": Kind.EDGETPU}, "Edge TPU"),
-        (Needs(accelerator="gpu"), {"runtime": f"onnxruntime {GPU}"}, "GPU"),
-        (Needs(sensor=True), None, "sensor"),
-        (Needs(), {}, None),
+        (StageRequirements(accelerator="edgetpu"), {"kind": Kind.EDGETPU}, "Edge TPU"),
+        (StageRequirements(accelerator="gpu"), {"runtime": f"onnxruntime {GPU}"}, "GPU"),
+        (StageRequirements(sensor=True), None, "sensor"),
+        (StageRequirements(), {}, None),
     ],
 )
 def test_stage_is_offered_where_its_needs_are_met(needs, enough, missing):
@@ -40,8 +40,8 @@ def test_stage_is_offered_where_its_needs_are_met(needs, enough, missing):
 
 
 def test_only_the_manifest_of_a_stage_has_its_needs():
-    needs = Needs(memory_mb=200)
+    needs = StageRequirements(memory_mb=200)
     stage = msgspec.structs.replace(STAGES[0], needs=needs)
     whole = manifest(stages=(stage, STAGES[1]))
-    assert needs_of(whole) == Needs()
+    assert needs_of(whole) == StageRequirements()
     assert needs_of(manifest_of_stage(whole, stage)) == needs

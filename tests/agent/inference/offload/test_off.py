@@ -10,7 +10,8 @@ from flockmq_agent.device import Device
 async def create():
     Device(Config(device="j-1-1", state=sys.argv[1], model=ModelConfig()))
 asyncio.run(create())
-print(*(name for name in sys.modules if name.startswith(("flockmq_agent.inference.offload", "flockmq_agent.http.kserve", "aiohttp"))))
+optional = ("flockmq_agent.inference.offload", "flockmq_agent.http.kserve", "aiohttp")
+print(*(name for name in sys.modules if name.startswith(optional)))
 """
 
 

@@ -6,7 +6,7 @@ import msgspec
 import numpy as np
 
 from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
 from flockmq_broker.topics.topic_names import model_topic
@@ -25,7 +25,7 @@ from tests.support.waiting import until
 
 def package(models, name, data):
     """Write a version of another model, and return its description."""
-    described = VersionDescription(name, "7", "a test", Rollout(), 0.0, 1.0, 1, None)
+    described = VersionDescription(name, "7", "a test", RolloutPolicy(), 0.0, 1.0, 1, None)
     draft, contents = pack(described, [("a file", data)])
     write_package(models / f"{name}-7", draft, contents)
     return draft

@@ -10,12 +10,12 @@ import pytest
 
 from flockmq_agent.core.config.tables.offload import PrivacyConfig
 from flockmq_agent.core.privacy_noise import noise
-from flockmq_agent.inference.offload.privacy import DAY_MS, Budget, Privacy
-from flockmq_agent.inference.offload.serving.served_model import Refusal
-from flockmq_agent.inference.offload.wire.tensors import Form, Packed
+from flockmq_agent.inference.offload.privacy import DAY_MS, Privacy, PrivacyBudget
+from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
+from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo
 from flockmq_broker.base.errors import SecretUnusable
 
-INT8 = Form((1000,), "int8", 0.1)
+INT8 = WireTensorInfo((1000,), "int8", 0.1)
 
 
 def test_neighbouring_values_are_almost_equally_likely():
@@ -31,7 +31,7 @@ def test_budget_is_stored_first_and_survives_a_restart(tmp_path):
     path, now_ms = tmp_path / "privacy.json", [20_000 * DAY_MS]
 
     def budget():
-        return Budget(path, 10.0, lambda: now_ms[0])
+        return PrivacyBudget(path, 10.0, lambda: now_ms[0])
 
     async def story():
         first = budget()
@@ -58,8 +58,8 @@ def test_noise_is_made_in_a_thread(tmp_path, monkeypatch):
         return noise(size, scale)
 
     monkeypatch.setattr("flockmq_agent.inference.offload.privacy.noise", made)
-    privacy = Privacy(PrivacyConfig(), Budget(tmp_path / "privacy.json", 2.0, lambda: 0))
-    asyncio.run(privacy.protect(Packed(INT8, bytes(1000))))
+    privacy = Privacy(PrivacyConfig(), PrivacyBudget(tmp_path / "privacy.json", 2.0, lambda: 0))
+    asyncio.run(privacy.protect(PackedTensor(INT8, bytes(1000))))
     assert threads != [threading.main_thread()]
 
 
@@ -67,54 +67,54 @@ def test_noise_is_made_in_a_thread(tmp_path, monkeypatch):
 @pytest.mark.parametrize("name", ["privacy.json", "privacy.copy.json"])
 def test_one_lost_or_damaged_file_gives_no_new_budget(tmp_path, name, content):
     path = tmp_path / "privacy.json"
-    assert asyncio.run(Budget(path, 10.0, lambda: DAY_MS).spend(10.0))
+    assert asyncio.run(PrivacyBudget(path, 10.0, lambda: DAY_MS).spend(10.0))
     (tmp_path / name).unlink()
     if content is not None:
         (tmp_path / name).write_text(content)
-    assert Budget(path, 10.0, lambda: DAY_MS).left == 0.0
+    assert PrivacyBudget(path, 10.0, lambda: DAY_MS).left == 0.0
 
 
 def test_day_counts_as_spent_if_nobody_knows(tmp_path):
     path, now_ms = tmp_path / "privacy.json", [20_000 * DAY_MS]
     path.write_text("{")
     for _ in range(2):  # the second one restarts it
-        budget = Budget(path, 10.0, lambda: now_ms[0])
+        budget = PrivacyBudget(path, 10.0, lambda: now_ms[0])
         assert budget.left == 0.0
         assert not asyncio.run(budget.spend(1.0))
     lost = Privacy(PrivacyConfig(epsilon_per_day=10.0), budget)
     assert "spent" in lost.why_not("int8")
     now_ms[0] += DAY_MS
-    assert Budget(path, 10.0, lambda: now_ms[0]).left == 10.0, "the next day has a budget"
+    assert PrivacyBudget(path, 10.0, lambda: now_ms[0]).left == 10.0, "the next day has a budget"
 
 
 def test_tensors_get_noise_within_their_range_until_the_budget_is_spent(tmp_path):
     async def story():
-        budget = Budget(tmp_path / "privacy.json", 2.0, lambda: 0)
+        budget = PrivacyBudget(tmp_path / "privacy.json", 2.0, lambda: 0)
         privacy = Privacy(PrivacyConfig(epsilon=1.0, hides=3.0), budget)
-        sent = Packed(INT8, np.full(1000, 127, np.int8).tobytes())
+        sent = PackedTensor(INT8, np.full(1000, 127, np.int8).tobytes())
         got = np.frombuffer((await privacy.protect(sent)).data, np.int8)
         assert 100 < (got < 127).sum() < 900
         assert got.min() > 60
         await privacy.protect(sent)
-        with pytest.raises(Refusal, match="budget is spent"):
+        with pytest.raises(JobRefusedError, match="budget is spent"):
             await privacy.protect(sent)
-        with pytest.raises(Refusal, match="8-bit"):
-            await privacy.protect(Packed(Form((1,)), bytes(4)))
+        with pytest.raises(JobRefusedError, match="8-bit"):
+            await privacy.protect(PackedTensor(WireTensorInfo((1,)), bytes(4)))
 
     asyncio.run(story())
 
 
 def test_reason_why_nothing_ever_leaves_is_logged_once(tmp_path, caplog):
     def privacy(epsilon):
-        budget = Budget(tmp_path / "privacy.json", 2.0, lambda: 0)
+        budget = PrivacyBudget(tmp_path / "privacy.json", 2.0, lambda: 0)
         return Privacy(PrivacyConfig(epsilon=epsilon, epsilon_per_day=2.0), budget)
 
     async def send(through, form):
         for _ in range(3):
-            with pytest.raises(Refusal):
-                await through.protect(Packed(form, bytes(4000)))
+            with pytest.raises(JobRefusedError):
+                await through.protect(PackedTensor(form, bytes(4000)))
 
-    asyncio.run(send(privacy(1.0), Form((1000,))))
+    asyncio.run(send(privacy(1.0), WireTensorInfo((1000,))))
     (said,) = caplog.messages
     assert "8-bit" in said
     caplog.clear()
@@ -126,17 +126,17 @@ def test_reason_why_nothing_ever_leaves_is_logged_once(tmp_path, caplog):
 def test_noise_that_would_overflow_lets_nothing_leave(tmp_path):
     """Beyond 64 bits there would be none."""
     wide = PrivacyConfig(epsilon=1e-10, hides=1e9)
-    privacy = Privacy(wide, Budget(tmp_path / "privacy.json", 2.0, lambda: 0))
-    with pytest.raises(Refusal, match="nothing but noise"):
-        asyncio.run(privacy.protect(Packed(INT8, bytes(1000))))
+    privacy = Privacy(wide, PrivacyBudget(tmp_path / "privacy.json", 2.0, lambda: 0))
+    with pytest.raises(JobRefusedError, match="nothing but noise"):
+        asyncio.run(privacy.protect(PackedTensor(INT8, bytes(1000))))
 
 
 def test_reason_why_nothing_leaves_now_is_known(tmp_path):
-    budget = Budget(tmp_path / "privacy.json", 2.0, lambda: 0)
+    budget = PrivacyBudget(tmp_path / "privacy.json", 2.0, lambda: 0)
     privacy = Privacy(PrivacyConfig(epsilon=2.0, epsilon_per_day=2.0), budget)
     assert privacy.why_not("int8") == ""
     assert "8-bit" in privacy.why_not("float32")
-    asyncio.run(privacy.protect(Packed(INT8, bytes(1000))))
+    asyncio.run(privacy.protect(PackedTensor(INT8, bytes(1000))))
     assert "spent" in privacy.why_not("int8")
 
 
@@ -144,10 +144,10 @@ def test_full_disk_is_named_and_costs_nothing(tmp_path, monkeypatch):
     def full(*_, **__):
         raise SecretUnusable("No space left on device")
 
-    budget = Budget(tmp_path / "privacy.json", 2.0, lambda: 0)
+    budget = PrivacyBudget(tmp_path / "privacy.json", 2.0, lambda: 0)
     privacy = Privacy(PrivacyConfig(epsilon=2.0, epsilon_per_day=2.0), budget)
     with monkeypatch.context() as patch:
         patch.setattr("flockmq_agent.inference.offload.privacy.write_file", full)
-        with pytest.raises(Refusal, match="No space left on device"):
-            asyncio.run(privacy.protect(Packed(INT8, bytes(1000))))
-    asyncio.run(privacy.protect(Packed(INT8, bytes(1000))))
+        with pytest.raises(JobRefusedError, match="No space left on device"):
+            asyncio.run(privacy.protect(PackedTensor(INT8, bytes(1000))))
+    asyncio.run(privacy.protect(PackedTensor(INT8, bytes(1000))))

@@ -10,11 +10,14 @@ import pytest
 from flockmq_agent.contract.limits import SERVED_MAX
 from flockmq_agent.contract.messages import Offer, Resources
 from flockmq_agent.inference.offload.limits import BAN_FIRST_S, SUSPECT_FIRST_S
-from flockmq_agent.inference.offload.scheduling.latency_estimate import UsualTime
-from flockmq_agent.inference.offload.scheduling.remote_workers import Helpers, Penalties
+from flockmq_agent.inference.offload.scheduling.latency_estimate import LatencyEstimate
+from flockmq_agent.inference.offload.scheduling.remote_workers import (
+    RemoteWorkerSelector,
+    SelectionPenalties,
+)
 
 ID = "5" * 64
-NO_PENALTIES = Penalties(0.0, 0.0)
+NO_PENALTIES = SelectionPenalties(0.0, 0.0)
 
 
 def resources(ms, *, waiting=0, temperature_c=None, battery_percent=None):
@@ -35,7 +38,7 @@ def ranked(helpers, now_s=0.0, wanted=ID, **options):
 
 
 def test_soonest_answer_comes_first_by_id_and_by_name():
-    helpers = Helpers(NO_PENALTIES)
+    helpers = RemoteWorkerSelector(NO_PENALTIES)
     helpers.update(
         [("slow", resources(30)), ("quick", resources(10)), ("busy", resources(10, waiting=4))]
     )
@@ -48,17 +51,20 @@ def test_soonest_answer_comes_first_by_id_and_by_name():
 
 @pytest.mark.parametrize(
     ("against", "penalties"),
-    [({"battery_percent": 10}, Penalties(50, 0)), ({"temperature_c": 82}, Penalties(0, 50))],
+    [
+        ({"battery_percent": 10}, SelectionPenalties(50, 0)),
+        ({"temperature_c": 82}, SelectionPenalties(0, 50)),
+    ],
 )
 def test_low_battery_and_heat_count_against_a_device(against, penalties):
     for chosen, order in ((penalties, ["other", "tired"]), (NO_PENALTIES, ["tired", "other"])):
-        helpers = Helpers(chosen)
+        helpers = RemoteWorkerSelector(chosen)
         helpers.update([("tired", resources(10, **against)), ("other", resources(20))])
         assert ranked(helpers) == order
 
 
 def test_failed_device_is_left_alone_for_longer_each_time_and_returns():
-    helpers = Helpers(NO_PENALTIES)
+    helpers = RemoteWorkerSelector(NO_PENALTIES)
     helpers.update([("a", resources(10)), ("b", resources(20))])
     now_s = 0.0
     for times in (1, 2, 4):
@@ -73,7 +79,7 @@ def test_failed_device_is_left_alone_for_longer_each_time_and_returns():
 
 
 def test_time_of_a_device_is_known_from_its_offer_or_from_an_answer():
-    helpers = Helpers(NO_PENALTIES)
+    helpers = RemoteWorkerSelector(NO_PENALTIES)
     helpers.update([("a", resources(10)), ("b", resources(0)), ("c", resources(0))])
     helpers.on_answer("b", "detector", 1.0, 0, 0.0)
     found = helpers.ranked(ID, 0, 0.0, round_trips_ms={})
@@ -81,7 +87,7 @@ def test_time_of_a_device_is_known_from_its_offer_or_from_an_answer():
 
 
 def test_device_with_a_wrong_answer_is_left_alone_for_longer():
-    helpers = Helpers(NO_PENALTIES)
+    helpers = RemoteWorkerSelector(NO_PENALTIES)
     helpers.update([("a", resources(10)), ("b", resources(20))])
     helpers.on_wrong_answer("a", 0.0)
     assert ranked(helpers, SUSPECT_FIRST_S - 1) == ["b"]
@@ -93,7 +99,7 @@ def test_device_with_a_wrong_answer_is_left_alone_for_longer():
 def test_load_follows_the_speed_of_the_devices(overhead_ms):
     """Five callers without pause, and two helpers of speeds 1 and 3."""
     times_ms = {"slow": 30.0, "quick": 10.0}
-    callers = [Helpers(NO_PENALTIES) for _ in range(5)]
+    callers = [RemoteWorkerSelector(NO_PENALTIES) for _ in range(5)]
     for caller in callers:
         caller.update([(device, resources(ms)) for device, ms in times_ms.items()])
     free_ms, queued = dict.fromkeys(times_ms, 0.0), {device: [] for device in times_ms}
@@ -108,7 +114,7 @@ def test_load_follows_the_speed_of_the_devices(overhead_ms):
             served[device] += 1
         found = caller.ranked(ID, 0, now_ms / 1000, round_trips_ms={})
         device = caller.choose(found).device
-        caller.on_asked(device)
+        caller.on_request_sent(device)
         queue = queued[device]
         queue[:] = [end_ms for end_ms in queue if end_ms > now_ms]
         free_ms[device] = max(free_ms[device], now_ms) + times_ms[device]
@@ -118,21 +124,21 @@ def test_load_follows_the_speed_of_the_devices(overhead_ms):
 
 
 def test_device_that_offers_a_model_twice_counts_once():
-    helpers = Helpers(NO_PENALTIES)
+    helpers = RemoteWorkerSelector(NO_PENALTIES)
     offers = tuple(Offer(ID, name, "1", 10.0, 0) for name in ("detector", "other"))
     helpers.update([("a", msgspec.structs.replace(resources(10), serves=offers))])
     assert ranked(helpers) == ["a"]
 
 
 def test_device_that_renames_its_offers_takes_a_limited_amount_of_memory():
-    helpers = Helpers(NO_PENALTIES)
+    helpers = RemoteWorkerSelector(NO_PENALTIES)
     for number in range(1_000):
         helpers.on_answer("a", f"model-{number}", 1.0, 0, 0.0)
     assert len(helpers.report(0.0)["a"].overhead_ms) == SERVED_MAX
 
 
 def test_device_that_answered_slowly_for_a_while_is_tried_again():
-    helpers = Helpers(NO_PENALTIES)
+    helpers = RemoteWorkerSelector(NO_PENALTIES)
     helpers.update([("a", resources(10)), ("b", resources(20))])
     helpers.on_answer("a", "detector", 1.0, 0, 0.0)
     for _ in range(20):
@@ -142,7 +148,7 @@ def test_device_that_answered_slowly_for_a_while_is_tried_again():
 
 
 def test_device_whose_answers_were_all_slow_is_tried_again_ever_less_often():
-    helpers = Helpers(NO_PENALTIES)
+    helpers = RemoteWorkerSelector(NO_PENALTIES)
     helpers.update([("a", resources(10)), ("b", resources(20))])
     now_s, tried_s = 0.0, []
     while now_s < 10_000:
@@ -156,6 +162,6 @@ def test_device_whose_answers_were_all_slow_is_tried_again_ever_less_often():
 
 def test_time_of_the_own_model_is_never_unknown_again():
     """Else a slow device would answer alone, and too late."""
-    usual = UsualTime()
+    usual = LatencyEstimate()
     usual.add(3_000.0, 0.0)
     assert usual.ms(1e6) == 3_000.0

@@ -10,15 +10,30 @@ import pytest
 from flockmq_agent.contract.errors import NoAnswer
 from flockmq_agent.contract.messages import Offer
 from flockmq_agent.inference.offload.fleet_models import SharedModels
-from flockmq_agent.inference.offload.runner import Job, Runner
-from flockmq_agent.inference.offload.scheduling.remote_workers import Helper, Helpers, Penalties
-from flockmq_agent.inference.offload.serving.served_model import Refusal
-from flockmq_agent.inference.offload.wire.messages import Answer, InferenceRequest, Purpose, Step
-from flockmq_agent.inference.offload.wire.tensors import Form, Packed, join, split, unpack
+from flockmq_agent.inference.offload.runner import InferenceJob, JobRunner
+from flockmq_agent.inference.offload.scheduling.remote_workers import (
+    RemoteWorker,
+    RemoteWorkerSelector,
+    SelectionPenalties,
+)
+from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
+from flockmq_agent.inference.offload.wire.messages import (
+    DelegatedDecision,
+    InferenceAnswer,
+    InferenceRequest,
+    StageReport,
+)
+from flockmq_agent.inference.offload.wire.tensors import (
+    PackedTensor,
+    WireTensorInfo,
+    join,
+    split,
+    unpack,
+)
 from flockmq_broker.base.errors import CallTimeout, Unreachable
 
-FORM = Form((1, 2))
-PACKED = Packed(FORM, np.float32([1, 2]).tobytes())
+FORM = WireTensorInfo((1, 2))
+PACKED = PackedTensor(FORM, np.float32([1, 2]).tobytes())
 OFFER = Offer("0" * 64, "any", "1", 1.0, 0)
 
 
@@ -43,7 +58,7 @@ class Calls:
         self.asked = []
         self.rerouted = []
         self.silent = set()
-        self.answer = Answer(FORM, (Step("b", "m", "1", 0.0, 0.1),))
+        self.answer = InferenceAnswer(FORM, (StageReport("b", "m", "1", 0.0, 0.1),))
 
     def serve(self, service, handler, *, binary):
         self.handler = handler
@@ -81,8 +96,8 @@ class Model:
 
     async def run(self, packed, due_s, *, own, caller=""):
         if time.monotonic() > due_s:
-            raise Refusal("late", "the deadline has passed")
-        return packed, Step("a", self.name, "1", 0.0, 0.0), False
+            raise JobRefusedError("late", "the deadline has passed")
+        return packed, StageReport("a", self.name, "1", 0.0, 0.0), False
 
 
 class LocalDevice:
@@ -109,9 +124,13 @@ def device(monkeypatch):
     monkeypatch.setattr(f"{__name__}.time", clock)
 
     def make(*served, privacy=None, others=("b",)):
-        calls, here, helpers = Calls(clock), LocalDevice(), Helpers(Penalties())
-        runner = Runner(here, calls, None, helpers, served, privacy)
-        found = [Helper(name, OFFER, 1.0, 0) for name in others]
+        calls, here, helpers = (
+            Calls(clock),
+            LocalDevice(),
+            RemoteWorkerSelector(SelectionPenalties()),
+        )
+        runner = JobRunner(here, calls, None, helpers, served, privacy)
+        found = [RemoteWorker(name, OFFER, 1.0, 0) for name in others]
         monkeypatch.setattr(
             runner,
             "ranked",
@@ -124,7 +143,7 @@ def device(monkeypatch):
 
 def job(*stages, left_s=10.0, **options):
     now_s = time.monotonic()
-    return Job(PACKED, now_s + left_s, now_s, stages, **options)
+    return InferenceJob(PACKED, now_s + left_s, now_s, stages, **options)
 
 
 def known(made):
@@ -133,7 +152,9 @@ def known(made):
 
 def test_stage_that_must_run_here_is_never_sent_to_others(device):
     made = device(Model("encode"))
-    with pytest.raises(Refusal) as refused:  # `see` has just been replaced by another version
+    with pytest.raises(
+        JobRefusedError
+    ) as refused:  # `see` has just been replaced by another version
         asyncio.run(made.runner.run(job("see", "encode", here=1)))
     assert refused.value.failure == "unknown"
     assert made.calls.asked == []
@@ -148,22 +169,22 @@ def test_others_are_asked_while_the_own_version_does_not_run(device):
 
 def test_others_are_asked_if_the_own_queue_is_full(device):
     async def refuse(packed, due_s, *, own, caller):
-        raise Refusal("busy", "5 requests are waiting")
+        raise JobRefusedError("busy", "5 requests are waiting")
 
     full = Model("m")
     full.expected_ms, full.run = 0.0, refuse
     made = device(full)
     assert asyncio.run(made.runner.run(job(model="m", own=False))).steps[0].device == "b"
-    with pytest.raises(Refusal, match="waiting"):
+    with pytest.raises(JobRefusedError, match="waiting"):
         asyncio.run(made.runner.run(job(model="m", own=False, here=1)))
-    with pytest.raises(Refusal, match="waiting"):
+    with pytest.raises(JobRefusedError, match="waiting"):
         asyncio.run(device(full, others=()).runner.run(job(model="m", own=False)))
 
 
 def test_stage_that_is_not_shared_does_not_run_for_others(device):
     made = device(Model("encode"), Model("decide", "it is not in models of [share]"), others=())
     assert len(asyncio.run(made.runner.run(job("encode", "decide"))).steps) == 2
-    with pytest.raises(Refusal) as refused:
+    with pytest.raises(JobRefusedError) as refused:
         asyncio.run(made.runner.run(job("encode", "decide", own=False, here=1)))
     assert refused.value.failure == "unknown"
 
@@ -171,7 +192,7 @@ def test_stage_that_is_not_shared_does_not_run_for_others(device):
 def test_only_the_device_that_needs_the_decision_publishes_it(device):
     for at, topics in (("light", []), ("a", ["flock/v1/site/inference/a/decide"])):
         made = device(Model("decide"), others=())
-        purpose = Purpose(at=at, tick_s=0.0, horizon_s=0.0, state_age_ms=0.0)
+        purpose = DelegatedDecision(at=at, tick_s=0.0, horizon_s=0.0, state_age_ms=0.0)
         asyncio.run(made.runner.run(job("decide", purpose=purpose)))
         assert made.here.published == topics
 
@@ -188,7 +209,7 @@ def test_latency_counts_the_way_to_a_device_that_only_shares(device):
         left_ms=1_000.0,
         stages=("0" * 64,),
         age_ms=100.0,
-        purpose=Purpose(at="a", tick_s=0.0, horizon_s=0.0, state_age_ms=0.0),
+        purpose=DelegatedDecision(at="a", tick_s=0.0, horizon_s=0.0, state_age_ms=0.0),
     )
     call = SimpleNamespace(sender="c", payload=join(asked, PACKED.data))
     asyncio.run(made.calls.handler(call))
@@ -197,9 +218,9 @@ def test_latency_counts_the_way_to_a_device_that_only_shares(device):
 
 def test_refused_input_leaves_no_request_open(device):
     made = device()
-    made.calls.answer = Answer(failure="invalid", reason="NaN")
-    with pytest.raises(Refusal):
-        asyncio.run(made.runner.run_elsewhere(job("m")))
+    made.calls.answer = InferenceAnswer(failure="invalid", reason="NaN")
+    with pytest.raises(JobRefusedError):
+        asyncio.run(made.runner.run_remotely(job("m")))
     assert known(made).in_flight == 0
 
 
@@ -211,23 +232,23 @@ def test_answer_of_another_device_is_unpacked_once(device, monkeypatch):
         return unpack(data, form)
 
     monkeypatch.setattr("flockmq_agent.inference.offload.wire.tensors.unpack", count)
-    result = asyncio.run(device().runner.run_elsewhere(job("m")))
+    result = asyncio.run(device().runner.run_remotely(job("m")))
     assert result.values().tolist() == [[1, 2]]
     assert len(unpacked) == 1
 
 
 def test_device_that_answers_with_another_shape_counts_as_failed(device):
     made = device()
-    with pytest.raises(Refusal, match="shape"):
-        asyncio.run(made.runner.run_elsewhere(job("m", output_shape=(1, 3))))
+    with pytest.raises(JobRefusedError, match="shape"):
+        asyncio.run(made.runner.run_remotely(job("m", output_shape=(1, 3))))
     assert known(made).failures == 1
 
 
 def test_device_is_not_blamed_for_a_deadline_that_was_too_short(device):
     made = device()
     made.calls.answer = CallTimeout("b", "infer", "not acknowledged")
-    with pytest.raises(Refusal) as refused:
-        asyncio.run(made.runner.run_elsewhere(job("m")))
+    with pytest.raises(JobRefusedError) as refused:
+        asyncio.run(made.runner.run_remotely(job("m")))
     assert refused.value.failure == "late"
     assert not known(made).failures
     assert not known(made).in_flight
@@ -238,23 +259,23 @@ def test_device_is_not_blamed_for_a_slow_model_whose_time_nobody_knows(
     device, monkeypatch, is_timed, failures
 ):
     made = device()
-    found = [Helper("b", OFFER, 1.0, 0, is_timed)]
+    found = [RemoteWorker("b", OFFER, 1.0, 0, is_timed)]
     monkeypatch.setattr(made.runner, "ranked", lambda _, __, without: [] if without else found)
     made.calls.silent = {"b"}
-    with pytest.raises(Refusal, match="no answer within 500 ms"):
-        asyncio.run(made.runner.run_elsewhere(job("m", left_s=0.5)))
+    with pytest.raises(JobRefusedError, match="no answer within 500 ms"):
+        asyncio.run(made.runner.run_remotely(job("m", left_s=0.5)))
     assert known(made).failures == failures
 
 
 def test_device_is_not_blamed_for_the_next_one_in_the_chain(device):
     gateway = device(Model("encode"), others=("light",))
     gateway.calls.answer = Unreachable("light", "infer")
-    with pytest.raises(Refusal) as refused:
+    with pytest.raises(JobRefusedError) as refused:
         asyncio.run(gateway.runner.run(job("encode", "decide", own=False, here=1)))
     camera = device()
     camera.calls.answer = refused.value.answer()
-    with pytest.raises(Refusal):
-        asyncio.run(camera.runner.run_elsewhere(job("encode", "decide")))
+    with pytest.raises(JobRefusedError):
+        asyncio.run(camera.runner.run_remotely(job("encode", "decide")))
     assert not known(camera).failures
 
 
@@ -268,7 +289,7 @@ def test_noise_protects_what_programs_send_through_the_device_too(device):
 
     noise = Noise()
     made = device(Model("encode"), privacy=noise)
-    asyncio.run(made.runner.run_elsewhere(job("m", own=False)))
+    asyncio.run(made.runner.run_remotely(job("m", own=False)))
     assert noise.protected == 1
     # The device that sent this one has protected it.
     asked = InferenceRequest(tensor=FORM, left_ms=1_000.0, stages=("0" * 64, "1" * 64))
@@ -303,7 +324,7 @@ def test_silent_device_leaves_time_for_another_or_this_one(device, here, others)
 
 def test_very_long_deadline_is_the_longest_of_a_call(device):
     made = device()
-    asyncio.run(made.runner.run_elsewhere(job("0" * 64, left_s=1e6)))
+    asyncio.run(made.runner.run_remotely(job("0" * 64, left_s=1e6)))
     ((_, body),) = made.calls.asked
     request, _ = split(body, InferenceRequest)
     assert request.left_ms == 600_000

@@ -10,12 +10,12 @@ import pytest
 from flockmq_agent.core.interfaces.backend import OutputNotFinite, TensorInfo
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo, WorkerLost
-from flockmq_agent.inference.offload.serving.served_model import Refusal, ServedModel
-from flockmq_agent.inference.offload.wire.tensors import Form, Packed, unpack
+from flockmq_agent.inference.offload.serving.served_model import JobRefusedError, ServedModel
+from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo, unpack
 from tests.support.waiting import DEADLINE_S
 
 LATER_S = 3600.0
-INT8 = Form((1, 2), "int8", 1.0)
+INT8 = WireTensorInfo((1, 2), "int8", 1.0)
 
 
 class Worker:
@@ -71,7 +71,7 @@ def run(story):
 
 
 def ask(served, value=0, form=INT8, left_s=LATER_S, *, own=False):
-    packed = Packed(form, np.full(form.shape, value, form.dtype).tobytes())
+    packed = PackedTensor(form, np.full(form.shape, value, form.dtype).tobytes())
     return served.run(packed, time.monotonic() + left_s, own=own)
 
 
@@ -102,7 +102,7 @@ def test_caller_that_gives_up_does_not_stop_the_worker():
 def test_caller_is_told_at_its_deadline_and_the_worker_goes_on(own):
     async def story(served, worker):
         worker.may_run.clear()
-        with pytest.raises(Refusal) as refused:
+        with pytest.raises(JobRefusedError) as refused:
             async with asyncio.timeout(DEADLINE_S):
                 await ask(served, left_s=0.1, own=own)
         assert refused.value.failure == "late"
@@ -132,8 +132,8 @@ def test_answer_of_the_version_before_is_not_kept_for_the_new_one():
 def test_same_integers_with_another_scale_are_another_input():
     async def story(served, worker):
         assert first(await ask(served, 3)) == 4.0
-        assert first(await ask(served, 3, Form((1, 2), "int8", 0.5))) == 2.5
-        assert first(await ask(served, 3, Form((1, 2), "int8", 1.0, 1))) == 3.0
+        assert first(await ask(served, 3, WireTensorInfo((1, 2), "int8", 0.5))) == 2.5
+        assert first(await ask(served, 3, WireTensorInfo((1, 2), "int8", 1.0, 1))) == 3.0
 
     run(story)
 
@@ -149,7 +149,7 @@ def test_request_during_a_change_of_versions_is_to_be_sent_again(shape):
         worker.use(2, shape)
         worker.may_run.set()
         await before
-        with pytest.raises(Refusal, match="version") as refused:
+        with pytest.raises(JobRefusedError, match="version") as refused:
             await waiting
         assert refused.value.failure == "busy"
 
@@ -170,7 +170,7 @@ def test_model_that_was_slow_for_a_while_is_used_again(monkeypatch, quick):
             return await infer(packed)
 
         def ask_by(value, left_s):
-            packed = Packed(INT8, np.full((1, 2), value, np.int8).tobytes())
+            packed = PackedTensor(INT8, np.full((1, 2), value, np.int8).tobytes())
             return served.run(packed, clock.now_s + left_s, own=False)
 
         for _ in range(quick):
@@ -179,7 +179,7 @@ def test_model_that_was_slow_for_a_while_is_used_again(monkeypatch, quick):
         for value in range(1, 9):
             await ask_by(value, 99)
         served._infer = infer
-        with pytest.raises(Refusal, match="deadline"):
+        with pytest.raises(JobRefusedError, match="deadline"):
             await ask_by(9, 0.1)
         clock.now_s += 120.0
         assert first(await ask_by(10, 0.1)) == 11.0
@@ -193,7 +193,7 @@ def test_caller_learns_that_the_worker_was_lost():
             raise WorkerLost("was killed by SIGKILL")
 
         worker.infer_filled = infer_filled
-        with pytest.raises(Refusal, match="failed: the worker of m was killed by SIGKILL"):
+        with pytest.raises(JobRefusedError, match="failed: the worker of m was killed by SIGKILL"):
             await ask(served)
 
     run(story)
@@ -207,7 +207,7 @@ def test_input_that_makes_the_output_infinite_is_at_fault_itself():
             raise OutputNotFinite("the output contains NaN or infinity")
 
         worker.infer_filled = infer_filled
-        with pytest.raises(Refusal) as refused:
+        with pytest.raises(JobRefusedError) as refused:
             await ask(served)
         assert refused.value.failure == "invalid"
 

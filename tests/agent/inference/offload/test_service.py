@@ -9,15 +9,15 @@ import numpy as np
 import pytest
 
 from flockmq_agent.contract.errors import NoAnswer
-from flockmq_agent.http.kserve.errors import InferenceRefused, Reason
+from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_agent.http.kserve.limits import DEADLINE_S, DEADLINE_S_MAX, NUMBERS_MAX, TEXT_MAX
 from flockmq_agent.http.kserve.service import OpenInference
-from flockmq_agent.http.kserve.tensors import GivenTensor
+from flockmq_agent.http.kserve.tensors import RequestTensor
 from flockmq_agent.inference.offload.fleet_models import SharedModels
-from flockmq_agent.inference.offload.runner import Result
-from flockmq_agent.inference.offload.serving.served_model import Refusal
-from flockmq_agent.inference.offload.wire.messages import Step
-from flockmq_agent.inference.offload.wire.tensors import Form, Packed
+from flockmq_agent.inference.offload.runner import JobResult
+from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
+from flockmq_agent.inference.offload.wire.messages import StageReport
+from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo
 
 TENSOR = SimpleNamespace(name="x", shape=(1, 2), dtype="float32", scale=0.0, zero_point=0)
 MANIFEST = SimpleNamespace(
@@ -43,14 +43,14 @@ class Runner:
 
     async def run(self, job):
         self.jobs.append(job)
-        return Result(job.packed, (Step("b", "m", "1", 0.0, 0.0),), "full")
+        return JobResult(job.packed, (StageReport("b", "m", "1", 0.0, 0.0),), "full")
 
 
 class Unreachable(Runner):
     """Knows no device that runs the model now."""
 
     async def run(self, job):
-        raise Refusal("unknown", "no device answers for m")
+        raise JobRefusedError("unknown", "no device answers for m")
 
 
 def infer(*inputs, version="", timeout_us=None, runner=None):
@@ -64,7 +64,7 @@ def infer(*inputs, version="", timeout_us=None, runner=None):
 
 
 def given(data, shape=(1, 2), datatype="FP32"):
-    return GivenTensor("x", datatype, shape, data)
+    return RequestTensor("x", datatype, shape, data)
 
 
 FINE = given(np.float32([1, 2]).tobytes())
@@ -72,23 +72,23 @@ FINE = given(np.float32([1, 2]).tobytes())
 
 def test_published_model_that_no_device_runs_now_is_not_unknown():
     """Clients try again later, instead of giving up."""
-    with pytest.raises(InferenceRefused) as refused:
+    with pytest.raises(InferenceRefusedError) as refused:
         infer(FINE, runner=Unreachable())
-    assert refused.value.reason is Reason.BUSY
+    assert refused.value.reason is InferenceErrorCode.BUSY
 
 
 class Nonsense(Runner):
     """Gets answers of another shape."""
 
     async def run(self, job):
-        packed = Packed(Form((1, 3)), bytes(12))
-        return Result(packed, (Step("b", "m", "1", 0.0, 0.0),), "full")
+        packed = PackedTensor(WireTensorInfo((1, 3)), bytes(12))
+        return JobResult(packed, (StageReport("b", "m", "1", 0.0, 0.0),), "full")
 
 
 def test_answer_of_another_shape_than_described_is_an_error():
-    with pytest.raises(InferenceRefused, match="shape") as refused:
+    with pytest.raises(InferenceRefusedError, match="shape") as refused:
         infer(FINE, runner=Nonsense())
-    assert refused.value.reason is Reason.FAILED
+    assert refused.value.reason is InferenceErrorCode.FAILED
     published = SimpleNamespace(manifest=lambda _: MANIFEST)
     with pytest.raises(NoAnswer, match="shape"):
         asyncio.run(SharedModels(published, Nonsense()).infer("m", [[1, 2]], deadline_ms=1_000))
@@ -127,7 +127,7 @@ def test_numbers_are_read_flat_or_nested(data):
 def test_nested_numbers_have_the_shape_of_the_tensor():
     rows = msgspec.Raw(b"[[1, 2], [3, 4], [5, 6]]")
     assert given(rows, (3, 2)).values().tolist() == [[1, 2], [3, 4], [5, 6]]
-    with pytest.raises(InferenceRefused, match=r"data of shape \[3, 2\], not \[2, 3\]"):
+    with pytest.raises(InferenceRefusedError, match=r"data of shape \[3, 2\], not \[2, 3\]"):
         given(rows, (2, 3)).values()
 
 
@@ -135,7 +135,7 @@ def test_only_small_tensors_are_read_as_numbers():
     """The device does nothing else meanwhile."""
     count = NUMBERS_MAX + 1
     for data in ([0] * count, msgspec.Raw(b"[" + b"0," * NUMBERS_MAX + b"0]")):
-        with pytest.raises(InferenceRefused, match="binary_data_size"):
+        with pytest.raises(InferenceRefusedError, match="binary_data_size"):
             given(data, (1, count)).values()
     assert given(bytes(4 * count), (1, count)).values().size == count
     assert given([0] * NUMBERS_MAX, (1, NUMBERS_MAX)).values().size == NUMBERS_MAX
@@ -155,14 +155,16 @@ def test_only_small_tensors_are_read_as_numbers():
     ],
 )
 def test_refusals_are_short_and_read_nothing_large(tensor):
-    with pytest.raises(InferenceRefused) as refused:
+    with pytest.raises(InferenceRefusedError) as refused:
         infer(tensor)
-    assert refused.value.reason is Reason.INVALID
+    assert refused.value.reason is InferenceErrorCode.INVALID
     assert len(str(refused.value)) <= TEXT_MAX
 
 
 def test_input_without_data_is_named():
-    with pytest.raises(InferenceRefused, match="input x is not an array of FP32: it has no data"):
+    with pytest.raises(
+        InferenceRefusedError, match="input x is not an array of FP32: it has no data"
+    ):
         infer(given(msgspec.Raw(b"null")))
 
 

@@ -9,9 +9,13 @@ import numpy as np
 from flockmq_agent.contract.messages import Offer
 from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
-from flockmq_agent.inference.offload.runner import Result, Runner
-from flockmq_agent.inference.offload.scheduling.remote_workers import Helper, Helpers, Penalties
-from flockmq_agent.inference.offload.wire.messages import Step
+from flockmq_agent.inference.offload.runner import JobResult, JobRunner
+from flockmq_agent.inference.offload.scheduling.remote_workers import (
+    RemoteWorker,
+    RemoteWorkerSelector,
+    SelectionPenalties,
+)
+from flockmq_agent.inference.offload.wire.messages import StageReport
 from tests.agent.inference.models.follow import payload
 from tests.agent.inference.offload.fleet import (
     MODEL,
@@ -86,20 +90,20 @@ class SlowStage:
         self.id = self.name = name
 
     async def run(self, packed, due_s, *, own, caller=""):
-        return packed, Step("camera", self.name, "1", 0.0, 0.0), False
+        return packed, StageReport("camera", self.name, "1", 0.0, 0.0), False
 
 
 def test_quicker_device_gets_only_the_stages_that_may_leave(monkeypatch):
     here = SimpleNamespace(device="camera", serve=lambda *_, **__: None)
     served = [SlowStage("see"), SlowStage("encode"), SlowStage("forecast")]
-    camera = Runner(here, here, None, Helpers(Penalties()), served)
-    quick = Helper("gateway", Offer("0" * 64, "any", "1", 1.0, 0), 1.0, 0)
+    camera = JobRunner(here, here, None, RemoteWorkerSelector(SelectionPenalties()), served)
+    quick = RemoteWorker("gateway", Offer("0" * 64, "any", "1", 1.0, 0), 1.0, 0)
     monkeypatch.setattr(camera, "ranked", lambda *_: [quick])
     asked = []
 
     async def ask(helper, job, **_):
         asked.append(job.stages)
-        return Result(job.packed, (), "full")
+        return JobResult(job.packed, (), "full")
 
     monkeypatch.setattr(camera, "ask", ask)
     (values,) = inputs(DRAFT, 1)

@@ -11,15 +11,15 @@ import pytest
 
 from flockmq_agent.core.interfaces.backend import InferenceError, TensorInfo
 from flockmq_agent.inference.engine.results import InputRefused, ModelInfo
-from flockmq_agent.inference.offload.client import SharedClient
-from flockmq_agent.inference.offload.strategies.experts import Experts
-from flockmq_agent.inference.offload.strategies.query import answer_in_time
+from flockmq_agent.inference.offload.client import OffloadingClient
+from flockmq_agent.inference.offload.strategies.base import answer_with_fallback
+from flockmq_agent.inference.offload.strategies.experts import ExpertsPlan
 from flockmq_agent.inference.offload.strategies.student_first import (
-    StudentFirst,
-    Unsure,
+    StudentFirstPlan,
+    UncertaintySampler,
     margin_doubt,
 )
-from flockmq_agent.inference.offload.strategies.voting import Voting, majority
+from flockmq_agent.inference.offload.strategies.voting import VotingPlan, majority
 
 
 def answers(*values):
@@ -49,7 +49,7 @@ def test_nan_agrees_with_nothing():
 
 @pytest.mark.parametrize("share", [0.05, 0.2, 0.5])
 def test_teacher_is_asked_for_the_share_with_the_most_doubt(share):
-    random, unsure = Random(1), Unsure(share)
+    random, unsure = Random(1), UncertaintySampler(share)
     doubts = [random.random() for _ in range(5_000)]
     picked = [doubt for doubt in doubts if unsure.picks(doubt)]
     assert share * 0.85 < len(picked) / len(doubts) <= share + 0.001
@@ -58,7 +58,7 @@ def test_teacher_is_asked_for_the_share_with_the_most_doubt(share):
 
 def test_share_holds_if_all_answers_are_equally_unsure_or_ever_less_sure():
     for doubts in ([0.5] * 2_000, range(2_000)):
-        unsure = Unsure(0.2)
+        unsure = UncertaintySampler(0.2)
         assert sum(unsure.picks(float(doubt)) for doubt in doubts) <= 0.2 * 2_000 + 13
 
 
@@ -88,7 +88,7 @@ def test_whoever_can_answer_does(own, others, answer):
     async def story():
         task = asyncio.ensure_future(answer_soon(own, 10))
         question = SimpleNamespace(due_s=time.monotonic(), own_ms=1.0, own=lambda: task)
-        assert await answer_in_time(question, others) == answer
+        assert await answer_with_fallback(question, others) == answer
 
     asyncio.run(story())
 
@@ -102,7 +102,7 @@ def test_own_model_runs_at_once_until_its_time_is_known(own_ms, runs):
         question = SimpleNamespace(
             due_s=time.monotonic() + 9, own_ms=own_ms, own=lambda: ran.append(1)
         )
-        assert await answer_in_time(question, answer_soon("others")) == "others"
+        assert await answer_with_fallback(question, answer_soon("others")) == "others"
         assert len(ran) == runs
 
     asyncio.run(story())
@@ -114,7 +114,7 @@ def test_own_model_that_is_too_slow_for_the_deadline_runs_only_if_nobody_answers
         question = SimpleNamespace(
             due_s=time.monotonic() + 60, own_ms=90_000.0, own=lambda: ran.append(1)
         )
-        assert await answer_in_time(question, answer_soon("others")) == "others"
+        assert await answer_with_fallback(question, answer_soon("others")) == "others"
         assert not ran
 
     asyncio.run(story())
@@ -146,7 +146,7 @@ def test_slow_own_model_runs_once_a_minute_to_show_whether_it_is_quick_again(mon
 
     async def story():
         origin = SimpleNamespace(captured_ns=0)
-        client = SharedClient(Own(), lambda: "a manifest", Others(), 100, lambda _: origin)
+        client = OffloadingClient(Own(), lambda: "a manifest", Others(), 100, lambda _: origin)
         for _ in range(150):
             await client.infer_filled(fill)
             clock.now_s += 1
@@ -170,11 +170,11 @@ def test_inputs_by_name_are_asked_of_others_one_row_at_a_time():
 
     async def story():
         origin = SimpleNamespace(captured_ns=0)
-        client = SharedClient(Own(), lambda: "a manifest", Others(), 100, lambda _: origin)
+        client = OffloadingClient(Own(), lambda: "a manifest", Others(), 100, lambda _: origin)
         assert await client.infer_named(lambda into: into.update(x=[1, 2])) == (None, [[1, 2]])
         with pytest.raises(InputRefused, match="other devices take one row at a time"):
             await client.infer_named(lambda into: into.update(x=[[1, 2], [3, 4]]))
-        alone = SharedClient(Own(), lambda: None, Others(), 100, lambda _: origin)
+        alone = OffloadingClient(Own(), lambda: None, Others(), 100, lambda _: origin)
         assert await alone.infer_named(lambda into: into.update(x=[1, 2])) == (None, "own")
 
     asyncio.run(story())
@@ -196,7 +196,7 @@ def test_experts_are_heard_although_the_own_model_is_slow():
     question = SimpleNamespace(
         due_s=time.monotonic() + 60, own_ms=60_000.0, job=Asked, result=lambda answer: answer
     )
-    experts = Experts(SimpleNamespace(run=run), "gate", ["east"], 1)
+    experts = ExpertsPlan(SimpleNamespace(run=run), "gate", ["east"], 1)
     assert asyncio.run(experts._ask(question)).output == 7.0
 
 
@@ -223,7 +223,7 @@ def test_device_that_may_be_right_is_not_blamed():
             result=result,
         )
         helpers = SimpleNamespace(on_wrong_answer=lambda device, _: blamed.append(device))
-        voting = Voting(SimpleNamespace(ask=ask), helpers, 3, "vote")
+        voting = VotingPlan(SimpleNamespace(ask=ask), helpers, 3, "vote")
         others = [SimpleNamespace(device=device) for device in "bc"]
         await voting._vote(question, "m", others)
         while voting._votes:
@@ -240,7 +240,7 @@ def test_model_with_another_shape_meanwhile_costs_one_decision():
             return fill(np.empty((1, 3), np.float32)), None
 
         own = SimpleNamespace(infer_filled=infer_filled)
-        client = SharedClient(own, None, None, 100, None)
+        client = OffloadingClient(own, None, None, 100, None)
         with pytest.raises(InputRefused):
             await client._run(np.zeros((1, 2), np.float32))
 
@@ -258,7 +258,7 @@ def test_features_that_cannot_tell_their_doubt_cost_no_decision(doubt):
     async def story():
         own = asyncio.ensure_future(answer_soon(Student(), 0))
         question = SimpleNamespace(manifest=SimpleNamespace(version="1"), own=lambda: own)
-        plan = StudentFirst("a", None, "teacher", 1.0, doubt)
+        plan = StudentFirstPlan("a", None, "teacher", 1.0, doubt)
         assert await plan.answer(question) == "student"
 
     asyncio.run(story())

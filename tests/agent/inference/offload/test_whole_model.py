@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from flockmq_agent.core.config.tables.offload import AskConfig, PrivacyConfig, ShareConfig
-from flockmq_agent.inference.offload.serving.served_model import Refusal
+from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
 from tests.agent.inference.models.follow import good, payload
 from tests.agent.inference.offload.fleet import (
     MODEL,
@@ -39,20 +39,20 @@ def test_other_device_gives_the_same_answer(tmp_path):
             await offered(b, wanted, "a")
             own = b._inference._own_model._client
             for values in inputs(draft, 5):
-                there = await runner(b).run_elsewhere(job(draft, values, [wanted]))
+                there = await runner(b).run_remotely(job(draft, values, [wanted]))
                 _, here = await own.infer_filled(
                     lambda into, values=values: np.copyto(into, values)
                 )
                 assert (there.values() == here.output).all()
                 assert [(step.device, step.version) for step in there.steps] == [("a", "1")]
-            by_name = await runner(b).run_elsewhere(job(draft, values, model="occupancy"))
+            by_name = await runner(b).run_remotely(job(draft, values, model="occupancy"))
             assert (by_name.values() == here.output).all()
             assert "helps b: 6 answers" in shown(a)
             assert "shares occupancy: version 1, 0 waiting" in shown(a)
             assert "helped by a: 6 answers" in shown(b)
             assert "nobody helps with occupancy: this device needs 0.0 ms, and a " in shown(b)
-            with pytest.raises(Refusal, match="no other device"):
-                await runner(b).run_elsewhere(job(draft, values, ["0" * 64]))
+            with pytest.raises(JobRefusedError, match="no other device"):
+                await runner(b).run_remotely(job(draft, values, ["0" * 64]))
 
     asyncio.run(story())
 

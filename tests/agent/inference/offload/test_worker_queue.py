@@ -5,7 +5,11 @@ import time
 
 import pytest
 
-from flockmq_agent.inference.offload.serving.worker_queue import QueueFull, TooLate, WorkerQueue
+from flockmq_agent.inference.offload.serving.worker_queue import (
+    QueueDeadlineError,
+    WorkerQueue,
+    WorkerQueueFullError,
+)
 from tests.support.waiting import DEADLINE_S
 
 LATER_S = 3600.0
@@ -45,7 +49,7 @@ def test_too_many_others_are_refused_and_own_requests_never():
         await queue.take(time.monotonic() + LATER_S, own=False)
         waiting = [asyncio.ensure_future(use(queue, order, "a"))]
         await asyncio.sleep(0)
-        with pytest.raises(QueueFull):
+        with pytest.raises(WorkerQueueFullError):
             await queue.take(time.monotonic() + LATER_S, own=False)
         waiting += [asyncio.ensure_future(use(queue, order, "A", own=True)) for _ in range(3)]
         await asyncio.sleep(0)
@@ -59,7 +63,7 @@ def test_too_many_others_are_refused_and_own_requests_never():
 def test_request_after_its_deadline_never_begins():
     async def story():
         queue, order = WorkerQueue(8), []
-        with pytest.raises(TooLate):
+        with pytest.raises(QueueDeadlineError):
             await queue.take(time.monotonic() - 1, own=True)
         await queue.take(time.monotonic() + LATER_S, own=True)
         due_s = time.monotonic() + 0.01
@@ -68,7 +72,7 @@ def test_request_after_its_deadline_never_begins():
         while time.monotonic() <= due_s:
             await asyncio.sleep(0.001)
         queue.end()
-        with pytest.raises(TooLate):
+        with pytest.raises(QueueDeadlineError):
             await late
         await good
         assert order == ["good"]
@@ -98,7 +102,7 @@ def test_number_of_own_requests_that_wait_is_limited(monkeypatch):
     async def story():
         queue = WorkerQueue(8)
         await queue.take(time.monotonic() + LATER_S, own=True)
-        with pytest.raises(QueueFull):
+        with pytest.raises(WorkerQueueFullError):
             await queue.take(time.monotonic() + LATER_S, own=True)
 
     run(story)
@@ -150,7 +154,7 @@ def test_request_stops_waiting_at_its_deadline():
     async def story():
         queue = WorkerQueue(8)
         await queue.take(time.monotonic() + LATER_S, own=True)
-        with pytest.raises(TooLate):
+        with pytest.raises(QueueDeadlineError):
             async with asyncio.timeout(DEADLINE_S):
                 await queue.take(time.monotonic() + 0.01, own=False)
         assert queue.waiting == 1

@@ -16,7 +16,7 @@ from rich.console import Console
 
 from flockmq_agent.cli.commands.status.summary import render
 from flockmq_agent.contract.errors import SensorError
-from flockmq_agent.core.interfaces.backend import NoTime
+from flockmq_agent.core.interfaces.backend import LoadTimeoutError
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_agent.inference.engine import failover_client
 from flockmq_agent.inference.engine.failover_client import FailoverClient
@@ -257,7 +257,7 @@ def test_camera_gives_a_late_model_more_time(monkeypatch):
     async def late(self, files, *, late_tries):
         tries.append(late_tries)
         if len(tries) < 3:
-            raise NoTime("the worker sent no reply within 30 s")
+            raise LoadTimeoutError("the worker sent no reply within 30 s")
         return await prepare(self, files, late_tries=late_tries)
 
     monkeypatch.setattr(FailoverClient, "prepare", late)

@@ -12,8 +12,8 @@ from flockmq_agent.inference.engine.tensors.image_input import PixelConverter
 from flockmq_agent.inference.models.packages.onnx_metadata import facts_of
 from flockmq_agent.sensors.camera.capture.reader import Frame
 from flockmq_agent.sensors.camera.detection.formats import FORMATS, Format
-from flockmq_agent.sensors.camera.detection.local_detector import OwnDetector
-from flockmq_agent.sensors.camera.detection.model_files import PictureSizeMisfit, as_detector
+from flockmq_agent.sensors.camera.detection.local_detector import LocalDetector
+from flockmq_agent.sensors.camera.detection.model_files import ImageSizeError, as_detector
 from flockmq_agent.sensors.camera.geometry.overlaps import overlaps
 from flockmq_agent.sensors.camera.options import Options
 from tests.agent.sensors.camera.detection_graphs import (
@@ -49,7 +49,7 @@ def camera_model(tmp_path):
         chosen = {"source": 0, "model": str(tmp_path / "model.onnx"), "format": format_}
         if labels:
             chosen["labels"] = str(tmp_path / "labels.txt")
-        return OwnDetector(msgspec.convert(chosen | more, Options))
+        return LocalDetector(msgspec.convert(chosen | more, Options))
 
     return write
 
@@ -235,7 +235,7 @@ def test_open_picture_size_of_a_yolo_grows_to_whole_cells(format_, given, grown)
 def test_fixed_picture_size_of_a_yolo_stays():
     data = yolo(size=(HEIGHT, WIDTH))
     assert facts_of(as_detector(data, Format.YOLO, (WIDTH, HEIGHT))).inputs == facts_of(data).inputs
-    with pytest.raises(PictureSizeMisfit, match=rf"\[{WIDTH}, {HEIGHT}\], not \[{WIDTH}, 90\]"):
+    with pytest.raises(ImageSizeError, match=rf"\[{WIDTH}, {HEIGHT}\], not \[{WIDTH}, 90\]"):
         as_detector(data, Format.YOLO, (WIDTH, 90))
 
 

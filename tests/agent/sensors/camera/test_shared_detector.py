@@ -15,7 +15,7 @@ from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
 from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, load, pack
 from flockmq_agent.sensors.camera.detection import shared_worker
@@ -123,7 +123,7 @@ def test_own_model_answers_if_nobody_else_does():
 
 
 def test_others_are_asked_while_the_own_model_cannot_start(monkeypatch, caplog):
-    described = VersionDescription("objects", "1", "a test", Rollout(), 0.0, 1.0, 1, None)
+    described = VersionDescription("objects", "1", "a test", RolloutPolicy(), 0.0, 1.0, 1, None)
     published, _ = pack(described, [("detector.tflite", DETECTOR.read_bytes())])
 
     tries = []
@@ -149,7 +149,7 @@ def test_others_are_asked_while_the_own_model_cannot_start(monkeypatch, caplog):
 
 
 def test_failure_of_the_own_model_is_logged_while_others_answer(monkeypatch, caplog):
-    described = VersionDescription("objects", "1", "a test", Rollout(), 0.0, 1.0, 1, None)
+    described = VersionDescription("objects", "1", "a test", RolloutPolicy(), 0.0, 1.0, 1, None)
     published, _ = pack(described, [("detector.tflite", DETECTOR.read_bytes())])
     sensor = camera(model=str(DETECTOR))
     sensor.use(SimpleNamespace(manifest=lambda _: published))

@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from flockmq_agent.sensors.camera.best_images import CameraPictures
+from flockmq_agent.sensors.camera.best_images import CameraImages
 from flockmq_agent.sensors.camera.capture.reader import Frame
 from flockmq_agent.sensors.camera.detection.detections import Detection
 from flockmq_agent.sensors.camera.tracking.tracker import Track
@@ -20,7 +20,7 @@ def see(pictures, second, *boxes, whole=None):
 
 
 def test_the_best_picture_of_each_object_is_taken_once():
-    pictures = CameraPictures("device", ())
+    pictures = CameraImages("device", ())
     for second, box in enumerate((SMALL, LARGE, SMALL, CUT), 1):
         see(pictures, second, box, SMALL)
     shots, in_sight = pictures.take()
@@ -34,7 +34,7 @@ def test_the_best_picture_of_each_object_is_taken_once():
 
 
 def test_people_see_the_whole_picture_undistorted_and_masked():
-    pictures = CameraPictures("device", [((0, 0), (0.5, 0), (0.5, 1), (0, 1))])
+    pictures = CameraImages("device", [((0, 0), (0.5, 0), (0.5, 1), (0, 1))])
     assert pictures.newest() is None
     see(pictures, 5)
     newest = pictures.newest()

@@ -3,7 +3,7 @@
 import os
 
 from flockmq_agent.sensors.images.limits import AGED_MAX
-from flockmq_agent.sensors.images.store import Album
+from flockmq_agent.sensors.images.store import ImageStore
 
 DAY_MS = 86_400_000
 MB = 1_000_000
@@ -14,7 +14,7 @@ def keep(album, at_ms, size=50_000, number="seen-1"):
 
 
 def test_a_better_picture_replaces_the_first(tmp_path):
-    album = Album(tmp_path / "pictures", MB, 7)
+    album = ImageStore(tmp_path / "pictures", MB, 7)
     assert album.kept() == []
     keep(album, 5)
     keep(album, 5, size=10)
@@ -26,7 +26,7 @@ def test_a_better_picture_replaces_the_first(tmp_path):
 
 
 def test_the_oldest_go_if_there_is_no_room(tmp_path):
-    album = Album(tmp_path / "pictures", MB, 7)
+    album = ImageStore(tmp_path / "pictures", MB, 7)
     for at_ms in range(60):
         keep(album, at_ms)
         assert sum(path.stat().st_size for path in (tmp_path / "pictures").iterdir()) <= MB
@@ -35,7 +35,7 @@ def test_the_oldest_go_if_there_is_no_room(tmp_path):
 
 def test_old_ones_go_a_few_at_a_time(tmp_path):
     """So a clock that is wrong for a moment deletes few."""
-    album = Album(tmp_path / "pictures", MB, 7)
+    album = ImageStore(tmp_path / "pictures", MB, 7)
     for at_ms in range(15):
         keep(album, at_ms, size=10)
     keep(album, 7 * DAY_MS, size=10)

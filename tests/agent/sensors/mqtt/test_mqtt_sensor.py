@@ -214,14 +214,14 @@ def test_number_of_mappings_and_readings_is_limited(monkeypatch):
     monkeypatch.setattr(mqtt, "READINGS_MAX", 2)
     sensor = make("a", {"readings": [mapped]})
     for name in "abcabd":
-        sensor.hear_client(0, f"a/{name}", b"1")
+        sensor.on_client_message(0, f"a/{name}", b"1")
     assert sensor.report().counters == {"readings": 2, "messages": 6}
 
 
 def test_entries_that_give_one_name_for_a_topic_are_named():
     sensor = make("a", {"readings": [{"topic": "a/+", "name": "x"}, {"topic": "a/b", "name": "x"}]})
-    sensor.hear_client(0, "a/b", b"1")
-    sensor.hear_client(1, "a/b", b"1")
+    sensor.on_client_message(0, "a/b", b"1")
+    sensor.on_client_message(1, "a/b", b"1")
     says = "a/b: the reading x comes from a/b, by entry 1 of readings, already; give one of them another name"
     assert sensor.report().last_problem == says
 
@@ -229,11 +229,11 @@ def test_entries_that_give_one_name_for_a_topic_are_named():
 def test_board_that_sends_ever_new_nonsense_does_not_fill_the_log(caplog):
     sensor = make("a", {"readings": [{"topic": "a/+", "name": "{1}"}]})
     for number in range(100):
-        sensor.hear_client(0, "a/b", b"nonsense %d" % number)
+        sensor.on_client_message(0, "a/b", b"nonsense %d" % number)
     assert len(caplog.records) == 1
     assert "nonsense 99 is neither JSON" in sensor.report().last_problem
     for number in range(2 * mqtt.LOGGED_MAX):
-        sensor.hear_client(0, f"a/{number}", b"nonsense")
+        sensor.on_client_message(0, f"a/{number}", b"nonsense")
     assert len(caplog.records) == mqtt.LOGGED_MAX
 
 
@@ -245,14 +245,14 @@ def given(sensor):
 def test_field_keeps_its_type():
     sensor = make("a", {"readings": [{"topic": "a/+", "name": "{1}", "field": "kw"}]})
     for text in ("1,250", "0,950", "1,250", "1013", "unavailable", "7"):
-        sensor.hear_client(0, "a/pump", text.encode())
+        sensor.on_client_message(0, "a/pump", text.encode())
     assert [each["kw"] for each in given(sensor)] == ["1,250", 0.95, 1.25, 1013, "unavailable", 7]
     says = "a/pump: kw is 1,250, which may be 1.250 or 1250; write decimal ="
     assert sensor.report().last_problem.startswith(says)
     sensor._waiting.clear()
     for text in ("04A3B2C1", "12345678"):
-        sensor.hear_client(0, "a/card", text.encode())
-    sensor.hear_client(0, "a/other", b"12345678")
+        sensor.on_client_message(0, "a/card", text.encode())
+    sensor.on_client_message(0, "a/other", b"12345678")
     assert [each["kw"] for each in given(sensor)] == ["04A3B2C1", "12345678", 12345678]
 
 
@@ -271,7 +271,7 @@ def test_field_keeps_its_type():
 def test_field_keeps_its_type_from_the_first_message(field, texts, values):
     sensor = make("a", {"readings": [{"topic": "a", "name": "x"}]})
     for text in texts:
-        sensor.hear_client(0, "a", json.dumps({field: text}).encode())
+        sensor.on_client_message(0, "a", json.dumps({field: text}).encode())
     assert [each[field] for each in given(sensor)] == values
     assert not sensor.report().last_problem
 
@@ -279,9 +279,9 @@ def test_field_keeps_its_type_from_the_first_message(field, texts, values):
 def test_text_in_a_field_of_numbers_is_named():
     sensor = make("a", {"readings": [{"topic": "a", "name": "x", "field": "guest"}]})
     for text in (b"12345678", b"unavailable"):
-        sensor.hear_client(0, "a", text)
+        sensor.on_client_message(0, "a", text)
     assert not sensor.report().last_problem
-    sensor.hear_client(0, "a", b"04A3B2C1")
+    sensor.on_client_message(0, "a", b"04A3B2C1")
     assert sensor.report().last_problem == (
         "a: guest was a number before, but 04A3B2C1 is not, and stays text; if it has ids, write "
         'decimal = "none" in entry 1 of readings'
@@ -290,38 +290,38 @@ def test_text_in_a_field_of_numbers_is_named():
 
 def test_board_without_values_delivers_nothing():
     sensor = make("a", {"readings": [{"topic": "a", "name": "x"}]})
-    sensor.hear_client(0, "a", b'{"celsius":nan}')
+    sensor.on_client_message(0, "a", b'{"celsius":nan}')
     assert sensor.report().state == "starting"
-    sensor.hear_client(0, "a", b'{"celsius":4}')
+    sensor.on_client_message(0, "a", b'{"celsius":4}')
     assert sensor.report().state == "delivering"
 
 
 def test_replaced_board_passes_its_name_on(monkeypatch):
     sensor = make("a", {"readings": [{"topic": "tele/+", "name": "boiler"}]})
-    sensor.hear_client(0, "tele/esp-1", b"1")
-    sensor.hear_client(0, "tele/esp-2", b"2")
+    sensor.on_client_message(0, "tele/esp-1", b"1")
+    sensor.on_client_message(0, "tele/esp-2", b"2")
     monkeypatch.setattr(mqtt, "REPLACED_NS", 0)
-    sensor.hear_client(0, "tele/esp-2", b"3")
+    sensor.on_client_message(0, "tele/esp-2", b"3")
     assert given(sensor) == [{"value": 1}, {"value": 3}]
 
 
 def test_one_field_shows_what_the_commas_of_others_mean():
     sensor = make("a", {"readings": [{"topic": "a/+", "name": "{1}"}]})
-    sensor.hear_client(0, "a/pump", b'{"kw":"1,250","volts":"230,1"}')
-    sensor.hear_client(0, "a/pump", b'{"kw":"1,250"}')
+    sensor.on_client_message(0, "a/pump", b'{"kw":"1,250","volts":"230,1"}')
+    sensor.on_client_message(0, "a/pump", b'{"kw":"1,250"}')
     assert given(sensor) == [{"kw": 1.25, "volts": 230.1}, {"kw": 1.25}]
     assert not sensor.report().last_problem
-    sensor.hear_client(0, "a/other", b'{"kw":"1,250"}')
+    sensor.on_client_message(0, "a/other", b'{"kw":"1,250"}')
     assert given(sensor)[-1] == {"kw": "1,250"}
 
 
 def test_decimal_mark_can_be_set():
     sensor = make("a", {"readings": [{"topic": "a", "name": "x", "decimal": ","}]})
-    sensor.hear_client(0, "a", b'{"bar":"1,013","litres":"2.500"}')
+    sensor.on_client_message(0, "a", b'{"bar":"1,013","litres":"2.500"}')
     assert given(sensor) == [{"bar": 1.013, "litres": 2500}]
     assert not sensor.report().last_problem
     cards = make("a", {"readings": [{"topic": "a", "name": "x", "decimal": "none"}]})
-    cards.hear_client(0, "a", b'{"card":"12345678","at":7}')
+    cards.on_client_message(0, "a", b'{"card":"12345678","at":7}')
     assert given(cards) == [{"card": "12345678", "at": 7}]
     with pytest.raises(SensorError, match="decimal"):
         make("a", {"readings": [{"topic": "a", "name": "x", "decimal": ";"}]})
@@ -331,7 +331,7 @@ def test_long_names_are_not_remembered():
     sensor = make("a", {"readings": [{"topic": "a", "name": "x"}]})
     place = payloads.PLACE_CHARACTERS_MAX * "x"
     for text in ("0,5", "1,250"):
-        sensor.hear_client(0, "a", json.dumps({place: text}).encode())
+        sensor.on_client_message(0, "a", json.dumps({place: text}).encode())
     assert given(sensor) == [{place: 0.5}, {place: "1,250"}]
 
 
@@ -339,17 +339,17 @@ def test_notations_that_are_remembered_are_limited(monkeypatch):
     monkeypatch.setattr("flockmq_agent.sensors.mqtt.payloads.NOTATIONS_MAX", 2)
     sensor = make("a", {"readings": [{"topic": "+", "name": "{1}"}]})
     for topic in ("one", "two", "one", "three"):
-        sensor.hear_client(0, topic, b'{"kw":"0,5"}')
+        sensor.on_client_message(0, topic, b'{"kw":"0,5"}')
     sensor._waiting.clear()
-    sensor.hear_client(0, "one", b'{"kw":"1,250"}')
-    sensor.hear_client(0, "two", b'{"kw":"1,250"}')
+    sensor.on_client_message(0, "one", b'{"kw":"1,250"}')
+    sensor.on_client_message(0, "two", b'{"kw":"1,250"}')
     assert given(sensor) == [{"kw": 1.25}, {"kw": "1,250"}]
 
 
 def test_readings_that_nobody_takes_are_dropped(monkeypatch):
     sensor = make("a", {"readings": [{"topic": "#", "name": "{1}"}]})
     for number in range(mqtt.WAITING_MAX + 5):
-        sensor.hear_client(0, "x/y", b"%d" % number)
+        sensor.on_client_message(0, "x/y", b"%d" % number)
 
     async def newest():
         found = []
@@ -373,8 +373,8 @@ def test_devices_that_share_a_topic_are_named_by_their_payload():
     sensor = make("a", {"readings": [{"topic": "rtl_433/+/events", "name": "{1}-{model}-{id}"}]})
     for number in (17, 203, 17):
         payload = b'{"model":"Prologue-TH","id":%d,"temperature_C":4.1}' % number
-        sensor.hear_client(0, "rtl_433/attic/events", payload)
-    sensor.hear_client(0, "rtl_433/attic/events", b'{"model":"Prologue-TH"}')
+        sensor.on_client_message(0, "rtl_433/attic/events", payload)
+    sensor.on_client_message(0, "rtl_433/attic/events", b'{"model":"Prologue-TH"}')
     first, second = "attic-prologue-th-17", "attic-prologue-th-203"
     assert names_of(sensor) == [first, second, first]
     assert "it has no id for name {1}-{model}-{id}; correct name" in sensor.report().last_problem
@@ -383,9 +383,9 @@ def test_devices_that_share_a_topic_are_named_by_their_payload():
 def test_reading_that_jumps_between_devices_is_named():
     sensor = make("a", {"readings": [{"topic": "rtl_433/+/events", "name": "{1}"}]})
     for number in (1, 2, 3):  # numbers of messages, or new batteries
-        sensor.hear_client(0, "rtl_433/attic/events", b'{"id":%d,"t":4.1}' % number)
+        sensor.on_client_message(0, "rtl_433/attic/events", b'{"id":%d,"t":4.1}' % number)
     assert not sensor.report().last_problem
-    sensor.hear_client(0, "rtl_433/attic/events", b'{"id":1,"t":4.1}')
+    sensor.on_client_message(0, "rtl_433/attic/events", b'{"id":1,"t":4.1}')
     assert 'id 3 and 1 are mixed in the reading attic; write name = "{1}-{id}"' in (
         sensor.report().last_problem
     )
@@ -395,9 +395,9 @@ def test_reading_that_jumps_between_devices_is_named():
 def test_topic_that_gives_a_name_does_not_depend_on_who_comes_first(order):
     sensor = make("a", {"readings": [{"topic": "a/+", "name": "{1}"}]})
     for number, name in enumerate(order):
-        sensor.hear_client(0, f"a/{name}", b"%d" % number)
-    sensor.hear_client(0, "a/b 1", b"7")
-    sensor.hear_client(0, "a/b_1", b"8")
+        sensor.on_client_message(0, f"a/{name}", b"%d" % number)
+    sensor.on_client_message(0, "a/b 1", b"7")
+    sensor.on_client_message(0, "a/b_1", b"8")
     assert sensor._waiting[-1].reading == {"value": 7}
     assert "a/b_1: the reading b-1 comes from a/b 1 already" in sensor.report().last_problem
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from flockmq_agent.sensors.mqtt.payloads import PayloadUnclear, values_of
+from flockmq_agent.sensors.mqtt.payloads import ForeignPayloadError, values_of
 from tests.agent.sensors.mqtt.documented import SHOWN
 
 DEEP = 40
@@ -90,7 +90,7 @@ def test_values_that_do_not_exist_are_left_out():
     ],
 )
 def test_unclear_payload_is_explained(payload, says):
-    with pytest.raises(PayloadUnclear, match=says) as told:
+    with pytest.raises(ForeignPayloadError, match=says) as told:
         values_of(payload, {})
     assert "\n" not in str(told.value)
 
@@ -98,9 +98,9 @@ def test_unclear_payload_is_explained(payload, says):
 def test_missing_place_is_explained_with_what_is_there():
     payload = b'{"Time":"x","AM2301":{"Temperature":20}}'
     says = "it has no DS18B20.Temperature; correct fields, since it has Time, AM2301.Temperature"
-    with pytest.raises(PayloadUnclear, match=says):
+    with pytest.raises(ForeignPayloadError, match=says):
         values_of(payload, {"celsius": "DS18B20.Temperature"})
     both = {"celsius": "DS18B20.Temperature", "other": "AM2301.Temperature"}
     assert values_of(payload, both) == {"other": 20}
-    with pytest.raises(PayloadUnclear, match="write field instead of fields"):
+    with pytest.raises(ForeignPayloadError, match="write field instead of fields"):
         values_of(b"21.5", both)

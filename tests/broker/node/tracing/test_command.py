@@ -11,7 +11,7 @@ import pytest
 from flockmq.testing import run
 from flockmq_agent.cli.commands.messages.trace import trace
 from flockmq_agent.cli.connection.connect import Target
-from flockmq_agent.contract.errors import NoDevice, NotAccepted
+from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, SensorConfig, UsersConfig
 from flockmq_agent.device import Device
 from flockmq_broker.server.admission.topic_access import PUBLISH, RECEIVE, TopicAccess
@@ -129,7 +129,9 @@ def test_viewer_is_told_that_it_may_not_trace(tmp_path):
             users=UsersConfig(str(written(tmp_path / "users")), anonymous="viewer"),
         )
         async with Device(config) as device:
-            with pytest.raises(NotAccepted, match="lets only operators and its own programs trace"):
+            with pytest.raises(
+                NotAcceptedError, match="lets only operators and its own programs trace"
+            ):
                 await traced(device.node)
 
     run(scenario())

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq.testing import run
-from flockmq_agent.cli.commands.messages.trace_text import Found, State, lines_of
+from flockmq_agent.cli.commands.messages.trace_text import DeviceTraceResult, TraceState, lines_of
 from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
 from flockmq_broker.bridge.connection import BridgeAt, Filter
 from flockmq_broker.mqtt.client_packets import NO_LOCAL
@@ -21,7 +21,7 @@ from flockmq_broker.mqtt.properties import (
 )
 from flockmq_broker.server.clients.queues.queued_message import has_expired
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from tests.broker.node.fleet import established, start
 from tests.broker.server.clients.client5 import client5, publish5
 from tests.support.ports import closed_port
@@ -119,7 +119,9 @@ async def queue_was_full(stage):
     session = await stage.absent("panel", (LAMP, 1))
     await stage.nodes[0].publish(LAMP, b"on", qos=1)
     dropped = session.queue.drop_older_half()
-    stage.nodes[0].clients.log.lose(Kind.CLIENT, "panel", dropped, (0, 0), Cause.MEMORY_FULL)
+    stage.nodes[0].clients.log.lose(
+        ReaderKind.CLIENT, "panel", dropped, (0, 0), LossCause.MEMORY_FULL
+    )
 
 
 async def read_too_slowly(stage):
@@ -273,7 +275,9 @@ def test_reason_is_named(prepare, topic, text, tmp_path):
             stage = Stage(tmp_path, stack)
             await prepare(stage)
             answers = [await node.trace(topic) for node in stage.nodes]
-        found = [Found(each.device, State.ANSWERED, answer=each) for each in answers]
+        found = [
+            DeviceTraceResult(each.device, TraceState.ANSWERED, answer=each) for each in answers
+        ]
         return "\n".join(lines_of(topic, found, time.time_ns() // 1_000_000))
 
     runner = asyncio.run if prepare is plugin_refuses else run  # virtual time waits for no plugin

@@ -9,14 +9,14 @@ from types import SimpleNamespace
 from typing import NamedTuple
 
 from flockmq_agent.core.config.device_config import HttpConfig
-from flockmq_agent.http.kserve.errors import InferenceRefused, Reason
+from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_agent.http.kserve.http_routes import InferenceRoutes
 from flockmq_agent.http.page.labels import LabelRoutes
-from flockmq_agent.http.page.requests import Requests
+from flockmq_agent.http.page.requests import PageRequests
 from flockmq_agent.http.server import HttpServer
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.reason_codes import NOT_AUTHORIZED
-from flockmq_broker.security.acl.rights import Client, Right
+from flockmq_broker.security.acl.rights import ClientKind, Right
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.passwords import hash_password
 from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
@@ -33,7 +33,7 @@ PASSWORD = "secret"
 class Way(NamedTuple):
     """One way in which a kind of client comes in: with a certificate, as a user, or without any name."""
 
-    kind: Client
+    kind: ClientKind
     certificate: str = ""
     role: Role = Role.DEVICE
     user: str = ""
@@ -43,18 +43,18 @@ class Way(NamedTuple):
 
 
 WAYS = (
-    Way(Client.ALONE),
-    Way(Client.PROGRAM),
-    Way(Client.PROGRAM, user="lamp"),
-    Way(Client.PROGRAM, "a"),
-    Way(Client.OPERATOR, user="otto"),
-    Way(Client.OPERATOR, "desk", Role.OPERATOR),
-    Way(Client.DEVICE, "b"),
-    Way(Client.DEVICE, "operator"),
-    Way(Client.VIEWER, user="eve"),
-    Way(Client.VIEWER, user="a"),
-    Way(Client.VIEWER, user="operator"),
-    Way(Client.VIEWER, "device", Role.VIEWER),
+    Way(ClientKind.ALONE),
+    Way(ClientKind.PROGRAM),
+    Way(ClientKind.PROGRAM, user="lamp"),
+    Way(ClientKind.PROGRAM, "a"),
+    Way(ClientKind.OPERATOR, user="otto"),
+    Way(ClientKind.OPERATOR, "desk", Role.OPERATOR),
+    Way(ClientKind.DEVICE, "b"),
+    Way(ClientKind.DEVICE, "operator"),
+    Way(ClientKind.VIEWER, user="eve"),
+    Way(ClientKind.VIEWER, user="a"),
+    Way(ClientKind.VIEWER, user="operator"),
+    Way(ClientKind.VIEWER, "device", Role.VIEWER),
 )
 """Some have the name of another kind, or of the device itself."""
 ROLES = {"lamp": "device", "otto": "operator", "eve": "viewer", "a": "viewer", "operator": "viewer"}
@@ -67,7 +67,7 @@ class NoModels:
         self.refused = Counter()
 
     async def infer(self, *_):
-        raise InferenceRefused(Reason.UNKNOWN, "no model")
+        raise InferenceRefusedError(InferenceErrorCode.UNKNOWN, "no model")
 
 
 class Doors:
@@ -92,7 +92,7 @@ class Doors:
             for host in ("127.0.0.1", "0.0.0.0")[: 1 + self.secured]:
                 journal = SimpleNamespace(add=lambda *_: None)
                 parts = (
-                    Requests(self.node, None, None, journal, {}).add_to,
+                    PageRequests(self.node, None, None, journal, {}).add_to,
                     LabelRoutes(SimpleNamespace(report=dict)).add_to,
                     InferenceRoutes(NoModels()).add_to,
                 )

@@ -6,18 +6,18 @@ import ssl
 import aiomqtt
 import pytest
 
-from flockmq_broker.security.acl.rights import RIGHTS, Client, Right
+from flockmq_broker.security.acl.rights import RIGHTS, ClientKind, Right
 from tests.agent.fleet.sites.certified import broker, issue
 from tests.broker.bridge.brokers import needs_mosquitto, needs_nats
 from tests.support.waiting import DEADLINE_S
 
 MEMBERS = {
-    "north-till-1": (Client.DEVICE, "north"),
-    "south-till-1": (Client.DEVICE, "south"),
-    "desk": (Client.OPERATOR, ""),
-    "eve": (Client.VIEWER, ""),
-    "west": (Client.VIEWER, ""),  # a device without a site only reads, whatever its name
-    "early": (Client.VIEWER, ""),  # also one from before there were sites
+    "north-till-1": (ClientKind.DEVICE, "north"),
+    "south-till-1": (ClientKind.DEVICE, "south"),
+    "desk": (ClientKind.OPERATOR, ""),
+    "eve": (ClientKind.VIEWER, ""),
+    "west": (ClientKind.VIEWER, ""),  # a device without a site only reads, whatever its name
+    "early": (ClientKind.VIEWER, ""),  # also one from before there were sites
 }
 """By folder: the kind of a member, and its site."""
 OF_SITE = ("summary", "sensor/till-1/gas", "alert/gas/till-1/x", "revocation/shops")

@@ -3,8 +3,8 @@
 import pytest
 
 from flockmq_broker.mqtt.properties import with_length
-from flockmq_broker.mqtt.user_properties.alert import Mark
-from flockmq_broker.security.acl.rights import RIGHTS, Client, Right
+from flockmq_broker.mqtt.user_properties.alert import AlertMark
+from flockmq_broker.security.acl.rights import RIGHTS, ClientKind, Right
 from flockmq_broker.topics.contract import TABLE, classify
 from tests.broker.security.acl.entry_points import WAYS, Doors
 from tests.broker.security.identity.nodes import run
@@ -41,7 +41,7 @@ NEEDED = {
     "$SYS/broker/connection/x/state": None,
 }
 """The right that a client of device `a` needs for a topic; None: no client may publish there."""
-MARK = with_length(Mark("gas-7", "a", "b", "x", "on", 0).encoded())
+MARK = with_length(AlertMark("gas-7", "a", "b", "x", "on", 0).encoded())
 
 
 def test_every_class_of_topics_is_tried():
@@ -54,7 +54,7 @@ def test_every_class_of_topics_is_tried():
     ids=str,
 )
 def test_client_has_the_same_rights_at_every_door(tmp_path, quick_hashes, way):
-    doors = Doors(tmp_path, secured=way.kind is not Client.ALONE)
+    doors = Doors(tmp_path, secured=way.kind is not ClientKind.ALONE)
     rights = RIGHTS[way.kind]
     allowed = {topic for topic, needed in NEEDED.items() if needed in rights}
 

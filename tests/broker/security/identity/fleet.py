@@ -25,7 +25,7 @@ class Fleet:
         folder = self.directory / name
         now_ms = self.now_ms if at_ms is None else at_ms
         with Authority.at(self.authority, self.now_ms) as authority:
-            authority.equip(folder, name, role, now_ms, days=days)
+            authority.create_identity_folder(folder, name, role, now_ms, days=days)
         return folder
 
     def renew(self, name, at_ms):

@@ -9,7 +9,7 @@ import sys
 import time
 
 from flockmq_agent.cli.start import main
-from flockmq_broker.mesh.spread.log import Stored
+from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import Header, Message, encode_body, lane_of
 from flockmq_broker.mesh.wire.control import Entries, encode_control
@@ -103,7 +103,7 @@ def obey_commands():
     """Make nodes of this process run the commands."""
     insider = Insider(frame.encode_bundle)
     frame.encode_bundle = insider.encode_altered
-    Stored.packed = lambda _: None  # packed bodies could not be altered
+    EncodedBundle.packed = lambda _: None  # packed bodies could not be altered
     create = Node.__init__
 
     def create_and_obey(node, *arguments, **options):

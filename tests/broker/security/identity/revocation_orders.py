@@ -1,6 +1,7 @@
 """Simulates several sites whose members are revoked, renewed and moved, while devices and backups come and go.
 
-Real are the authority with its record, what each device trusts (`Trust`, `Credentials`), and the gateways between the
+Real are the authority with its record, what each device trusts (`Trust`, `CredentialUpdater`), and the gateways
+between the
 sites. The mesh of a site and the broker are those of `sites.py`.
 
 After each step, whoever was in contact for CONTACT_S with a device that knows of a revocation must know of it, too:
@@ -23,17 +24,17 @@ import msgspec
 
 from flockmq_agent.cli.commands.ca.authority import catch_up, values_for
 from flockmq_agent.fleet.settings.setting import Setting
-from flockmq_agent.fleet.sites.gateway.protocol import Command, Enter
+from flockmq_agent.fleet.sites.gateway.protocol import AdmitSigned, Command
 from flockmq_broker.base.errors import AuthorityUnusable
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.member import Moment, Role
 from flockmq_broker.security.identity.revoked import RANDOM_BITS
 from flockmq_broker.security.signing.model_key import ModelKey
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.security.trust import Trust
-from flockmq_broker.services.credentials import Credentials
+from flockmq_broker.services.credentials import CredentialUpdater
 from flockmq_broker.topics.topic_names import topic_matcher
-from sim.sites import MESH_MS, Backbone, Member, Site
+from sim.sites import MESH_MS, Backbone, SimulatedGateway, Site
 from tests.support.virtual_loop import VirtualLoop
 
 if TYPE_CHECKING:
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
     from flockmq_broker.node.node import Node
-    from flockmq_broker.security.authority.registry import Issued
+    from flockmq_broker.security.authority.registry import IssuedCertificate
     from flockmq_broker.security.identity.member import Certificate
     from flockmq_broker.topics.delivered import Delivered
 
@@ -77,14 +78,14 @@ class _Time:
 
 
 class _Message:
-    """What `Credentials` reads of a delivered message."""
+    """What `CredentialUpdater` reads of a delivered message."""
 
     def __init__(self, topic: str, payload: bytes) -> None:
         self.topic, self.payload = topic, payload
 
 
 class _Node:
-    """What `Credentials` needs of a device's node."""
+    """What `CredentialUpdater` needs of a device's node."""
 
     def __init__(self, device: Device) -> None:
         self.device = device.name
@@ -122,7 +123,7 @@ class _Trust(Trust):
         return ()
 
 
-class Device(Member):
+class Device(SimulatedGateway):
     """A device that runs: also a gateway."""
 
     tick_ms = 500  # a fifth of the work of a real one
@@ -130,10 +131,12 @@ class Device(Member):
     def __init__(self, site: Site, name: str, broker: Backbone, folder: Path, time: _Time) -> None:
         self.time = time
         self.trust = _Trust(folder, lambda: Moment(time.now_ms, synchronised=True))
-        self.seals = self.trust.seals(Strength.MAC)
+        self.seals = self.trust.seals(TagStrength.MAC)
         super().__init__(site, name, broker)
         self._node = _Node(self)
-        self._credentials = Credentials(cast("Node", self._node), self.trust, site.name, self.seals)
+        self._credentials = CredentialUpdater(
+            cast("Node", self._node), self.trust, site.name, self.seals
+        )
         self.keeping = asyncio.get_running_loop().create_task(self._credentials.run())
 
     def kill(self) -> None:
@@ -150,7 +153,7 @@ class Device(Member):
             super().on_mesh(topic, payload, clock)
 
     def _do_one(self, command: Command) -> None:
-        if not isinstance(command, Enter):
+        if not isinstance(command, AdmitSigned):
             super()._do_one(command)
         elif self.site.state.get(command.message.topic) != command.message.payload:
             self._credentials.take_from_backbone(command.message.topic, command.message.payload)
@@ -166,7 +169,7 @@ class _Holder:
         self.setting = b""
         """What an operator has signed."""
 
-    def has(self, issued: Issued) -> bool:
+    def has(self, issued: IssuedCertificate) -> bool:
         """Return whether a certificate is for this key."""
         return int(issued.serial, 16) >> RANDOM_BITS == self.certificates[0].serial >> RANDOM_BITS
 
@@ -215,7 +218,7 @@ class _Fleet:
         for earlier in (folder, folder.with_suffix(".copy")):
             shutil.rmtree(earlier, ignore_errors=True)
         with self.open() as authority:
-            authority.equip(folder, holder.name, role, now_ms, site=site)
+            authority.create_identity_folder(folder, holder.name, role, now_ms, site=site)
         if role is Role.OPERATOR:
             setting = Setting("north", "speed", 1, now_ms, msgspec.Raw(b"1"))
             holder.setting = ModelKey(folder, now_ms).sign(msgspec.json.encode(setting), "setting")
@@ -387,7 +390,7 @@ class _Fleet:
     def is_at_broker(self, site: Site) -> bool:
         """Return whether a site is in contact with the others."""
         alive = [each for each in site.members.values() if each.is_alive]
-        return not alive or any(each.gateway.takes_part for each in alive)
+        return not alive or any(each.gateway.is_exchanging for each in alive)
 
     def join(self, site: Site, part: Site) -> None:
         """Let two parts of a mesh meet: each device receives what is new to it."""
@@ -417,7 +420,9 @@ class _Fleet:
             for device in self.running.values():
                 if device.keeping.done():
                     found.append(f"{device.name} keeps its credentials no more")
-                refused = [not device.trust.standing(each).counts for each in holder.certificates]
+                refused = [
+                    not device.trust.standing(each).is_accepted for each in holder.certificates
+                ]
                 if holder.setting:
                     refused.append(not device.seals.models.accepts(SETTING, holder.setting, 1))
                 if holder.is_revoked and not all(refused):

@@ -19,7 +19,7 @@ from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX
 from flockmq_broker.security.authority.certificate_authority import LISTED_MAX, Authority
 from flockmq_broker.security.identity import certificates
 from flockmq_broker.security.identity.limits import DAY_MS, GRACE_DAYS, LIFE_DAYS
-from flockmq_broker.security.identity.member import CertificateInvalid, Moment, Role
+from flockmq_broker.security.identity.member import InvalidCertificateError, Moment, Role
 from flockmq_broker.security.signing.signers import Signers
 from flockmq_broker.security.trust import Trust
 from flockmq_broker.services.credentials import pem_payload
@@ -116,7 +116,7 @@ def test_full_disk_leaves_no_partial_identity(fleet, tmp_path, monkeypatch):
         disk = FullDisk(full_at)
         monkeypatch.setattr(os, "fsync", disk.fsync)
         with Authority.at(fleet.authority, T_MS) as authority, contextlib.suppress(SecretUnusable):
-            authority.equip(folder, "lot-1", Role.DEVICE, T_MS)
+            authority.create_identity_folder(folder, "lot-1", Role.DEVICE, T_MS)
             break
         assert not folder.exists()
         assert sorted(fleet.authority.iterdir()) == kept
@@ -140,7 +140,7 @@ def test_failed_issue_keeps_files_that_existed(fleet, monkeypatch):
     for full_at in range(1, 100):
         monkeypatch.setattr(os, "fsync", FullDisk(full_at).fsync)
         with Authority.at(fleet.authority, T_MS) as authority, contextlib.suppress(SecretUnusable):
-            authority.equip(fleet.authority, "lot-1", Role.DEVICE, T_MS)
+            authority.create_identity_folder(fleet.authority, "lot-1", Role.DEVICE, T_MS)
             break
         assert files() == before
     assert full_at > 5
@@ -225,7 +225,7 @@ def test_authority_outlives_its_members_and_keeps_its_key(fleet):
     assert trust.verify_member(issued.pem.encode()).identity.name == "lot-2"
     assert trust.adopt_authority((fleet.authority / "ca.pem").read_bytes())
     assert not trust.adopt_authority(before)
-    with pytest.raises(CertificateInvalid):
+    with pytest.raises(InvalidCertificateError):
         trust.adopt_authority(issued.pem.encode())
     assert trust.verify_member(issued.pem.encode()).identity.name == "lot-2"
 
@@ -357,9 +357,9 @@ def test_revocation_list_of_another_authority_is_refused(fleet, tmp_path):
     other.join("lot-1")
     forged = other.revoke("lot-1")
     ca_pem = (fleet.authority / "ca.pem").read_bytes()
-    with pytest.raises(CertificateInvalid, match="did not sign"):
+    with pytest.raises(InvalidCertificateError, match="did not sign"):
         certificates.read_revocation_list(forged, ca_pem)
-    with pytest.raises(CertificateInvalid, match="not a revocation list"):
+    with pytest.raises(InvalidCertificateError, match="not a revocation list"):
         certificates.read_revocation_list(b"nonsense", ca_pem)
 
 
@@ -405,7 +405,7 @@ def test_certificate_request_contains_the_key():
     key = certificates.make_key()
     pem = certificates.make_request(key)
     assert certificates.read_request(pem) == key.public_key()
-    with pytest.raises(CertificateInvalid):
+    with pytest.raises(InvalidCertificateError):
         certificates.read_request(b"nonsense")
 
 
@@ -440,7 +440,7 @@ def test_any_altered_byte_raises_certificate_invalid(fleet, what):
     expected = read(data)
     for at, right in enumerate(data):
         for wrong in {10, 255, right ^ 1} - {right}:
-            with contextlib.suppress(CertificateInvalid):
+            with contextlib.suppress(InvalidCertificateError):
                 assert read(data[:at] + bytes([wrong]) + data[at + 1 :]) == expected
 
 
@@ -458,7 +458,7 @@ def test_altered_certificate_of_a_signer_is_refused(fleet):
         for wrong in {0, 1, 255, right ^ 1} - {right}
     )
     for pem in [certificate_of_rsa(), *(to_pem(b"CERTIFICATE", one) for one in altered)]:
-        with contextlib.suppress(CertificateInvalid):
+        with contextlib.suppress(InvalidCertificateError):
             signers.renew(pem)
     assert signers.names() == ["lot-1", "lot-2"]
     assert signers.renew(to_pem(b"CERTIFICATE", data))

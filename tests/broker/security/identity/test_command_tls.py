@@ -10,7 +10,7 @@ from flockmq_agent.cli.commands.status.report import status
 from flockmq_agent.cli.connection.connect import Target, connect
 from flockmq_agent.cli.connection.fleet_tls import FleetTls
 from flockmq_agent.cli.connection.password import Login
-from flockmq_agent.contract.errors import NoDevice, NotAccepted
+from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
 from flockmq_agent.contract.local_topics import NODE_TOPIC
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.users_file import Users, UsersAt
@@ -112,5 +112,7 @@ def test_identity_decides_who_may_publish(fleet, tmp_path, role):
     if role is Role.OPERATOR:
         run(story(), asyncio.new_event_loop)
     else:
-        with pytest.raises(NotAccepted, match="refuses the message on home/lamp: not authorized"):
+        with pytest.raises(
+            NotAcceptedError, match="refuses the message on home/lamp: not authorized"
+        ):
             run(story(), asyncio.new_event_loop)

@@ -14,7 +14,7 @@ from flockmq_broker.node.node import Node
 from flockmq_broker.security.identity.limits import DAY_MS, LIFE_DAYS
 from flockmq_broker.security.identity.member import Moment
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.services.credentials import Credentials, pem_payload
+from flockmq_broker.services.credentials import CredentialUpdater, pem_payload
 from flockmq_broker.storage.store.state_store import Store
 from flockmq_broker.topics.topic_names import certificate_topic, revocation_topic
 from tests.broker.node.fleet import established
@@ -25,7 +25,7 @@ REVOCATION = revocation_topic(site="home", fleet="town")
 
 
 class Member:
-    """A node with its `Trust` and `Credentials`, whose clock shows the fleet's time."""
+    """A node with its `Trust` and `CredentialUpdater`, whose clock shows the fleet's time."""
 
     def __init__(self, fleet, name, directory):
         self.fleet, self.name, self.directory = fleet, name, directory
@@ -36,7 +36,7 @@ class Member:
     async def start(self):
         store = Store(self.directory / f"{self.name}.state")
         self.node = Node(self.name, store, port=0, tls=self.tls, seed=1)
-        self.credentials = Credentials(self.node, self.trust, "home")
+        self.credentials = CredentialUpdater(self.node, self.trust, "home")
         self.trust.clock = lambda: Moment(self.fleet.now_ms, synchronised=True)
         await self.node.start()
         self.task = asyncio.ensure_future(self.credentials.run())
@@ -288,7 +288,7 @@ def test_certificates_of_signers_are_read_once_and_one_at_a_time(fleet):
 
     node = SimpleNamespace(device="a", subscribe=lambda _: None, retained_value=retained.get)
     seals = SimpleNamespace(adopt_key=None, signers=Signers())
-    credentials = Credentials(node, fleet.tls("a").trust, "home", seals)
+    credentials = CredentialUpdater(node, fleet.tls("a").trust, "home", seals)
 
     async def story():
         for _ in range(2):

@@ -18,8 +18,8 @@ from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.authority.enrolment import (
     TRIES_MAX,
-    Code,
     EnrolmentAnswer,
+    EnrolmentCode,
     EnrolmentRequest,
     Invitation,
     fingerprint,
@@ -34,7 +34,7 @@ from tests.broker.security.identity.fleet import T_MS, Fleet
 from tests.support.ports import closed_port
 from tests.support.program import DEADLINE_S, assert_one_line, running
 
-CODE = Code(fingerprint(b"a certificate"), b"0123456789")
+CODE = EnrolmentCode(fingerprint(b"a certificate"), b"0123456789")
 
 
 def question(code=CODE, request="one"):
@@ -53,7 +53,7 @@ def test_code_is_read_as_people_type_it():
 
 
 def test_similar_characters_in_a_code_are_corrected():
-    codes = [Code(fingerprint(bytes((number,))), b"0123456789") for number in range(50)]
+    codes = [EnrolmentCode(fingerprint(bytes((number,))), b"0123456789") for number in range(50)]
     for code in codes:
         text = str(code)
         for typed in (text.replace("I", "1"), text.replace("L", "1"), text.replace("L", "i")):
@@ -90,7 +90,7 @@ def test_code_expires():
 def test_number_of_wrong_codes_is_limited():
     invitation = Invitation(CODE, until_s=10)
     for _ in range(TRIES_MAX):
-        guess = Code(CODE.fingerprint, b"9876543210")
+        guess = EnrolmentCode(CODE.fingerprint, b"9876543210")
         assert invitation.check(question(guess), 1) == "the code is wrong"
     assert "too many attempts" in invitation.check(question(), 1)
 
@@ -103,7 +103,7 @@ def test_codes_are_random():
 
 def test_proof_depends_on_request_and_authority():
     assert proof(CODE, "one") != proof(CODE, "two")
-    other = Code(b"x" * len(CODE.fingerprint), CODE.secret)
+    other = EnrolmentCode(b"x" * len(CODE.fingerprint), CODE.secret)
     assert proof(CODE, "one") != proof(other, "one")
 
 
@@ -114,7 +114,7 @@ def test_certificate_names_the_site_once_sites_can_meet(tmp_path):
     """Also that of the first device: the broker where they meet knows it by its site."""
     fleet = Fleet(tmp_path)
     with Authority.at(fleet.authority, T_MS) as authority:
-        invited = invite.Invited("till-1", Role.DEVICE, "north", [], [], 60)
+        invited = invite.Invitee("till-1", Role.DEVICE, "north", [], [], 60)
         before = invite._site_of(authority, invited)
         authority.broker_credentials(["127.0.0.1"], T_MS, timedelta(days=1))
         assert (before, invite._site_of(authority, invited)) == ("", "north")
@@ -266,12 +266,12 @@ def test_device_joins_although_its_device_toml_cannot_be_written(here, call):
 def test_wrong_codes_end_the_invitation(here, call):
     """That of another authority does not count: nothing is sent, not even a proof to guess the secret from."""
     with inviting() as (process, text, port):
-        strange = Code(fingerprint(b"another"), b"0123456789")
+        strange = EnrolmentCode(fingerprint(b"another"), b"0123456789")
         status, _, err = call("enroll", strange, "--at", f"127.0.0.1:{port}")
         assert status == 2
         assert "did not create this code, and nothing was sent to it" in err
         code = read_code(text)
-        wrong = str(Code(code.fingerprint, b"0123456789"))
+        wrong = str(EnrolmentCode(code.fingerprint, b"0123456789"))
         for _ in range(TRIES_MAX):
             status, _, err = call("enroll", wrong, "--at", f"127.0.0.1:{port}")
             assert (status, err) == (2, "flockmq: the authority refuses: the code is wrong\n")

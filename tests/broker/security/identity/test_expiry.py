@@ -11,7 +11,7 @@ from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.limits import AUTHORITY_DAYS, DAY_MS
 from flockmq_broker.security.identity.member import Moment, Role
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.services.credentials import Credentials
+from flockmq_broker.services.credentials import CredentialUpdater
 from tests.broker.node.fleet import Listener, established
 from tests.broker.security.identity.fleet import T_MS, Fleet
 from tests.broker.security.identity.nodes import run, running
@@ -96,7 +96,9 @@ def test_member_that_stays_connected_is_announced_until_it_is_revoked_or_gone(fl
     for certificate in connected:
         own.admit_member(certificate, "x")
     now[0] = 59.5
-    assert all(own.standing(each).counts for each in connected)  # as a device does every minute
+    assert all(
+        own.standing(each).is_accepted for each in connected
+    )  # as a device does every minute
     assert ["expires in 12 h" in each and "--out FOLDER" in each for each in own.expiring()] == [
         True
     ] * 3
@@ -147,7 +149,7 @@ def test_log_names_what_expires_at_once_and_then_once_a_day(fleet, tmp_path, mon
 
     async def story():
         async with running(("a", tmp_path, tls)) as (node,):
-            keeping = asyncio.ensure_future(Credentials(node, tls.trust, "home").run())
+            keeping = asyncio.ensure_future(CredentialUpdater(node, tls.trust, "home").run())
             await asyncio.sleep(0)  # it has looked once on this day
             assert not said()
             now[0] = 54.01

@@ -17,7 +17,7 @@ from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity import certificates
 from flockmq_broker.security.identity.folder import FLEET_KEY_FILE
 from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.security.identity.member import CertificateInvalid, Role
+from flockmq_broker.security.identity.member import InvalidCertificateError, Role
 from flockmq_broker.security.signing.fleet_key import (
     KEY_DAYS,
     OVERLAP_MS,
@@ -25,9 +25,9 @@ from flockmq_broker.security.signing.fleet_key import (
     new_key,
     read_notice,
 )
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.services.credentials import Credentials, pem_payload
+from flockmq_broker.services.credentials import CredentialUpdater, pem_payload
 from flockmq_broker.storage.store.state_store import Store
 from flockmq_broker.topics.topic_names import fleet_key_topic
 from tests.broker.node.fleet import established
@@ -49,7 +49,7 @@ def rotate_key(fleet, now_ms=T_MS):
         return authority.fleet_key_notice(now_ms)
 
 
-def seals(fleet, name, strength=Strength.MAC):
+def seals(fleet, name, strength=TagStrength.MAC):
     return fleet.trust(name).seals(strength)
 
 
@@ -77,7 +77,7 @@ def test_only_named_devices_can_read_a_notice():
         ("a", a, c, "town", "has not signed"),
         ("a", a, authority, "city", "for fleet town"),
     ):
-        with pytest.raises(CertificateInvalid, match=reason):
+        with pytest.raises(InvalidCertificateError, match=reason):
             read_notice(pem, by.public_key(), fleet, name, key)
     assert not [key for key in keys if key.secret in pem]
 
@@ -87,7 +87,7 @@ def test_only_named_devices_can_read_a_notice():
 )  # fmt: skip
 def test_malformed_notice_is_refused(bad):
     key = certificates.make_key()
-    with pytest.raises(CertificateInvalid):
+    with pytest.raises(InvalidCertificateError):
         read_notice(bad, key.public_key(), "town", "a", key)
 
 
@@ -117,7 +117,7 @@ def test_only_devices_that_are_not_revoked_get_the_key(fleet):
         assert authority.key_due(T_MS - KEY_DAYS * DAY_MS), "a clock that was ahead made it"
     assert a.adopt_key(pem)
     assert a.statistics().fleet_key == 2
-    with pytest.raises(CertificateInvalid, match="no key for b"):
+    with pytest.raises(InvalidCertificateError, match="no key for b"):
         b.adopt_key(pem)
     assert "fleet key is not known" in b.check_tag(*bundle(a)).reason
     assert seals(fleet, "a").statistics().fleet_key == 2, "after a restart"
@@ -222,7 +222,7 @@ def test_damaged_fleet_key_is_kept_and_the_device_starts_without_it(fleet, damag
 def test_signature_is_valid_if_the_certificate_was_at_its_stamp(fleet):
     for name in ("a", "b"):
         fleet.join(name, days=60)
-    a, b = seals(fleet, "a", Strength.SIGNED), seals(fleet, "b", Strength.SIGNED)
+    a, b = seals(fleet, "a", TagStrength.SIGNED), seals(fleet, "b", TagStrength.SIGNED)
     (number,) = a.signers
     b.add_certificate(a.certificate(number))
     end_ms = fleet.trust("a").certificate.not_after_ms + 30 * DAY_MS
@@ -245,8 +245,8 @@ def test_signature_is_valid_if_the_certificate_was_at_its_stamp(fleet):
 
 def test_signature_of_a_revoked_device_is_never_valid(fleet):
     fleet.join("b")
-    a, trust = seals(fleet, "a", Strength.SIGNED), fleet.trust("b")
-    b = trust.seals(Strength.SIGNED)
+    a, trust = seals(fleet, "a", TagStrength.SIGNED), fleet.trust("b")
+    b = trust.seals(TagStrength.SIGNED)
     (number,) = a.signers
     b.add_certificate(a.certificate(number))
     assert b.check_tag(*bundle(a)) is None
@@ -260,7 +260,7 @@ def test_revoked_device_cannot_use_the_key_that_it_still_has(fleet):
     """A hub has no certificates to check, so it could come in there. Its successor may use the name."""
     fleet.join("b")
     a, trust = seals(fleet, "a"), fleet.trust("b")
-    b = trust.seals(Strength.MAC)
+    b = trust.seals(TagStrength.MAC)
     b.add_certificate(a.certificate(a.signers.own_number))
     assert b.check_tag(*bundle(a)) is None
     trust.adopt_revocations(fleet.revoke("a"))
@@ -276,11 +276,11 @@ def test_revoked_device_cannot_use_the_key_that_it_still_has(fleet):
 
 
 class Member:
-    """A node with its `Trust`, tags and `Credentials`."""
+    """A node with its `Trust`, tags and `CredentialUpdater`."""
 
     def __init__(self, fleet, name, directory):
         self.tls = fleet.tls(name)
-        self.seals = self.tls.trust.seals(Strength.MAC)
+        self.seals = self.tls.trust.seals(TagStrength.MAC)
         self.tls = self.tls._replace(seals=self.seals)
         self.name, self.directory, self.payloads = name, directory, []
 
@@ -288,7 +288,7 @@ class Member:
         store = Store(self.directory / f"{self.name}.state")
         self.node = Node(self.name, store, port=0, tls=self.tls, seed=1)
         self.node.subscribe(lambda batch: self.payloads.extend(m.payload for m in batch))
-        credentials = Credentials(self.node, self.tls.trust, "home", self.seals)
+        credentials = CredentialUpdater(self.node, self.tls.trust, "home", self.seals)
         await self.node.start()
         self.task = asyncio.ensure_future(credentials.run())
 

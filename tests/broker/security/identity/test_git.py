@@ -32,7 +32,7 @@ def test_other_files_in_a_folder_with_keys_are_not_ignored(tmp_path):
     (tmp_path / "device.toml").write_text("")
     Authority.create(tmp_path, "town", T_MS)
     with Authority.at(tmp_path, T_MS) as authority:
-        authority.equip(tmp_path, "lot-1", Role.DEVICE, T_MS)
+        authority.create_identity_folder(tmp_path, "lot-1", Role.DEVICE, T_MS)
     added = files_git_adds(tmp_path)
     assert "device.toml" in added
     assert not {"ca.key", "own.key", "book.json", "fleet-key.pem"} & set(added)

@@ -7,13 +7,13 @@ from hypothesis import strategies as st
 from flockmq_broker.security.identity.limits import DAY_MS, GRACE_DAYS
 from flockmq_broker.security.identity.member import (
     Certificate,
-    CertificateInvalid,
+    CertificateStatus,
     Identity,
+    InvalidCertificateError,
     Moment,
     Role,
-    Standing,
+    certificate_status,
     certificate_time,
-    judge,
     read_certificate,
 )
 
@@ -27,42 +27,42 @@ def certificate(role=Role.DEVICE):
 
 
 def standing(now_ms, *, role=Role.DEVICE, synchronised=True, revoked=()):
-    return judge(certificate(role), frozenset(revoked), Moment(now_ms, synchronised))
+    return certificate_status(certificate(role), frozenset(revoked), Moment(now_ms, synchronised))
 
 
 @pytest.mark.parametrize(
     ("now_ms", "expected"),
     [
-        (FROM_MS - 6 * MINUTE_MS, Standing.EARLY),
-        (FROM_MS - 4 * MINUTE_MS, Standing.GOOD),
-        (FROM_MS, Standing.GOOD),
-        (TO_MS, Standing.GOOD),
-        (TO_MS + 1, Standing.GRACE),
-        (LAST_MS, Standing.GRACE),
-        (LAST_MS + 1, Standing.EXPIRED),
+        (FROM_MS - 6 * MINUTE_MS, CertificateStatus.EARLY),
+        (FROM_MS - 4 * MINUTE_MS, CertificateStatus.GOOD),
+        (FROM_MS, CertificateStatus.GOOD),
+        (TO_MS, CertificateStatus.GOOD),
+        (TO_MS + 1, CertificateStatus.GRACE),
+        (LAST_MS, CertificateStatus.GRACE),
+        (LAST_MS + 1, CertificateStatus.EXPIRED),
     ],
 )
 def test_device_certificate_is_valid_until_its_grace_period_ends(now_ms, expected):
     assert standing(now_ms) is expected
-    assert expected.counts == (expected in {Standing.GOOD, Standing.GRACE})
+    assert expected.is_accepted == (expected in {CertificateStatus.GOOD, CertificateStatus.GRACE})
 
 
 def test_unsynchronised_clock_ignores_only_not_before():
-    assert standing(0, synchronised=False) is Standing.GOOD
-    assert standing(LAST_MS + 1, synchronised=False) is Standing.EXPIRED
-    assert standing(0, synchronised=False, revoked=[7]) is Standing.REVOKED
+    assert standing(0, synchronised=False) is CertificateStatus.GOOD
+    assert standing(LAST_MS + 1, synchronised=False) is CertificateStatus.EXPIRED
+    assert standing(0, synchronised=False, revoked=[7]) is CertificateStatus.REVOKED
 
 
 @pytest.mark.parametrize("role", [Role.OPERATOR, Role.VIEWER])
 def test_operators_and_viewers_have_no_grace_period(role):
-    assert standing(TO_MS, role=role) is Standing.GOOD
-    assert standing(TO_MS + 1, role=role) is Standing.EXPIRED
+    assert standing(TO_MS, role=role) is CertificateStatus.GOOD
+    assert standing(TO_MS + 1, role=role) is CertificateStatus.EXPIRED
 
 
 @pytest.mark.parametrize("now_ms", [0, FROM_MS, TO_MS + 1, LAST_MS + 1])
 def test_revoked_certificate_is_never_valid(now_ms):
-    assert standing(now_ms, revoked=[6, 7]) is Standing.REVOKED
-    assert standing(FROM_MS, revoked=[6, 8]) is Standing.GOOD
+    assert standing(now_ms, revoked=[6, 7]) is CertificateStatus.REVOKED
+    assert standing(FROM_MS, revoked=[6, 8]) is CertificateStatus.GOOD
 
 
 # Wrong clocks.
@@ -79,8 +79,10 @@ def test_wrong_clock_of_a_neighbour_changes_no_decision_of_a_device_with_the_rig
 ):
     own = Moment(now_ms, synchronised)
     known = certificate_time(own, now_ms - signed_ago_ms, now_ms + wrong_ms)
-    assert judge(certificate(role), (), known) is judge(certificate(role), (), own)
-    assert judge(certificate(role), {7}, known) is Standing.REVOKED
+    assert certificate_status(certificate(role), (), known) is certificate_status(
+        certificate(role), (), own
+    )
+    assert certificate_status(certificate(role), {7}, known) is CertificateStatus.REVOKED
 
 
 @given(any_time, wrong_by, wrong_by, st.booleans(), roles)
@@ -89,10 +91,15 @@ def test_certificate_that_expired_before_a_date_of_the_authority_is_refused_what
 ):
     own = Moment(signed_ms + own_wrong_ms, synchronised)
     known = certificate_time(own, signed_ms, signed_ms + wrong_ms)
-    if judge(certificate(role), (), Moment(signed_ms, synchronised=False)) is Standing.EXPIRED:
-        assert judge(certificate(role), (), known) is Standing.EXPIRED
+    if (
+        certificate_status(certificate(role), (), Moment(signed_ms, synchronised=False))
+        is CertificateStatus.EXPIRED
+    ):
+        assert certificate_status(certificate(role), (), known) is CertificateStatus.EXPIRED
     elif role is Role.DEVICE and signed_ms <= TO_MS and not known.synchronised:
-        assert judge(certificate(role), (), known).counts, "without NTP no clock locks it out"
+        assert certificate_status(certificate(role), (), known).is_accepted, (
+            "without NTP no clock locks it out"
+        )
 
 
 def fields(uri="spiffe://town/device/lot-1", role="device", **changes):
@@ -114,7 +121,7 @@ def test_certificate_contains_name_role_serial_number_and_dates():
 
 def test_broker_where_sites_meet_is_named_as_what_it_is():
     """Only its certificate is signed by the authority and has no URI."""
-    with pytest.raises(CertificateInvalid, match="the broker where sites meet"):
+    with pytest.raises(InvalidCertificateError, match="the broker where sites meet"):
         read_certificate(fields(subjectAltName=(("DNS", "broker.example"),)))
 
 
@@ -142,5 +149,5 @@ def test_broker_where_sites_meet_is_named_as_what_it_is():
     ids=lambda given: "",
 )  # fmt: skip
 def test_invalid_certificate_fields_are_refused(given):
-    with pytest.raises(CertificateInvalid):
+    with pytest.raises(InvalidCertificateError):
         read_certificate(given)

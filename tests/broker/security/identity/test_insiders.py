@@ -26,7 +26,7 @@ from flockmq_broker.mqtt import packets
 from flockmq_broker.node.node import Node
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.signing.model_key import ModelKey
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.security.trust import TlsAt
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.storage.store.state_store import Store
@@ -36,7 +36,7 @@ from tests.broker.security.identity.fleet import Fleet
 from tests.broker.security.identity.nodes import client_context
 from tests.support.waiting import until
 
-BOTH = pytest.mark.parametrize("strength", list(Strength))
+BOTH = pytest.mark.parametrize("strength", list(TagStrength))
 INSIDER = Path(__file__).with_name("insider.py")
 
 OWN = "flock/v1/town/obstacle/x/car"
@@ -189,7 +189,7 @@ def link(one, other):
 
 
 @pytest.mark.parametrize(
-    "strength", [Strength.MAC, pytest.param(Strength.SIGNED, marks=pytest.mark.slow)]
+    "strength", [TagStrength.MAC, pytest.param(TagStrength.SIGNED, marks=pytest.mark.slow)]
 )
 def test_messages_in_the_name_of_another_device_are_refused(tmp_path, strength):
     """The links are x - b - c, and x is dishonest."""
@@ -228,7 +228,7 @@ def test_messages_in_the_name_of_another_device_are_refused(tmp_path, strength):
             assert c.bad_frames("b") == b.bad_frames("c") == 0, (
                 "the forwarding neighbour is not blamed"
             )
-            assert b.bad_frames("x") == (4 if strength is Strength.SIGNED else 1)
+            assert b.bad_frames("x") == (4 if strength is TagStrength.SIGNED else 1)
             assert not b.mesh.counters.get("gaps")
 
     uvloop.run(story())
@@ -239,7 +239,7 @@ def test_only_operators_can_publish_model_versions(tmp_path):
     """The links are x - b - c. The operator publishes through b, and x through c, its own plain port, and the mesh."""
 
     async def story():
-        async with Scene(tmp_path, Strength.MAC) as scene:
+        async with Scene(tmp_path, TagStrength.MAC) as scene:
             scene.fleet.join("desk", Role.OPERATOR)
             key = ModelKey(scene.fleet.directory / "desk", int(time.time() * 1000))
             signed = key.sign(version(2))
@@ -338,7 +338,7 @@ def test_forged_messages_are_accepted_only_under_mac_and_without_authority(tmp_p
             await r.run("publish", [("t", "own")])
             await until(lambda: b"own" in b.listener.payloads("t"), "the message of r itself")
             assert b.node.retained_value(STATUS_OF_A) == status("up", "a")
-            if strength is Strength.SIGNED:
+            if strength is TagStrength.SIGNED:
                 assert b.listener.payloads("t") == [b"true", b"own"]
                 assert b.listener.payloads("new") == []
                 assert b.node.retained_value(COUNT_OF_A) is None

@@ -4,7 +4,7 @@ import pytest
 
 from flockmq_broker.base.errors import IdentityUnusable
 from flockmq_broker.security.identity.certificates import key_bytes, make_key, read_key
-from flockmq_broker.security.identity.member import CertificateInvalid
+from flockmq_broker.security.identity.member import InvalidCertificateError
 from flockmq_broker.security.identity.pem import (
     CERTIFICATE,
     PRIVATE_KEY,
@@ -12,7 +12,7 @@ from flockmq_broker.security.identity.pem import (
     read_authority,
     read_pem,
 )
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from tests.broker.security.identity.fleet import Fleet
 
 ABOVE = b"Bag Attributes\n    friendlyName: lot-1\n"
@@ -37,7 +37,7 @@ def test_identity_files_are_read_however_they_were_saved(tmp_path, saved):
         path.write_bytes(saved(path.read_bytes()))
     trust = fleet.trust("lot-1")
     assert trust.identity.name == "lot-1"
-    assert trust.seals(Strength.MAC).statistics().fleet_key == 1
+    assert trust.seals(TagStrength.MAC).statistics().fleet_key == 1
     assert trust.adopt_certificate(fleet.renew("lot-1", fleet.now_ms + 1_000))
 
 
@@ -52,7 +52,7 @@ def test_certificates_may_be_in_any_order(tmp_path):
             file.write_bytes(b"".join(chain))
         trust = fleet.trust("lot-1")
         assert trust.identity.name == "lot-1"
-        assert len(trust.seals(Strength.SIGNED).signers) == 1
+        assert len(trust.seals(TagStrength.SIGNED).signers) == 1
         assert read_authority(authority) == both[0]
         assert read_pem(own, CERTIFICATE) == both[1] + both[0]
 
@@ -72,13 +72,13 @@ def test_pem_blocks_are_returned_as_openssl_writes_them(saved):
     ],
 )
 def test_error_says_why_a_file_contains_no_certificate(content, reason):
-    with pytest.raises(CertificateInvalid, match=reason):
+    with pytest.raises(InvalidCertificateError, match=reason):
         pem_blocks(content, CERTIFICATE)
 
 
 def test_key_with_a_password_is_refused():
     locked = key_bytes(make_key()).replace(b"PRIVATE KEY", b"ENCRYPTED PRIVATE KEY")
-    with pytest.raises(CertificateInvalid, match=r"needs a password.*`openssl pkey"):
+    with pytest.raises(InvalidCertificateError, match=r"needs a password.*`openssl pkey"):
         read_key(locked)
 
 

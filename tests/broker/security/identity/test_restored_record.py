@@ -8,7 +8,7 @@ import pytest
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity import certificates
 from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.signing.strength import TagStrength
 from tests.broker.security.identity.fleet import T_MS, Fleet
 from tests.support.program import device, member_toml, output_of, poll_until, report
 
@@ -35,7 +35,7 @@ def test_what_it_signs_counts_again(tmp_path):
     for name in ("b", "later"):
         fleet.revoke(name)
     last = published(fleet)
-    trust, seals = fleet.trust("a"), fleet.trust("a").seals(Strength.MAC)
+    trust, seals = fleet.trust("a"), fleet.trust("a").seals(TagStrength.MAC)
     assert trust.adopt_revocations(last[0])
     assert seals.adopt_key(last[1])
     assert not catch_up(fleet, last)

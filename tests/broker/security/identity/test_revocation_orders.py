@@ -8,7 +8,7 @@ import os
 import pytest
 
 from flockmq_agent.fleet.sites.gateway.protocol import Gateway
-from flockmq_broker.security.identity.revoked import Revoked
+from flockmq_broker.security.identity.revoked import RevokedSerials
 from tests.broker.security.identity.revocation_orders import simulate
 
 
@@ -27,5 +27,5 @@ def test_simulation_notices_sites_that_do_not_hear_each_other(monkeypatch):
 
 @pytest.mark.slow
 def test_simulation_notices_forgotten_certificates(monkeypatch):
-    monkeypatch.setattr(Revoked, "__contains__", frozenset.__contains__)
+    monkeypatch.setattr(RevokedSerials, "__contains__", frozenset.__contains__)
     assert any(simulate(seed)[0] for seed in range(44, 94))  # 44 is the first in which it matters

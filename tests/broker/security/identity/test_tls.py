@@ -11,13 +11,13 @@ import uvloop
 
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
-from flockmq_broker.base.runtime.host_lookup import Lookup
+from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.mqtt import packets
 from flockmq_broker.security.identity.limits import DAY_MS, GRACE_DAYS
 from flockmq_broker.security.identity.member import Moment, Role
 from flockmq_broker.security.identity.tls import serve_tls_1_2
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.services.discovery.introduction import Unanswered, identify_device
+from flockmq_broker.services.discovery.introduction import IntroductionError, identify_device
 from tests.broker.node.fleet import Listener, established
 from tests.broker.security.identity.fleet import T_MS, Fleet
 from tests.broker.security.identity.nodes import client_context, run, running
@@ -249,8 +249,8 @@ def test_question_at_the_wrong_port_says_that_ports_may_be_confused(
         trust = fleet.tls("b").trust if secured else None
         async with running(("a", tmp_path, fleet.tls("a"))) as (a,):
             port = a.port if secured else a.link_port
-            with pytest.raises(Unanswered, match="it hangs up; are the ports"):
-                await identify_device(Lookup("127.0.0.1", port), "s", trust)
+            with pytest.raises(IntroductionError, match="it hangs up; are the ports"):
+                await identify_device(HostLookup("127.0.0.1", port), "s", trust)
 
     run(story(), loop_factory)
 
@@ -262,8 +262,8 @@ def test_revoked_device_is_told_to_check_its_certificate(fleet, tmp_path):
 
     async def story():
         async with running(("a", tmp_path, tls), ("b", tmp_path, revoked)) as (a, b):
-            with pytest.raises(Unanswered, match=r"CONNACK 05.*revoked or expired"):
-                await identify_device(Lookup("127.0.0.1", a.link_port), "s", revoked.trust)
+            with pytest.raises(IntroductionError, match=r"CONNACK 05.*revoked or expired"):
+                await identify_device(HostLookup("127.0.0.1", a.link_port), "s", revoked.trust)
             dial(b, "a", a)
             await until(b.links.failures, "a refusal")
             return b.links.failures()["a"]

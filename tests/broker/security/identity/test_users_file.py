@@ -8,7 +8,7 @@ import pytest
 from flockmq_broker.base.errors import UsersUnusable
 from flockmq_broker.security.identity.member import Identity, Role
 from flockmq_broker.security.users import passwords, users_file
-from flockmq_broker.security.users.passwords import NOBODY, hash_password, is_hash, matches
+from flockmq_broker.security.users.passwords import DUMMY_HASH, hash_password, is_hash, matches
 from flockmq_broker.security.users.users_file import (
     User,
     Users,
@@ -26,7 +26,7 @@ def test_password_matches_only_its_hash(quick_hashes):
     assert matches(b"correct horse", one)
     assert matches(b"correct horse", again)
     assert not matches(b"correct horsf", one)
-    assert not matches(b"", NOBODY)
+    assert not matches(b"", DUMMY_HASH)
 
 
 def test_all_hashes_have_the_documented_cost(monkeypatch):
@@ -36,7 +36,7 @@ def test_all_hashes_have_the_documented_cost(monkeypatch):
         passwords.hashlib, "scrypt", lambda *_, **options: calls.append(options) or bytes(32)
     )
     hash_password(b"x")
-    assert not matches(b"x", NOBODY)
+    assert not matches(b"x", DUMMY_HASH)
     for options in calls:
         assert (options["n"], options["r"], options["p"]) == (2**14, 8, 5)
         assert len(options["salt"]) == 16

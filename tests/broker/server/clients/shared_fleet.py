@@ -224,8 +224,8 @@ class Fleet:
 
     def publish(self, device, topic, payload, qos):
         shares = device.router.shares
-        if qos and shares.has_to_tell and topic != CLIENTS_TOPIC:
-            shares.tell_division()
+        if qos and shares.has_new_division and topic != CLIENTS_TOPIC:
+            shares.announce_division()
         log = self.logs[device.name]
         message = (device.name, len(log), device.clock(), topic, payload, qos)
         if qos:

@@ -9,7 +9,7 @@ from flockmq_broker.server.clients.sessions import session_expiry
 from flockmq_broker.server.clients.sessions.backlogs import MESSAGES_AT_ONCE, PASTS_MAX
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.storage.delivery_log import clock
-from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from tests.broker.server.clients.client5 import client5, publish5, subscribe5
 from tests.broker.server.clients.harness import client, running
 
@@ -117,7 +117,7 @@ async def test_client_that_returns_after_its_session_expired_finds_no_backlog(mo
             assert node.broker.log.readers
         await node.until(lambda: not node.broker.sessions)
         assert not node.broker.log.readers
-        assert lost(node) == [("c", 1, Cause.EXPIRED)]
+        assert lost(node) == [("c", 1, LossCause.EXPIRED)]
         assert not node.broker.router.counters.last_dropped_offline, "it is no problem"
         async with client5(node, clean=False, values=STAYS) as five:
             await five.subscribe(("t", 1))
@@ -218,7 +218,7 @@ async def test_filters_that_read_the_past_at_once_are_limited():
 async def test_past_is_refused_where_nothing_is_kept(caplog, was_kept):
     async with running() as node, client(node) as late:
         if was_kept:  # before a restart without `keep`
-            node.broker.log.open(Kind.PAST, "", 3600)
+            node.broker.log.open(ReaderKind.PAST, "", 3600)
         assert await late.subscribe("$past/1h/t") == packets.SUBACK_REFUSED
         assert "set `keep` in [store]" in caplog.text
 
@@ -250,12 +250,12 @@ async def test_past_that_a_client_does_not_get_is_named():
                 await late.subscribe("$past/1m/t", 1)
                 await late.take(1)
                 if name == "slow":
-                    reader = node.broker.log.readers[Kind.PAST, ""]
+                    reader = node.broker.log.readers[ReaderKind.PAST, ""]
                     await reader.skip_to(reader.end)
                     await late.take(MESSAGES_AT_ONCE - 1)
                     await node.until(lambda: not node.broker.sessions["slow"].pasts)
             await node.until(lambda: node.broker.statistics().connections == 0)
-        assert lost(node) == [("gone", 0, Cause.PAST_LEFT), ("slow", 0, Cause.PAST_GONE)]
+        assert lost(node) == [("gone", 0, LossCause.PAST_LEFT), ("slow", 0, LossCause.PAST_GONE)]
 
 
 async def test_session_that_has_to_go_also_loses_what_is_in_flight():
@@ -267,4 +267,4 @@ async def test_session_that_has_to_go_also_loses_what_is_in_flight():
             await first.publish()
         await node.until(lambda: node.broker.statistics().connections == 0)
         await leave(node, ("t", 1))
-        assert lost(node) == [("first", 1, Cause.TOO_MANY_SESSIONS)]
+        assert lost(node) == [("first", 1, LossCause.TOO_MANY_SESSIONS)]

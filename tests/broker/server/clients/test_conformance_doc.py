@@ -8,9 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.paths import ROOT
+
 HERE = Path(__file__).parent
 PAGES = {
-    name: (HERE.parent.parent / "docs" / "developers" / f"{name}.md").read_text()
+    name: (ROOT / "docs" / "developers" / f"{name}.md").read_text()
     for name in ("conformance", "conformance5")
 }
 """By the folder that has most of a page's tests."""
@@ -78,7 +80,7 @@ def test_listed_tests_exist(folder):
         names = re.findall(r"`([^`]+)::(\w+)`", tests)
         assert names, statement
         for file, name in names:
-            path = HERE / file.removeprefix("../")
+            path = ROOT / "tests" / file
             if "/" not in file:
                 path = HERE / folder / f"test_{file}.py"
             assert f"test_{name}" in _tests(path), f"{statement} names {file}: {name}"

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from flockmq_broker.security.users.passwords import NOBODY
+from flockmq_broker.security.users.passwords import DUMMY_HASH
 from flockmq_broker.security.users.users_file import Users, change_users
 from flockmq_broker.server.admission import logins
-from flockmq_broker.server.admission.logins import ConnectRefused, PasswordLogins
+from flockmq_broker.server.admission.logins import ClientRefusedError, PasswordLogins
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.statistics import Counters
 from tests.support.users import OTHER, STORED, written
@@ -66,7 +66,7 @@ async def code(
     try:
         async with asyncio.timeout(DEADLINE_S):
             user = await made.login(name, password, address)
-    except ConnectRefused as refused:
+    except ClientRefusedError as refused:
         return refused.code
     assert user.name == name
     return 0
@@ -87,7 +87,7 @@ async def test_only_users_with_the_right_password_can_log_in(trials, path) -> No
 async def test_unknown_name_takes_as_long_as_a_wrong_password(trials, path) -> None:
     made, _ = at(path)
     assert await code(made, "anna", b"guess") == await code(made, "carl", b"guess")
-    assert trials.tried == [(b"guess", STORED), (b"guess", NOBODY)]
+    assert trials.tried == [(b"guess", STORED), (b"guess", DUMMY_HASH)]
 
 
 async def test_known_passwords_are_not_checked_again(trials, path) -> None:

@@ -11,7 +11,7 @@ from pwdlib.hashers.argon2 import Argon2Hasher
 
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
-from flockmq_broker.base.errors import PluginUnusable
+from flockmq_broker.base.errors import PluginError
 from flockmq_broker.mqtt import packets
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.server.admission.topic_access import TopicAccess
@@ -372,7 +372,7 @@ async def test_plugins_are_not_asked_about_clients_with_a_certificate(tmp_path) 
 )
 async def test_any_other_plugin_is_refused_with_the_reason(path, reason) -> None:
     node = FakeNode()
-    with pytest.raises(PluginUnusable, match=reason) as caught:
+    with pytest.raises(PluginError, match=reason) as caught:
         EmbeddedBroker(node, node, "self", port=0, plugins={path: {}})
     assert str(caught.value).startswith(f"{path}: ")
 
@@ -391,7 +391,7 @@ async def test_plugin_that_does_not_start_is_reported_with_the_reason(
 ) -> None:
     node = FakeNode()
     node.broker = EmbeddedBroker(node, node, "self", port=0, plugins={path: options})
-    with pytest.raises(PluginUnusable, match=reason) as caught:
+    with pytest.raises(PluginError, match=reason) as caught:
         await node.broker.start()
     assert str(caught.value).startswith(f"{path}: ")
     assert "\n" not in str(caught.value)

@@ -5,9 +5,9 @@ import time
 
 import pytest
 
-from flockmq_broker.mesh.events import Replaced
+from flockmq_broker.mesh.events import ValueReplaced
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.retained.retained_map import Entry
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry
 from flockmq_broker.server.clients.wills import replaced_values
 from flockmq_broker.server.transport import byte_stream
 from tests.broker.server.clients.harness import client, running
@@ -35,9 +35,9 @@ async def replace(node, properties=b"", left_ms=None):
     heard_s = loop.time()
     await until(lambda: loop.time() > heard_s, "a later time")
     node.retained[TOPIC] = (b"offline", 1)
-    former = Entry(0, 1, "self", b"online", 1, properties)
+    former = RetainedEntry(0, 1, "self", b"online", 1, properties)
     expires_ns = None if left_ms is None else time.monotonic_ns() + left_ms * MS
-    node.broker.on_replaced(Replaced(TOPIC, b"offline", former, expires_ns))
+    node.broker.on_replaced(ValueReplaced(TOPIC, b"offline", former, expires_ns))
 
 
 async def test_value_is_restored_at_once_if_the_system_of_a_silent_client_answers() -> None:
@@ -76,8 +76,8 @@ async def test_value_that_the_client_has_published_since_is_left_alone(probes) -
 
 async def test_value_that_a_will_has_deleted_is_restored() -> None:
     async with running() as node, client(node, "pump", will=(TOPIC, b"", 1, True)):
-        former = Entry(0, 1, "self", b"online", 1)
-        node.broker.on_replaced(Replaced(TOPIC, b"", former, None))
+        former = RetainedEntry(0, 1, "self", b"online", 1)
+        node.broker.on_replaced(ValueReplaced(TOPIC, b"", former, None))
         await node.until(lambda: node.published)
         assert node.published == [(TOPIC, b"online", 1, True)]
 

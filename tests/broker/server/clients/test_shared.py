@@ -19,7 +19,7 @@ from flockmq_broker.server.clients.shared_subscriptions import subscription as s
 from flockmq_broker.server.clients.shared_subscriptions.members import (
     LEAD,
     STEPS_MAX,
-    Members,
+    MemberRing,
     next_steps,
 )
 from flockmq_broker.server.clients.shared_subscriptions.notice import MovedMessage, ShareNotice
@@ -215,7 +215,7 @@ async def test_leaving_one_group_does_not_interrupt_the_deliveries_of_another():
 
 def test_all_devices_choose_the_same_member_evenly():
     steps = {"a": [(1, 1)], "b": [(1, 2)], "c": [(500 << 16, 1)]}
-    one, other = Members(), Members()
+    one, other = MemberRing(), MemberRing()
     for device in "abc":
         one.set(device, steps[device])
     for device in "cba":
@@ -230,7 +230,7 @@ def test_all_devices_choose_the_same_member_evenly():
 
 
 def test_member_that_leaves_changes_only_its_own_part():
-    members = Members()
+    members = MemberRing()
     for device in "abcd":
         members.set(device, [(1, 1)])
     identities = [("x", number << 30) for number in range(1, 200)]
@@ -316,13 +316,13 @@ async def test_reports_about_the_messages_of_a_thousand_devices_fit_in_notices()
 
 @pytest.mark.slow
 def test_same_devices_hand_out_messages_in_whatever_order_members_came():
-    chance, changed = Random(1), Members()
+    chance, changed = Random(1), MemberRing()
     counts = {}
     for clock in range(1, 300):
         device, count = f"d{chance.randrange(12)}", chance.randrange(4)
         counts[device] = count
         changed.set(device, [(clock, count)] if count else [])
-    last = Members()
+    last = MemberRing()
     for device, count in sorted(counts.items()):
         last.set(device, [(1, count)] if count else [])
     for number in range(200):
@@ -357,7 +357,7 @@ def test_places_of_other_devices_are_not_computed_again(monkeypatch):
     monkeypatch.setattr(
         members, "_ring_positions", lambda device, number: asked.append(device) or [number]
     )
-    found = Members()
+    found = MemberRing()
     for number in range(50):
         found.set(f"d{number}", [(1, 2)])
     assert len(asked) == 100

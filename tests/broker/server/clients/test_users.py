@@ -197,7 +197,7 @@ async def test_removed_or_changed_user_is_disconnected(path, monkeypatch, change
         client(node, "two", username="anna", password=SECRET) as anna,
         client(node, "three") as nobody,
     ):
-        looking = asyncio.create_task(node.broker.keep_users())
+        looking = asyncio.create_task(node.broker.watch_users())
         with change_users(path) as users:
             if change == "removed":
                 del users["bob"]
@@ -222,7 +222,7 @@ async def test_damaged_users_file_blocks_logins_and_keeps_connections(
         running(users=at(path)) as node,
         client(node, "one", username="bob", password=SECRET) as bob,
     ):
-        looking = asyncio.create_task(node.broker.keep_users())
+        looking = asyncio.create_task(node.broker.watch_users())
         written(path, "anna viewer secret-in-clear")
         await until(lambda: node.broker.statistics().users_problem, "a look at the file")
         assert await connack(node, username="bob", password=SECRET) == 4

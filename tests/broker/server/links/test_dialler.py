@@ -15,7 +15,7 @@ from flockmq_broker.server.links.dialler import (
     ATTEMPT_S,
     ATTEMPT_S_MAX,
     ATTEMPTS_MAX,
-    UNWELCOME_S_MAX,
+    REFUSED_BACKOFF_S_MAX,
     Dialler,
     LinkPresence,
 )
@@ -159,7 +159,7 @@ class Node:
 async def dialling(monkeypatch, *, seed=1, **setting):
     network = Network()
     vars(network).update(setting)
-    monkeypatch.setattr(dialler, "Lookup", network)
+    monkeypatch.setattr(dialler, "HostLookup", network)
     node = Node()
     state = LinkPresence(node.has_link, node.link_lost)
     fault_switch = FaultSwitch()
@@ -245,11 +245,11 @@ def test_neighbour_that_rejects_us_is_dialled_less_and_less(monkeypatch):
             assert "CONNACK 5" in one.last_failure
             gaps = [later - earlier for earlier, later in pairwise(network.started)]
             assert gaps[0] < 1
-            assert min(gaps[-5:]) >= UNWELCOME_S_MAX * 0.75
-            assert max(gaps) <= UNWELCOME_S_MAX + 0.5
+            assert min(gaps[-5:]) >= REFUSED_BACKOFF_S_MAX * 0.75
+            assert max(gaps) <= REFUSED_BACKOFF_S_MAX + 0.5
             assert network.greeted == len(network.started)
             network.code = 0
-            assert await linked_after_s(node) <= UNWELCOME_S_MAX + 0.5
+            assert await linked_after_s(node) <= REFUSED_BACKOFF_S_MAX + 0.5
 
     run(scenario())
 

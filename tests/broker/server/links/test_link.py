@@ -15,7 +15,7 @@ import pytest
 import uvloop
 
 from flockmq_broker.base.runtime import host_lookup
-from flockmq_broker.base.runtime.host_lookup import Lookup
+from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.bridge.client.mqtt_client import connect
 from flockmq_broker.mesh.peer.name_search import boot_frame
 from flockmq_broker.mqtt import packets
@@ -81,7 +81,7 @@ def test_attempt_after_a_silent_address_begins_with_another_one(monkeypatch):
 
         monkeypatch.setattr(host_lookup, "_connect", connect_socket)
         monkeypatch.setattr(loop, "create_connection", create_connection)
-        lookup = Lookup("b.example", 1883)
+        lookup = HostLookup("b.example", 1883)
         for _ in range(2):
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(2):
@@ -131,7 +131,7 @@ def test_answer_that_came_between_two_attempts_serves_the_next_one(monkeypatch):
 
     async def scenario():
         async with silence() as port:
-            lookup, pipe = Lookup("b.example", port), DialledPipe("a", "b", Owner())
+            lookup, pipe = HostLookup("b.example", port), DialledPipe("a", "b", Owner())
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.01):
                     await lookup.connect(lambda: pipe)
@@ -156,7 +156,7 @@ def test_name_lookup_without_a_free_thread_is_retried(monkeypatch):
         start(thread)
 
     async def scenario():
-        lookup = Lookup("b.example", 1883)
+        lookup = HostLookup("b.example", 1883)
         with pytest.raises(OSError, match="can't start new thread"):
             await lookup.connect(asyncio.Protocol)
         with pytest.raises(socket.gaierror, match="name resolution"):
@@ -252,7 +252,7 @@ def test_address_is_dialled_while_the_loop_resolves_names():
     async def scenario():
         async with silence() as port:
             pipe = DialledPipe("a", "b", Owner())
-            dialling = Lookup("127.0.0.1", port).connect(lambda: pipe)
+            dialling = HostLookup("127.0.0.1", port).connect(lambda: pipe)
             found = await asyncio.gather(dialling, return_exceptions=True)
             pipe.abandon()
         assert not isinstance(found[0], OSError)
@@ -272,7 +272,7 @@ def test_cancelled_attempt_leaves_no_socket(loop_factory, context, caplog):
 
     async def scenario():
         async with silence() as port:
-            lookup, loop = Lookup("127.0.0.1", port), asyncio.get_running_loop()
+            lookup, loop = HostLookup("127.0.0.1", port), asyncio.get_running_loop()
             before, problems = open_files(), []
             loop.set_exception_handler(lambda _, problem: problems.append(problem))
             for turns in range(12):
@@ -352,7 +352,7 @@ def test_connecting_to_a_silent_hub_or_foreign_broker_times_out(monkeypatch):
         async with silence() as port:
             with pytest.raises(TimeoutError):
                 await connect(
-                    Lookup("127.0.0.1", port), None, packets.encode_connect("a", 1), Owner()
+                    HostLookup("127.0.0.1", port), None, packets.encode_connect("a", 1), Owner()
                 )
 
     asyncio.run(scenario())

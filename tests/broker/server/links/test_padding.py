@@ -14,7 +14,7 @@ from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mqtt.packets import PacketParser, parse_publish, publish_frames, string_field
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.server.links.padding import BEAT_S, BEATS_MAX, Rhythm
+from flockmq_broker.server.links.padding import BEAT_S, BEATS_MAX, ConstantRatePacer
 from tests.broker.node.fleet import Listener, established, start
 from tests.broker.node.virtual import run
 from tests.broker.security.identity.fleet import Fleet
@@ -57,7 +57,7 @@ class Transport:
 
 
 def steady(transport, on_room=lambda: None):
-    return Rhythm(40).steady(transport, FIELD, on_room)
+    return ConstantRatePacer(40).steady(transport, FIELD, on_room)
 
 
 def test_sizes_and_times_are_the_same_whatever_is_sent():

@@ -7,7 +7,7 @@ import shutil
 from itertools import combinations
 
 from flockmq.testing import run
-from flockmq.testing.local_fleet import _copy_at_one_moment
+from flockmq.testing.local_fleet import _copy_consistently
 from flockmq.testing.network import Network
 from flockmq_broker.mesh.wire.frame import decode_bundle
 from flockmq_broker.mqtt import packets, properties
@@ -72,7 +72,7 @@ class Site:
         """End a device as `kill -9` does, or as a power cut does."""
         node, state, left = self[name], self.folder / name, self.folder / "left"
         self.network.remove(name, is_silent=is_silent)
-        _copy_at_one_moment(state, left)
+        _copy_consistently(state, left)
         for client in self.clients:
             if client.device == name:
                 client.close()
@@ -116,7 +116,7 @@ class Site:
         return end
 
     def keeper_of(self, name):
-        return self[name]._moving.directory.keeper
+        return self[name]._moving.directory.replica_holder
 
     def other_than(self, *names):
         return next(name for name in self.nodes if name not in names)
@@ -124,10 +124,14 @@ class Site:
     def holders(self, name="c"):
         return [device for device, node in self.nodes.items() if name in node.clients.sessions]
 
-    def copies(self):
+    def replicas(self):
         """Return by device how many messages its copies have."""
-        keepers = {name: node._moving.keeper.copies.values() for name, node in self.nodes.items()}
-        return {name: [c.waiting for c in copies] for name, copies in keepers.items() if copies}
+        keepers = {
+            name: node._moving.replica_holder.replicas.values() for name, node in self.nodes.items()
+        }
+        return {
+            name: [c.waiting for c in replicas] for name, replicas in keepers.items() if replicas
+        }
 
     def lost(self, name):
         return [(each.messages, each.cause) for each in self[name].statistics().broker.log.lost]

@@ -8,20 +8,20 @@ import pytest
 
 from bench.common.archives import unpack
 from flockmq_broker.mqtt import packets
-from flockmq_broker.server.migration.checkpoints import Mark, Marks
-from flockmq_broker.server.migration.host import NotMoved
+from flockmq_broker.server.migration.checkpoints import Checkpoint, Checkpoints
+from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.wire import (
-    Cut,
-    Open,
-    Opened,
-    Page,
-    Progress,
-    Read,
-    Report,
-    Standing,
+    BacklogPage,
+    CutRequest,
+    OpenRequest,
+    OpenResponse,
+    ProgressReport,
+    ReadRequest,
+    SessionProgress,
+    SessionStatus,
 )
-from flockmq_broker.storage.delivery_log.entry import Entry
-from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC, MOVING_PART
+from flockmq_broker.storage.delivery_log.entry import LogEntry
+from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC, MIGRATION_RPC_PREFIX
 from tests.broker.server.migration.site import HERE, Refusal, numbers, story
 from tests.support.paths import DATA
 
@@ -32,10 +32,10 @@ STORED = DATA / "moving/state.tar.gz"
 async def test_malformed_messages_are_ignored(site):
     await site.boot("ab")
     client = await site.subscribed("a")
-    head, encode = MOVING_PART + b"number\1\0\0\0\1", msgspec.msgpack.encode
+    head, encode = MIGRATION_RPC_PREFIX + b"number\1\0\0\0\1", msgspec.msgpack.encode
     for payload in (
-        MOVING_PART,
-        MOVING_PART + b"number\1\0\5\0\2",
+        MIGRATION_RPC_PREFIX,
+        MIGRATION_RPC_PREFIX + b"number\1\0\5\0\2",
         head + b"\xc1",
         head + b"\x91" * 5000,
         head + encode([False, [99]]),
@@ -71,17 +71,20 @@ async def test_device_gets_no_session_under_another_name_and_no_loan_of_another(
     name = site["a"]._moving.holder.sessions["c"].name
     call, call_of_c = site["b"]._moving._channel.call, site["c"]._moving._channel.call
     for session, key in (("local", name.key), ("c", name.key + 1)):
-        assert await call("a", Open(session, key, name.line, None), Opened | None) is None
-    opened = await call("a", Open("c", name.key, name.line, None), Opened)
-    report = Report(
-        [Progress("c", 1, 1, 1, Standing(1, 1, None, 1), wants_exact=False, vector=1)], []
+        assert (
+            await call("a", OpenRequest(session, key, name.line, None), OpenResponse | None) is None
+        )
+    opened = await call("a", OpenRequest("c", name.key, name.line, None), OpenResponse)
+    report = ProgressReport(
+        [SessionProgress("c", 1, 1, 1, SessionStatus(1, 1, None, 1), wants_exact=False, vector=1)],
+        [],
     )
     for asker, request in (
-        (call_of_c, Cut(opened.loan, {})),
-        (call, Read(opened.loan)),
+        (call_of_c, CutRequest(opened.loan, {})),
+        (call, ReadRequest(opened.loan)),
         (call, report),
     ):
-        with pytest.raises(NotMoved, match="a says"):
+        with pytest.raises(MigrationError, match="a says"):
             await asker("a", request, object)
 
 
@@ -90,22 +93,22 @@ async def test_fetch_that_is_given_up_lets_the_session_go_on(site):
     await site.boot("ab")
     await site.subscribed("a")
     name, call = site["a"]._moving.holder.sessions["c"].name, site["b"]._moving._channel.call
-    opened = await call("a", Open("c", name.key, name.line, None), Opened)
-    await call("a", Cut(opened.loan, {}), object)
-    assert site["a"].clients.sessions["c"].loans == 1
+    opened = await call("a", OpenRequest("c", name.key, name.line, None), OpenResponse)
+    await call("a", CutRequest(opened.loan, {}), object)
+    assert site["a"].clients.sessions["c"].transfers == 1
     await asyncio.sleep(32)
-    assert (site["a"].clients.sessions["c"].loans, site["a"].clients.filters.count) == (0, 1)
+    assert (site["a"].clients.sessions["c"].transfers, site["a"].clients.filters.count) == (0, 1)
 
 
 @pytest.mark.parametrize(
     "answer",
     [
-        Page([Entry(0, 0, b"", "local/x", b"", 1, "a", 1)], is_last=True),
-        Page([Entry(0, 0, b"", "t/#", b"", 1, "a", 1)], is_last=True),
-        Page([Entry(0, 0, b"", "t", b"", 3, "a", 1)], is_last=True),
-        Page([Entry(0, 0, b"", "t", b"", 1, "", 70_000)], is_last=True),
-        Opened(1, {"mesh/#": 1}, {}),
-        Opened(1, {"a#": 1}, {}),
+        BacklogPage([LogEntry(0, 0, b"", "local/x", b"", 1, "a", 1)], is_last=True),
+        BacklogPage([LogEntry(0, 0, b"", "t/#", b"", 1, "a", 1)], is_last=True),
+        BacklogPage([LogEntry(0, 0, b"", "t", b"", 3, "a", 1)], is_last=True),
+        BacklogPage([LogEntry(0, 0, b"", "t", b"", 1, "", 70_000)], is_last=True),
+        OpenResponse(1, {"mesh/#": 1}, {}),
+        OpenResponse(1, {"a#": 1}, {}),
     ],
 )
 @story
@@ -114,7 +117,7 @@ async def test_session_with_invalid_messages_or_filters_is_not_taken(site, answe
     client = await site.subscribed("a")
     await client.leave()
     channel = site["a"]._moving._channel
-    serve, kind = channel._serve, Read if isinstance(answer, Page) else Open
+    serve, kind = channel._serve, ReadRequest if isinstance(answer, BacklogPage) else OpenRequest
     channel._serve = lambda sender, request: (
         asyncio.sleep(0, answer) if isinstance(request, kind) else serve(sender, request)
     )
@@ -138,9 +141,9 @@ async def test_stored_session_and_copy_open(site, device):
 
 
 def test_marks_of_a_long_backlog_are_few_and_close():
-    marks = Marks()
+    marks = Checkpoints()
     for number in range(1, 100_001, 10):
-        marks.add(Mark(number, {}, 0.0))
+        marks.add(Checkpoint(number, {}, 0.0))
     kept = [mark.number for mark in marks.all]
     assert len(kept) < 400
     assert max(b - a for a, b in pairwise(kept)) < 100_000 / 16

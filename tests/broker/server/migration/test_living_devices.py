@@ -17,7 +17,7 @@ from flockmq_broker.mqtt import packets, properties
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.users_file import User
 from flockmq_broker.server.admission.admitted_client import AdmittedClient
-from flockmq_broker.storage.delivery_log.losses import Cause
+from flockmq_broker.storage.delivery_log.losses import LossCause
 from tests.broker.server.migration.site import HERE, Refusal, numbers, story
 
 
@@ -38,7 +38,7 @@ async def test_client_goes_from_device_to_device_and_gets_each_message_once(site
     for origin in (b"a", b"c"):
         assert [each for each in client.got if each[:1] == origin] == numbers(0, 150, origin)
     assert site.holders() == ["b"]
-    assert list(site.copies().values()) == [[0]]
+    assert list(site.replicas().values()) == [[0]]
     assert [site.lost(name) for name in "abc"] == [[], [], []]
 
 
@@ -250,7 +250,7 @@ async def test_clean_start_elsewhere_ends_the_session_and_its_copy(site):
     await client.leave()
     assert await client.connect("b", clean=True) is False
     await client.leave()
-    assert (site.holders(), site.copies()) == ([], {})
+    assert (site.holders(), site.replicas()) == ([], {})
     assert await client.connect("c") is False
 
 
@@ -260,7 +260,7 @@ async def test_session_that_has_expired_is_gone_everywhere(site):
     client = await site.subscribed("a", expiry_s=5)
     await client.leave()
     await asyncio.sleep(6)
-    assert (site.holders(), site.copies()) == ([], {})
+    assert (site.holders(), site.replicas()) == ([], {})
     assert await client.connect("b") is False
     assert site.lost("b") == []
 
@@ -302,7 +302,7 @@ async def test_messages_that_stay_on_their_device_are_not_handed_out_but_named(s
     assert await client.connect("b")
     await asyncio.sleep(1)
     assert client.got == [b"for all"]
-    assert site.lost("b") == [(2, Cause.STAYED)]
+    assert site.lost("b") == [(2, LossCause.STAYED)]
 
 
 @story
@@ -393,11 +393,11 @@ async def test_programs_hear_nothing_of_it_and_visitors_keep_no_copies(site):
     await site.boot("av")
     heard = []
     site["a"].subscribe(heard.extend)
-    site["v"].keep_no_copies()
+    site["v"].disable_replicas()
     await site.subscribed("a")
-    assert site.copies() == {}
+    assert site.replicas() == {}
     await site.boot("b")
-    assert (site.copies(), heard) == ({"b": [0]}, [])
+    assert (site.replicas(), heard) == ({"b": [0]}, [])
 
 
 @story

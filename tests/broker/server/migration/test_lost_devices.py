@@ -8,14 +8,14 @@ import pytest
 
 from flockmq_broker.mqtt import packets
 from flockmq_broker.server.migration.limits import CALL_S, FETCHES_MAX
-from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from tests.broker.server.migration.site import Refusal, numbers, story
 
 
 def target(site, where):
     """Return the keeper of a's copies, or a device that has nothing of them."""
-    keeper = site.keeper_of("a")
-    return keeper if where == "keeper" else site.other_than("a", keeper)
+    replica_holder = site.keeper_of("a")
+    return replica_holder if where == "keeper" else site.other_than("a", replica_holder)
 
 
 def without_repeats(payloads):
@@ -99,7 +99,7 @@ async def test_absent_client_finds_its_backlog_after_the_whole_site_lost_power(s
     await site.publish("a", numbers(5, 10))
     await asyncio.sleep(1)
     (waiting,) = site["b"].statistics().broker.log.waiting
-    assert (waiting.kind, waiting.name, waiting.messages) == (Kind.COPY, "of c at a", 5)
+    assert (waiting.kind, waiting.name, waiting.messages) == (ReaderKind.COPY, "of c at a", 5)
     await site.kill("a")
     await site.kill("b")
     await site.boot("b", 0)
@@ -205,26 +205,26 @@ async def test_clean_start_does_not_wait_for_a_session_that_is_on_its_way(site):
     await site.boot("ab")
     client = await site.subscribed("a")
     await client.leave()
-    site["a"]._moving._lender.go_on = lambda *_: asyncio.Event().wait()
+    site["a"]._moving._lender.continue_transfer = lambda *_: asyncio.Event().wait()
     with pytest.raises(Refusal, match="3"):
         await client.connect("b")
     began_s = time.monotonic()
     assert await client.connect("b", clean=True) is False
     assert time.monotonic() - began_s < 0.1
     await client.leave()
-    assert (site.holders(), site.copies(), site["b"].clients.filters.count) == ([], {}, 0)
+    assert (site.holders(), site.replicas(), site["b"].clients.filters.count) == ([], {}, 0)
 
 
 @story
 async def test_session_expires_although_its_device_is_dead(site):
     await site.boot("abc")
     client, device = await site.subscribed("a", expiry_s=5), target(site, "other")
-    keeper = site.keeper_of("a")
+    replica_holder = site.keeper_of("a")
     await site.kill("a")
     await site.publish(device, numbers(0, 2))
     await asyncio.sleep(6)
-    assert site.lost(keeper) == [(2, Cause.EXPIRED)]
-    assert not site[keeper].clients.router.counters.last_dropped_offline, "it is no problem"
+    assert site.lost(replica_holder) == [(2, LossCause.EXPIRED)]
+    assert not site[replica_holder].clients.router.counters.last_dropped_offline, "it is no problem"
     assert await client.connect(device) is False
     assert (site.lost(device), site.holders()) == ([], [device])
 
@@ -260,7 +260,7 @@ async def test_two_clients_that_got_one_session_in_a_split_both_go_on(site):
     assert (one.got, other.got) == ([b"0"], [b"0"])
     lines = {site[name]._moving.holder.sessions["c"].name.line for name in "ab"}
     assert len(lines) == 2
-    assert site.copies().keys() == {"a", "b"}
+    assert site.replicas().keys() == {"a", "b"}
 
 
 @pytest.mark.interpreted
@@ -299,14 +299,14 @@ async def test_copy_whose_log_has_lost_messages_says_how_many_and_from_when(site
     client, device = await site.subscribed("a"), target(site, "other")
     await client.leave()
     await site.publish("a", numbers(0, 10), each_s=0.1)
-    keeper = site[site.keeper_of("a")]
-    (copy,) = keeper._moving.keeper.copies.values()
-    await copy.reader.skip_to(copy.reader.position + 4, Cause.LOG_FULL)
-    (first,) = keeper.clients.log.losses
+    replica_holder = site[site.keeper_of("a")]
+    (copy,) = replica_holder._moving.replica_holder.replicas.values()
+    await copy.reader.skip_to(copy.reader.position + 4, LossCause.LOG_FULL)
+    (first,) = replica_holder.clients.log.losses
     await site.kill("a")
     assert await client.connect(device)
     await asyncio.sleep(0.1)
-    assert (client.got, site.lost(device)) == (numbers(4, 10), [(4, Cause.NOT_IN_COPY)])
+    assert (client.got, site.lost(device)) == (numbers(4, 10), [(4, LossCause.NOT_IN_COPY)])
     (named,) = site[device].clients.log.losses
     assert (named.from_ms, named.to_ms) == (first.from_ms, first.to_ms)
 
@@ -320,7 +320,7 @@ async def test_copy_that_was_killed_with_messages_in_memory_says_that_some_may_b
     await site.kill("a")
     await site.boot("b")
     assert await client.connect("b")
-    assert site.lost("b") == [(0, Cause.NOT_IN_COPY)]
+    assert site.lost("b") == [(0, LossCause.NOT_IN_COPY)]
 
 
 @story
@@ -334,7 +334,7 @@ async def test_client_whose_session_nobody_can_give_is_told_so_and_the_old_one_s
         await client.connect(device)
     await asyncio.sleep(2)
     assert await client.connect(device) is False
-    assert site.lost(device) == [(0, Cause.UNREACHABLE)]
+    assert site.lost(device) == [(0, LossCause.UNREACHABLE)]
     await site.heal()
     assert await client.connect("a")
     await asyncio.sleep(0.1)
@@ -345,12 +345,12 @@ async def test_client_whose_session_nobody_can_give_is_told_so_and_the_old_one_s
 async def test_devices_that_know_nothing_of_moving_pass_it_on_and_keep_no_copy(site):
     site.edges = ["ao", "ob"]
     await site.boot("aob")
-    site["o"].clients.router.moves = None
+    site["o"].clients.router.migration = None
     client = await site.subscribed("a")
     await asyncio.sleep(4)
     await client.leave()
     await site.publish("o", [b"0"])
-    assert (site.keeper_of("a"), site.copies()) == ("", {})
+    assert (site.keeper_of("a"), site.replicas()) == ("", {})
     assert await client.connect("b")
     await site.publish("a", [b"1"])
     assert client.got == numbers(0, 2)

@@ -5,14 +5,16 @@ import time
 
 import pytest
 
-from flockmq_broker.mesh.retained.retained_map import Entry, retained_message
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry, retained_message
 from tests.broker.server.migration.site import story
 
 
 def compare(site, device, payload, topic="t"):
     """Give a device a value as a neighbour does whose map differs. Others get it with their next comparison."""
     mesh = site[device]._mesh
-    message = retained_message(topic, Entry(0, mesh.clock(time.monotonic_ns()), "x", payload, 1))
+    message = retained_message(
+        topic, RetainedEntry(0, mesh.clock(time.monotonic_ns()), "x", payload, 1)
+    )
     assert mesh._intake.retain("x", message, 0, reconciled=True)
     mesh._state.deliver("x", 0, [message])
     site[device].request_flush()

@@ -8,7 +8,7 @@ import pytest
 
 from flockmq_broker.mqtt import packets
 from flockmq_broker.server.migration.limits import SUBACK_S, TICK_S
-from flockmq_broker.storage.delivery_log.losses import Cause
+from flockmq_broker.storage.delivery_log.losses import LossCause
 from tests.broker.server.migration.site import story
 
 
@@ -109,7 +109,7 @@ async def test_subscriptions_of_both_sides_of_a_split_go_on(site, order):
     for topic in ("t", first, last):
         await site.publish(last, [topic.encode()], topic)
     assert (client.got, site.holders()) == ([first.encode(), last.encode()], [last])
-    assert site.lost(last) == [(0, Cause.SUBSCRIBED_APART)]
+    assert site.lost(last) == [(0, LossCause.SUBSCRIBED_APART)]
 
 
 @pytest.mark.parametrize("is_taken", [True, False])
@@ -129,7 +129,7 @@ async def test_device_that_returns_hands_in_a_subscription_or_names_the_loss(sit
     await site.boot("a", 2)
     await site.publish("a", [b"0"], "u")
     assert client.got == [b"0"] * is_taken
-    assert site.lost("a") == [(0, Cause.SUBSCRIPTIONS_LEFT)] * (not is_taken)
+    assert site.lost("a") == [(0, LossCause.SUBSCRIPTIONS_LEFT)] * (not is_taken)
 
 
 @story

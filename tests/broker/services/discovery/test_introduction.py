@@ -7,13 +7,13 @@ import time
 
 import pytest
 
-from flockmq_broker.base.runtime.host_lookup import Lookup
+from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.mesh.wire.frame import PROTOCOL
 from flockmq_broker.mqtt import packets
 from flockmq_broker.services.discovery.introduction import (
     ANSWER_BYTES_MAX,
     DEVICE_TOPIC,
-    Unanswered,
+    IntroductionError,
     identify_device,
     introduction,
 )
@@ -38,7 +38,7 @@ def asked(tmp_path, text, site="town"):
         node = await start("b", tmp_path)
         try:
             shown(node, text)
-            return await identify_device(Lookup("127.0.0.1", node.port), site)
+            return await identify_device(HostLookup("127.0.0.1", node.port), site)
         finally:
             await node.stop()
 
@@ -63,7 +63,7 @@ def test_device_answers_with_its_name_and_round_trip(tmp_path):
     ],
 )
 def test_unsuitable_device_is_reported_with_the_reason(tmp_path, text, reason):
-    with pytest.raises(Unanswered, match=reason):
+    with pytest.raises(IntroductionError, match=reason):
         asked(tmp_path, json.dumps(text).encode())
 
 
@@ -72,8 +72,8 @@ def test_broker_that_is_not_a_device_times_out(tmp_path, monkeypatch):
 
     async def scenario():
         node = await start("b", tmp_path)
-        with pytest.raises(Unanswered, match="no flockmq device answers"):
-            await identify_device(Lookup("127.0.0.1", node.port), "town")
+        with pytest.raises(IntroductionError, match="no flockmq device answers"):
+            await identify_device(HostLookup("127.0.0.1", node.port), "town")
         await node.stop()
 
     asyncio.run(scenario())
@@ -104,8 +104,8 @@ def test_wrong_answers_are_rejected_quickly(answer):
             writer.close()
 
         server = await asyncio.start_server(listen, "127.0.0.1", 0)
-        with pytest.raises(Unanswered, match=r"^(?!no flockmq device answers)"):
-            await identify_device(Lookup(*server.sockets[0].getsockname()), "town")
+        with pytest.raises(IntroductionError, match=r"^(?!no flockmq device answers)"):
+            await identify_device(HostLookup(*server.sockets[0].getsockname()), "town")
         server.close()
 
     asyncio.run(scenario())
@@ -127,8 +127,8 @@ def test_silent_server_with_tls_does_not_delay_the_result(tmp_path, monkeypatch)
         )
         port = server.sockets[0].getsockname()[1]
         async with asyncio.timeout(20):  # closing politely would take 30 s
-            with pytest.raises(Unanswered, match="no flockmq device answers"):
-                await identify_device(Lookup("127.0.0.1", port), "town", fleet.trust("a"))
+            with pytest.raises(IntroductionError, match="no flockmq device answers"):
+                await identify_device(HostLookup("127.0.0.1", port), "town", fleet.trust("a"))
         for writer in silent:
             writer.transport.abort()
         server.close()
@@ -138,5 +138,5 @@ def test_silent_server_with_tls_does_not_delay_the_result(tmp_path, monkeypatch)
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "x..local", "b.example\0", "256.256.256.256"])
 def test_unreachable_host_is_reported_in_one_sentence(no_names, host):
-    with closed_port() as port, pytest.raises(Unanswered, match=r".+"):
-        asyncio.run(identify_device(Lookup(host, port), "town"))
+    with closed_port() as port, pytest.raises(IntroductionError, match=r".+"):
+        asyncio.run(identify_device(HostLookup(host, port), "town"))

@@ -20,7 +20,11 @@ from flockmq_agent.device import Device
 from flockmq_broker.mesh.wire.frame import PROTOCOL
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services.discovery import introduction, neighbourhood
-from flockmq_broker.services.discovery.introduction import DeviceAnswer, Introduction, Unanswered
+from flockmq_broker.services.discovery.introduction import (
+    DeviceAnswer,
+    Introduction,
+    IntroductionError,
+)
 from flockmq_broker.services.discovery.neighbourhood import Neighbourhood, NeighbourhoodSettings
 from tests.broker.node.fleet import established, start
 from tests.broker.services.discovery.multicast import needs_multicast
@@ -221,7 +225,7 @@ def test_announced_address_is_dialled_while_the_seed_does_not_answer(tmp_path, m
     async def identify(*_):
         if answers:
             return answers.pop()
-        raise Unanswered("no flockmq device answers")
+        raise IntroductionError("no flockmq device answers")
 
     monkeypatch.setattr(neighbourhood, "identify_device", identify)
     monkeypatch.setattr(neighbourhood, "SEED_CHECK_S", 0.01)

@@ -9,7 +9,7 @@ import pytest
 from flockmq_broker.base import multipart
 from flockmq_broker.base.errors import CallFailed, CallTimeout, Refused, Unreachable
 from flockmq_broker.base.multipart import divide
-from flockmq_broker.mesh.events import Undelivered
+from flockmq_broker.mesh.events import UndeliveredMessage
 from flockmq_broker.services.rpc import calls as calls_module
 from flockmq_broker.services.rpc.calls import Calls
 from flockmq_broker.topics.topic_names import call_topic, reply_topic
@@ -89,7 +89,7 @@ def test_rest_of_a_request_is_not_sent_to_a_device_that_cannot_be_reached():
             Calls(node, SITE).call("b", "take", bytes(200_000), binary=True)
         )
         await until(lambda: node.refused, "a part without room")
-        node.on_undelivered(Undelivered("b", node.sent[0][0], 0, "unreachable"))
+        node.on_undelivered(UndeliveredMessage("b", node.sent[0][0], 0, "unreachable"))
         before = node.refused
         with pytest.raises(Unreachable):
             await calling

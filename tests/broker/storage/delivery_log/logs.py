@@ -3,10 +3,10 @@
 from random import Random
 
 from flockmq_broker.base.errors import StoreFailed
-from flockmq_broker.storage.delivery_log.entry import Entry
+from flockmq_broker.storage.delivery_log.entry import LogEntry
 from flockmq_broker.storage.delivery_log.log import DeliveryLog
-from flockmq_broker.storage.delivery_log.losses import Kind
-from flockmq_broker.storage.delivery_log.retention import Upkeep
+from flockmq_broker.storage.delivery_log.losses import ReaderKind
+from flockmq_broker.storage.delivery_log.retention import LogCompactor
 from flockmq_broker.storage.store.session_journal import SessionChanges
 from flockmq_broker.storage.store.state_store import Store
 
@@ -24,7 +24,7 @@ class Stored:
         self.store.boot()
         self.log = DeliveryLog(self.store.log)
         self.segments = self.store.log.segments
-        self.upkeep = Upkeep(self.log, self._save, self.commit)
+        self.upkeep = LogCompactor(self.log, self._save, self.commit)
 
     def __enter__(self):
         return self
@@ -33,11 +33,11 @@ class Stored:
         self.store.close()
 
     def reader(self, name="r", keep_s=0):
-        return self.log.open(Kind.BRIDGE, name, keep_s)
+        return self.log.open(ReaderKind.BRIDGE, name, keep_s)
 
     def add(self, numbers, *readers, size=100):
         for number in numbers:
-            entry = Entry(0, 0, b"", "t", numbered(number, size), 1, "a", number)
+            entry = LogEntry(0, 0, b"", "t", numbered(number, size), 1, "a", number)
             self.log.append(list(readers), entry)
 
     def commit(self):

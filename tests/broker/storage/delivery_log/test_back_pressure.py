@@ -9,8 +9,13 @@ import pytest
 from flockmq.testing import run, until
 from flockmq_broker.mqtt import packets
 from flockmq_broker.node.node import Node
-from flockmq_broker.storage.delivery_log.back_pressure import LOOK_S, STALLED_S, WAIT_S_MAX, Pace
-from flockmq_broker.storage.delivery_log.losses import Cause
+from flockmq_broker.storage.delivery_log.back_pressure import (
+    POLL_S,
+    STALLED_S,
+    WAIT_S_MAX,
+    PublisherThrottle,
+)
+from flockmq_broker.storage.delivery_log.losses import LossCause
 from flockmq_broker.storage.store.commits import Durability
 from flockmq_broker.storage.store.state_store import Store
 from tests.broker.server.clients.harness import client
@@ -70,7 +75,7 @@ def test_subscriber_that_never_reads_stops_no_publisher(tmp_path):
             await node.committed()
             assert not log.pace.topics
             await until(lambda: log.losses, "a full log")
-            assert [(each.name, each.cause) for each in log.losses] == [("all", Cause.LOG_FULL)]
+            assert [(each.name, each.cause) for each in log.losses] == [("all", LossCause.LOG_FULL)]
 
     run(story())
 
@@ -103,7 +108,7 @@ class Behind:
 
 def test_reader_that_catches_up_holds_up_nobody_and_one_that_stops_not_for_long():
     async def story():
-        pace, reader = Pace(lambda: LOG_BYTES), Behind()
+        pace, reader = PublisherThrottle(lambda: LOG_BYTES), Behind()
         pace.on_read(reader, 0)
         reader.waiting_bytes += 1_000
         pace.on_published([reader], "t", SIZE)
@@ -112,7 +117,7 @@ def test_reader_that_catches_up_holds_up_nobody_and_one_that_stops_not_for_long(
         for _ in range(int(STALLED_S / WAIT_S_MAX)):
             pace.on_published([reader], "t", SIZE)
             assert pace.topics == {"t"}
-            await asyncio.sleep(WAIT_S_MAX + 3 * LOOK_S)
+            await asyncio.sleep(WAIT_S_MAX + 3 * POLL_S)
             assert not pace.topics
         pace.on_published([reader], "t", SIZE)
         assert not pace.topics
@@ -122,7 +127,7 @@ def test_reader_that_catches_up_holds_up_nobody_and_one_that_stops_not_for_long(
 
 def test_modest_publisher_does_not_wait_for_what_other_devices_send():
     async def story():
-        pace, reader = Pace(lambda: LOG_BYTES), Behind()
+        pace, reader = PublisherThrottle(lambda: LOG_BYTES), Behind()
         for _ in range(1_000):
             pace.on_read(reader, 1_000)
             reader.waiting_bytes += 500

@@ -15,7 +15,7 @@ from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.problems.own_problems import own_problems
 from flockmq_agent.core.reports.builder import node_report
 from flockmq_agent.core.reports.fields import DeviceReport
-from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from tests.broker.node.fleet import start
 from tests.support.program import (
     DEADLINE_S,
@@ -120,7 +120,7 @@ async def test_status_names_who_waits_and_who_has_lost_messages(tmp_path):
     reader = node.clients.log_reader("hub", ["t"], 3600)
     for _ in range(5):
         await node.publish("t", b"x", qos=1)
-    await reader.skip_to(reader.position + 2, Cause.LOG_FULL)
+    await reader.skip_to(reader.position + 2, LossCause.LOG_FULL)
     report = msgspec.convert(node_report(node.statistics(), 1.0), DeviceReport)
     await node.stop()
     out = io.StringIO()
@@ -135,12 +135,15 @@ async def test_status_names_who_waits_and_who_has_lost_messages(tmp_path):
 
 @pytest.mark.parametrize(
     ("cause", "advice"),
-    [(Cause.NOT_STORED, ["replace the disk"] * 2), (Cause.LOG_FULL, ["more often", "log_mb"])],
+    [
+        (LossCause.NOT_STORED, ["replace the disk"] * 2),
+        (LossCause.LOG_FULL, ["more often", "log_mb"]),
+    ],
 )
 async def test_advice_after_a_loss_fits_its_cause(tmp_path, cause, advice):
     node = await start("a", tmp_path)
-    node.clients.log.lose(Kind.CLIENT, "till", 0, (0, 0), cause)
-    node.clients.log.lose(Kind.BRIDGE, "hub", 1, (0, 0), cause)
+    node.clients.log.lose(ReaderKind.CLIENT, "till", 0, (0, 0), cause)
+    node.clients.log.lose(ReaderKind.BRIDGE, "hub", 1, (0, 0), cause)
     report = msgspec.convert(node_report(node.statistics(), 1.0), DeviceReport)
     await node.stop()
     for problem, words in zip(own_problems(report, {}), advice, strict=True):

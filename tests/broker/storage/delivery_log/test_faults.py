@@ -12,11 +12,11 @@ import pytest
 
 from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.base.files import journal
-from flockmq_broker.mesh.events import Changes, OwnBundle
+from flockmq_broker.mesh.events import MeshChanges, OwnBundle
 from flockmq_broker.storage.delivery_log import clock, entries, segments
 from flockmq_broker.storage.delivery_log.entry import decode_entries
 from flockmq_broker.storage.delivery_log.log import LOSSES_MAX, DeliveryLog
-from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from flockmq_broker.storage.store.database import Database
 from flockmq_broker.storage.store.replay import replay
 from flockmq_broker.storage.store.session_journal import SessionChanges
@@ -55,7 +55,7 @@ async def test_entries_survive_kills_before_and_after_checkpoints(tmp_path):
             stored.checkpoint() if number % 2 else stored.commit()
     with Stored(tmp_path, **SMALL) as stored:
         assert await drain(stored.reader()) == list(range(600, 4200))
-        await stored.upkeep.look()
+        await stored.upkeep.enforce_limits()
         assert (files(tmp_path), losses(stored)) == ([], [])
     with Stored(tmp_path, **SMALL) as stored:  # positions go on without any file
         assert stored.log.entries.end == 4201
@@ -107,7 +107,7 @@ async def test_log_says_how_much_it_lacks_and_gives_the_rest(tmp_path, how, when
         assert found == sorted(set(found))
         assert (found[0], found[-1]) == (0, 2999)
         missing = 3000 - len(found)
-        assert losses(stored) == ([] if how == "index" else [("r", missing, Cause.DAMAGED)])
+        assert losses(stored) == ([] if how == "index" else [("r", missing, LossCause.DAMAGED)])
         assert missing < 1500  # one segment at most
 
     with Stored(tmp_path, **SMALL) as stored:
@@ -116,7 +116,7 @@ async def test_log_says_how_much_it_lacks_and_gives_the_rest(tmp_path, how, when
         stored.checkpoint()
         damage()
         if when == "running":
-            await stored.upkeep.look()
+            await stored.upkeep.enforce_limits()
             await check(stored)
             return
     with Stored(tmp_path, **SMALL) as stored:
@@ -182,7 +182,7 @@ async def test_full_disk_keeps_what_memory_holds_and_names_the_gap(tmp_path, mon
         stored.add([300], reader)
         stored.commit()
     with Stored(tmp_path) as stored:
-        assert losses(stored) == [("r", 200, Cause.NOT_STORED)]
+        assert losses(stored) == [("r", 200, LossCause.NOT_STORED)]
         assert await drain(stored.reader()) == [*range(100), 300]
 
 
@@ -263,13 +263,13 @@ async def test_reader_of_everything_that_never_reads_loses_only_its_own(tmp_path
             stored.add(range(number + 1, number + 100), everything, size=1000)
             if number % 400 == 300:
                 stored.checkpoint()
-                await stored.upkeep.look()
+                await stored.upkeep.enforce_limits()
                 assert sum(path.stat().st_size for path in files(tmp_path)) <= 1_600_000
         assert len(files(tmp_path)) < 25
     with Stored(tmp_path, **SMALL) as stored:
         assert await drain(stored.reader("rare")) == list(range(0, 8000, 100))
         ((name, lost, cause),) = losses(stored)
-        assert (name, cause) == ("everything", Cause.LOG_FULL)
+        assert (name, cause) == ("everything", LossCause.LOG_FULL)
         assert await drain(stored.reader("everything")) == list(range(lost, 8000))
         assert lost < 7000
 
@@ -280,12 +280,12 @@ async def test_log_stops_growing_on_a_disk_that_others_fill(tmp_path, monkeypatc
     with Stored(tmp_path, **SMALL) as stored:
         stored.add(range(1000), stored.reader(), size=1000)
         stored.checkpoint()
-        await stored.upkeep.look()
+        await stored.upkeep.enforce_limits()
         assert losses(stored) == []
         size_bytes = stored.segments.size_bytes
         stored.add(range(1000, 1300), stored.reader(), size=1000)
         stored.checkpoint()
-        await stored.upkeep.look()
+        await stored.upkeep.enforce_limits()
         assert 0.7 * size_bytes < stored.segments.size_bytes <= size_bytes == stored.log.bytes_max
 
 
@@ -330,14 +330,14 @@ async def test_old_entries_go_but_not_for_a_clock_that_is_wrong_for_a_while(tmp_
         reader = stored.reader(keep_s=7200)
         for years in (10, -10):
             clocks.wall_ms += years * 8760 * HOUR_MS
-            await stored.upkeep.look()
+            await stored.upkeep.enforce_limits()
             clocks.wait(0.6)
         stored.add(range(10, 20), reader)
-        await stored.upkeep.look()
+        await stored.upkeep.enforce_limits()
         assert reader.waiting == 20
         clocks.wait(1.5)
-        await stored.upkeep.look()
-        assert losses(stored) == [("r", 10, Cause.TOO_OLD)]
+        await stored.upkeep.enforce_limits()
+        assert losses(stored) == [("r", 10, LossCause.TOO_OLD)]
         assert await drain(reader) == list(range(10, 20))
 
 
@@ -347,10 +347,10 @@ async def test_reader_that_nobody_asks_for_any_more_goes_with_its_last_entry(tmp
         stored.add(range(10), stored.reader(keep_s=3600))
         stored.commit()
     with Stored(tmp_path) as stored:
-        await stored.upkeep.look()
+        await stored.upkeep.enforce_limits()
         assert stored.log.readers
         clocks.wait(2)
-        await stored.upkeep.look()
+        await stored.upkeep.enforce_limits()
         assert (stored.log.readers, files(tmp_path)) == ({}, [])
 
 
@@ -433,7 +433,7 @@ async def test_own_message_is_in_its_record_once_and_survives_a_cut_at_any_byte(
         reader = stored.reader()
         for number in range(3):
             stored.add([number], reader)
-            changes = Changes(own=[OwnBundle(5, (1, number + 1), b"head", numbered(number))])
+            changes = MeshChanges(own=[OwnBundle(5, (1, number + 1), b"head", numbered(number))])
             stored.store.commit(changes, SessionChanges(False, True, [], stored.log.take()))
             ends.append(stored.store._journals[-1].size_bytes)
     (path,) = state.glob("mesh.journal.*")
@@ -459,13 +459,15 @@ def test_sessions_that_expire_push_out_no_other_loss_and_silence_none(caplog):
 
     def lose(names, cause):
         for name in names:
-            log.lose(Kind.CLIENT, str(name), 1, (0, 0), cause)
+            log.lose(ReaderKind.CLIENT, str(name), 1, (0, 0), cause)
         return [each.name for each in log.losses]
 
-    lose(["first"], Cause.LOG_FULL)
-    lose(range(100), Cause.EXPIRED)
+    lose(["first"], LossCause.LOG_FULL)
+    lose(range(100), LossCause.EXPIRED)
     newest = map(str, range(102 - LOSSES_MAX, 100))
-    assert lose(["second"], Cause.LOG_FULL) == ["first", *newest, "second"]
+    assert lose(["second"], LossCause.LOG_FULL) == ["first", *newest, "second"]
     assert [each.args[1] for each in caplog.records] == ["first", "second"]
-    others = lose(range(100), Cause.LOG_FULL)
-    assert others == lose(["late"], Cause.EXPIRED) == list(map(str, range(100 - LOSSES_MAX, 100)))
+    others = lose(range(100), LossCause.LOG_FULL)
+    assert (
+        others == lose(["late"], LossCause.EXPIRED) == list(map(str, range(100 - LOSSES_MAX, 100)))
+    )

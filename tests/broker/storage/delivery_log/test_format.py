@@ -5,9 +5,9 @@ import shutil
 import pytest
 from msgspec.structs import astuple
 
-from flockmq_broker.bridge.outbound.gaps import Gaps
+from flockmq_broker.bridge.outbound.gaps import GapFiller
 from flockmq_broker.storage.delivery_log.entry import decode_entries
-from flockmq_broker.storage.delivery_log.losses import Cause
+from flockmq_broker.storage.delivery_log.losses import LossCause
 from flockmq_broker.storage.store.records import decode_record
 from tests.broker.storage.delivery_log.logs import Stored
 from tests.support.paths import DATA
@@ -22,7 +22,7 @@ async def test_first_format_is_read(tmp_path):
     with Stored(tmp_path) as stored:
         assert [each.is_complete for each in stored.segments.all] == [True, False]
         ((name, lost, cause),) = [(x.name, x.messages, x.cause) for x in stored.log.losses]
-        assert (name, lost, cause) == ("hub", 2, Cause.LOG_FULL)
+        assert (name, lost, cause) == ("hub", 2, LossCause.LOG_FULL)
         reader = stored.reader("hub")
         assert reader.waiting == 28
         found = []
@@ -56,7 +56,7 @@ def test_gaps_of_a_bridge_are_read_after_a_kill(tmp_path, notes, found):
         stored.reader().store_notes(notes)
         assert stored.commit()
     with Stored(tmp_path) as stored:
-        gaps = Gaps(stored.log, stored.reader(), None, None)
+        gaps = GapFiller(stored.log, stored.reader(), None, None)
         assert [astuple(each.missed) for each in gaps.all] == found
 
 

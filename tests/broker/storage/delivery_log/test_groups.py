@@ -5,14 +5,14 @@ from random import Random
 import pytest
 
 from flockmq_broker.mesh.events import Gap
-from flockmq_broker.storage.delivery_log.continuity import Runs
+from flockmq_broker.storage.delivery_log.continuity import RunTracker
 from flockmq_broker.storage.delivery_log.segment import BLOCK_BYTES
 from tests.broker.storage.delivery_log.logs import Stored, drain
 
 
 def bridge(stored, name="bridge"):
     reader = stored.reader(name)
-    reader.takes_groups = True
+    reader.allows_batching = True
     return reader
 
 
@@ -39,7 +39,7 @@ async def test_other_readers_wait_for_no_group_and_overtake_none(tmp_path):
 async def test_group_ends_before_a_gap(tmp_path):
     """Or a gateway would report what it has missed as sent."""
     with Stored(tmp_path) as stored:
-        reader, stored.log.runs = bridge(stored), Runs("a", lambda: 1)
+        reader, stored.log.runs = bridge(stored), RunTracker("a", lambda: 1)
         stored.add(range(2), reader)
         stored.log.on_event(Gap("a", 5, (1, 1), (1, 2)))
         stored.add(range(2, 4), reader)

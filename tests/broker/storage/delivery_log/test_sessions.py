@@ -9,7 +9,7 @@ from flockmq_broker.mqtt import packets
 from flockmq_broker.server.clients.sessions.router import Router
 from flockmq_broker.server.ingress import TurnResult
 from flockmq_broker.server.limits import Limits
-from flockmq_broker.storage.delivery_log.retention import Upkeep
+from flockmq_broker.storage.delivery_log.retention import LogCompactor
 from flockmq_broker.storage.store.state_store import Store
 from flockmq_broker.topics.topic_names import topic_matcher
 from tests.broker.node.children import Child, ended
@@ -47,7 +47,7 @@ class Device:
         self.store.boot()
         self.router = Router(Client(), "self", LIMITS, log=self.store.log)
         self.router.restore(self.store.sessions)
-        self.upkeep = Upkeep(self.router.log, self.end_turn, lambda: None)
+        self.upkeep = LogCompactor(self.router.log, self.end_turn, lambda: None)
 
     async def end_turn(self):
         router = self.router
@@ -96,7 +96,7 @@ async def test_each_message_comes_once_and_in_order(tmp_path, seed):
         await device.end_turn()
         if random.random() < 0.05:
             device.store.checkpoint()
-            await device.upkeep.look()
+            await device.upkeep.enforce_limits()
         elif random.random() < 0.02:
             device.kill()
             device = Device(tmp_path)

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from flockmq_broker.base.errors import StoreFailed
-from flockmq_broker.mesh.events import Changes, OwnBundle
+from flockmq_broker.mesh.events import MeshChanges, OwnBundle
 from flockmq_broker.storage.store import background_sync
 from flockmq_broker.storage.store.background_sync import BackgroundSync, KernelSync
 from flockmq_broker.storage.store.state_store import Store
@@ -83,7 +83,7 @@ class Syncs:
         self.background = BackgroundSync(self.store, self.ended.put_nowait)
 
     async def __call__(self):
-        self.store.commit(Changes(own=[OwnBundle(3, (1, 1), b"h", b"b")]))
+        self.store.commit(MeshChanges(own=[OwnBundle(3, (1, 1), b"h", b"b")]))
         self.background.start()
         return await self.ended.get()
 
@@ -101,7 +101,7 @@ def test_kernel_never_syncs_beside_a_thread(tmp_path, monkeypatch):
             "flockmq_broker.base.files.journal._sync",
             lambda _: started.append(store.start_sync(started.append)),
         )
-        store.commit(Changes(own=[OwnBundle(3, (1, 1), b"h", b"b")]))
+        store.commit(MeshChanges(own=[OwnBundle(3, (1, 1), b"h", b"b")]))
         store.sync()
     assert started == [False]
 

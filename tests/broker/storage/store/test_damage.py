@@ -11,8 +11,8 @@ import pytest
 
 from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.base.files.damaged_files import DAMAGED_MAX, damaged_files
-from flockmq_broker.mesh.events import Changes, OwnBundle, RelayedBundle
-from flockmq_broker.mesh.retained.retained_map import Entry
+from flockmq_broker.mesh.events import MeshChanges, OwnBundle, RelayedBundle
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry
 from flockmq_broker.mesh.wire.bundle import Header, encode_header
 from flockmq_broker.storage.store.replay import replay
 from flockmq_broker.storage.store.session_journal import SessionChanges
@@ -41,10 +41,10 @@ def kept(folder):
 def turn(number):
     """The changes of a turn in which a device has published a retained value, and has received a message of another."""
     head = encode_header(Header("me", 3, 1, number, 1, number, 0, 4))
-    return Changes(
+    return MeshChanges(
         own=[OwnBundle(3, (1, number), head, b"body")],
         passed={("me", 3): (1, number), ("other", 3): (1, number)},
-        retained={f"t{number}": Entry(0, number, "me", b"value", 1)},
+        retained={f"t{number}": RetainedEntry(0, number, "me", b"value", 1)},
     )
 
 
@@ -150,7 +150,7 @@ def test_of_two_journals_only_the_damaged_one_is_kept(tmp_path, number, at):
 
 
 def test_journal_that_is_a_folder_is_kept(tmp_path):
-    commit(tmp_path, Changes(clock_bound=5))
+    commit(tmp_path, MeshChanges(clock_bound=5))
     (journal,) = journals(tmp_path)
     journal.unlink()
     journal.mkdir()
@@ -177,7 +177,7 @@ def test_oldest_damaged_files_make_room_for_new_ones(tmp_path):
 )
 def test_damaged_database_is_kept_and_the_device_starts_without_state(tmp_path, damage, caplog):
     (tmp_path / DATABASE).write_bytes(damage)
-    assert commit(tmp_path, Changes(clock_bound=5)).first_boot
+    assert commit(tmp_path, MeshChanges(clock_bound=5)).first_boot
     assert (tmp_path / f"{DATABASE}.damaged-1").read_bytes() == damage
     assert f"{DATABASE} is damaged: " in caplog.text
     assert boot(tmp_path).clock_bound == 5
@@ -185,7 +185,7 @@ def test_damaged_database_is_kept_and_the_device_starts_without_state(tmp_path, 
 
 @pytest.mark.parametrize("left", [b"", None])
 def test_database_that_is_empty_after_a_power_cut_is_reported(tmp_path, left, caplog):
-    commit(tmp_path, Changes(clock_bound=5))
+    commit(tmp_path, MeshChanges(clock_bound=5))
     (tmp_path / DATABASE).unlink()
     if left is not None:
         (tmp_path / DATABASE).write_bytes(left)
@@ -211,7 +211,7 @@ def store_many_pages(folder):
     with closing(Store(folder, relay_log_on_disk=True)) as store:
         store.boot()
         relayed = [RelayedBundle(b"h%d" % n, bytes(3_000), n) for n in range(200)]
-        store.commit(Changes(relayed=relayed))
+        store.commit(MeshChanges(relayed=relayed))
         store.checkpoint()
 
 
@@ -226,7 +226,7 @@ def damage_a_page(path):
 def test_damaged_page_is_found_at_boot_and_the_device_starts_without_state(tmp_path):
     store_many_pages(tmp_path)
     damage_a_page(tmp_path / DATABASE)
-    relayed = Changes(relayed=[RelayedBundle(b"h", b"b", 1)])
+    relayed = MeshChanges(relayed=[RelayedBundle(b"h", b"b", 1)])
     restored = commit(tmp_path, relayed, relay_log_on_disk=True)
     assert restored.first_boot
     assert restored.relayed == []
@@ -234,7 +234,7 @@ def test_damaged_page_is_found_at_boot_and_the_device_starts_without_state(tmp_p
 
 
 def test_what_can_be_read_of_a_damaged_database_is_restored(tmp_path, caplog):
-    values = {f"t/{n}": Entry(0, n + 1, "me", b"%d" % n * 100, 1) for n in range(500)}
+    values = {f"t/{n}": RetainedEntry(0, n + 1, "me", b"%d" % n * 100, 1) for n in range(500)}
     sessions = SessionChanges(
         False,
         False,
@@ -246,7 +246,7 @@ def test_what_can_be_read_of_a_damaged_database_is_restored(tmp_path, caplog):
     )
     with closing(Store(tmp_path)) as store:
         before = store.boot()
-        store.commit(Changes(retained=values, clock_bound=9, known_since=5), sessions)
+        store.commit(MeshChanges(retained=values, clock_bound=9, known_since=5), sessions)
         store.checkpoint()
         store.commit(turn(1))
     damage_a_page(tmp_path / DATABASE)
@@ -277,7 +277,7 @@ def test_message_with_a_damaged_topic_is_dropped(tmp_path):
     queued = [("queue", ("c", at, 0, 0, 2, topic, b"")) for at, topic in enumerate(topics)]
     with closing(Store(tmp_path)) as store:
         store.boot()
-        store.commit(Changes(), SessionChanges(False, False, [("open", ("c",)), *queued]))
+        store.commit(MeshChanges(), SessionChanges(False, False, [("open", ("c",)), *queued]))
     with closing(Store(tmp_path)) as store:
         store.boot()
         (session,) = store.sessions
@@ -306,7 +306,7 @@ def test_new_relay_log_after_damage_starts_empty(tmp_path, monkeypatch):
     """The size of the old one, which was measured before the damage was found, must not fill it."""
     monkeypatch.setattr("flockmq_broker.storage.store.tables.relay.RELAYED_BUNDLES_MAX", 3)
     bundles = [RelayedBundle(b"h%d" % n, b"b", n) for n in range(5)]
-    commit(tmp_path, Changes(relayed=bundles[:4]), relay_log_on_disk=True)
+    commit(tmp_path, MeshChanges(relayed=bundles[:4]), relay_log_on_disk=True)
     write = SessionTable.write
 
     def damaged(table, database, changes):
@@ -316,7 +316,7 @@ def test_new_relay_log_after_damage_starts_empty(tmp_path, monkeypatch):
     monkeypatch.setattr(SessionTable, "write", damaged)
     with closing(Store(tmp_path, relay_log_on_disk=True)) as store:
         assert store.boot().first_boot
-        store.commit(Changes(relayed=bundles[4:]))
+        store.commit(MeshChanges(relayed=bundles[4:]))
         store.checkpoint()
     assert boot(tmp_path, relay_log_on_disk=True).relayed == bundles[4:]
 

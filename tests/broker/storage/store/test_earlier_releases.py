@@ -7,8 +7,8 @@ from contextlib import closing
 
 import pytest
 
-from flockmq_broker.mesh.events import Changes, OwnBundle
-from flockmq_broker.mesh.retained.retained_map import Entry
+from flockmq_broker.mesh.events import MeshChanges, OwnBundle
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry
 from flockmq_broker.mqtt.client_packets import NEVER_S
 from flockmq_broker.storage.delivery_log import entry as log_entry
 from flockmq_broker.storage.delivery_log.store_interface import LogChanges
@@ -30,9 +30,9 @@ CLOCK = 1_800_000_000_000 << 16
 
 def kill_after_a_commit(directory):
     """Store changes that the delivery log and MQTT 5 clients cause, without a checkpoint."""
-    changes = Changes()
-    changes.retain("plain", Entry(0, CLOCK, "a", b"1", 1))
-    changes.retain("mqtt5", Entry(0, CLOCK, "a", b"2", 1, b"\x01\x01"))
+    changes = MeshChanges()
+    changes.retain("plain", RetainedEntry(0, CLOCK, "a", b"1", 1))
+    changes.retain("mqtt5", RetainedEntry(0, CLOCK, "a", b"2", 1, b"\x01\x01"))
     sessions = [
         ("open", ("phone",)),
         ("expires", ("phone", 60, 0)),
@@ -45,9 +45,9 @@ def kill_after_a_commit(directory):
     with closing(Store(directory)) as store:
         store.boot()
         for number, own in enumerate(([], [OwnBundle(5, (1, 1), b"head", b"body")]), 1):
-            logged = log_entry.Entry(number, 0, b"\1", "t", b"body", 1, "a", CLOCK)
+            logged = log_entry.LogEntry(number, 0, b"\1", "t", b"body", 1, "a", CLOCK)
             log = LogChanges([log_entry.encode_entries([logged])])
-            store.commit(Changes(own=own), SessionChanges(False, False, [], log))
+            store.commit(MeshChanges(own=own), SessionChanges(False, False, [], log))
         store.commit(changes, SessionChanges(whole=False, binding=True, changes=sessions))
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.base.files.journal import Journal
-from flockmq_broker.mesh.events import Changes, OwnBundle
-from flockmq_broker.mesh.retained.retained_map import Entry
+from flockmq_broker.mesh.events import MeshChanges, OwnBundle
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry
 from flockmq_broker.mqtt.limits import MIB
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.storage.delivery_log.store_interface import LogChanges
@@ -23,7 +23,7 @@ from tests.support.power import Disk, FullDisk
 def test_checkpoint_moves_commits_to_the_database(tmp_path):
     with closing(Store(tmp_path)) as store:
         store.boot()
-        store.commit(Changes(own=[OwnBundle(3, (1, n), b"h", bytes(2000)) for n in range(50)]))
+        store.commit(MeshChanges(own=[OwnBundle(3, (1, n), b"h", bytes(2000)) for n in range(50)]))
         (journal,) = journals(tmp_path)
         assert not store._database.connection.execute("SELECT * FROM own").fetchall()
         store.checkpoint()
@@ -36,7 +36,7 @@ def test_own_bundles_that_a_neighbour_has_never_reach_the_database(tmp_path):
         store.boot()
         for sequence in range(1, 101):
             store.commit(
-                Changes(
+                MeshChanges(
                     own=[OwnBundle(3, (1, sequence), b"h", bytes(10_000))],
                     own_held={3: (1, sequence - 3)},
                 )
@@ -52,22 +52,22 @@ def test_failed_checkpoint_loses_nothing(tmp_path, monkeypatch):
     bundles = [OwnBundle(3, (1, n), b"h", bytes(100_000)) for n in range(1, 7)]
     with closing(Store(tmp_path)) as store:
         store.boot()
-        store.commit(Changes(own=bundles[:2]))
+        store.commit(MeshChanges(own=bundles[:2]))
         disk.room = 0
         with pytest.raises(StoreFailed, match="No space left on device"):
             store.checkpoint()  # there is no room for another journal
         disk.room = None
         store._database.connection.execute("PRAGMA max_page_count = 1")
-        store.commit(Changes(own=bundles[2:4]))
+        store.commit(MeshChanges(own=bundles[2:4]))
         for _ in range(2):
             with pytest.raises(StoreFailed, match=r"mesh.sqlite cannot be written"):
                 store.checkpoint()
-        store.commit(Changes(own=bundles[4:5], clock_bound=9))
+        store.commit(MeshChanges(own=bundles[4:5], clock_bound=9))
     shutil.copytree(tmp_path, tmp_path / "killed")
     assert boot(tmp_path / "killed").own == bundles[:5]
     with closing(Store(tmp_path)) as store:
         assert store.boot().own == bundles[:5]
-        store.commit(Changes(own=bundles[5:]))
+        store.commit(MeshChanges(own=bundles[5:]))
         store.checkpoint()
         assert len(journals(tmp_path)) == 1
     restored = boot(tmp_path)
@@ -81,11 +81,11 @@ def test_size_of_the_journals_is_limited_while_checkpoints_fail(tmp_path, monkey
         store.boot()
         store._database.connection.execute("PRAGMA max_page_count = 1")
         for sequence in range(1, 7):
-            store.commit(Changes(own=[OwnBundle(3, (1, sequence), b"h", bytes(90_000))]))
+            store.commit(MeshChanges(own=[OwnBundle(3, (1, sequence), b"h", bytes(90_000))]))
             with pytest.raises(StoreFailed, match="cannot be written"):
                 store.checkpoint()
         with pytest.raises(StoreFailed, match="is full"):
-            store.commit(Changes(clock_bound=1))
+            store.commit(MeshChanges(clock_bound=1))
         # Each is a descriptor, and a checkpoint is tried every few seconds.
         assert len(journals(tmp_path)) == 2
 
@@ -94,7 +94,7 @@ def test_compressed_entries_count_as_the_memory_that_they_take(tmp_path, monkeyp
     """Or the log would run out of memory before the journals are full, and lose what is acknowledged."""
     monkeypatch.setattr("flockmq_broker.storage.store.state_store.JOURNAL_BYTES_MIN", 200_000)
     monkeypatch.setattr("flockmq_broker.storage.store.state_store.JOURNAL_BYTES_MAX", 500_000)
-    own = Changes(own=[OwnBundle(3, (1, 1), b"h", b"b")])
+    own = MeshChanges(own=[OwnBundle(3, (1, 1), b"h", b"b")])
     logged = SessionChanges(False, False, [], LogChanges([bytes(90_000)]))
     with closing(Store(tmp_path)) as store:
         store.boot()
@@ -110,11 +110,11 @@ def test_journals_that_outgrow_a_slow_checkpoint_name_the_slow_disk(tmp_path, mo
     monkeypatch.setattr("flockmq_broker.storage.store.state_store.JOURNAL_BYTES_MAX", 50_000)
     with closing(Store(tmp_path)) as store:
         store.boot()
-        store.commit(Changes(own=[OwnBundle(3, (1, 1), b"h", bytes(90_000))]))
+        store.commit(MeshChanges(own=[OwnBundle(3, (1, 1), b"h", bytes(90_000))]))
         with pytest.raises(StoreFailed, match="the disk is too slow"):
-            store.commit(Changes(clock_bound=1))
+            store.commit(MeshChanges(clock_bound=1))
         store.checkpoint()
-        store.commit(Changes(clock_bound=1))
+        store.commit(MeshChanges(clock_bound=1))
 
 
 @pytest.mark.slow
@@ -126,8 +126,8 @@ def test_journal_has_room_after_a_description_of_all_sessions(tmp_path):
     ]
     with closing(Store(tmp_path)) as store:
         store.boot()
-        store.commit(Changes(), SessionChanges(whole=True, binding=False, changes=queued))
-        store.commit(Changes(clock_bound=1))
+        store.commit(MeshChanges(), SessionChanges(whole=True, binding=False, changes=queued))
+        store.commit(MeshChanges(clock_bound=1))
 
 
 def test_journal_that_cannot_be_deleted_is_deleted_later(tmp_path, monkeypatch):
@@ -136,12 +136,12 @@ def test_journal_that_cannot_be_deleted_is_deleted_later(tmp_path, monkeypatch):
 
     with closing(Store(tmp_path)) as store:
         store.boot()
-        store.commit(Changes(clock_bound=1))
+        store.commit(MeshChanges(clock_bound=1))
         with monkeypatch.context() as patch:
             patch.setattr("pathlib.Path.unlink", refused)
             store.checkpoint()
         assert len(journals(tmp_path)) == 2
-        store.commit(Changes(clock_bound=2))
+        store.commit(MeshChanges(clock_bound=2))
         store.checkpoint()
     assert boot(tmp_path).clock_bound == 2
     assert len(journals(tmp_path)) == 1
@@ -152,12 +152,12 @@ def test_journal_is_applied_once_after_a_kill(tmp_path, in_database):
     """A kill between a checkpoint's transaction and the deletion leaves a journal that the database already has."""
     with closing(Store(tmp_path)) as store:
         store.boot()
-        store.commit(Changes(own=[OwnBundle(3, (1, 1), b"h", b"b")]))
+        store.commit(MeshChanges(own=[OwnBundle(3, (1, 1), b"h", b"b")]))
         (left,) = journals(tmp_path)
         data = left.read_bytes()
         if in_database:
             store.checkpoint()
-            store.commit(Changes(own_held={3: (1, 1)}))
+            store.commit(MeshChanges(own_held={3: (1, 1)}))
     left.write_bytes(data)
     assert len(boot(tmp_path).own) == (0 if in_database else 1)
 
@@ -165,11 +165,11 @@ def test_journal_is_applied_once_after_a_kill(tmp_path, in_database):
 @pytest.mark.parametrize(
     ("changes", "moves"),
     [
-        (Changes(clock_bound=1), False),
-        (Changes(retained={"t": Entry(0, 1 << 16, "a", b"x", 1)}), False),
+        (MeshChanges(clock_bound=1), False),
+        (MeshChanges(retained={"t": RetainedEntry(0, 1 << 16, "a", b"x", 1)}), False),
         # Release 0.1.0 would miss the properties if they stayed in the journal.
-        (Changes(retained={"t": Entry(0, 1 << 16, "a", b"x", 1, b"\1\1")}), True),
-        (Changes(own=[OwnBundle(3, (1, 1), b"h", bytes(JOURNAL_BYTES_MIN))]), True),
+        (MeshChanges(retained={"t": RetainedEntry(0, 1 << 16, "a", b"x", 1, b"\1\1")}), True),
+        (MeshChanges(own=[OwnBundle(3, (1, 1), b"h", bytes(JOURNAL_BYTES_MIN))]), True),
     ],
 )
 def test_save_only_syncs_the_journal_unless_a_checkpoint_is_due(
@@ -196,11 +196,11 @@ def test_save_tries_a_checkpoint_on_a_full_disk_to_report_that(tmp_path, monkeyp
     full = SimpleNamespace(f_bavail=0, f_frsize=4096)
     with closing(Store(tmp_path)) as store:
         store.boot()
-        store.commit(Changes(clock_bound=1))
+        store.commit(MeshChanges(clock_bound=1))
         store._database.connection.execute("PRAGMA max_page_count = 1")
         store.save()
         monkeypatch.setattr("os.statvfs", lambda _: full)
-        store.commit(Changes(own=[OwnBundle(3, (1, 1), b"h", bytes(90_000))]))
+        store.commit(MeshChanges(own=[OwnBundle(3, (1, 1), b"h", bytes(90_000))]))
         with pytest.raises(StoreFailed, match="cannot be written"):
             store.save()
 

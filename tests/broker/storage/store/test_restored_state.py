@@ -7,9 +7,9 @@ import pytest
 
 from flockmq_broker.base.errors import StateInUse, StoreFailed
 from flockmq_broker.mesh.clock import ClockOffset
-from flockmq_broker.mesh.events import Changes, OwnBundle, RelayedBundle
+from flockmq_broker.mesh.events import MeshChanges, OwnBundle, RelayedBundle
 from flockmq_broker.mesh.limits import MESSAGE_BYTES_MAX, STREAMS_MAX
-from flockmq_broker.mesh.retained.retained_map import Entry, Proof
+from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
 from flockmq_broker.mqtt.client_packets import NEVER_S
 from flockmq_broker.storage.store.session_journal import SessionChanges
 from flockmq_broker.storage.store.state_store import Store
@@ -29,7 +29,7 @@ def test_first_boot_restores_nothing(tmp_path):
 def test_only_the_owner_can_read_the_state_files(tmp_path):
     with closing(Store(tmp_path)) as store:
         store.boot()
-        store.commit(Changes(clock_bound=1))
+        store.commit(MeshChanges(clock_bound=1))
         store.checkpoint()
         modes = {path.name: path.stat().st_mode & 0o777 for path in tmp_path.iterdir()}
     assert {"lock", "mesh.sqlite", "mesh.sqlite-wal"} < modes.keys()
@@ -50,8 +50,8 @@ def test_state_directory_that_is_a_file_is_reported(tmp_path):
 
 @pytest.mark.slow
 def test_clocks_of_devices_that_are_gone_are_dropped(tmp_path):
-    commit(tmp_path, Changes(heard={f"d{n}": (1, n + 1) for n in range(STREAMS_MAX)}))
-    commit(tmp_path, Changes(heard={"new": (1, 1 << 59)}))
+    commit(tmp_path, MeshChanges(heard={f"d{n}": (1, n + 1) for n in range(STREAMS_MAX)}))
+    commit(tmp_path, MeshChanges(heard={"new": (1, 1 << 59)}))
     heard = boot(tmp_path).heard
     assert len(heard) == STREAMS_MAX
     assert "new" in heard
@@ -60,8 +60,8 @@ def test_clocks_of_devices_that_are_gone_are_dropped(tmp_path):
 
 def test_committed_state_is_restored(tmp_path):
     own = OwnBundle(3, (1, 1), b"head", b"body")
-    entry = Entry(2, 77, "a", b"value", 1)
-    changes = Changes(
+    entry = RetainedEntry(2, 77, "a", b"value", 1)
+    changes = MeshChanges(
         clock_bound=99,
         known_since=7,
         clock_run=ClockOffset(-5, 6),
@@ -86,15 +86,15 @@ def test_committed_state_is_restored(tmp_path):
 def test_purged_topic_is_not_restored(tmp_path):
     commit(
         tmp_path,
-        Changes(retained={"t": Entry(0, 1, "a", b"", 1)}),
-        Changes(retained={"t": None}),
+        MeshChanges(retained={"t": RetainedEntry(0, 1, "a", b"", 1)}),
+        MeshChanges(retained={"t": None}),
     )
     assert boot(tmp_path).retained == {}
 
 
 def test_large_value_that_is_evicted_in_the_turn_of_its_arrival_leaves_nothing(tmp_path):
-    changes = Changes()
-    changes.retain("t", Entry(0, 1, "a", bytes(MESSAGE_BYTES_MAX + 1), 1))
+    changes = MeshChanges()
+    changes.retain("t", RetainedEntry(0, 1, "a", bytes(MESSAGE_BYTES_MAX + 1), 1))
     changes.proofs["t"] = Proof(b"head", b"body")
     changes.retain("t", None)
     with closing(Store(tmp_path)) as store:
@@ -111,15 +111,15 @@ def test_large_value_that_is_evicted_in_the_turn_of_its_arrival_leaves_nothing(t
 
 def test_own_bundles_are_deleted_when_a_neighbour_has_them(tmp_path):
     bundles = [OwnBundle(3, (1, n), b"h", b"b") for n in (1, 2, 3)]
-    commit(tmp_path, Changes(own=bundles), Changes(own_held={3: (1, 2), 5: (9, 9)}))
+    commit(tmp_path, MeshChanges(own=bundles), MeshChanges(own_held={3: (1, 2), 5: (9, 9)}))
     assert boot(tmp_path).own == [bundles[2]]
 
 
 def test_corrected_bundle_does_not_delete_the_newer_ones_before_it(tmp_path):
     """A bundle whose stamp was corrected is stored again, after newer ones."""
     bundles = [OwnBundle(3, (1, n), b"h", b"b") for n in (1, 2, 3, 1)]
-    commit(tmp_path, Changes(own=bundles))
-    commit(tmp_path, Changes(own_held={3: (1, 1)}))
+    commit(tmp_path, MeshChanges(own=bundles))
+    commit(tmp_path, MeshChanges(own_held={3: (1, 1)}))
     assert boot(tmp_path).own == bundles[1:3]
 
 
@@ -129,7 +129,7 @@ def test_size_of_own_bundles_that_no_neighbour_has_is_limited(tmp_path, monkeypa
     with closing(Store(tmp_path)) as store:
         store.boot()
         for begin in range(0, len(bundles), 10):
-            store.commit(Changes(own=bundles[begin : begin + 10]))
+            store.commit(MeshChanges(own=bundles[begin : begin + 10]))
             store.checkpoint()
     own = boot(tmp_path).own
     assert 50 <= len(own) <= 60
@@ -142,7 +142,7 @@ def test_boot_restores_the_newest_own_bundles_of_all_lanes(tmp_path, monkeypatch
     with closing(Store(tmp_path)) as store:
         store.boot()
         for begin in range(0, len(bundles), 2):
-            store.commit(Changes(own=bundles[begin : begin + 2]))
+            store.commit(MeshChanges(own=bundles[begin : begin + 2]))
             store.checkpoint()
     assert boot(tmp_path).own == bundles[-4:]
 
@@ -151,8 +151,8 @@ def test_own_bundles_are_replaced_when_the_incarnation_is_raised(tmp_path):
     renumbered = OwnBundle(3, (8, 1), b"h8", b"b")
     commit(
         tmp_path,
-        Changes(own=[OwnBundle(3, (1, 1), b"h", b"b")]),
-        Changes(incarnation=8, own_replaced=True, own=[renumbered]),
+        MeshChanges(own=[OwnBundle(3, (1, 1), b"h", b"b")]),
+        MeshChanges(incarnation=8, own_replaced=True, own=[renumbered]),
     )
     restored = boot(tmp_path)
     assert restored.own == [renumbered]
@@ -170,7 +170,7 @@ def test_expiry_and_wills_from_before_an_older_release_ran_do_not_count(tmp_path
     changes = [("open", ("c",)), ("expires", ("c", 60, 7)), will, shared]
     with closing(Store(tmp_path)) as store:
         raised = store.boot().incarnation + 5
-        store.commit(Changes(incarnation=raised), SessionChanges(False, False, changes))
+        store.commit(MeshChanges(incarnation=raised), SessionChanges(False, False, changes))
         store.checkpoint()
     if older_ran:
         with closing(sqlite3.connect(tmp_path / "mesh.sqlite")) as database, database:
@@ -188,7 +188,7 @@ def test_restored_sessions_can_be_read_once(tmp_path):
     with closing(Store(tmp_path)) as store:
         store.boot()
         opened = SessionChanges(whole=False, binding=False, changes=[("open", ("c",))])
-        store.commit(Changes(), opened)
+        store.commit(MeshChanges(), opened)
     with closing(Store(tmp_path)) as store:
         store.boot()
         assert [session.client_id for session in store.sessions] == ["c"]
@@ -205,8 +205,8 @@ def relayed(number, size_bytes=100):
 def test_relayed_bundles_are_restored_only_if_the_relay_log_is_on_disk(tmp_path):
     commit(
         tmp_path,
-        Changes(relayed=[relayed(1), relayed(2)]),
-        Changes(relayed=[relayed(3)]),
+        MeshChanges(relayed=[relayed(1), relayed(2)]),
+        MeshChanges(relayed=[relayed(3)]),
         relay_log_on_disk=True,
     )
     restored = boot(tmp_path, relay_log_on_disk=True)
@@ -225,7 +225,7 @@ def test_full_relay_log_drops_the_oldest_bundles(tmp_path, monkeypatch, bytes_ma
     )
     for first in (0, 200):  # the second boot measures what the first one left
         turns = [
-            Changes(relayed=[relayed(number + n) for n in range(5)])
+            MeshChanges(relayed=[relayed(number + n) for n in range(5)])
             for number in range(first, first + 195, 5)
         ]
         commit(tmp_path, *turns, relay_log_on_disk=True)
@@ -237,7 +237,7 @@ def test_one_turn_can_relay_more_than_the_relay_log_holds(tmp_path, monkeypatch)
     monkeypatch.setattr("flockmq_broker.storage.store.tables.relay.RELAYED_BUNDLES_MAX", 3)
     with closing(Store(tmp_path, relay_log_on_disk=True)) as store:
         store.boot()
-        store.commit(Changes(relayed=[relayed(number) for number in range(500)]))
+        store.commit(MeshChanges(relayed=[relayed(number) for number in range(500)]))
         store.checkpoint()
         assert store._database._relay_table.load(store._database.connection) == [
             relayed(n) for n in (497, 498, 499)
@@ -248,14 +248,14 @@ def test_failed_checkpoint_adds_nothing_to_the_relay_log(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_broker.storage.store.tables.relay.RELAYED_BYTES_MAX", 2_100_000)
     with closing(Store(tmp_path, relay_log_on_disk=True)) as store:
         store.boot()
-        store.commit(Changes(relayed=[relayed(1)]))
+        store.commit(MeshChanges(relayed=[relayed(1)]))
         store._database.connection.execute("PRAGMA max_page_count = 1")
-        store.commit(Changes(relayed=[relayed(2, 1_000_000)]))
+        store.commit(MeshChanges(relayed=[relayed(2, 1_000_000)]))
         with pytest.raises(StoreFailed, match="cannot be written"):
             store.checkpoint()
         store._database.connection.execute("PRAGMA max_page_count = 1000000")
         for number in (3, 4):
-            store.commit(Changes(relayed=[relayed(number, 1_000_000)]))
+            store.commit(MeshChanges(relayed=[relayed(number, 1_000_000)]))
         store.checkpoint()
         left = store._database._relay_table.load(store._database.connection)
         assert left == [relayed(3, 1_000_000), relayed(4, 1_000_000)]
@@ -263,14 +263,15 @@ def test_failed_checkpoint_adds_nothing_to_the_relay_log(tmp_path, monkeypatch):
 
 def test_properties_of_a_value_that_release_0_1_0_has_replaced_are_not_restored(tmp_path):
     values = {
-        topic: Entry(0, 77, "a", b"old", 1, b"\x02\0\0\0\x01") for topic in ("kept", "replaced")
+        topic: RetainedEntry(0, 77, "a", b"old", 1, b"\x02\0\0\0\x01")
+        for topic in ("kept", "replaced")
     }
     with closing(Store(tmp_path)) as store:
         store.boot()
-        store.commit(Changes(retained=values))
+        store.commit(MeshChanges(retained=values))
         store.checkpoint()
     with closing(sqlite3.connect(tmp_path / "mesh.sqlite")) as database, database:
         row = ("replaced", 0, 78, "a", b"new", 1)
         database.execute("INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?)", row)
     restored = boot(tmp_path).retained
-    assert restored == {"kept": values["kept"], "replaced": Entry(0, 78, "a", b"new", 1)}
+    assert restored == {"kept": values["kept"], "replaced": RetainedEntry(0, 78, "a", b"new", 1)}

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from flockmq_broker.base.errors import StoreFailed
-from flockmq_broker.mesh.events import Changes, OwnBundle
+from flockmq_broker.mesh.events import MeshChanges, OwnBundle
 from flockmq_broker.storage.store.commits import STREAM_SYNCS, Commits, Durability
 from flockmq_broker.storage.store.session_journal import SessionChanges
 from flockmq_broker.storage.store.state_store import JOURNAL_BYTES_MIN, Store
@@ -14,7 +14,7 @@ from tests.support.waiting import DEADLINE_S, until
 
 
 def own(number):
-    return Changes(own=[OwnBundle(3, (1, number), b"h", b"b")])
+    return MeshChanges(own=[OwnBundle(3, (1, number), b"h", b"b")])
 
 
 def test_sync_covers_the_turn_that_is_due(tmp_path):
@@ -109,7 +109,7 @@ def test_node_can_stop_just_when_a_checkpoint_is_due(tmp_path, steps):
         keeping = asyncio.create_task(commits.keep())
         await asyncio.sleep(0)
         large = OwnBundle(3, (1, 1), b"h", bytes(JOURNAL_BYTES_MIN))
-        assert commits.commit(Changes(own=[large])) and store.crowded
+        assert commits.commit(MeshChanges(own=[large])) and store.crowded
         for _ in range(steps):
             await asyncio.sleep(0)
         keeping.cancel()

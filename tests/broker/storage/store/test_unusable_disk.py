@@ -7,8 +7,8 @@ from contextlib import closing
 import pytest
 
 from flockmq_broker.base.errors import StateInUse, StoreFailed
-from flockmq_broker.mesh.events import Changes, OwnBundle
-from flockmq_broker.mesh.retained.retained_map import Entry
+from flockmq_broker.mesh.events import MeshChanges, OwnBundle
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry
 from flockmq_broker.storage.store.session_journal import SessionChanges
 from flockmq_broker.storage.store.state_store import Store
 from tests.broker.storage.store.state import boot, commit, journals, written
@@ -16,8 +16,9 @@ from tests.support.power import FullDisk
 
 
 def test_state_is_loaded_and_later_changes_are_stored_once_there_is_room(tmp_path, monkeypatch):
-    changes = Changes(
-        own=[OwnBundle(3, (1, 1), b"head", b"body")], retained={"t": Entry(0, 1, "a", b"v", 1)}
+    changes = MeshChanges(
+        own=[OwnBundle(3, (1, 1), b"head", b"body")],
+        retained={"t": RetainedEntry(0, 1, "a", b"v", 1)},
     )
     with closing(Store(tmp_path)) as store:
         first = store.boot()
@@ -29,12 +30,12 @@ def test_state_is_loaded_and_later_changes_are_stored_once_there_is_room(tmp_pat
         assert not restored.is_stored
         assert (restored.own, restored.retained) == (changes.own, changes.retained)
         assert [session.client_id for session in store.sessions] == ["client"]
-        for step in (store.checkpoint, lambda: store.commit(Changes(clock_bound=1))):
+        for step in (store.checkpoint, lambda: store.commit(MeshChanges(clock_bound=1))):
             with pytest.raises(StoreFailed, match="cannot be written: No space left on device"):
                 step()
         disk.room = None
         store.checkpoint()
-        store.commit(Changes(incarnation=restored.incarnation, clock_bound=2))
+        store.commit(MeshChanges(incarnation=restored.incarnation, clock_bound=2))
     last = boot(tmp_path)
     assert (last.own, last.retained, last.clock_bound) == (changes.own, changes.retained, 2)
     assert first.incarnation < restored.incarnation < last.incarnation
@@ -63,14 +64,14 @@ def test_device_without_a_folder_starts_on_a_read_only_disk(tmp_path, monkeypatc
             store.checkpoint()
     with closing(store):
         store.checkpoint()
-        store.commit(Changes(clock_bound=1))
+        store.commit(MeshChanges(clock_bound=1))
         with pytest.raises(StateInUse):
             Store(folder)
     assert boot(folder).clock_bound == 1
 
 
 def test_device_starts_with_what_a_broken_disk_still_returns(tmp_path, monkeypatch, caplog):
-    commit(tmp_path, Changes(clock_bound=1))
+    commit(tmp_path, MeshChanges(clock_bound=1))
 
     def broken(path, to):
         to.write_bytes(path.read_bytes()[:5000])
@@ -85,7 +86,9 @@ def test_device_starts_with_what_a_broken_disk_still_returns(tmp_path, monkeypat
 
 def test_damage_is_reported_but_stays_until_the_disk_can_be_written(tmp_path, monkeypatch, caplog):
     caplog.set_level(logging.ERROR)
-    commit(tmp_path, Changes(clock_bound=1), Changes(clock_bound=2), Changes(clock_bound=3))
+    commit(
+        tmp_path, MeshChanges(clock_bound=1), MeshChanges(clock_bound=2), MeshChanges(clock_bound=3)
+    )
     (journal,) = journals(tmp_path)
     data = bytearray(written(journal))
     data[-30] ^= 1

@@ -11,27 +11,29 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.core.parts.base import Part
 
 if TYPE_CHECKING:
-    from flockmq_agent.core.parts.base import Runs
-    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.core.parts.base import PartTasks
+    from flockmq_agent.core.parts.supervisor import PartContext
     from flockmq_broker.node.node import Node
 
-__all__ = ["FormerTopics", "device_id", "home_assistant_topics", "topics_below"]
+__all__ = ["StaleTopicCleaner", "device_id", "home_assistant_topics", "topics_below"]
 
 AGAIN_S: Final = 1.0
 """Interval between retries. Joining the mesh takes a second."""
 
 
-class FormerTopics(Part):
+class StaleTopicCleaner(Part):
     """Deletes topics that were published under another prefix, or all of them if `[home_assistant]` is absent."""
 
-    def __init__(self, home: Home) -> None:
-        self._here = here = home.here
+    def __init__(self, context: PartContext) -> None:
+        self._here = here = context.here
         self._in_use: tuple[str, ...] = ()
-        if (config := home.config.home_assistant) is not None:
+        if (config := context.config.home_assistant) is not None:
             topics = topics_below(config.prefix, here.site, here.device)
-            self._in_use = tuple(compress(topics, (True, True, home.config.rule, home.sensors)))
+            self._in_use = tuple(
+                compress(topics, (True, True, context.config.rule, context.sensors))
+            )
 
-    def runs(self) -> Runs:
+    def runs(self) -> PartTasks:
         return {"former topics of Home Assistant": self._delete}
 
     async def _delete(self) -> None:

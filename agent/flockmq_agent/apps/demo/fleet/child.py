@@ -27,7 +27,7 @@ from flockmq_agent.apps.demo.device_messages import (
     GetClock,
     GetDigest,
     GetStatus,
-    LineInvalid,
+    MalformedLineError,
     PublishModel,
     StartFailed,
     StopDevice,
@@ -88,7 +88,7 @@ class _CommandReader:
         for line in lines:
             try:
                 self._commands.put_nowait(read_command(line))
-            except LineInvalid as error:
+            except MalformedLineError as error:
                 logger.warning("ignored a line: %s", error)
 
 

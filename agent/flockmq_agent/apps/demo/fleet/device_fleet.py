@@ -20,8 +20,8 @@ from flockmq_agent.apps.demo.device_messages import (
     BlockPeers,
     Command,
     CommandResult,
-    DrillRequested,
     EventPublished,
+    FaultRequested,
     GetClock,
     GetDigest,
     GetStatus,
@@ -41,7 +41,7 @@ from flockmq_agent.apps.demo.plan import (
     DevicePlan,
     neighbours_of,
 )
-from flockmq_agent.apps.demo.scenario import OUTAGE_S, Act
+from flockmq_agent.apps.demo.scenario import OUTAGE_S, ScenarioAction
 from flockmq_broker.base.errors import FlockmqError
 
 if TYPE_CHECKING:
@@ -50,18 +50,18 @@ if TYPE_CHECKING:
     from flockmq_agent.apps.demo.measure.ledger import EventLedger, FaultRecord
     from flockmq_agent.apps.demo.measure.recorder import Recorder
 
-__all__ = ["CannotStart", "DeviceEnded", "DeviceFleet"]
+__all__ = ["DeviceExitedError", "DeviceFleet", "DeviceStartError"]
 
 POLL_S: Final = 0.02
 DRILLS_MAX: Final = 8
 """Maximum queued fault-injection requests. Further requests are ignored; nobody clicks that fast."""
 
 
-class CannotStart(FlockmqError):
+class DeviceStartError(FlockmqError):
     """A device cannot start. The message is the device's own."""
 
 
-class DeviceEnded(FlockmqError):
+class DeviceExitedError(FlockmqError):
     """A device's process exited unexpectedly."""
 
 
@@ -99,7 +99,7 @@ class DeviceFleet:
         self._restart_queue: dict[str, FaultRecord] = {}
         """Devices to restart OUTAGE_S after their fault began."""
         make_fleet(directory, SITE, self._names)
-        self.drills: asyncio.Queue[DrillRequested] = asyncio.Queue(DRILLS_MAX)
+        self.drills: asyncio.Queue[FaultRequested] = asyncio.Queue(DRILLS_MAX)
         """Fault-injection requests that operators have made on the devices' web pages."""
         self._version = ""
         self.first_version = "2" if in_stages else "1"
@@ -161,8 +161,8 @@ class DeviceFleet:
             received.sort(key=lambda item: not isinstance(item[1], EventPublished))
             for name, record in received:
                 if isinstance(record, StartFailed):
-                    raise CannotStart(f"{name} cannot start: {record.reason}")
-                if isinstance(record, DrillRequested):
+                    raise DeviceStartError(f"{name} cannot start: {record.reason}")
+                if isinstance(record, FaultRequested):
                     with contextlib.suppress(asyncio.QueueFull):
                         self.drills.put_nowait(record)
                 else:
@@ -171,7 +171,9 @@ class DeviceFleet:
                 if process.was_killed and self._revive:
                     self._restart_queue[process.name] = self._kill(process.name)
                 elif process.ended_unexpectedly:
-                    raise DeviceEnded(f"{process.name} ended unexpectedly: {process.explain_end()}")
+                    raise DeviceExitedError(
+                        f"{process.name} ended unexpectedly: {process.explain_end()}"
+                    )
             self._restart_due(time.monotonic_ns())
             await asyncio.sleep(POLL_S)
 
@@ -221,20 +223,20 @@ class DeviceFleet:
 
     # Faults.
 
-    async def perform(self, act: Act) -> None:
+    async def perform(self, act: ScenarioAction) -> None:
         """Carry out a step of the scenario."""
         match act:
-            case Act.KILL:
+            case ScenarioAction.KILL:
                 self._fault = self._kill(KILLED)
-            case Act.START_AGAIN:
+            case ScenarioAction.START_AGAIN:
                 self._end_fault(time.monotonic_ns())
                 self._start(KILLED)
-            case Act.NEW_MODEL:
+            case ScenarioAction.NEW_MODEL:
                 await self.publish_model(OPERATOR, "2")
-            case Act.CUT:
+            case ScenarioAction.CUT:
                 self._fault = self._ledger.cut(CUT_OFF, time.monotonic_ns())
                 await asyncio.gather(*map(self._block_peers, self._processes.values()))
-            case Act.HEAL:
+            case ScenarioAction.HEAL:
                 answers = await self._ask_all(AllowPeers)
                 self._end_fault(max(answer.at_ns for answer in answers.values()))
 

@@ -29,7 +29,7 @@ from flockmq_broker.base.errors import FlockmqError
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["CommandFailed", "DeviceProcess"]
+__all__ = ["DeviceCommandError", "DeviceProcess"]
 
 PIPE_BYTES: Final = 1024 * 1024
 """Size of the pipe for records: ten times what a device reports after a partition of a minute."""
@@ -43,7 +43,7 @@ STOP_S: Final = 5.0
 """Timeout for stopping: slightly more than the device's own limit (`child.py`)."""
 
 
-class CommandFailed(FlockmqError):
+class DeviceCommandError(FlockmqError):
     """A device could not carry out a command, or did not answer."""
 
 
@@ -147,13 +147,13 @@ class DeviceProcess:
             async with asyncio.timeout(ANSWER_S):
                 done: CommandResult = await answer
         except TimeoutError:
-            raise CommandFailed(
+            raise DeviceCommandError(
                 f"{self.name} did not answer {make.__name__} within {ANSWER_S:g} s"
             ) from None
         finally:
             self._answers.pop(number, None)
         if done.problem is not None:
-            raise CommandFailed(f"{self.name}: {done.problem}")
+            raise DeviceCommandError(f"{self.name}: {done.problem}")
         return done
 
     def crash(self) -> None:
@@ -168,7 +168,7 @@ class DeviceProcess:
         records = self.drain()
         for answer in self._answers.values():
             if not answer.done():
-                answer.set_exception(CommandFailed(f"{self.name} was killed"))
+                answer.set_exception(DeviceCommandError(f"{self.name} was killed"))
         self._close()
         return records
 
@@ -176,7 +176,7 @@ class DeviceProcess:
         """Send the command to stop. Call `wait_stopped` afterwards."""
         if not self._stop_requested:
             self._stop_requested = True
-            with contextlib.suppress(CommandFailed):
+            with contextlib.suppress(DeviceCommandError):
                 self._write(StopDevice())
 
     async def wait_stopped(self) -> None:
@@ -211,7 +211,9 @@ class DeviceProcess:
         try:
             os.write(self._input, write_command(command))
         except OSError as error:
-            raise CommandFailed(f"{self.name} accepts no more commands: {error.strerror}") from None
+            raise DeviceCommandError(
+                f"{self.name} accepts no more commands: {error.strerror}"
+            ) from None
 
     def _close(self) -> None:
         self._closed = True

@@ -40,4 +40,4 @@ def make_fleet(directory: Path, fleet: str, devices: Iterable[str]) -> None:
     members += [(DESK, Role.OPERATOR), (VIEWER, Role.VIEWER)]
     with Authority.at(directory / "ca", now_ms) as authority:
         for name, role in members:
-            authority.equip(identity_of(directory, name), name, role, now_ms)
+            authority.create_identity_folder(identity_of(directory, name), name, role, now_ms)

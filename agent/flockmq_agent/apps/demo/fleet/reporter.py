@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING
 
 from flockmq_agent.apps.demo.device_messages import (
     DecisionMade,
-    DrillRequested,
     EventPublished,
     EventReceived,
+    FaultRequested,
     ForecastJudged,
     LinkChanged,
     ModelActive,
     Record,
     write_records,
 )
-from flockmq_agent.apps.demo.scenario import Drill
+from flockmq_agent.apps.demo.scenario import FaultInjection
 from flockmq_agent.core.interfaces.observer import Observer
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ class Reporter(Observer):
         on_closed: Called once when the reader has closed the pipe.
     """
 
-    drills = tuple(Drill)
+    drills = tuple(FaultInjection)
 
     def __init__(self, descriptor: int, on_closed: Callable[[], None]) -> None:
         self._descriptor = descriptor
@@ -68,7 +68,7 @@ class Reporter(Observer):
 
     def request_drill(self, drill: str, subject: str) -> None:
         """Report an operator's fault-injection request."""
-        self.add(DrillRequested(drill, subject))
+        self.add(FaultRequested(drill, subject))
 
     def obstacle_published(self, key: str, published_ns: int) -> None:
         """Report an obstacle event of this device, which the mesh has acknowledged."""

@@ -10,7 +10,7 @@ import math
 from collections import deque
 from typing import Final
 
-__all__ = ["PercentileHistogram", "Recent"]
+__all__ = ["PercentileHistogram", "RecentDurations"]
 
 BUCKET_WIDTH: Final = math.log(1.01)
 RECENT_MAX: Final = 4_096
@@ -43,7 +43,7 @@ class PercentileHistogram:
         return None
 
 
-class Recent:
+class RecentDurations:
     """A sliding window of durations.
 
     Args:

@@ -14,7 +14,7 @@ from flockmq_agent.apps.demo.device_messages import (
     ModelActive,
     Record,
 )
-from flockmq_agent.apps.demo.measure.percentiles import PercentileHistogram, Recent
+from flockmq_agent.apps.demo.measure.percentiles import PercentileHistogram, RecentDurations
 
 if TYPE_CHECKING:
     from flockmq_agent.apps.demo.measure.ledger import EventLedger
@@ -40,9 +40,9 @@ class Recorder:
         """The model in use, by device."""
         self.first_forecast_ns: int | None = None
         self.decided = PercentileHistogram()
-        self.recent_applied: dict[str, Recent] = {}
+        self.recent_applied: dict[str, RecentDurations] = {}
         """Latency from obstacle to state, by device."""
-        self.recent_decided: dict[str, Recent] = {}
+        self.recent_decided: dict[str, RecentDurations] = {}
         """Latency from capture to decision, by device."""
         self.judged = 0
         """Number of forecasts compared with the actual values. Each has several values."""
@@ -54,8 +54,8 @@ class Recorder:
 
     def start_recent(self) -> None:
         """Reset the latencies of the last seconds."""
-        self.recent_applied = {name: Recent(RECENT_NS) for name in self._devices}
-        self.recent_decided = {name: Recent(RECENT_NS) for name in self._devices}
+        self.recent_applied = {name: RecentDurations(RECENT_NS) for name in self._devices}
+        self.recent_decided = {name: RecentDurations(RECENT_NS) for name in self._devices}
 
     def forget(self, device: str) -> None:
         """Remove a device that was killed."""

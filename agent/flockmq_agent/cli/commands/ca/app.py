@@ -12,7 +12,7 @@ from flockmq_agent.cli.arguments import Json, host_of, number_option, path_optio
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.text.typed_values import expanded
-from flockmq_agent.core.config.addresses import AddressInvalid, parse_address
+from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.config.paths import path_exists
 from flockmq_broker.security.identity.limits import LIFE_DAYS
 
@@ -29,7 +29,7 @@ def checked_via(text: str) -> str:
     """Validate and return the value of --via, so that `ConfigError` is raised before a command changes anything."""
     try:
         parse_address(text)
-    except AddressInvalid as error:
+    except AddressError as error:
         raise ConfigError(
             f"--via is not HOST or HOST:PORT: {error}; for example, write 192.0.2.7:8883"
         ) from None
@@ -199,7 +199,7 @@ def invite(
 
     Shows a one-time code, and waits until the device has used it.
     """
-    from flockmq_agent.cli.commands.ca.invite import Invited
+    from flockmq_agent.cli.commands.ca.invite import Invitee
     from flockmq_agent.cli.commands.ca.invite import invite as do_invite
     from flockmq_agent.cli.commands.ca.own_device import OWN_SITE
     from flockmq_broker.security.identity.member import Role
@@ -209,7 +209,7 @@ def invite(
             site or OWN_SITE
         )  # as up to release 0.3.0, `ca invite` ignores the local device's site
     hosts = [host_of("--host", each) for each in host or []]
-    invited = Invited(name, Role(role), site, hosts, seed or [], days, backbone)
+    invited = Invitee(name, Role(role), site, hosts, seed or [], days, backbone)
     do_invite(directory, invited, host_of("--listen", listen, port), port, minutes, as_json=json)
 
 
@@ -301,9 +301,9 @@ def keep(via: RequiredVia, backbone: ToBackbone = False, directory: Directory = 
     if not backbone:
         ca.keep(lambda: ca.renew(directory, (), None, via))
         return
-    from flockmq_agent.cli.commands.ca.backbone import Published, publish_to_backbone
+    from flockmq_agent.cli.commands.ca.backbone import BackbonePublishCache, publish_to_backbone
 
-    published = Published()
+    published = BackbonePublishCache()
 
     def step() -> None:
         ca.renew_members(directory)

@@ -28,9 +28,9 @@ from flockmq_agent.core.config.addresses import parse_address
 from flockmq_agent.core.config.paths import path_exists, temporary_folder
 from flockmq_broker.base.errors import AuthorityUnusable, FlockmqError
 from flockmq_broker.base.files.secret_file import write_file
-from flockmq_broker.base.runtime.host_lookup import Lookup
+from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.security.authority.certificate_authority import Authority, Issued
+from flockmq_broker.security.authority.certificate_authority import Authority, IssuedCertificate
 from flockmq_broker.security.identity.folder import (
     AUTHORITY_FILE,
     CERTIFICATE_FILE,
@@ -40,12 +40,12 @@ from flockmq_broker.security.identity.folder import (
     write_identity,
 )
 from flockmq_broker.security.identity.limits import DAY_MS, expires_soon, is_due
-from flockmq_broker.security.identity.member import CertificateInvalid, Moment, Role
+from flockmq_broker.security.identity.member import InvalidCertificateError, Moment, Role
 from flockmq_broker.security.trust import Trust
 from flockmq_broker.services.credentials import pem_in, pem_payload, system_moment
 from flockmq_broker.services.discovery.introduction import (
     DEVICE_TOPIC,
-    Unanswered,
+    IntroductionError,
     identify_device_of_any_site,
 )
 from flockmq_broker.topics.topic_names import certificate_topic, fleet_key_topic, revocation_topic
@@ -67,8 +67,8 @@ __all__ = [
     "renew_members",
     "revoke",
     "rotate_key",
-    "show_doubtful_date",
     "values_for",
+    "warn_if_clock_unsynchronised",
 ]
 
 OPERATOR_LIFE: Final = timedelta(minutes=10)
@@ -91,7 +91,7 @@ def init(directory: Path, fleet: str, device: str | None = None) -> None:
     print_line(
         "anyone with ca.key can add members to this fleet: do not copy this folder to devices, and keep a backup"
     )
-    show_doubtful_date()
+    warn_if_clock_unsynchronised()
     if device is not None:
         make_own_device(directory, device)
 
@@ -104,7 +104,7 @@ def confirm_clock(directory: Path) -> None:
     print_line(f"{Moment(now_ms, synchronised=False)} is accepted from now on")
 
 
-def show_doubtful_date() -> None:
+def warn_if_clock_unsynchronised() -> None:
     """Print the signing date, unless this machine's clock is synchronised.
 
     Devices rely on this date. In a network without time synchronisation, only a person can check it.
@@ -131,9 +131,9 @@ def issue(
             raise AuthorityUnusable(
                 f"{out} already contains an identity; choose another folder with --out"
             )
-        authority.equip(out, name, role, now_ms, hosts=hosts, days=days, site=site)
+        authority.create_identity_folder(out, name, role, now_ms, hosts=hosts, days=days, site=site)
     print_line(f"{role} {name}: ca.pem, own.pem and own.key in {out}, valid for {days:g} days")
-    show_doubtful_date()
+    warn_if_clock_unsynchronised()
 
 
 def list_members(directory: Path, *, as_json: bool = False) -> None:
@@ -202,7 +202,7 @@ def renew_members(
     """
     now_ms = wall_ms()
     with Authority.at(directory, now_ms) as authority:
-        authority.outlive_members(now_ms)
+        authority.renew_own_certificate_if_due(now_ms)
         members = [each for each in authority.members(now_ms) if each.due(now_ms)]
         due = [each.full_name for each in members if each.role is Role.DEVICE]
         renewed = authority.renew_all(names or due, now_ms, site, days)
@@ -219,12 +219,12 @@ def renew_members(
             due.append("key")
             print_line(f"changed the fleet key; it is number {authority.rotate_key(now_ms)} now")
     if names or due:
-        show_doubtful_date()
+        warn_if_clock_unsynchronised()
     else:
         print_line("no renewal is due")
 
 
-def _ends_soon(now_ms: int, member: Issued) -> bool:
+def _ends_soon(now_ms: int, member: IssuedCertificate) -> bool:
     return expires_soon(member.not_after_ms - now_ms, member.days * DAY_MS)
 
 
@@ -254,7 +254,7 @@ def _renew_folder(directory: Path, names: Sequence[str], out: Path, site: str, d
     if share:
         write_file(out / FLEET_KEY_FILE, share, secret=True)
     print_line(f"renewed {name} for {renewed.days:g} days: own.pem in {out}")
-    show_doubtful_date()
+    warn_if_clock_unsynchronised()
 
 
 def rotate_key(directory: Path, via: str | None, publisher: PublishFunction | None = None) -> None:
@@ -263,7 +263,7 @@ def rotate_key(directory: Path, via: str | None, publisher: PublishFunction | No
     with Authority.at(directory, now_ms) as authority:
         number = authority.rotate_key(now_ms)
     print_line(f"changed the fleet key; it is number {number} now")
-    show_doubtful_date()
+    warn_if_clock_unsynchronised()
     _publish_or_explain(directory, via, publisher)
 
 
@@ -288,7 +288,7 @@ def revoke(
         print_line(
             "the broker where sites meet refuses it after you run `flockmq fleet backbone` again, and restart it"
         )
-    show_doubtful_date()
+    warn_if_clock_unsynchronised()
     _publish_or_explain(directory, via, publisher)
 
 
@@ -347,8 +347,8 @@ async def _publish(directory: Path, host: str, port: int) -> tuple[str, bool]:
         trust = Trust(folder, lambda: Moment(now_ms, synchronised=True))
         trust.adopt_revocations(revocations)
         try:
-            identified = await identify_device_of_any_site(Lookup(host, port), trust)
-        except Unanswered as error:
+            identified = await identify_device_of_any_site(HostLookup(host, port), trust)
+        except IntroductionError as error:
             raise NoDevice(
                 f"nothing was published through {host}:{port}: {error}; "
                 "`flockmq fleet publish --via HOST` publishes all changes through another device"
@@ -408,7 +408,7 @@ async def catch_up(
 def _pems_in(values: Mapping[str, bytes]) -> list[bytes]:
     pems = []
     for payload in values.values():
-        with suppress(CertificateInvalid):
+        with suppress(InvalidCertificateError):
             pems.append(pem_in(payload))
     return pems
 
@@ -418,7 +418,7 @@ def values_for(directory: Path, sites: Sequence[str], now_ms: int) -> dict[str, 
     values = {}
     with Authority.at(directory, now_ms) as authority:
         fleet = authority.fleet
-        members: dict[str, list[Issued]] = {}
+        members: dict[str, list[IssuedCertificate]] = {}
         for member in authority.members(now_ms):
             members.setdefault(member.site, []).append(member)
         notices = authority.fleet_key_notices(now_ms, sites)

@@ -18,12 +18,12 @@ from flockmq_agent.cli.arguments import TLS_PORT
 from flockmq_agent.cli.commands.ca.authority import (
     OPERATOR_LIFE,
     catch_up,
-    show_doubtful_date,
     values_for,
+    warn_if_clock_unsynchronised,
 )
 from flockmq_agent.cli.commands.ca.backbone_acl import mosquitto_rules
 from flockmq_agent.cli.commands.ca.nats import CLUSTER_FILE, NODES_MIN, SITES_FILE, nats_files
-from flockmq_agent.cli.commands.ca.preserved_edits import MADE, with_edits
+from flockmq_agent.cli.commands.ca.preserved_edits import UNEDITED_SUFFIX, with_edits
 from flockmq_agent.cli.connection.connect import Target, connect
 from flockmq_agent.cli.connection.fleet_tls import BackboneTls
 from flockmq_agent.cli.output.text import print_line
@@ -31,7 +31,7 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.addresses import parse_address
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_agent.core.signed_documents.backbone import (
-    AT_ONCE,
+    IN_FLIGHT_MAX,
     SAVED_AFTER,
     retained_at_backbone,
     save,
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from pathlib import Path
 
-    from flockmq_broker.security.authority.certificate_authority import Issued
+    from flockmq_broker.security.authority.certificate_authority import IssuedCertificate
 
 __all__ = ["prepare", "publish_to_backbone"]
 
@@ -103,7 +103,7 @@ def prepare(
     with Authority.at(directory, now_ms) as authority:
         certificate, key = authority.broker_credentials(hosts, now_ms, timedelta(days=LIFE_DAYS))
         revoked, pem, fleet = authority.revocation_list(now_ms), authority.pem, authority.fleet
-        members, by_name = authority.members(now_ms), authority.known_by_name(now_ms)
+        members, by_name = authority.members(now_ms), authority.certificates_without_site(now_ms)
     sites = sorted({each.site for each in members if each.site})
     try:
         out.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -129,7 +129,7 @@ def prepare(
             f"the broker's files are in {out}; {copied}start it with `mosquitto -c {configuration}`"
         )
         _warn_of_ambiguous_names(by_name, sites)
-    show_doubtful_date()
+    warn_if_clock_unsynchronised()
     siteless = [each.name for each in members if each.role is Role.DEVICE and not each.site]
     if siteless:
         print_line(
@@ -138,7 +138,9 @@ def prepare(
         )
 
 
-def _warn_of_ambiguous_names(certificates: Sequence[Issued], sites: Sequence[str]) -> None:
+def _warn_of_ambiguous_names(
+    certificates: Sequence[IssuedCertificate], sites: Sequence[str]
+) -> None:
     """Warn of members that Mosquitto would mistake for an operator or a site.
 
     Releases up to 0.2.0 issued such certificates.
@@ -183,7 +185,7 @@ def _with_edits(out: Path, files: Mapping[str, bytes]) -> dict[str, bytes]:
             new = content.decode()
             before = re.sub("autosave_on_changes .*\n.*\n", SAVED_BEFORE, new)
             merged[name] = with_edits(out / name, new, before).encode()
-            merged[name + MADE] = content
+            merged[name + UNEDITED_SUFFIX] = content
             if merged[name] != content:
                 print_line(f"your changes in {out / name} are kept")
     return merged
@@ -191,11 +193,11 @@ def _with_edits(out: Path, files: Mapping[str, bytes]) -> dict[str, bytes]:
 
 SECRETS: Final = frozenset({CLUSTER_FILE, "acl"})
 """Files besides the key that other users must not read. Mosquitto will refuse a world-readable ACL file."""
-MARK: Final = "flock/v1/all/published"
+PUBLISHED_MARKER_TOPIC: Final = "flock/v1/all/published"
 """Marker retained at the broker after certificates were published, to detect data loss. No site receives it."""
 
 
-class Published:
+class BackbonePublishCache:
     """The values that `fleet keep` has already published, so that it sends only changes.
 
     Everything is republished once a day, and immediately if the broker has lost its retained values. Each site receives
@@ -219,7 +221,9 @@ class Published:
         self._values.update(values)
 
 
-def publish_to_backbone(directory: Path, via: str, published: Published | None = None) -> str:
+def publish_to_backbone(
+    directory: Path, via: str, published: BackbonePublishCache | None = None
+) -> str:
     """Publish certificates, revocations and shared keys for all sites. Return a confirmation to print.
 
     Args:
@@ -230,11 +234,13 @@ def publish_to_backbone(directory: Path, via: str, published: Published | None =
     Raises:
         NoDevice: The broker cannot be reached.
     """
-    asyncio.run(_publish(directory, *parse_address(via, TLS_PORT), published or Published()))
+    asyncio.run(
+        _publish(directory, *parse_address(via, TLS_PORT), published or BackbonePublishCache())
+    )
     return f"published to all sites through {via}"
 
 
-async def _publish(directory: Path, host: str, port: int, published: Published) -> None:
+async def _publish(directory: Path, host: str, port: int, published: BackbonePublishCache) -> None:
     now_ms = wall_ms()
     with temporary_folder() as folder:
         with Authority.at(directory, now_ms) as authority:
@@ -243,20 +249,22 @@ async def _publish(directory: Path, host: str, port: int, published: Published) 
             )
         trust = Trust(folder, lambda: Moment(now_ms, synchronised=True))
         async with connect(Target(host, port, BackboneTls(trust))) as client:
-            markers = await retained_at_backbone(client, MARK)
+            markers = await retained_at_backbone(client, PUBLISHED_MARKER_TOPIC)
             await catch_up(directory, partial(retained_at_backbone, client), "+", now_ms)
             with Authority.at(directory, now_ms) as authority:
                 sites = sorted({each.site for each in authority.members(now_ms) if each.site})
             all_values = values_for(directory, sites, now_ms)
-            new = published.new_in(all_values, now_ms, is_empty=MARK not in markers)
+            new = published.new_in(
+                all_values, now_ms, is_empty=PUBLISHED_MARKER_TOPIC not in markers
+            )
             values = [*new.items()]
-            for at in range(0, len(values), AT_ONCE):
-                batch = values[at : at + AT_ONCE]
+            for at in range(0, len(values), IN_FLIGHT_MAX):
+                batch = values[at : at + IN_FLIGHT_MAX]
                 await asyncio.gather(
                     *(client.publish(name, payload, retained=True) for name, payload in batch)
                 )
                 published.add(dict(batch))
-            if MARK not in markers:
-                await client.publish(MARK, b"{}", retained=True)
+            if PUBLISHED_MARKER_TOPIC not in markers:
+                await client.publish(PUBLISHED_MARKER_TOPIC, b"{}", retained=True)
             if new:
                 await save(client)

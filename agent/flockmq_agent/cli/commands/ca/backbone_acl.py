@@ -10,8 +10,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.security.acl.permissions import classes_for
-from flockmq_broker.security.acl.rights import RIGHTS, Client, Right
-from flockmq_broker.security.identity.member import NO_SITES, Role
+from flockmq_broker.security.acl.rights import RIGHTS, ClientKind, Right
+from flockmq_broker.security.identity.member import RESERVED_SITE_NAMES, Role
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -20,9 +20,9 @@ __all__ = ["mosquitto_rules", "nats_users"]
 
 _EVERYTHING: Final = "flock/v1/#"
 _MEMBERS: Final = {
-    Role.OPERATOR: Client.OPERATOR,
-    Role.DEVICE: Client.VIEWER,  # a device without a site may only read
-    Role.VIEWER: Client.VIEWER,
+    Role.OPERATOR: ClientKind.OPERATOR,
+    Role.DEVICE: ClientKind.VIEWER,  # a device without a site may only read
+    Role.VIEWER: ClientKind.VIEWER,
 }
 """The rights of members without a site, by common name."""
 NATS_USER: Final = (
@@ -34,7 +34,7 @@ NATS_USER: Final = (
 
 def _of_site(site: str) -> list[str]:
     """Return the filters a site may publish to: its summary, its exported topics, and its subscription requests."""
-    if Right.SITE not in RIGHTS[Client.DEVICE]:
+    if Right.SITE not in RIGHTS[ClientKind.DEVICE]:
         return []
     # Sites may forward revocation lists to each other, since the fleet's authority has signed them.
     classes = (
@@ -53,7 +53,7 @@ def mosquitto_rules(names: Iterable[str]) -> str:
         names: Members whose certificates may have their name as the common name, because they predate sites.
     """
     lines = ["# %u is the site of a device. Members without a site have their role as the name."]
-    others = dict.fromkeys(sorted(set(names) - NO_SITES), Client.VIEWER)
+    others = dict.fromkeys(sorted(set(names) - RESERVED_SITE_NAMES), ClientKind.VIEWER)
     for role, client in (*_MEMBERS.items(), *others.items()):
         lines.append(f"user {role}")
         if Right.SITES in RIGHTS[client]:

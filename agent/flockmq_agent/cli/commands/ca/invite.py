@@ -22,11 +22,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from flockmq_agent.cli.commands.ca.authority import show_doubtful_date
+from flockmq_agent.cli.commands.ca.authority import warn_if_clock_unsynchronised
 from flockmq_agent.cli.commands.ca.own_device import OWN_SITE, own_device
 from flockmq_agent.cli.output.text import print_json, print_line
 from flockmq_agent.contract.errors import ConfigError
-from flockmq_agent.core.config.addresses import Address, AddressInvalid, is_loopback, parse_address
+from flockmq_agent.core.config.addresses import Address, AddressError, is_loopback, parse_address
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_broker.base.errors import AuthorityUnusable, EnrolmentFailed, SecretUnusable
 from flockmq_broker.base.files.os_errors import error_text
@@ -43,7 +43,7 @@ from flockmq_broker.security.authority.enrolment import (
 )
 from flockmq_broker.security.identity import certificates
 from flockmq_broker.security.identity.folder import CERTIFICATE_FILE, KEY_FILE
-from flockmq_broker.security.identity.member import CertificateInvalid, Role
+from flockmq_broker.security.identity.member import InvalidCertificateError, Role
 from flockmq_broker.server.transport.sockets import listen_on
 from flockmq_broker.services.discovery.mdns import own_addresses
 from flockmq_broker.topics.topic_names import is_id
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-__all__ = ["Invited", "invite"]
+__all__ = ["Invitee", "invite"]
 
 CONNECTIONS_MAX: Final = 8
 """Maximum concurrent connections, each limited to EXCHANGE_S. Only one device is expected."""
@@ -62,7 +62,7 @@ CLOSE_S: Final = 1.0
 """Time to send the rest of the answer before a connection is aborted."""
 
 
-class Invited(NamedTuple):
+class Invitee(NamedTuple):
     """The device that may join, and the settings it receives."""
 
     name: str
@@ -81,7 +81,7 @@ class Invited(NamedTuple):
 
 def invite(
     directory: Path,
-    invited: Invited,
+    invited: Invitee,
     host: str,
     port: int,
     minutes: float,
@@ -111,12 +111,12 @@ def invite(
     asyncio.run(_serve(directory, invited, own_link_port, host, port, minutes, as_json=as_json))
 
 
-def _site_of(authority: Authority, invited: Invited) -> str:
+def _site_of(authority: Authority, invited: Invitee) -> str:
     """Return the site to put in a new device's certificate; empty if the fleet has a single site."""
     return invited.site if authority.names_sites and invited.role is Role.DEVICE else ""
 
 
-def _parse_backbone(authority: Authority, invited: Invited) -> str:
+def _parse_backbone(authority: Authority, invited: Invitee) -> str:
     """Return the address of the backbone for a gateway's device.toml. Raises ConfigError."""
     if invited.role is not Role.DEVICE:
         raise ConfigError("only a device can be a gateway; leave out --backbone or --role")
@@ -126,7 +126,7 @@ def _parse_backbone(authority: Authority, invited: Invited) -> str:
         )
     try:
         address = parse_address(invited.backbone, tls=True)
-    except AddressInvalid as error:
+    except AddressError as error:
         raise ConfigError(
             f"--backbone is not HOST or HOST:PORT: {error}; for example, write 192.0.2.7"
         ) from None
@@ -136,7 +136,7 @@ def _parse_backbone(authority: Authority, invited: Invited) -> str:
 def _parse_seed(text: str) -> str:
     try:
         address = parse_address(text)
-    except AddressInvalid as error:
+    except AddressError as error:
         raise ConfigError(
             f"--seed is not HOST:PORT: {error}; for example, write 192.0.2.7:8883"
         ) from None
@@ -149,7 +149,7 @@ def _parse_seed(text: str) -> str:
 
 async def _serve(
     directory: Path,
-    invited: Invited,
+    invited: Invitee,
     own_link_port: int | None,
     host: str,
     port: int,
@@ -192,7 +192,7 @@ async def _serve(
 
 
 async def _wait_for(
-    invited: Invited, invitation: Invitation, enrolment: _EnrolmentServer, minutes: float
+    invited: Invitee, invitation: Invitation, enrolment: _EnrolmentServer, minutes: float
 ) -> None:
     """Wait until the device has joined, and print a confirmation."""
     try:
@@ -204,7 +204,7 @@ async def _wait_for(
             f"{invited.name} did not join within {minutes:g} minutes, and the code has expired; create a new one"
         ) from None
     print_line(f"{invited.role} {invited.name} has joined")
-    show_doubtful_date()
+    warn_if_clock_unsynchronised()
 
 
 async def _addresses_to_show(host: str) -> list[str]:
@@ -245,7 +245,7 @@ class _EnrolmentServer:
     """The server side of enrolment: answers devices that want to join, and signs at most one request."""
 
     def __init__(
-        self, directory: Path, invited: Invited, invitation: Invitation, own_link_port: int | None
+        self, directory: Path, invited: Invitee, invitation: Invitation, own_link_port: int | None
     ) -> None:
         self._directory = directory
         self._invited = invited
@@ -310,7 +310,7 @@ class _EnrolmentServer:
         if self._answer is None:
             try:
                 self._answer = self._sign(request, local_address, peer_address)
-            except (AuthorityUnusable, CertificateInvalid, SecretUnusable) as error:
+            except (AuthorityUnusable, InvalidCertificateError, SecretUnusable) as error:
                 self._finish(EnrolmentFailed(f"{self._invited.name} cannot join: {error}"))
                 return EnrolmentAnswer(
                     refused="the authority cannot sign; see the output of `flockmq fleet invite`"

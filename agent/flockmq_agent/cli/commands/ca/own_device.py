@@ -57,7 +57,7 @@ def make_own_device(directory: Path, name: str) -> None:
     except OSError:
         hosts = []  # there is no network yet
     with Authority.at(directory, now_ms) as authority:
-        authority.equip(IDENTITY, name, Role.DEVICE, now_ms, hosts=hosts)
+        authority.create_identity_folder(IDENTITY, name, Role.DEVICE, now_ms, hosts=hosts)
     print_line(f"this machine is its device {name}")
     configure(name, OWN_SITE, [], IDENTITY, CONFIG)
 

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["MADE", "with_edits"]
+__all__ = ["UNEDITED_SUFFIX", "with_edits"]
 
-MADE: Final = ".made"
+UNEDITED_SUFFIX: Final = ".made"
 """Suffix of the unedited copy's file name."""
 
 
@@ -27,7 +27,7 @@ def with_edits(path: Path, new: str, made_before: str) -> str:
     """
     if not path.exists():
         return new
-    copy = path.with_name(path.name + MADE)
+    copy = path.with_name(path.name + UNEDITED_SUFFIX)
     generated = (copy.read_text() if copy.exists() else made_before).splitlines()
     present, new_lines = path.read_text().splitlines(), new.splitlines()
     if present == generated:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.errors import ConfigError
-from flockmq_agent.core.config.addresses import Address, AddressInvalid, is_loopback, parse_address
+from flockmq_agent.core.config.addresses import Address, AddressError, is_loopback, parse_address
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.topics.topic_names import is_id
 
@@ -41,7 +41,7 @@ def parse_neighbours(own_name: str, texts: Iterable[str]) -> list[Neighbour]:
         name, _, address = text.partition("=")
         try:
             where = parse_address(address, tls=False)
-        except AddressInvalid:
+        except AddressError:
             where = Address("")
         if not is_id(name) or not where.port:
             raise ConfigError(

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.config.tables.sensors import SensorConfig
     from flockmq_agent.sensors.camera.options import Options
-    from flockmq_agent.sensors.camera.photo_check import Found
+    from flockmq_agent.sensors.camera.photo_check import PhotoResult
 
 __all__ = ["detect"]
 
@@ -75,7 +75,7 @@ def _camera(config: Config, path: Path, name: str | None) -> SensorConfig:
     return next(iter(cameras.values())) if name is None else cameras[name]
 
 
-def _print(result: Found, options: Options) -> None:
+def _print(result: PhotoResult, options: Options) -> None:
     print_line(
         f"{options.model} ({options.format}), pictures of {result.width} x {result.height}: {result.ms:.0f} ms"
     )
@@ -93,7 +93,7 @@ def _print(result: Found, options: Options) -> None:
         )
 
 
-def _report(result: Found) -> dict[str, Any]:
+def _report(result: PhotoResult) -> dict[str, Any]:
     return {
         "width": result.width,
         "height": result.height,

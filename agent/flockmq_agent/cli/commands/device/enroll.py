@@ -20,7 +20,7 @@ import msgspec
 from flockmq_agent.cli.commands.device.new_config import configure
 from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import print_line
-from flockmq_agent.core.config.addresses import AddressInvalid, parse_address
+from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.config.paths import path_exists, temporary_folder
 from flockmq_broker.base.errors import EnrolmentFailed, IdentityUnusable
 from flockmq_broker.base.files.os_errors import error_text
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from flockmq_broker.security.authority.enrolment import Code
+    from flockmq_broker.security.authority.enrolment import EnrolmentCode
 
 __all__ = ["enroll"]
 
@@ -68,7 +68,7 @@ def enroll(text: str, at: str, identity: Path, config: Path) -> None:
     code = read_code(text)
     try:
         host, port = parse_address(at, ENROLMENT_PORT)
-    except AddressInvalid as error:
+    except AddressError as error:
         raise EnrolmentFailed(
             f"--at is not HOST or HOST:PORT: {error}; for example, write 192.0.2.7:{ENROLMENT_PORT}"
         ) from None
@@ -79,7 +79,7 @@ def enroll(text: str, at: str, identity: Path, config: Path) -> None:
     asyncio.run(_join(code, host, port, identity, config))
 
 
-async def _join(code: Code, host: str, port: int, identity: Path, config: Path) -> None:
+async def _join(code: EnrolmentCode, host: str, port: int, identity: Path, config: Path) -> None:
     key = certificates.make_key()
     request = certificates.make_request(key).decode()
     question = msgspec.json.encode(EnrolmentRequest(request, proof(code, request))) + b"\n"
@@ -117,7 +117,7 @@ def _read_answer(line: bytes) -> EnrolmentAnswer:
 
 @contextlib.asynccontextmanager
 async def _connect(
-    code: Code, host: str, port: int
+    code: EnrolmentCode, host: str, port: int
 ) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
     """Connect to the authority that the code identifies.
 

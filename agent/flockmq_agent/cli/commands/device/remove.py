@@ -28,7 +28,7 @@ WAIT_S: Final = 10.0
 a CPU shared with other programs."""
 
 
-class Removed(msgspec.Struct):
+class RemovalAnswer(msgspec.Struct):
     """The device's answer to a removal request."""
 
     device: str
@@ -56,7 +56,7 @@ async def remove(target: Target, name: str, *, as_json: bool = False) -> None:
         print_line(f"nothing is retained of {name}")
 
 
-async def _request_removal(target: Target, name: str) -> Removed:
+async def _request_removal(target: Target, name: str) -> RemovalAnswer:
     async with connect(target) as client:
         await client.subscribe(REMOVED_TOPIC)
         await client.publish(REMOVE_TOPIC, name.encode())
@@ -65,7 +65,7 @@ async def _request_removal(target: Target, name: str) -> Removed:
                 async for message in client.messages:
                     if message.retained:
                         continue  # the answer to an earlier request
-                    removed = msgspec.json.decode(message.payload, type=Removed)
+                    removed = msgspec.json.decode(message.payload, type=RemovalAnswer)
                     if removed.device == name:
                         return removed
     raise NoDevice(

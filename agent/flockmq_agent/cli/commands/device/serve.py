@@ -21,7 +21,7 @@ from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
 from flockmq_agent.cli.commands.device.log_rate import LogRateLimit
-from flockmq_agent.cli.commands.device.systemd import Supervisor, is_journal
+from flockmq_agent.cli.commands.device.systemd import SystemdNotifier, is_journal
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.local_topics import NODE_TOPIC
 from flockmq_agent.core.config.paths import temporary_folder
@@ -107,7 +107,7 @@ async def serve(
         loop.add_signal_handler(number, stopped.set)
     await server.start()
     tune_gc()
-    supervisor = Supervisor()
+    supervisor = SystemdNotifier()
     supervisor.notify("READY=1")
     tasks = [
         start_task(after_start(server), "the start message or report"),

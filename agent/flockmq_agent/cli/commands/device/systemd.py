@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-__all__ = ["Supervisor", "how_to_start", "is_journal"]
+__all__ = ["SystemdNotifier", "how_to_start", "is_journal"]
 
 UNIT: Final = Path("/etc/systemd/system/flockmq.service")
 """The service that `deploy/pi/install` installs."""
@@ -23,7 +23,7 @@ KEEPALIVES_PER_TIMEOUT: Final = 3
 """Keep-alives sent per watchdog timeout; man sd_watchdog_enabled recommends two."""
 
 
-class Supervisor:
+class SystemdNotifier:
     """Sends notifications to systemd, if it started this process."""
 
     def __init__(self) -> None:

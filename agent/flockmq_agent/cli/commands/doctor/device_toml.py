@@ -30,13 +30,13 @@ from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
 from flockmq_broker.base.errors import (
     IdentityUnusable,
-    PluginUnusable,
+    PluginError,
     SecretUnusable,
     UsersUnusable,
 )
 from flockmq_broker.bridge.client.tls import foreign_context
 from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.security.identity.member import Standing
+from flockmq_broker.security.identity.member import CertificateStatus
 from flockmq_broker.security.trust import Trust
 from flockmq_broker.security.users.users_file import read_users
 from flockmq_broker.services.credentials import system_moment
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from flockmq_agent.core.config.device_config import Config
-    from flockmq_agent.core.reports.fields import DeviceReport, TogetherStatus
+    from flockmq_agent.core.reports.fields import DeviceReport, OffloadingStatus
 
 __all__ = ["check_device_toml"]
 
@@ -137,7 +137,7 @@ def _check_running(report: DeviceReport) -> Iterator[Finding]:
         yield from _check_offloading(report.together)
 
 
-def _check_offloading(together: TogetherStatus) -> Iterator[Finding]:
+def _check_offloading(together: OffloadingStatus) -> Iterator[Finding]:
     """Check which remote workers the running device can offload inference to."""
     for name, offloaded in together.asks.items():
         if offloaded.why_not:
@@ -166,10 +166,10 @@ def _check_identity(device: str, folder: Path) -> Finding:
             what,
             f"this device is {device}; get an identity for it with `flockmq fleet enroll`",
         )
-    if identity.standing in {Standing.REVOKED, Standing.EXPIRED}:
+    if identity.standing in {CertificateStatus.REVOKED, CertificateStatus.EXPIRED}:
         advice = f"other devices refuse it: delete {folder}, and run `flockmq fleet enroll` with a new code"
         return Finding("warn", what, advice)
-    if identity.expiring or identity.standing != Standing.GOOD:
+    if identity.expiring or identity.standing != CertificateStatus.GOOD:
         return Finding("warn", what, "; ".join(identity.expiring) or "set this device's clock")
     return Finding("ok", what)
 
@@ -213,7 +213,7 @@ def _check_plugins(plugins: dict[str, dict[str, Any]]) -> Finding:
 
     try:
         check_plugins(plugins)
-    except PluginUnusable as error:
+    except PluginError as error:
         return Finding("missing", f"plugin {error}")
     return Finding("ok", f"plugins: {', '.join(plugins)}")
 

@@ -16,7 +16,7 @@ from flockmq_agent.cli.connection.options import (
     run_async,
     with_options,
 )
-from flockmq_agent.cli.connection.session import ClientId, Session, session_options
+from flockmq_agent.cli.connection.session import ClientId, CommandSession, session_options
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.text.typed_values import expanded
 
@@ -164,7 +164,7 @@ def sub(
     payload_only: PayloadOnly = False,
     no_line_end: NoLineEnd = False,
     *,
-    session: Session,
+    session: CommandSession,
 ) -> None:
     """Subscribe to topics, and show each message with its age."""
     from flockmq_agent.cli.commands.messages.printer import OutputForm
@@ -175,7 +175,7 @@ def sub(
     if json and (payload_only or no_line_end):
         other = "--payload-only" if payload_only else "--no-line-end"
         raise ConfigError(f"--json and {other} contradict each other; leave one of them out")
-    if session.is_kept and qos == 2:
+    if session.is_persistent and qos == 2:
         raise ConfigError("--disable-clean-session requires --qos 1; QoS 2 could lose a message")
     if remove_retained and not topic_filters:
         raise ConfigError("--remove-retained requires a FILTER; # is all topics")

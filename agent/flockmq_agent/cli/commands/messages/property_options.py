@@ -50,7 +50,11 @@ class PropertyOptions(NamedTuple):
 
     def _check(self) -> None:
         from flockmq_broker.mqtt.limits import PROPERTIES_BYTES_MAX
-        from flockmq_broker.topics.topic_names import TopicError, check_topic_name, unfit_character
+        from flockmq_broker.topics.topic_names import (
+            TopicError,
+            check_topic_name,
+            forbidden_character,
+        )
 
         if self.response_topic is not None:
             try:
@@ -59,7 +63,7 @@ class PropertyOptions(NamedTuple):
                 raise ConfigError(f"--response-topic: {error}") from None
         texts = [self.content_type or "", *self.user_property]
         for text in texts:
-            if invalid := unfit_character(text):
+            if invalid := forbidden_character(text):
                 raise ConfigError(
                     f"{text[:80]!r} has the character {invalid}, for which clients disconnect; take it out"
                 )

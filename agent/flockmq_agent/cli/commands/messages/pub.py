@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.cli.commands.messages.message_line import encoded
 from flockmq_agent.cli.connection.connect import connect
-from flockmq_agent.contract.errors import ConfigError, NotAccepted
+from flockmq_agent.contract.errors import ConfigError, NotAcceptedError
 from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX
-from flockmq_broker.mqtt.packets import UnfitPublish, decode_topic
+from flockmq_broker.mqtt.packets import OversizedPublishError, decode_topic
 from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
 from flockmq_broker.topics.topic_names import TopicError, check_topic_name
 
@@ -50,7 +50,7 @@ def check_topic(topic: str, *, deletes: bool = False) -> None:
     try:
         check_topic_name(topic, deletes=deletes)
         decode_topic(topic.encode())
-    except (TopicError, UnfitPublish) as error:
+    except (TopicError, OversizedPublishError) as error:
         raise ConfigError(f"TOPIC {topic[:80]!r}: {error}") from None
 
 
@@ -105,7 +105,7 @@ async def pub(
             code = await client.send(topic, each, qos, retained=retained, properties=sent)
             if code >= FAILURE:
                 which = f"line {number}" if payload is None else "the message"
-                raise NotAccepted(
+                raise NotAcceptedError(
                     f"the broker on {target} refuses {which} on {topic}: {reason_text(code)}"
                 )
 

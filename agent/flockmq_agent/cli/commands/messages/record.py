@@ -16,7 +16,7 @@ from flockmq_agent.cli.commands.messages.recording import HEADER
 from flockmq_agent.cli.connection.connect import listen
 from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import count_of, print_line
-from flockmq_agent.contract.errors import NotAccepted, RecordingUnusable
+from flockmq_agent.contract.errors import NotAcceptedError, RecordingError
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -44,13 +44,13 @@ async def record(
     async with listen(target) as client:
         refused = await client.subscribe_all(topic_filters, 2, as_published=True)
         if refused:
-            raise NotAccepted(f"the broker on {target} refuses to subscribe to {refused}")
+            raise NotAcceptedError(f"the broker on {target} refuses to subscribe to {refused}")
         try:
             await _save(client, path, messages_max, seconds)
         except FileExistsError:
-            raise RecordingUnusable(f"{path} exists already; choose another name") from None
+            raise RecordingError(f"{path} exists already; choose another name") from None
         except OSError as error:
-            raise RecordingUnusable(f"{path} cannot be written: {error.strerror}") from None
+            raise RecordingError(f"{path} cannot be written: {error.strerror}") from None
 
 
 def _created(path: Path) -> BinaryIO:

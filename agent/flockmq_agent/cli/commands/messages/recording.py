@@ -5,7 +5,7 @@ fields may be added, but existing fields keep their names and meaning. The versi
 would misread a new file.
 
 A file may be compressed with gzip, and may have a byte-order mark or Windows line ends. An incomplete last line, as
-left by a killed program, is ignored. Failures raise `RecordingUnusable` with the cause.
+left by a killed program, is ignored. Failures raise `RecordingError` with the cause.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_agent.cli.commands.messages.message_line import MessageLine
-from flockmq_agent.contract.errors import RecordingUnusable
+from flockmq_agent.contract.errors import RecordingError
 from flockmq_broker.mqtt.limits import KIB, MESSAGE_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -116,8 +116,8 @@ class Recording:
             raise self._unusable(f"line {self._number} is too long for a message")
         return line
 
-    def _unusable(self, why: str) -> RecordingUnusable:
-        return RecordingUnusable(f"the recording {self._path} cannot be read: {why}")
+    def _unusable(self, why: str) -> RecordingError:
+        return RecordingError(f"the recording {self._path} cannot be read: {why}")
 
 
 @contextmanager
@@ -130,6 +130,6 @@ def open_recording(path: Path) -> Iterator[Recording]:
     try:
         file = path.open("rb")
     except OSError as error:
-        raise RecordingUnusable(f"the recording {path} cannot be read: {error.strerror}") from None
+        raise RecordingError(f"the recording {path} cannot be read: {error.strerror}") from None
     with file:
         yield Recording(path, file)

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq_agent.cli.commands.messages.printer import OutputForm, printer
 from flockmq_agent.cli.connection.connect import connect, listen
-from flockmq_agent.cli.connection.session import ONE_CONNECTION, Session
-from flockmq_agent.contract.errors import NotAccepted
+from flockmq_agent.cli.connection.session import CLEAN_SESSION, CommandSession
+from flockmq_agent.contract.errors import NotAcceptedError
 from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
 from flockmq_broker.topics.topic_names import topic_matcher
 
@@ -69,7 +69,7 @@ async def sub(
     form: OutputForm,
     *,
     stops_if_refused: bool,
-    session: Session = ONE_CONNECTION,
+    session: CommandSession = CLEAN_SESSION,
 ) -> bool:
     """Print messages as they arrive. Return False if the time limit expired before the message count was reached.
 
@@ -85,7 +85,7 @@ async def sub(
         NoDevice: No broker answers.
         NotAccepted: The broker refuses a filter, or does not support MQTT 5 where an option requires it.
     """
-    mqtt5 = stops_if_refused or form is OutputForm.JSON or session.is_kept
+    mqtt5 = stops_if_refused or form is OutputForm.JSON or session.is_persistent
     mqtt5_for = "--retain-as-published" if selection.as_published else ""
     async with AsyncExitStack() as stack:
         client = await stack.enter_async_context(
@@ -100,10 +100,12 @@ async def sub(
             selection.topic_filters, selection.qos, as_published=selection.as_published
         )
         if refused and stops_if_refused:
-            reason = f"; it says {client.remark!r}" if client.remark else ""
-            raise NotAccepted(f"the broker on {target} refuses to subscribe to {refused}{reason}")
-        if client.remark:
-            sys.stderr.write(f"flockmq: the broker on {target} says {client.remark!r}\n")
+            reason = f"; it says {client.suback_reason!r}" if client.suback_reason else ""
+            raise NotAcceptedError(
+                f"the broker on {target} refuses to subscribe to {refused}{reason}"
+            )
+        if client.suback_reason:
+            sys.stderr.write(f"flockmq: the broker on {target} says {client.suback_reason!r}\n")
         with suppress(TimeoutError):
             async with asyncio.timeout(selection.seconds):
                 await _print_messages(client, selection, printer(form), deletes)
@@ -138,6 +140,6 @@ async def _delete(client: DeviceClient, topic: str) -> None:
     """Delete the retained value of a topic."""
     code = await client.send(topic, b"", 1, retained=True)
     if code >= FAILURE:
-        raise NotAccepted(
+        raise NotAcceptedError(
             f"the broker refuses to delete the value of {topic}: {reason_text(code)}; use --filter-out"
         )

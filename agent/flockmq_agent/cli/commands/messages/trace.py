@@ -15,16 +15,16 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.cli.commands.messages.trace_text import Found, State, lines_of
+from flockmq_agent.cli.commands.messages.trace_text import DeviceTraceResult, TraceState, lines_of
 from flockmq_agent.cli.connection.connect import connect
 from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import print_json, print_line
-from flockmq_agent.contract.errors import NoDevice, NotAccepted
+from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
 from flockmq_agent.contract.messages import PayloadInvalid, Status, decode
 from flockmq_broker.mqtt.reason_texts import FAILURE
-from flockmq_broker.node.tracing.answer import Answer  # noqa: TC001 - msgspec reads it
+from flockmq_broker.node.tracing.answer import TraceAnswer  # noqa: TC001 - msgspec reads it
 from flockmq_broker.services.discovery.introduction import DEVICE_TOPIC, Introduction
-from flockmq_broker.services.tracing import Question
+from flockmq_broker.services.tracing import TraceRequest
 from flockmq_broker.topics.contract import parse
 from flockmq_broker.topics.topic_names import call_topic
 from flockmq_broker.topics.trace_messages import CALL, SERVICE
@@ -43,7 +43,7 @@ STATUSES: Final = "flock/v1/+/status/+"
 
 
 class _Reply(msgspec.Struct):
-    result: Answer | None = None
+    result: TraceAnswer | None = None
     error: dict[str, str] = {}
 
 
@@ -74,12 +74,12 @@ class _Tracer:
 
     def __init__(self, client: DeviceClient, topic: str) -> None:
         self._client = client
-        self._question = msgspec.json.encode(Question(topic))
+        self._question = msgspec.json.encode(TraceRequest(topic))
         self._device = self._site = ""
         """Id and site of the connected device."""
         self._sites: dict[str, str] = {}
         """The site in each device's topics, by device."""
-        self._results: dict[str, Found] = {}
+        self._results: dict[str, DeviceTraceResult] = {}
         self._calls: dict[str, tuple[str, float]] = {}
         """Unanswered calls by id: the queried device, and the time of the query."""
 
@@ -96,11 +96,13 @@ class _Tracer:
                     self._on_status(message)
         return False
 
-    async def ask_all(self) -> list[Found]:
+    async def ask_all(self) -> list[DeviceTraceResult]:
         """Query all devices, and return a result for each, the connected device first."""
         await self._client.subscribe(f"flock/v1/+/reply/{self._device}/+/+")
         await self._ask(self._device)
-        for device in [each for each in self._results if self._results[each].state is State.SILENT]:
+        for device in [
+            each for each in self._results if self._results[each].state is TraceState.SILENT
+        ]:
             await self._ask(device)
         with suppress(TimeoutError):
             while self._calls:
@@ -116,7 +118,7 @@ class _Tracer:
     async def _ask(self, device: str) -> None:
         if any(device == asked for asked, _ in self._calls.values()):
             return
-        self._results.setdefault(device, Found(device))
+        self._results.setdefault(device, DeviceTraceResult(device))
         call = f"{CALL}{secrets.token_hex(8)}"
         self._calls[call] = device, time.monotonic()
         # Use QoS 0: a device with a full disk acknowledges nothing, but still answers.
@@ -135,8 +137,8 @@ class _Tracer:
         if isinstance(status, Status) and names:
             device = names["device"]
             self._sites[device] = names["site"]
-            state = State.SILENT if status.state == "up" else State(status.state)
-            self._results[device] = Found(device, state, since_ms=status.at_ms)
+            state = TraceState.SILENT if status.state == "up" else TraceState(status.state)
+            self._results[device] = DeviceTraceResult(device, state, since_ms=status.at_ms)
 
     async def _on_message(self, message: Message) -> None:
         device, asked_s = self._calls.pop(parse(message.topic).get("id", ""), ("", 0.0))
@@ -148,27 +150,27 @@ class _Tracer:
             return
         result = self._results[device]
         if reply.result is None:
-            result.state = State.UNKNOWING
+            result.state = TraceState.UNSUPPORTED
             return
-        result.state, result.answer = State.ANSWERED, reply.result
+        result.state, result.answer = TraceState.ANSWERED, reply.result
         passed_ms = (time.monotonic() - asked_s) * 1000 - reply.result.took_ms
         result.ms = round(max(0.0, passed_ms / 2), 1)
         for neighbour in reply.result.links:
             if neighbour not in self._results or self._results[neighbour].state in {
-                State.DOWN,
-                State.LOST,
+                TraceState.DOWN,
+                TraceState.LOST,
             }:
                 await self._ask(neighbour)
 
     async def _check_rights(self) -> None:
-        """Raise `NotAccepted` if the connected device does not allow this client to send queries."""
+        """Raise `NotAcceptedError` if the connected device does not allow this client to send queries."""
         topic = self._topic(self._device, f"{CALL}{secrets.token_hex(8)}")
         with suppress(NoDevice):
             code = await self._client.send(
                 topic, self._question, 1, retained=False, timeout_s=ANSWER_S
             )
             if code >= FAILURE:
-                raise NotAccepted(
+                raise NotAcceptedError(
                     f"{self._device} lets only operators and its own programs trace messages; add --user or --identity"
                 )
 
@@ -178,7 +180,7 @@ class _Tracer:
         reachable = {self._device, *(name for answer in answers for name in answer.links)}
         for device, why in (each for answer in answers for each in answer.not_linked.items()):
             if device not in reachable:
-                self._results.setdefault(device, Found(device)).why = why
+                self._results.setdefault(device, DeviceTraceResult(device)).why = why
         for result in self._results.values():
-            if result.state is State.SILENT and (result.device in reachable or not answers):
-                result.state = State.UNKNOWING
+            if result.state is TraceState.SILENT and (result.device in reachable or not answers):
+                result.state = TraceState.UNSUPPORTED

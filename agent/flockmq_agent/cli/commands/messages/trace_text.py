@@ -9,54 +9,56 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_agent.cli.output.text import count_of, printable
-from flockmq_broker.node.tracing.answer import Answer, Why
+from flockmq_broker.node.tracing.answer import ReasonKind, TraceAnswer
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["Found", "State", "lines_of"]
+__all__ = ["DeviceTraceResult", "TraceState", "lines_of"]
 
 
-class State(StrEnum):
+class TraceState(StrEnum):
     """The outcome of querying a device."""
 
     ANSWERED = "answered"
     SILENT = "silent"
     """The device's status is `up`, but it cannot be reached."""
-    UNKNOWING = "does not know trace"
+    UNSUPPORTED = "does not know trace"
     DOWN = "down"
     LOST = "lost"
 
 
-class Found(msgspec.Struct, omit_defaults=True):
+class DeviceTraceResult(msgspec.Struct, omit_defaults=True):
     """The trace result for one device."""
 
     device: str
-    state: State = State.SILENT
+    state: TraceState = TraceState.SILENT
     ms: float | None = None
     """One-way latency to the device."""
     why: str = ""
     """A neighbour's reason for having no link to the device."""
     since_ms: int = 0
     """The time at which the device's status was published."""
-    answer: Answer | None = None
+    answer: TraceAnswer | None = None
 
 
 _STATES: Final = {
-    State.SILENT: "is lost",
-    State.UNKNOWING: "passes messages on, but does not know trace: it runs an earlier release, or is only a broker",
-    State.DOWN: "was stopped",
-    State.LOST: "is lost",
+    TraceState.SILENT: "is lost",
+    TraceState.UNSUPPORTED: (
+        "passes messages on, but does not know trace: it runs an earlier release, or is only a broker"
+    ),
+    TraceState.DOWN: "was stopped",
+    TraceState.LOST: "is lost",
 }
 
 
-def lines_of(topic: str, results: list[Found], now_ms: int) -> Iterator[str]:
+def lines_of(topic: str, results: list[DeviceTraceResult], now_ms: int) -> Iterator[str]:
     """Yield the text, line by line."""
     answers = [each.answer for each in results if each.answer is not None]
     count = sum(len(each.gets) for each in answers)
     if count:
         yield f"{topic}: {count_of(count, 'subscriber')} {'gets' if count == 1 else 'get'} it"
-    elif any(each.state in {State.SILENT, State.UNKNOWING} for each in results):
+    elif any(each.state in {TraceState.SILENT, TraceState.UNSUPPORTED} for each in results):
         yield f"{topic}: nobody gets it on the devices that answer"
     elif any(reason.client for each in answers for reason in each.reasons):
         yield f"{topic}: nobody gets it"
@@ -86,12 +88,16 @@ def lines_of(topic: str, results: list[Found], now_ms: int) -> Iterator[str]:
         yield f"  {count_of(quiet, 'device')} without a subscriber"
 
 
-def _device_lines(result: Found, common: list[str]) -> list[str]:
+def _device_lines(result: DeviceTraceResult, common: list[str]) -> list[str]:
     """Return the lines about one device, without the reasons in `common`."""
     answer = result.answer
     if answer is None:
         return [_STATES[result.state] + (f": {result.why}" if result.why else "")]
-    about = {each.client for each in answer.reasons if each.why in {Why.NO_LOCAL, Why.SHARED}}
+    about = {
+        each.client
+        for each in answer.reasons
+        if each.why in {ReasonKind.NO_LOCAL, ReasonKind.SHARED}
+    }
     return [
         *(f"{client} gets it" for client in answer.gets if client not in about),
         *(

@@ -45,7 +45,7 @@ Wait = Annotated[
         min=0, max=10_000, metavar="DEVICES", help="Wait until this many devices run the version."
     ),
 ]
-EarlierWait = Annotated[int, typer.Option("--wait", min=0, max=10_000, hidden=True)]
+LegacyWaitOption = Annotated[int, typer.Option("--wait", min=0, max=10_000, hidden=True)]
 """Hidden alias of --wait-for, its name in release 0.3.0. Users mistook that name for a number of seconds."""
 Within = Annotated[float, number_option(min=0.1, max=604_800, help="Seconds to wait at most.")]
 DetectorFormat = Annotated[
@@ -54,7 +54,7 @@ DetectorFormat = Annotated[
 Labels = Annotated[
     Path | None, path_option(help="File with the model's class names, for --format.")
 ]
-PictureSize = Annotated[
+ImageSizeOption = Annotated[
     tuple[int, int] | None,
     typer.Option(help="Width and height of input images, if the model file does not fix them."),
 ]
@@ -139,7 +139,7 @@ def pack(
     ] = None,
     format: DetectorFormat = "",  # noqa: A002 - the option's name
     labels: Labels = None,
-    size: PictureSize = None,
+    size: ImageSizeOption = None,
     examples: Examples = None,
     features: FeaturesOutput = "",
     json: Json = False,
@@ -152,10 +152,10 @@ def pack(
     from flockmq_agent.cli.commands.model.detectors import DetectorOptions
     from flockmq_agent.cli.commands.model.labels import ExampleOptions
     from flockmq_agent.cli.output.text import print_result
-    from flockmq_agent.inference.models.manifest import Rollout
+    from flockmq_agent.inference.models.manifest import RolloutPolicy
     from flockmq_agent.inference.models.packing.builder import VersionDescription
 
-    rollout = Rollout(
+    rollout = RolloutPolicy(
         canary_share=canary_share,
         health_window_s=health_window,
         error_share_max=error_share,
@@ -266,7 +266,7 @@ def publish(
         ),
     ] = None,
     wait_for: Wait = 0,
-    wait: EarlierWait = 0,
+    wait: LegacyWaitOption = 0,
     within: Within = 300,
     json: Json = False,
 ) -> None:
@@ -339,7 +339,7 @@ def status(
     connection: ConnectionOptions,
     name: Annotated[str | None, typer.Argument(help="Show only this model.")] = None,
     wait_for: Wait = 0,
-    wait: EarlierWait = 0,
+    wait: LegacyWaitOption = 0,
     within: Within = 300,
     json: Json = False,
 ) -> None:

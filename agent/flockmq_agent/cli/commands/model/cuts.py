@@ -14,23 +14,23 @@ from flockmq_agent.cli.output.tables import console_for_tables, escaped
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.cutting.model_file import suggested
+from flockmq_agent.inference.models.cutting.model_file import suggest_cut
 from flockmq_agent.inference.models.cutting.stages import StagePlan, open_file
-from flockmq_agent.inference.models.manifest import Needs
+from flockmq_agent.inference.models.manifest import StageRequirements
 from flockmq_agent.inference.models.packing.builder import read_models
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from flockmq_agent.inference.models.cutting.stages import Stages
+    from flockmq_agent.inference.models.cutting.stages import StagedVersion
     from flockmq_agent.inference.models.manifest import Stage
 
 __all__ = ["describe_needs", "parse_stage", "print_cuts", "print_stages"]
 
 NEEDS: Final = {
-    "sensor": Needs(sensor=True),
-    "edgetpu": Needs(accelerator="edgetpu"),
-    "gpu": Needs(accelerator="gpu"),
+    "sensor": StageRequirements(sensor=True),
+    "edgetpu": StageRequirements(accelerator="edgetpu"),
+    "gpu": StageRequirements(accelerator="gpu"),
 }
 MEMORY: Final = "memory="
 
@@ -42,7 +42,7 @@ def parse_stage(text: str) -> StagePlan:
         ModelUnusable: A requirement is unknown.
     """
     name, *words = text.split(":")
-    needs = Needs()
+    needs = StageRequirements()
     for word in words:
         memory = word.removeprefix(MEMORY)
         if word in NEEDS:
@@ -57,7 +57,7 @@ def parse_stage(text: str) -> StagePlan:
     return StagePlan(name, needs)
 
 
-def describe_needs(needs: Needs) -> str:
+def describe_needs(needs: StageRequirements) -> str:
     """Return a stage's requirements as readable text; empty if it has none."""
     words = (
         "the sensor" if needs.sensor else "",
@@ -78,7 +78,7 @@ def print_cuts(path: Path, *, as_json: bool) -> None:
     with without_info_lines() as errors, waiting(f"reading {path}", errors):
         file = open_file(data, str(path))
         cuts = file.cuts()
-    best = suggested(cuts)
+    best = suggest_cut(cuts)
     if as_json:
         rows = [cut._asdict() | {"suggested": cut is best} for cut in cuts]
         sys.stdout.write(msgspec.json.encode({"cuts": rows}).decode() + "\n")
@@ -98,7 +98,7 @@ def print_cuts(path: Path, *, as_json: bool) -> None:
         )
 
 
-def print_stages(stages: Stages) -> None:
+def print_stages(stages: StagedVersion) -> None:
     """Print the stages of a version that was cut."""
     for stage in stages.draft.stages:
         print_line(_describe(stage))

@@ -14,13 +14,13 @@ from flockmq_agent.inference.models.packages.onnx_metadata import facts_of
 from flockmq_agent.inference.models.packing.builder import kind_of
 from flockmq_agent.sensors.camera.detection.detections import read_label_file
 from flockmq_agent.sensors.camera.detection.formats import JOINED, Format
-from flockmq_agent.sensors.camera.detection.model import DetectionModel, Wanted
+from flockmq_agent.sensors.camera.detection.model import ClassSelection, DetectionModel
 from flockmq_agent.sensors.camera.detection.model_files import (
-    PictureSizeMisfit,
+    ImageSizeError,
     as_detector,
+    has_image_input,
     labels_in,
-    takes_pictures,
-    with_picture_size,
+    with_image_size,
 )
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ def prepare_detector(
             raise ModelUnusable(f"--format {format_} is for {kinds} files, and {name} is not one")
         try:
             fixed = data if format_ is Format.SSD else as_detector(data, format_, options.size)
-        except PictureSizeMisfit as error:
+        except ImageSizeError as error:
             raise _size_error(name, error) from None
         prepared.append((name, fixed))
     return prepared
@@ -74,15 +74,15 @@ def _with_fixed_size(name: str, data: bytes, size: tuple[int, int] | None) -> by
     """Fix the image size of a model that is not a detector, if a size is given. Raises ModelUnusable."""
     if size is None:
         return data
-    if kind_of(data) is not Kind.ONNX or not takes_pictures(data):
+    if kind_of(data) is not Kind.ONNX or not has_image_input(data):
         raise ModelUnusable(f"--size is for ONNX files with image input, and {name} is not one")
     try:
-        return with_picture_size(data, size)
-    except PictureSizeMisfit as error:
+        return with_image_size(data, size)
+    except ImageSizeError as error:
         raise _size_error(name, error) from None
 
 
-def _size_error(name: str, error: PictureSizeMisfit) -> ModelUnusable:
+def _size_error(name: str, error: ImageSizeError) -> ModelUnusable:
     return ModelUnusable(f"{name} {error}; {error.remedy('--size 640 640', '--size')}")
 
 
@@ -98,7 +98,7 @@ def describe_detector(
     if not options.format:
         return draft
     labels = read_label_file(options.labels) if options.labels else labels_in(files[0][1])
-    model = DetectionModel(Format(options.format), labels, Wanted(), Pixels(127.5, 127.5))
+    model = DetectionModel(Format(options.format), labels, ClassSelection(), Pixels(127.5, 127.5))
     if not draft.plain:
         raise ModelUnusable(f"{files[0][0]} has no fixed output; export it with fixed shapes")
     try:

@@ -16,10 +16,10 @@ import numpy as np
 from flockmq_agent.cli.commands.model.number_table import read_number_table
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
 from flockmq_agent.core.interfaces.backend import InferenceError
-from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of, wrong_names
-from flockmq_agent.inference.learning.label_names import key_of, name_problem, tidied
+from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of, describe_name_mismatch
+from flockmq_agent.inference.learning.label_names import label_key, name_problem, normalise_label
 from flockmq_agent.inference.learning.label_space import MAKER_LABELS_MAX
-from flockmq_agent.sensors.camera.detection.formats import Placing
+from flockmq_agent.sensors.camera.detection.formats import ImageFit
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -43,10 +43,10 @@ def find_examples(folder: Path) -> dict[str, list[Path]]:
     examples: dict[str, list[Path]] = {}
     spellings: dict[str, Path] = {}
     for each in _listed(folder, only_folders=True):
-        name = tidied(each.name)
+        name = normalise_label(each.name)
         if problem := name_problem(name):
             raise ModelUnusable(f"the folder {each}: {problem}")
-        other = spellings.setdefault(key_of(name), each)
+        other = spellings.setdefault(label_key(name), each)
         if other is not each:
             raise ModelUnusable(
                 f"the folders {other} and {each.name} are one label; put all examples into one"
@@ -147,7 +147,7 @@ def _read_archive(path: Path, inputs: Sequence[TensorInfo]) -> Mapping[str, Arra
             raise ModelUnusable("it is damaged, or has no numbers") from None
     if len(inputs) == len(arrays) == 1:
         return {inputs[0].name: next(iter(arrays.values()))}
-    if problem := wrong_names(arrays, inputs):
+    if problem := describe_name_mismatch(arrays, inputs):
         raise ModelUnusable(problem)
     return arrays
 
@@ -167,7 +167,7 @@ def _read_picture(path: Path, tensor: TensorInfo, low: float, high: float) -> Ar
         raise ModelUnusable(f"this needs OpenCV: {error}; pip install 'flockmq[camera]'") from None
     image_size = shape[1:] if colours_first else shape[:2]
     image = opencv.prepared(
-        photo_check.read_photo(path), (image_size[0], image_size[1]), Placing.STRETCHED
+        photo_check.read_photo(path), (image_size[0], image_size[1]), ImageFit.STRETCHED
     )
     placed = image.transpose(2, 0, 1) if colours_first else image
     if not tensor.is_float:

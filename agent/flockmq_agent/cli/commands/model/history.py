@@ -13,7 +13,7 @@ from flockmq_agent.cli.output.tables import console_for_tables, escaped
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
-from flockmq_agent.core.signed_documents.history import PastVersion, did_not_know
+from flockmq_agent.core.signed_documents.history import PastVersion, is_concurrent_with
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -75,6 +75,6 @@ def print_history(
 
 def _conflict(before: PastVersion | None, version: PastVersion) -> str:
     """Return a warning if a version was published without knowledge of its predecessor, as in a network split."""
-    if before is None or not did_not_know(version, before):
+    if before is None or not is_concurrent_with(version, before):
         return ""
     return f"{version.operator or 'its publisher'} did not know version {before.version}"

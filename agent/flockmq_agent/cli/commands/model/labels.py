@@ -13,8 +13,8 @@ from flockmq_agent.cli.commands.model.examples import find_examples, read_exampl
 from flockmq_agent.cli.output.text import count_of, print_line
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.interfaces.backend import InferenceError
-from flockmq_agent.inference.learning.label_space import FEATURES_MAX, LabelFileInvalid, LabelSpace
-from flockmq_agent.inference.learning.votes import MAKER, Votes
+from flockmq_agent.inference.learning.label_space import FEATURES_MAX, LabelFileError, LabelSpace
+from flockmq_agent.inference.learning.votes import MAKER, LabelVotes
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.packing.builder import REFERENCES, load
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.model_kinds import Kind
     from flockmq_agent.inference.models.manifest import Draft
 
-__all__ = ["ExampleOptions", "Labels", "add_labels", "check_labels", "print_labels"]
+__all__ = ["ExampleOptions", "PackedLabels", "add_labels", "check_labels", "print_labels"]
 
 HELD_OUT: Final = 5
 """One in HELD_OUT examples is held out for testing. The last examples of each label are chosen, since consecutive
@@ -42,26 +42,26 @@ class ExampleOptions(NamedTuple):
     """Name of the model output that has the features; may be empty if there is only one output."""
 
 
-class Tested(NamedTuple):
+class LabelTestResult(NamedTuple):
     """The test result for one label, on examples held out from learning."""
 
     label: str
     examples: int
     held_out: int
-    taken_for: Counter[str]
+    predicted_labels: Counter[str]
     """How often each label was predicted for the held-out examples."""
 
     @property
     def recognised(self) -> int:
         """The number of held-out examples that were classified correctly."""
-        return self.taken_for[self.label]
+        return self.predicted_labels[self.label]
 
 
-class Labels(NamedTuple):
+class PackedLabels(NamedTuple):
     """An encoded label file, with its test results."""
 
     data: bytes
-    tested: tuple[Tested, ...]
+    tested: tuple[LabelTestResult, ...]
 
     def described(self) -> dict[str, dict[str, int]]:
         """Return the test results for `--json`."""
@@ -77,7 +77,7 @@ class Labels(NamedTuple):
 
 def add_labels(
     draft: Draft, files: Mapping[Kind, bytes], options: ExampleOptions, low: float, high: float
-) -> tuple[Draft, Labels]:
+) -> tuple[Draft, PackedLabels]:
     """Learn labels from examples. Return the draft with the label file added, and the labels.
 
     Args:
@@ -110,7 +110,7 @@ def add_labels(
         )
         for label, paths in find_examples(options.folder).items()
     }
-    labels = Labels(LabelSpace.fitted(features).encode(), _test(features))
+    labels = PackedLabels(LabelSpace.fitted(features).encode(), _test(features))
     return msgspec.structs.replace(draft, labels_file=content_of(labels.data)), labels
 
 
@@ -142,29 +142,31 @@ def _run(backend: Backend, example: list[Array], at: int, path: Path) -> FloatAr
     return features
 
 
-def _test(features: Mapping[str, FloatArray]) -> tuple[Tested, ...]:
+def _test(features: Mapping[str, FloatArray]) -> tuple[LabelTestResult, ...]:
     """Learn from most examples, and classify the held-out ones."""
     training = {
         label: each[: len(each) - len(each) // HELD_OUT] for label, each in features.items()
     }
-    space, votes = LabelSpace.fitted(training), Votes()
+    space, votes = LabelSpace.fitted(training), LabelVotes()
     votes.teach(MAKER, space.means)
     tested = []
     for label, each in features.items():
         predictions = [votes.nearest(space.vector(one)) for one in each[len(training[label]) :]]
         names = Counter(one.label for one in predictions if one is not None)
-        tested.append(Tested(label, len(each), len(predictions), names))
+        tested.append(LabelTestResult(label, len(each), len(predictions), names))
     return tuple(tested)
 
 
-def print_labels(labels: Labels) -> None:
+def print_labels(labels: PackedLabels) -> None:
     """Print how many held-out examples are recognised for each label."""
     for each in labels.tested:
         examples = count_of(each.examples, "example")
         if not each.held_out:
             print_line(f"label {each.label}: {examples}; it is tested from {HELD_OUT} on")
             continue
-        others = [(name, n) for name, n in each.taken_for.most_common() if name != each.label]
+        others = [
+            (name, n) for name, n in each.predicted_labels.most_common() if name != each.label
+        ]
         wrong = ", ".join(f"{number} taken for {name}" for name, number in others)
         print_line(
             f"label {each.label}: {examples}, {each.recognised} of {each.held_out} held out are recognised"
@@ -180,7 +182,7 @@ def check_labels(draft: Draft, data: bytes) -> None:
     """
     try:
         space = LabelSpace.decode(data)
-    except LabelFileInvalid as error:
+    except LabelFileError as error:
         raise ModelUnusable(f"the labels of {draft.name}: {error}; pack it again") from None
     outputs = draft.outputs if draft.tensors is None else draft.tensors.outputs
     if space.features not in {each.values for each in outputs}:

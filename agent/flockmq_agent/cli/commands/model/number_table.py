@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import numpy as np
 
 from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.contract.text.written_values import TableNotation, says_nothing
+from flockmq_agent.contract.text.written_values import TableNotation, is_placeholder
 from flockmq_broker.base.files.text_file import read_text
 
 if TYPE_CHECKING:
@@ -128,7 +128,7 @@ def _is_header(rows: Sequence[_Row], notation: TableNotation) -> bool:
     cells, *others = (row.cells for row in rows)
     numbers = [cell for cell in cells if _is_like_a_number(cell, notation)]
     if cells[0] == "#" or 2 * len(numbers) <= len(
-        [cell for cell in cells if not says_nothing(cell)]
+        [cell for cell in cells if not is_placeholder(cell)]
     ):
         return True  # numpy starts a header with #
     counted = [str(at) for at in range(len(numbers))]

@@ -19,7 +19,7 @@ from flockmq_agent.cli.commands.model.detectors import (
 )
 from flockmq_agent.cli.commands.model.labels import (
     ExampleOptions,
-    Labels,
+    PackedLabels,
     add_labels,
     check_labels,
     print_labels,
@@ -32,18 +32,18 @@ from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.onnx_categories import (
     VALUES_MAX,
+    format_categories,
     known_categories,
-    listed,
 )
 from flockmq_agent.inference.models.cutting.stages import cut, split_compiled
-from flockmq_agent.inference.models.manifest import Draft, ManifestInvalid, manifest_of_stage
+from flockmq_agent.inference.models.manifest import Draft, InvalidManifestError, manifest_of_stage
 from flockmq_agent.inference.models.packages.package import read_package, write_package
 from flockmq_agent.inference.models.packing.builder import check_sample, kind_of, read_models
 from flockmq_agent.inference.models.packing.builder import pack as pack_files
 from flockmq_agent.inference.models.packing.deltas import add_deltas, make_deltas
 from flockmq_agent.inference.models.publishing.signing import read_signed_manifest
 from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.security.signing.model_envelope import SignatureInvalid
+from flockmq_broker.security.signing.model_envelope import ManifestSignatureError
 from flockmq_broker.security.signing.model_key import ModelKey
 from flockmq_broker.topics.topic_names import is_id, model_topic
 
@@ -126,7 +126,7 @@ def pack(
     return _described(draft, out, labels)
 
 
-def _described(draft: Draft, out: Path, labels: Labels | None) -> dict[str, Any]:
+def _described(draft: Draft, out: Path, labels: PackedLabels | None) -> dict[str, Any]:
     """Describe the contents of a package for `--json`."""
     return {
         "folder": str(out),
@@ -201,7 +201,7 @@ def _categories_text(name: str, shape: tuple[int, ...], onnx: bytes) -> str:
     known = known_categories(onnx, {name: length})[name]
     prefixes = [f"value {at}: " if length > 1 else "" for at in range(1, length + 1)]
     shown = [
-        f"{prefix}{listed(each.categories)}"
+        f"{prefix}{format_categories(each.categories)}"
         for prefix, each in zip(prefixes, known, strict=True)
         if each.categories
     ]
@@ -255,7 +255,7 @@ def _verify_published(draft: Draft, target: Target) -> dict[str, Any]:
         raise ModelUnusable(f"the fleet has no version of {draft.name}; publish one")
     try:
         manifest, signer = read_signed_manifest(payload, topic, target.identity)
-    except (SignatureInvalid, ManifestInvalid) as error:
+    except (ManifestSignatureError, InvalidManifestError) as error:
         raise ModelUnusable(f"the version published on {topic} is invalid: {error}") from None
     if manifest.variants != draft.variants:
         raise ModelUnusable(

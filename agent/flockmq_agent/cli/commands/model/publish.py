@@ -20,7 +20,7 @@ from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.models.content import sha256_of
 from flockmq_agent.inference.models.publishing.rollback import prepare_rollback
 from flockmq_agent.inference.models.publishing.signing import (
-    Published,
+    PublishResult,
     publish_signed,
     sign_version,
     topics_of,
@@ -37,10 +37,10 @@ if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.retained import FleetSnapshot
     from flockmq_agent.inference.models.manifest import Draft
     from flockmq_agent.inference.models.packages.package import Package
-    from flockmq_agent.inference.models.publishing.rollback import RolledBack
+    from flockmq_agent.inference.models.publishing.rollback import RollbackResult
     from flockmq_agent.inference.models.publishing.signing import SignedVersion
 
-__all__ = ["PublishSettings", "Published", "publish", "rollback"]
+__all__ = ["PublishResult", "PublishSettings", "publish", "rollback"]
 
 UNSIGNED: Final = "not signed, since there is no --identity; only devices with unsigned = true in [model] accept it"
 
@@ -67,7 +67,7 @@ class PublishSettings(NamedTuple):
     """Publish to these sites through the backbone; if empty, to the connected device's site."""
 
 
-def publish(package: str, target: Target, settings: PublishSettings) -> Published:
+def publish(package: str, target: Target, settings: PublishSettings) -> PublishResult:
     """Publish a version to the fleet.
 
     Raises:
@@ -85,7 +85,7 @@ def publish(package: str, target: Target, settings: PublishSettings) -> Publishe
     topic = model_topic(site=fleet.site, name=loaded.draft.name)
     if settings.first and topic in fleet.retained:
         print_line(f"nothing was published, since the fleet has a version of {loaded.draft.name}")
-        return Published(loaded.draft.name, fleet.site)
+        return PublishResult(loaded.draft.name, fleet.site)
     rollout = msgspec.structs.replace(loaded.draft.rollout, **settings.rollout)
     draft = msgspec.structs.replace(loaded.draft, rollout=rollout)
     signed = _sign(draft, fleet, target, settings)
@@ -119,7 +119,7 @@ def publish(package: str, target: Target, settings: PublishSettings) -> Publishe
     return published
 
 
-def _publish_to_sites(package: Package, target: Target, settings: PublishSettings) -> Published:
+def _publish_to_sites(package: Package, target: Target, settings: PublishSettings) -> PublishResult:
     """Publish to several sites through the backbone; return the result for the first site."""
     _check_options(settings)
     target = target.at_backbone()
@@ -134,7 +134,7 @@ def _publish_to_sites(package: Package, target: Target, settings: PublishSetting
     return published[0]
 
 
-def rollback(name: str, version: str | None, target: Target, days: float) -> Published:
+def rollback(name: str, version: str | None, target: Target, days: float) -> PublishResult:
     """Publish an earlier version with a new counter.
 
     Raises:
@@ -149,7 +149,7 @@ def rollback(name: str, version: str | None, target: Target, days: float) -> Pub
             "the old package again with `flockmq model publish`"
         )
 
-    async def run() -> RolledBack:
+    async def run() -> RollbackResult:
         prepared = await prepare_rollback(name, target, identity, version=version, days=days)
         return await prepared.publish()
 

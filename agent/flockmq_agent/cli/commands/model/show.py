@@ -15,13 +15,13 @@ from flockmq_agent.cli.output.text import print_json, print_line, printable
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
 from flockmq_agent.core.signed_documents.retained import fetch_retained
-from flockmq_agent.inference.models.manifest import ManifestInvalid, status_name
+from flockmq_agent.inference.models.manifest import InvalidManifestError, status_name
 from flockmq_agent.inference.models.publishing.history import find_superseded
 from flockmq_agent.inference.models.publishing.signing import read_signed_manifest
-from flockmq_agent.inference.models.rollout.acceptance import ManifestRefused, manifest_digest
+from flockmq_agent.inference.models.rollout.acceptance import ManifestRefusedError, manifest_digest
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.security.signing.model_envelope import SignatureInvalid
+from flockmq_broker.security.signing.model_envelope import ManifestSignatureError
 from flockmq_broker.topics.contract import classify, parse
 
 if TYPE_CHECKING:
@@ -100,7 +100,7 @@ def _read_model(topic: str, payload: bytes, target: Target) -> PublishedModel:
     name = parse(topic).get("name", topic)
     try:
         manifest, signer = read_signed_manifest(payload, topic, target.identity)
-    except (SignatureInvalid, ManifestInvalid) as error:
+    except (ManifestSignatureError, InvalidManifestError) as error:
         return PublishedModel(name, problem=str(error))
     return PublishedModel(
         name,
@@ -199,7 +199,7 @@ def _stages_of(name: str, fleet: FleetSnapshot, target: Target) -> list[str]:
     """Return the names under which a model's stages appear in statuses."""
     for topic, payload in fleet.retained.items():
         if classify(topic).name == "model" and parse(topic)["name"] == name:
-            with contextlib.suppress(SignatureInvalid, ManifestInvalid):
+            with contextlib.suppress(ManifestSignatureError, InvalidManifestError):
                 manifest = read_signed_manifest(payload, topic, target.identity).manifest
                 return [status_name(name, stage.name) for stage in manifest.stages]
     return []
@@ -210,7 +210,7 @@ def _others_manifests(name: str | None, fleet: FleetSnapshot) -> set[str]:
     digests = set()
     for topic, payload in fleet.retained.items():
         if classify(topic).name == "model" and name not in {None, parse(topic)["name"]}:
-            with contextlib.suppress(ManifestRefused):
+            with contextlib.suppress(ManifestRefusedError):
                 digests.add(manifest_digest(payload))
     return digests
 
@@ -219,7 +219,7 @@ def _print_current(topic: str, payload: bytes, statuses: list[DeviceModel], targ
     """Print the published version if some device does not run it, or if it superseded this operator's version."""
     try:
         current, signer = read_signed_manifest(payload, topic, target.identity)
-    except (SignatureInvalid, ManifestInvalid):
+    except (ManifestSignatureError, InvalidManifestError):
         return  # `flockmq model list` shows the reason
     running = (current.version, "active")
     behind = any(s.model == current.name and (s.version, s.state) != running for s in statuses)

@@ -17,9 +17,9 @@ from flockmq_agent.cli.output.text import printable
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
 from flockmq_agent.inference.models.content import sha256_of
-from flockmq_agent.inference.models.manifest import ManifestInvalid, read_manifest
+from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest
 from flockmq_broker.security.signing.model_envelope import (
-    SignatureInvalid,
+    ManifestSignatureError,
     manifest_in,
     read_envelope,
 )
@@ -59,7 +59,7 @@ class _Rollout:
                 status = decode(kind, payload)
                 if isinstance(status, ModelStatus):
                     self.statuses[parse(topic)["device"]] = status
-        except (SignatureInvalid, ManifestInvalid, PayloadInvalid):
+        except (ManifestSignatureError, InvalidManifestError, PayloadInvalid):
             pass
 
     def running(self) -> set[str]:

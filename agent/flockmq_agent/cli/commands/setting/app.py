@@ -49,9 +49,9 @@ def set_setting(
     """Change a setting for all devices, or for one. With --identity the change is signed by that operator."""
     from flockmq_agent.cli.commands.setting.settings import set_for_all
     from flockmq_agent.cli.output.text import print_result
-    from flockmq_agent.fleet.settings.publishing import Change
+    from flockmq_agent.fleet.settings.publishing import SettingChange
 
-    change, target = Change(name, value, after, device), connection.target()
+    change, target = SettingChange(name, value, after, device), connection.target()
     print_result(lambda: set_for_all(target, change, tuple(site or ())), as_json=json)
 
 

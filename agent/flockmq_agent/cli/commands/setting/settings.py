@@ -11,19 +11,21 @@ from flockmq_agent.cli.commands.model.history import print_history
 from flockmq_agent.cli.connection.connect import WAIT_S, decoded, first_payload
 from flockmq_agent.cli.output.tables import console_for_tables, escaped
 from flockmq_agent.cli.output.text import print_json, print_line
-from flockmq_agent.contract.errors import NoDevice, SettingUnusable
+from flockmq_agent.contract.errors import NoDevice, SettingError
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
-from flockmq_agent.core.signed_documents.kinds import in_words
+from flockmq_agent.core.signed_documents.kinds import format_key
 from flockmq_agent.fleet.settings.store import KnownSetting
 
 if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target
-    from flockmq_agent.fleet.settings.publishing import Change, SetSetting
+    from flockmq_agent.fleet.settings.publishing import SettingChange, SettingResult
 
 __all__ = ["history", "set_for_all", "show"]
 
 
-def set_for_all(target: Target, change: Change, sites: tuple[str, ...]) -> list[SetSetting]:
+def set_for_all(
+    target: Target, change: SettingChange, sites: tuple[str, ...]
+) -> list[SettingResult]:
     """Publish a setting in the connected device's site, or in several sites through the backbone.
 
     Raises:
@@ -52,7 +54,7 @@ def show(target: Target, name: str | None, *, as_json: bool) -> None:
     chosen = {each: known[each] for each in known if name in {None, each.rpartition("/")[2]}}
     if name is not None and not chosen:
         names = ", ".join(sorted({each.rpartition("/")[2] for each in known}))
-        raise SettingUnusable(f"{name} is not set; set are: {names or 'none'}")
+        raise SettingError(f"{name} is not set; set are: {names or 'none'}")
     if as_json:
         values = {each: setting.value for each, setting in chosen.items()}
         print_json(values)
@@ -83,7 +85,7 @@ def history(target: Target, name: str | None, *, as_json: bool) -> None:
     if as_json:
         print_json(known)
         return
-    print_history({in_words(each): known[each] for each in known}, None, ("setting", "value"))
+    print_history({format_key(each): known[each] for each in known}, None, ("setting", "value"))
 
 
 def _known(target: Target) -> dict[str, KnownSetting]:

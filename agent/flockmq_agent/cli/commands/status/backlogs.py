@@ -6,12 +6,12 @@ import time
 from typing import TYPE_CHECKING
 
 from flockmq_agent.cli.output.tables import escaped
-from flockmq_broker.storage.delivery_log.losses import Kind
+from flockmq_broker.storage.delivery_log.losses import ReaderKind
 
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from flockmq_broker.storage.delivery_log.losses import LogStatistics, Loss, Waiting
+    from flockmq_broker.storage.delivery_log.losses import LogStatistics, Loss, ReaderBacklog
 
 __all__ = ["render_backlogs"]
 
@@ -19,7 +19,7 @@ __all__ = ["render_backlogs"]
 def render_backlogs(log: LogStatistics, console: Console) -> None:
     """Print backlogs, losses and the sessions that can migrate; nothing if there are none."""
     for each in log.waiting:
-        title = "kept for" if each.kind == Kind.PAST else "waiting for"
+        title = "kept for" if each.kind == ReaderKind.PAST else "waiting for"
         console.print(
             f"{title} {_who(each)}: {_messages(each)}, {each.size_bytes / 1e6:,.1f} MB, since {_time(each.since_ms)}"
         )
@@ -39,13 +39,13 @@ def render_backlogs(log: LogStatistics, console: Console) -> None:
         console.print(f"delivery log: {log.size_bytes / 1e6:,.1f} of {log.bytes_max / 1e6:,.0f} MB")
 
 
-def _who(each: Waiting | Loss) -> str:
-    if each.kind == Kind.PAST:
+def _who(each: ReaderBacklog | Loss) -> str:
+    if each.kind == ReaderKind.PAST:
         return escaped(each.name or "late subscribers")
     return escaped(f"{each.kind} {each.name}")
 
 
-def _messages(each: Waiting | Loss) -> str:
+def _messages(each: ReaderBacklog | Loss) -> str:
     if not each.messages:
         return "an unknown number of messages"
     return "1 message" if each.messages == 1 else f"{each.messages:,} messages"

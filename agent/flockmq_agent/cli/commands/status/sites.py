@@ -15,7 +15,7 @@ from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.tables import console_for_tables, escaped
 from flockmq_agent.cli.output.text import print_json
 from flockmq_agent.contract.errors import NoDevice
-from flockmq_agent.fleet.sites.messages import ALL_SUMMARIES, Summary, decode_summary
+from flockmq_agent.fleet.sites.messages import ALL_SUMMARIES, SiteSummary, decode_summary
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -56,9 +56,9 @@ async def sites(target: Target, *, as_json: bool) -> None:
     render(summaries, console_for_tables(), now_ms)
 
 
-async def _read(target: Target) -> dict[str, Summary]:
+async def _read(target: Target) -> dict[str, SiteSummary]:
     """Return the newest summary of each site."""
-    summaries: dict[str, Summary] = {}
+    summaries: dict[str, SiteSummary] = {}
     async with connect(target) as client:
         await client.subscribe(ALL_SUMMARIES)
         loop = asyncio.get_running_loop()
@@ -74,7 +74,7 @@ async def _read(target: Target) -> dict[str, Summary]:
     return summaries
 
 
-def render(summaries: dict[str, Summary], console: Console, now_ms: int) -> None:
+def render(summaries: dict[str, SiteSummary], console: Console, now_ms: int) -> None:
     """Print the sites as a table, and their problems below."""
     table = Table("site", "", "devices", "lost", "models", "objects", box=None, pad_edge=False)
     for name, summary in sorted(summaries.items()):

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from rich.table import Table
 
 from flockmq_agent.cli.commands.status.backlogs import render_backlogs
-from flockmq_agent.cli.output.problem_text import answer, duration, in_full
+from flockmq_agent.cli.output.problem_text import duration, health_verdict, in_full
 from flockmq_agent.cli.output.tables import escaped
 from flockmq_agent.cli.output.text import count_of, hour_text
 from flockmq_agent.core.problems.report_problems import report_problems
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
         HttpStatus,
         HubStatus,
         IdentityState,
+        OffloadingStatus,
         SensorState,
-        TogetherStatus,
         WorkerStatus,
     )
 
@@ -45,7 +45,7 @@ ROUTINE: Final = frozenset({
 def render_problems(report: DeviceReport, console: Console) -> None:
     """Print the device's name, whether everything is fine, and each problem with its cause and remedy."""
     problems = report_problems(report)
-    console.print(f"{escaped(report.device)} reports:", answer(problems))
+    console.print(f"{escaped(report.device)} reports:", health_verdict(problems))
     for each in problems:
         console.print(in_full(each))
 
@@ -323,7 +323,7 @@ def _render_sensor(title: str, sensor: SensorState, console: Console) -> None:
         console.print(f"[yellow]its last problem:[/yellow] {escaped(sensor.last_problem)}")
 
 
-def _render_offloading(together: TogetherStatus, console: Console) -> None:
+def _render_offloading(together: OffloadingStatus, console: Console) -> None:
     """Print the state of inference offloading: which devices work for each other, or why they do not."""
     for name, served in together.serves.items():
         if served.why_not:

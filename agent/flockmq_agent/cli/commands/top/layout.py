@@ -12,7 +12,7 @@ from rich.console import Console, Group
 from rich.layout import Layout
 from rich.text import Text
 
-from flockmq_agent.cli.output.problem_text import answer, in_full, in_one_line
+from flockmq_agent.cli.output.problem_text import health_verdict, in_full, in_one_line
 from flockmq_agent.cli.output.text import count_of, printable
 
 if TYPE_CHECKING:
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 
     from rich.console import OverflowMethod, RenderableType
 
-    from flockmq_agent.cli.commands.top.tables import Sheet
-    from flockmq_agent.cli.commands.top.view_model import Picture
+    from flockmq_agent.cli.commands.top.tables import SortableTable
+    from flockmq_agent.cli.commands.top.view_model import FleetOverview
 
 __all__ = ["as_text", "header", "on_screen"]
 
@@ -34,8 +34,8 @@ KEYS: Final = "q quit   left/right sort   up/down scroll   tab next table"
 
 
 def on_screen(
-    overview: Picture,
-    sheets: Sequence[Sheet],
+    overview: FleetOverview,
+    sheets: Sequence[SortableTable],
     active: int,
     size: tuple[int, int],
     *,
@@ -82,7 +82,7 @@ def on_screen(
     return screen
 
 
-def as_text(overview: Picture, sheets: Sequence[Sheet]) -> Group:
+def as_text(overview: FleetOverview, sheets: Sequence[SortableTable]) -> Group:
     """Return the complete view, for output that is not a terminal."""
     parts: list[RenderableType] = [header(overview), *map(in_full, overview.problems)]
     for sheet in sheets:
@@ -90,14 +90,14 @@ def as_text(overview: Picture, sheets: Sequence[Sheet]) -> Group:
     return Group(*parts)
 
 
-def header(overview: Picture) -> Text:
+def header(overview: FleetOverview) -> Text:
     """Return the two-line summary of the fleet."""
     kind = ", only a broker" if overview.site is None else f" of site {overview.site}"
     text = Text.assemble((printable(overview.device), "bold"), printable(kind))
     if overview.devices:
         up = sum(device.state == "up" for device in overview.devices)
         text.append(f"   {up} of {count_of(len(overview.devices), 'device')} up")
-    text.append("   ").append_text(answer(overview.problems))
+    text.append("   ").append_text(health_verdict(overview.problems))
     latency = overview.latency_ms
     text.append(f"\n{overview.messages_per_s:,} messages/s")
     for what, usual, word, worst in (
@@ -112,7 +112,7 @@ def header(overview: Picture) -> Text:
 
 
 def _stacked(
-    sheets: Sequence[Sheet], active: int, free_lines: int, overflow: OverflowMethod
+    sheets: Sequence[SortableTable], active: int, free_lines: int, overflow: OverflowMethod
 ) -> RenderableType:
     """Stack tables vertically, each with a heading and an empty line below."""
     rows = _shares(

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.cli.commands.status.report import read_report
 from flockmq_agent.cli.commands.status.world import read_world
 from flockmq_agent.cli.commands.top.topic_rates import INTERVALS, TopicRates
-from flockmq_agent.cli.commands.top.view_model import draw
+from flockmq_agent.cli.commands.top.view_model import build_overview
 from flockmq_agent.cli.connection.connect import listen
-from flockmq_agent.contract.errors import NoDevice, NotAccepted
+from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
 from flockmq_agent.contract.local_topics import NODE_TOPIC, STATUS_TOPIC, WORLD_TOPIC
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from paho.mqtt.client import MQTTMessage
 
     from flockmq_agent.cli.commands.status.world_fields import WorldView
-    from flockmq_agent.cli.commands.top.view_model import Picture
+    from flockmq_agent.cli.commands.top.view_model import FleetOverview
     from flockmq_agent.cli.connection.connect import Target
     from flockmq_agent.core.reports.fields import DeviceReport
 
@@ -31,7 +31,9 @@ SILENCE_S: Final = 10.0
 """Timeout for the next report. A device publishes its report every second, unless it is very busy."""
 
 
-async def follow(target: Target, show: Callable[[Picture], bool], *, quiet: bool = False) -> None:
+async def follow(
+    target: Target, show: Callable[[FleetOverview], bool], *, quiet: bool = False
+) -> None:
     """Call `show` with a new overview about once a second, until it returns False.
 
     Args:
@@ -46,9 +48,9 @@ async def follow(target: Target, show: Callable[[Picture], bool], *, quiet: bool
     async with listen(target, quiet=quiet) as client:
         refused = await client.subscribe_all([STATUS_TOPIC, NODE_TOPIC], 1)
         if refused:
-            raise NotAccepted(f"the broker on {target} refuses to subscribe to {refused}")
+            raise NotAcceptedError(f"the broker on {target} refuses to subscribe to {refused}")
         feed = _DeviceFeed(target)
-        client.passes = feed.count
+        client.message_filter = feed.count
         feed.topics_problem = await client.subscribe_all(["#"], 0, live_only=True)
         clock = asyncio.get_running_loop().time
         try:
@@ -122,11 +124,11 @@ class _DeviceFeed:
             self._passed_ms = (now_s - self._world_s) * 1_000
         self._world, self._world_s = read_world(self._target, payload), now_s
 
-    def overview(self) -> Picture:
+    def overview(self) -> FleetOverview:
         """Return the current overview."""
         assert self._report is not None  # the world is requested only after a report
         (first_s, first), (last_s, last) = self._delivered[0], self._delivered[-1]
-        return draw(
+        return build_overview(
             self._report,
             self._world,
             self._topics,

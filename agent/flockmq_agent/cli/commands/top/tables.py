@@ -14,9 +14,9 @@ if TYPE_CHECKING:
 
     from rich.console import OverflowMethod
 
-    from flockmq_agent.cli.commands.top.view_model import Picture
+    from flockmq_agent.cli.commands.top.view_model import FleetOverview
 
-__all__ = ["Sheet", "fill", "sheets"]
+__all__ = ["SortableTable", "fill", "sheets"]
 
 STATES: Final = ("lost", "down", "unknown", "unheard", "stopped", "up")
 """States in sort order, the most urgent first."""
@@ -60,7 +60,7 @@ class Column(NamedTuple):
         return Text(printable(value), STYLES.get(value, "") if self.field == "state" else "")
 
 
-class Sheet:
+class SortableTable:
     """A table that can be sorted and scrolled.
 
     Args:
@@ -125,10 +125,10 @@ class Sheet:
         return table
 
 
-def sheets() -> tuple[Sheet, Sheet, Sheet]:
+def sheets() -> tuple[SortableTable, SortableTable, SortableTable]:
     """Return the tables of devices, links and topics, without rows."""
     return (
-        Sheet(
+        SortableTable(
             (
                 Column("device", "name"),
                 Column("state", "state"),
@@ -139,7 +139,7 @@ def sheets() -> tuple[Sheet, Sheet, Sheet]:
             ),
             sorted_by=1,
         ),
-        Sheet(
+        SortableTable(
             (
                 Column("link", "devices"),
                 Column("state", "state"),
@@ -149,7 +149,7 @@ def sheets() -> tuple[Sheet, Sheet, Sheet]:
             ),
             sorted_by=1,
         ),
-        Sheet(
+        SortableTable(
             (
                 Column("messages/s", "messages_per_s", 1),
                 Column("bytes/s", "bytes_per_s", 0),
@@ -161,7 +161,7 @@ def sheets() -> tuple[Sheet, Sheet, Sheet]:
     )
 
 
-def fill(tables: Sequence[Sheet], overview: Picture) -> None:
+def fill(tables: Sequence[SortableTable], overview: FleetOverview) -> None:
     """Set the tables' rows from an overview."""
     for table, rows in zip(
         tables, (overview.devices, overview.links, overview.topics), strict=True

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.commands.status.world_fields import DeviceView, LinkView, WorldView
     from flockmq_agent.core.reports.fields import DeviceReport
 
-__all__ = ["DeviceRow", "LinkRow", "Picture", "draw"]
+__all__ = ["DeviceRow", "FleetOverview", "LinkRow", "build_overview"]
 
 BROKEN_MS: Final = 30_000
 """How long a link is shown as down while both its devices are up. The limit exists because they may no longer need it.
@@ -67,7 +67,7 @@ class Latency(msgspec.Struct, frozen=True):
     round_trip_max: float | None = None
 
 
-class Picture(msgspec.Struct, frozen=True):
+class FleetOverview(msgspec.Struct, frozen=True):
     """An overview of the fleet at one moment, as one device sees it."""
 
     device: str
@@ -87,7 +87,7 @@ class Picture(msgspec.Struct, frozen=True):
     """The current problems, the worst first."""
 
 
-def draw(
+def build_overview(
     report: DeviceReport,
     world: WorldView | None,
     topics: tuple[TopicRow, ...],
@@ -95,7 +95,7 @@ def draw(
     messages_per_s: int = 0,
     passed_ms: float = 1_000,
     topics_problem: str = "",
-) -> Picture:
+) -> FleetOverview:
     """Build the overview of the fleet.
 
     Args:
@@ -117,7 +117,7 @@ def draw(
     _, *latencies = second_of(0, decisions_ms, rtts_ms)
     peers = {name: DeviceRow(name, "up" if up else "lost") for name, up in report.peers.items()}
     rows = peers | {name: _device_row(name, device) for name, device in devices.items()}
-    return Picture(
+    return FleetOverview(
         report.device,
         report.site,
         report.uptime_s,

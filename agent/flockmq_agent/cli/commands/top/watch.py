@@ -22,7 +22,7 @@ from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import NoDevice
 
 if TYPE_CHECKING:
-    from flockmq_agent.cli.commands.top.view_model import Picture
+    from flockmq_agent.cli.commands.top.view_model import FleetOverview
     from flockmq_agent.cli.connection.connect import Target
 
 __all__ = ["top"]
@@ -48,9 +48,9 @@ async def top(target: Target, *, as_json: bool) -> int:
 
 
 async def _print_once(target: Target, *, as_json: bool) -> None:
-    overviews: list[Picture] = []
+    overviews: list[FleetOverview] = []
 
-    def keep(overview: Picture) -> bool:
+    def keep(overview: FleetOverview) -> bool:
         overviews.append(overview)
         return len(overviews) < WARM_UP_OVERVIEWS
 
@@ -72,7 +72,7 @@ class LiveView:
         self._sheets = sheets()
         self._active = 0
         """Index of the selected table."""
-        self._overview: Picture | None = None
+        self._overview: FleetOverview | None = None
         self._problem = ""
         """Why the overview is stale; empty if it is current."""
         self._status: int | None = None
@@ -108,7 +108,7 @@ class LiveView:
                 self._draw()
                 await asyncio.sleep(RETRY_S)
 
-    def _show(self, overview: Picture) -> bool:
+    def _show(self, overview: FleetOverview) -> bool:
         self._overview, self._problem = overview, ""
         fill(self._sheets, overview)
         self._terminal.open()

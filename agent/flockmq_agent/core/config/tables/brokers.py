@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal, NamedTuple, TypeAli
 import msgspec
 from msgspec import Meta
 
-from flockmq_agent.core.config.tables.types import ConfigTable, FarPort, Id
+from flockmq_agent.core.config.tables.types import ConfigTable, Id, RemotePort
 from flockmq_broker.base.files.secret_file import (
     SECRET_BYTES_MAX,
     read_passwords,
@@ -21,7 +21,7 @@ from flockmq_broker.base.files.secret_file import (
     read_secret,
 )
 from flockmq_broker.base.values.durations import parse_duration
-from flockmq_broker.security.identity.member import NO_SITES
+from flockmq_broker.security.identity.member import RESERVED_SITE_NAMES
 from flockmq_broker.topics.topic_names import check_topic_filter
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.hubs.hub import HubAt
     from flockmq_broker.security.trust import Trust
 
-__all__ = ["BackboneAt", "BridgeConfig", "CrossingConfig", "HubConfig", "foreign_problem"]
+__all__ = ["BackboneSettings", "BridgeConfig", "CrossingConfig", "HubConfig", "foreign_problem"]
 
 KEY_BYTES_MIN: Final = 16
 """Minimum size of a hub's key: 128 bits, if the bytes are random."""
@@ -66,7 +66,7 @@ class HubConfig(ForeignBrokerConfig, frozen=True):
 
     host: str
     """Address or name of the broker; with TLS the name in its certificate."""
-    port: FarPort = 0
+    port: RemotePort = 0
     """The broker's port; by default 8883 with TLS, otherwise 1883."""
     key_file: str | None = None
     """File with the key that all devices at the hub share, and that the hub does not know; mode 0600."""
@@ -120,7 +120,7 @@ class CrossingConfig(ConfigTable, frozen=True):
 Crossings: TypeAlias = Annotated[tuple[CrossingConfig, ...], Meta(max_length=CROSSINGS_MAX)]
 
 
-class BackboneAt(NamedTuple):
+class BackboneSettings(NamedTuple):
     """A gateway's connection settings for the backbone, the broker that joins sites."""
 
     name: str
@@ -139,7 +139,7 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
     """The bridge's name. Use the same name on all devices that connect to this broker; only one of them is active."""
     host: str
     """Address or name of the broker; with TLS the name in its certificate."""
-    port: FarPort = 0
+    port: RemotePort = 0
     """The broker's port; by default 8883 with TLS, otherwise 1883."""
     inward: Crossings = ()
     """Messages from that broker into the mesh."""
@@ -187,7 +187,7 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
         memory = None if state is None else state / f"bridge-{self.name}.json"
         return BridgeAt(self.name, site, _address(self), inward, outward, memory)
 
-    def backbone(self, trust: Trust | None) -> BackboneAt:
+    def backbone(self, trust: Trust | None) -> BackboneSettings:
         """Return the settings for a backbone, with the secrets read from their files.
 
         Args:
@@ -202,7 +202,7 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
         by_certificate = self.uses_identity(secured=secured)
         if trust is not None and by_certificate:
             address = address._replace(tls=trust.client_for_brokers())
-        return BackboneAt(self.name, address, self.mbit_s * 1e6 / 8, by_certificate)
+        return BackboneSettings(self.name, address, self.mbit_s * 1e6 / 8, by_certificate)
 
 
 def _set_default_port(broker: HubConfig | BridgeConfig) -> None:
@@ -235,7 +235,7 @@ def foreign_problem(
     hubs: tuple[HubConfig, ...], bridges: tuple[BridgeConfig, ...], site: str
 ) -> str:
     """Check the rules for hubs and bridges that types cannot express. Return the first error, or an empty string."""
-    if site in NO_SITES and any(bridge.sites for bridge in bridges):
+    if site in RESERVED_SITE_NAMES and any(bridge.sites for bridge in bridges):
         return f"site {site} cannot be joined with others, where that name means something else; choose another name"
     return _hub_problem(hubs) or _bridge_problem(bridges)
 

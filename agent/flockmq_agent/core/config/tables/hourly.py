@@ -57,7 +57,7 @@ def hourly_problem(hourly: Sequence[HourlyConfig], device: str) -> str:
 
 
 def _problem(hourly: HourlyConfig, device: str) -> str:
-    from flockmq_agent.world.values.paths import PathInvalid, parse_path  # noqa: PLC0415 - few devices need it
+    from flockmq_agent.world.values.paths import ValuePathError, parse_path  # noqa: PLC0415 - few devices need it
 
     if hourly.scale > NOISE_MAX:
         return (
@@ -66,7 +66,7 @@ def _problem(hourly: HourlyConfig, device: str) -> str:
         )
     try:
         path = parse_path(hourly.count)
-    except PathInvalid as error:
+    except ValuePathError as error:
         return f"count: {error}"
     if path.kind not in {"sensor", "count"}:
         return f"count: {path} is nothing that a sensor counts; write sensor/+/NAME/FIELD or count/NAME"

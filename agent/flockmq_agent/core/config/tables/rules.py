@@ -84,11 +84,11 @@ def rules_problem(rules: Sequence[RuleConfig]) -> str:
 
 
 def _problem(rule: RuleConfig) -> str:
-    from flockmq_agent.world.values.paths import PathInvalid, parse_path  # noqa: PLC0415 - few devices have rules
+    from flockmq_agent.world.values.paths import ValuePathError, parse_path  # noqa: PLC0415 - few devices have rules
 
     try:
         path = parse_path(rule.when)
-    except PathInvalid as error:
+    except ValuePathError as error:
         return f"when: {error}"
     conditions = {
         "above": rule.above is not None,

@@ -6,14 +6,14 @@ from typing import Annotated, Final, Self, TypeAlias
 import msgspec
 from msgspec import Meta
 
-__all__ = ["ID_PATTERN", "ID_WORDS", "ConfigTable", "FarPort", "Id"]
+__all__ = ["ID_PATTERN", "ID_WORDS", "ConfigTable", "Id", "RemotePort"]
 
 ID_PATTERN: Final = r"^[a-z0-9-]{1,32}\Z"
 ID_WORDS: Final = "1 to 32 characters of a-z, 0-9 and -"
 """ID_PATTERN in words, for error messages."""
 
 Id: TypeAlias = Annotated[str, Meta(pattern=ID_PATTERN)]
-FarPort: TypeAlias = Annotated[int, Meta(ge=1, le=65_535)]
+RemotePort: TypeAlias = Annotated[int, Meta(ge=1, le=65_535)]
 """A port to connect to. Unlike a listening port, it cannot be 0."""
 
 

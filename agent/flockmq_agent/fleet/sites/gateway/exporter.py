@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.fleet.sites.gateway.outbox import Message, Outbox
-from flockmq_agent.fleet.sites.messages import PREFIX, Wanted, decode_wanted
+from flockmq_agent.fleet.sites.gateway.outbox import ConflatingOutbox, SiteMessage
+from flockmq_agent.fleet.sites.messages import PREFIX, SubscriptionInterest, decode_interest
 from flockmq_broker.mesh.limits import MS, RETAINED_ENTRIES_MAX
 from flockmq_broker.node.site_filter import STAYS_IN_SITE
 from flockmq_broker.topics.contract import classify
@@ -21,11 +21,11 @@ from flockmq_broker.topics.topic_names import is_id, topic_matcher
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
-__all__ = ["ASKERS_MAX", "VALID_MS", "Telling"]
+__all__ = ["INTEREST_LIFETIME_MS", "REMOTE_SUBSCRIBERS_MAX", "SiteExporter"]
 
-VALID_MS: Final = 600_000
+INTEREST_LIFETIME_MS: Final = 600_000
 """Lifetime of a remote subscription interest. Subscribers refresh it three times within this period."""
-ASKERS_MAX: Final = 1_000
+REMOTE_SUBSCRIBERS_MAX: Final = 1_000
 """Maximum number of remote gateways that subscribe to one site: three times the 300 shops of the largest planned fleet.
 """
 GATEWAYS_MAX: Final = 8
@@ -39,11 +39,11 @@ STATE_PAUSE_MS: Final = 500
 
 
 class _RemoteSubscriber(NamedTuple):
-    interest: Wanted
+    interest: SubscriptionInterest
     until_ns: int
 
 
-class Telling:
+class SiteExporter:
     """Exports this site's messages to remote subscribers.
 
     Args:
@@ -55,7 +55,7 @@ class Telling:
     def __init__(
         self,
         site: str,
-        current: Callable[[str], Iterable[Message]],
+        current: Callable[[str], Iterable[SiteMessage]],
         bytes_s_max: float,
     ) -> None:
         self.invalid = 0
@@ -73,12 +73,12 @@ class Telling:
         self._pending_state: dict[str, Callable[[str], object]] = {}
         """The filters whose current state has yet to be sent, with their matchers."""
         self._state_ns = 0
-        self._outbox = Outbox()
+        self._outbox = ConflatingOutbox()
         self._is_exported: dict[str, bool] = {}
         """Cache of whether each topic is exported; cleared when the set of filters changes."""
 
     @property
-    def askers(self) -> list[str]:
+    def subscribers(self) -> list[str]:
         """The remote subscribers, each as `site/gateway`."""
         return sorted(self._subscribers)
 
@@ -104,10 +104,10 @@ class Telling:
         self._outbox.clear()
         self._pending_state.update(self._matchers)
 
-    def on_wanted(self, subscriber: str, payload: bytes, now_ns: int) -> None:
+    def on_interest(self, subscriber: str, payload: bytes, now_ns: int) -> None:
         """Handle a remote gateway's subscription interest. An empty payload withdraws the interest."""
         site, _, gateway = subscriber.partition("/")
-        interest = decode_wanted(payload) if payload and is_id(site) and is_id(gateway) else None
+        interest = decode_interest(payload) if payload and is_id(site) and is_id(gateway) else None
         if interest is None or not all(each.startswith(self._prefix) for each in interest.filters):
             self._forget(subscriber)
             self.invalid += bool(payload)
@@ -117,7 +117,7 @@ class Telling:
             same_site = [each for each in self._subscribers if each.startswith(f"{site}/")]
             if len(same_site) >= GATEWAYS_MAX:
                 self._forget(min(same_site, key=lambda each: self._subscribers[each].until_ns))
-            elif len(self._subscribers) >= ASKERS_MAX:
+            elif len(self._subscribers) >= REMOTE_SUBSCRIBERS_MAX:
                 return
         if before is None or before.interest != interest:
             self._forget(subscriber)
@@ -127,7 +127,9 @@ class Telling:
                     self._matchers[each] = topic_matcher(each)
                     self._is_exported.clear()
                 self._pending_state[each] = self._matchers[each]
-        self._subscribers[subscriber] = _RemoteSubscriber(interest, now_ns + VALID_MS * MS)
+        self._subscribers[subscriber] = _RemoteSubscriber(
+            interest, now_ns + INTEREST_LIFETIME_MS * MS
+        )
 
     def _forget(self, subscriber: str) -> None:
         before = self._subscribers.pop(subscriber, None)
@@ -148,9 +150,9 @@ class Telling:
                 self._is_exported.clear()
             is_exported = self._is_exported[topic] = self._should_export(topic)
         if is_exported:
-            self._outbox.put(Message(topic, payload, clock), now_ns)
+            self._outbox.put(SiteMessage(topic, payload, clock), now_ns)
 
-    def take(self, now_ns: int, capacity_bytes: float) -> list[Message]:
+    def take(self, now_ns: int, capacity_bytes: float) -> list[SiteMessage]:
         """Return what to publish at the backbone now."""
         passed_s = max(0, now_ns - self._filled_ns) / 1e9
         self._filled_ns = now_ns

@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from flockmq_agent.fleet.sites.filter_merging import without_overlaps
-from flockmq_agent.fleet.sites.gateway.exporter import VALID_MS
-from flockmq_agent.fleet.sites.gateway.outbox import Message, Outbox
-from flockmq_agent.fleet.sites.gateway.state_cache import Latest
+from flockmq_agent.fleet.sites.filter_merging import merge_overlapping
+from flockmq_agent.fleet.sites.gateway.exporter import INTEREST_LIFETIME_MS
+from flockmq_agent.fleet.sites.gateway.outbox import ConflatingOutbox, SiteMessage
+from flockmq_agent.fleet.sites.gateway.state_cache import LastValueCache
 from flockmq_agent.fleet.sites.messages import (
     ALL_SUMMARIES,
     FILTERS_MAX,
     PREFIX,
-    Wanted,
-    asked_site,
+    SubscriptionInterest,
+    remote_site_of,
     wanted_by_topic,
 )
 from flockmq_broker.mesh.limits import MS, RETAINED_ENTRIES_MAX
@@ -32,30 +32,30 @@ from flockmq_broker.topics.topic_names import topic_matcher
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
-__all__ = ["Asking", "Hand", "Wishes"]
+__all__ = ["DeviceDelivery", "InterestChanges", "SiteImporter"]
 
-REPEAT_MS: Final = VALID_MS // 3
+REPEAT_MS: Final = INTEREST_LIFETIME_MS // 3
 RETRY_MS: Final = 1_000
 """Delay before the full state is resent to a device that was unreachable."""
-HANDED_BYTES_S: Final = 2_500_000
+DELIVERY_BYTES_S: Final = 2_500_000
 """Total delivery rate to all local devices (20 Mbit/s), so that remote sites cannot saturate this site's network."""
 DELIVERY_BYTES_MAX: Final = 60 * 1024
 """Maximum size of one delivery to a device: a single part of a call, so urgent messages can overtake it."""
 
 
-class Hand(NamedTuple):
+class DeviceDelivery(NamedTuple):
     """Gateway command: deliver messages to a local device, then call `SiteImporter.on_delivery_result`."""
 
     device: str
-    messages: list[Message]
+    messages: list[SiteMessage]
 
 
-class Wishes(NamedTuple):
+class InterestChanges(NamedTuple):
     """The changes to make at the backbone after the local subscription interests have changed."""
 
     subscribe: list[str]
     unsubscribe: list[str]
-    publish: list[Message]
+    publish: list[SiteMessage]
     """Retained messages that announce this site's subscription interests to remote sites."""
 
 
@@ -63,15 +63,15 @@ class _LocalSubscriber:
     """A local device that subscribes to remote sites."""
 
     def __init__(self) -> None:
-        self.wanted = Wanted(())
+        self.wanted = SubscriptionInterest(())
         self.matchers: list[Callable[[str], object]] = []
-        self.outbox = Outbox()
+        self.outbox = ConflatingOutbox()
         self.is_busy = False
         """Whether a delivery to the device is still unconfirmed."""
         self.not_before_ns = 0
 
 
-class Asking:
+class SiteImporter:
     """Imports the messages of remote sites that this site's devices subscribe to.
 
     Args:
@@ -89,11 +89,11 @@ class Asking:
         self._filters: tuple[str, ...] = ()
         """The union of all local devices' topic filters."""
         self._subscribed: set[str] = set()
-        self._published: dict[str, Wanted] = {}
+        self._published: dict[str, SubscriptionInterest] = {}
         """The interest last published to each remote site."""
         self._repeat_ns = 0
-        self._cache = Latest()
-        self._token_bytes = float(HANDED_BYTES_S)
+        self._cache = LastValueCache()
+        self._token_bytes = float(DELIVERY_BYTES_S)
         self._filled_ns = 0
         self._receivers: dict[str, list[_LocalSubscriber]] = {}
         """Cache of the matching devices for each topic; cleared when the interests change."""
@@ -115,15 +115,15 @@ class Asking:
         """
         self._filters = ()
         self._subscribed.clear()
-        self._published = dict.fromkeys(asked, Wanted(()))
+        self._published = dict.fromkeys(asked, SubscriptionInterest(()))
         self._repeat_ns = 0
 
-    def withdraw(self) -> list[Message]:
+    def withdraw(self) -> list[SiteMessage]:
         """Return the messages that withdraw this gateway's interests from all remote sites."""
         asked, self._published = self._published, {}
         return [self._message(site, b"") for site in asked]
 
-    def update(self, interests: Mapping[str, Wanted], now_ns: int) -> Wishes:
+    def update(self, interests: Mapping[str, SubscriptionInterest], now_ns: int) -> InterestChanges:
         """Replace the interests of all local devices, and return the resulting changes at the backbone."""
         for name in self._devices.keys() - interests.keys():
             del self._devices[name]
@@ -135,18 +135,18 @@ class Asking:
         filters = tuple(dict.fromkeys(every))
         before = needed = self._subscribed
         if filters != self._filters:
-            needed = without_overlaps(each for each in filters if each != ALL_SUMMARIES)
+            needed = merge_overlapping(each for each in filters if each != ALL_SUMMARIES)
             needed |= {ALL_SUMMARIES}.intersection(filters)  # duplicate summaries are harmless
             self._filters, self._subscribed = filters, needed
             self._receivers.clear()
             self._cache.keep_only(list(filters))
-        return Wishes(
+        return InterestChanges(
             sorted(needed - before),
             list(before - needed),
             self._interests_to_publish(filters, now_ns),
         )
 
-    def _set_interest(self, name: str, wanted: Wanted, now_ns: int) -> None:
+    def _set_interest(self, name: str, wanted: SubscriptionInterest, now_ns: int) -> None:
         device = self._devices.setdefault(name, _LocalSubscriber())
         device.wanted = wanted
         device.matchers = [topic_matcher(each) for each in wanted.filters]
@@ -159,11 +159,11 @@ class Asking:
             for message in self._cache.matching(topic_filter, now_ns):
                 device.outbox.put(message, now_ns)
 
-    def _interests_to_publish(self, filters: tuple[str, ...], now_ns: int) -> list[Message]:
+    def _interests_to_publish(self, filters: tuple[str, ...], now_ns: int) -> list[SiteMessage]:
         """Return the interests to publish: the changed ones, or all of them when the periodic refresh is due."""
         by_site: dict[str, list[str]] = {}
         for each in filters:
-            site = asked_site(each, self._site)
+            site = remote_site_of(each, self._site)
             if site not in {None, "+"}:
                 assert site is not None
                 by_site.setdefault(site, []).append(each)
@@ -183,16 +183,18 @@ class Asking:
                 chosen = (f"{PREFIX}{site}/#",)
             if known is None or known.filters != chosen:
                 self._serial += 1
-                known = self._published[site] = Wanted(chosen, f"{self._boot}-{self._serial}")
+                known = self._published[site] = SubscriptionInterest(
+                    chosen, f"{self._boot}-{self._serial}"
+                )
             elif not repeats:
                 continue
             messages.append(self._message(site, msgspec.json.encode(known)))
         return messages
 
-    def _message(self, site: str, payload: bytes) -> Message:
-        return Message(wanted_by_topic(site, self._site, self._device), payload)
+    def _message(self, site: str, payload: bytes) -> SiteMessage:
+        return SiteMessage(wanted_by_topic(site, self._site, self._device), payload)
 
-    def on_message(self, message: Message, now_ns: int) -> None:
+    def on_message(self, message: SiteMessage, now_ns: int) -> None:
         """Cache a message from a remote site, and queue it for the devices whose filters match."""
         receivers = self._receivers.get(message.topic)
         if receivers is None:
@@ -207,11 +209,11 @@ class Asking:
             for device in receivers:
                 device.outbox.put(message, now_ns)
 
-    def take(self, now_ns: int) -> list[Hand]:
+    def take(self, now_ns: int) -> list[DeviceDelivery]:
         """Return the deliveries to start now, within the rate limit (a token bucket)."""
         deliveries = []
-        filled = self._token_bytes + (now_ns - self._filled_ns) / 1e9 * HANDED_BYTES_S
-        self._token_bytes, self._filled_ns = min(HANDED_BYTES_S, filled), now_ns
+        filled = self._token_bytes + (now_ns - self._filled_ns) / 1e9 * DELIVERY_BYTES_S
+        self._token_bytes, self._filled_ns = min(DELIVERY_BYTES_S, filled), now_ns
         for name, device in list(self._devices.items()):
             if device.is_busy or not device.outbox or now_ns < device.not_before_ns:
                 continue
@@ -220,10 +222,10 @@ class Asking:
                 device.is_busy = True
                 self._token_bytes -= sum(message.size_bytes for message in messages)
                 self._devices[name] = self._devices.pop(name)  # round robin: move to the back
-                deliveries.append(Hand(name, messages))
+                deliveries.append(DeviceDelivery(name, messages))
         return deliveries
 
-    def handed(self, name: str, now_ns: int, *, arrived: bool) -> None:
+    def on_delivery_result(self, name: str, now_ns: int, *, arrived: bool) -> None:
         """Record the result of a delivery. After a failure, the device is resent the full state."""
         device = self._devices.get(name)
         if device is None:

@@ -8,8 +8,13 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.core.problems.fleet_problems import fleet_problems
 from flockmq_agent.core.problems.problem_list import ProblemList
-from flockmq_agent.fleet.sites.gateway.outbox import Message
-from flockmq_agent.fleet.sites.messages import NAMES_MAX, Summary, Wanted, decode_wanted
+from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
+from flockmq_agent.fleet.sites.messages import (
+    NAMES_MAX,
+    SiteSummary,
+    SubscriptionInterest,
+    decode_interest,
+)
 from flockmq_broker.topics.contract import COUNTER_MAX
 from flockmq_broker.topics.topic_names import topic_matcher, wanted_topic
 
@@ -43,23 +48,23 @@ class MeshView:
         self._interest_prefix = wanted_topic(site=here.site, device="x")[:-1]
         self._problems = ProblemList()
 
-    def current(self, topic_filter: str) -> Iterator[Message]:
+    def current(self, topic_filter: str) -> Iterator[SiteMessage]:
         """See `SiteView.current`."""
         node = self._here.node
         for topic, payload, _ in node.retained_entries(topic_filter):
-            yield Message(topic, payload, node.retained_clock(topic))
+            yield SiteMessage(topic, payload, node.retained_clock(topic))
         now_ns = time.monotonic_ns()
         matches = topic_matcher(topic_filter)
         for topic, payload in self._world.obstacle_events(now_ns):
             if matches(topic):
-                yield Message(topic, payload)
+                yield SiteMessage(topic, payload)
 
-    def wanted(self) -> dict[str, Wanted]:
+    def wanted(self) -> dict[str, SubscriptionInterest]:
         """See `SiteView.wanted`."""
         found = {}
         states: dict[str, str] | None = None
         for topic, payload, _ in self._here.node.retained_entries(f"{self._interest_prefix}+"):
-            wanted = decode_wanted(payload) if payload else None
+            wanted = decode_interest(payload) if payload else None
             if wanted is None or not wanted.filters:
                 continue
             states = states or self._world.snapshot().states(time.monotonic_ns())
@@ -68,7 +73,7 @@ class MeshView:
                 found[device] = wanted
         return found
 
-    def summary(self) -> Summary:
+    def summary(self) -> SiteSummary:
         """See `SiteView.summary`."""
         world = self._world.snapshot()
         return summarise(world, time.monotonic_ns(), self._here.now_ms(), self._problems)
@@ -82,7 +87,7 @@ class MeshView:
         return device in self._world.snapshot().states(time.monotonic_ns())
 
 
-def summarise(world: Snapshot, now_ns: int, at_ms: int, known: ProblemList) -> Summary:
+def summarise(world: Snapshot, now_ns: int, at_ms: int, known: ProblemList) -> SiteSummary:
     """Build the summary of a site from a snapshot of its world.
 
     Args:
@@ -97,7 +102,7 @@ def summarise(world: Snapshot, now_ns: int, at_ms: int, known: ProblemList) -> S
     for (device, name), status in sorted(world.model_status.items()):
         if status.running is not None and states.get(device) == "up":
             models.setdefault(name, Counter())[status.running] += 1
-    found = known.look(fleet_problems(world, now_ns), now_ns / 1e9)
+    found = known.update(fleet_problems(world, now_ns), now_ns / 1e9)
     problems = [
         f"{each.device}: {each.what}"[:TEXT_MAX]
         for each in found
@@ -105,7 +110,7 @@ def summarise(world: Snapshot, now_ns: int, at_ms: int, known: ProblemList) -> S
     ]
     # Drop totals that are out of range: remote sites would reject the whole summary.
     counts = {name: total for name, total in world.counts.items() if abs(total) <= COUNTER_MAX}
-    return Summary(
+    return SiteSummary(
         by=world.device,
         at_ms=at_ms,
         devices=dict(sorted(Counter(states.values()).items())),

@@ -18,7 +18,7 @@ from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.models.content import sha256_of
 from flockmq_agent.inference.models.limits import CHUNK_BYTES_MAX
-from flockmq_agent.inference.models.manifest import ManifestInvalid, read_manifest
+from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest
 from flockmq_agent.inference.models.publishing.node_access import NodeAccess
 from flockmq_agent.inference.models.publishing.signing import topics_of
 from flockmq_agent.inference.models.publishing.site_rollout import FILES_PREFIX
@@ -26,7 +26,7 @@ from flockmq_agent.inference.models.publishing.upload import upload
 from flockmq_broker.base.errors import FlockmqError
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.security.signing.model_envelope import (
-    SignatureInvalid,
+    ManifestSignatureError,
     manifest_in,
     read_envelope,
 )
@@ -34,12 +34,12 @@ from flockmq_broker.security.signing.model_envelope import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_agent.fleet.sites.gateway.outbox import Message
+    from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
     from flockmq_agent.inference.models.content import Content
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_broker.node.node import Node
 
-__all__ = ["Rollout"]
+__all__ = ["VersionImporter"]
 
 logger = get_logger(__name__)
 
@@ -50,7 +50,7 @@ FILE_S_MAX: Final = 600.0
 """Timeout for fetching one file: 64 MiB at 1 Mbit/s."""
 
 
-class Rollout:
+class VersionImporter:
     """Imports model versions into one site.
 
     Args:
@@ -69,7 +69,7 @@ class Rollout:
         self._fetching: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         """A lock for each digest: a superseded version may still be waiting for a file that its successor needs too."""
 
-    def on_chunk(self, message: Message) -> None:
+    def on_chunk(self, message: SiteMessage) -> None:
         """Store a chunk of a file that is being fetched."""
         sha256, _, index = message.topic.removeprefix(FILES_PREFIX).partition("/")
         chunks = self._chunks.get(sha256)
@@ -79,12 +79,12 @@ class Rollout:
             chunks[int(index)] = message.payload
             self._arrived.set()
 
-    async def adopt(self, message: Message) -> None:
+    async def adopt(self, message: SiteMessage) -> None:
         """Upload a version's files to a device, then publish its manifest in the mesh. Retry until done."""
         topic, payload, _ = message
         try:
             manifest = read_manifest(manifest_in(read_envelope(payload)))
-        except (SignatureInvalid, ManifestInvalid) as error:
+        except (ManifestSignatureError, InvalidManifestError) as error:
             logger.warning("%s: invalid manifest from the backbone: %s", self._node.device, error)
             return
         problem = ""
@@ -147,7 +147,7 @@ class Rollout:
 class _BackboneFiles:
     """Blocking access to a version's files at the backbone, for the worker thread of `upload`."""
 
-    def __init__(self, rollout: Rollout, manifest: Manifest) -> None:
+    def __init__(self, rollout: VersionImporter, manifest: Manifest) -> None:
         self._importer = rollout
         self._contents = {content.sha256: content for content in manifest.contents}
         self._loop = asyncio.get_running_loop()

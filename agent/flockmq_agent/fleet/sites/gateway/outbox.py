@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.topics.contract import Priority, place
 
-__all__ = ["MESSAGE_OVERHEAD_BYTES", "Message", "Outbox"]
+__all__ = ["MESSAGE_OVERHEAD_BYTES", "ConflatingOutbox", "SiteMessage"]
 
 MESSAGE_OVERHEAD_BYTES: Final = 40
 """Headers of MQTT, TLS and TCP for a message, without its topic."""
@@ -21,7 +21,7 @@ WAITING_BYTES_MAX: Final = 8 * 1024 * 1024
 """
 
 
-class Message(NamedTuple):
+class SiteMessage(NamedTuple):
     """A message that is exchanged between sites."""
 
     topic: str
@@ -40,19 +40,19 @@ class Message(NamedTuple):
         return min(1, place(self.topic, self.payload, 1, True).qos)  # noqa: FBT003 - as `place` is called everywhere
 
     @property
-    def may_get_lost(self) -> bool:
+    def is_best_effort(self) -> bool:
         """Whether the message may be lost, because the next one on its topic soon replaces it, as with readings."""
         placed = place(self.topic, self.payload, 1, True)  # noqa: FBT003 - as `place` is called everywhere
         return not (placed.qos or placed.retained)
 
 
 class _Queued(NamedTuple):
-    message: Message
+    message: SiteMessage
     expires_ns: int
     """Expiry time; 0 if the message never expires."""
 
 
-class Outbox:
+class ConflatingOutbox:
     """The queue of messages for one receiver."""
 
     def __init__(self) -> None:
@@ -70,7 +70,7 @@ class Outbox:
         """Return whether a message on this topic is queued."""
         return any(topic in lane for lane in self._lanes.values())
 
-    def put(self, message: Message, now_ns: int) -> None:
+    def put(self, message: SiteMessage, now_ns: int) -> None:
         """Add a message."""
         placed = place(message.topic, message.payload, 1, True)  # noqa: FBT003 - as `place` is called everywhere
         lane = self._lanes[placed.priority]
@@ -83,9 +83,9 @@ class Outbox:
         if self._bytes > WAITING_BYTES_MAX:
             self._drop_one()
 
-    def take(self, now_ns: int, bytes_max: float) -> list[Message]:
+    def take(self, now_ns: int, bytes_max: float) -> list[SiteMessage]:
         """Dequeue messages, most urgent first, until `bytes_max` is reached. The last topic may exceed it."""
-        taken: list[Message] = []
+        taken: list[SiteMessage] = []
         for lane in self._lanes.values():
             while lane and bytes_max > 0:
                 topic = next(iter(lane))

@@ -28,19 +28,23 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias
 
 import msgspec
 
-from flockmq_agent.fleet.sites.gateway.exporter import ASKERS_MAX, VALID_MS, Telling
-from flockmq_agent.fleet.sites.gateway.importer import Asking, Hand
-from flockmq_agent.fleet.sites.gateway.outbox import Message
+from flockmq_agent.fleet.sites.gateway.exporter import (
+    INTEREST_LIFETIME_MS,
+    REMOTE_SUBSCRIBERS_MAX,
+    SiteExporter,
+)
+from flockmq_agent.fleet.sites.gateway.importer import DeviceDelivery, SiteImporter
+from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
 from flockmq_agent.fleet.sites.messages import (
     AWAY_MS,
-    Summary,
+    SiteSummary,
     decode_summary,
     mark_clock,
     read_clock,
     summary_topic,
     wanted_by_topic,
 )
-from flockmq_broker.bridge.election.claims import CLAIM_MS, Claims
+from flockmq_broker.bridge.election.claims import CLAIM_MS, GatewayElection
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.topics.contract import classify
 from flockmq_broker.topics.topic_names import is_id, wanted_topic
@@ -48,15 +52,15 @@ from flockmq_broker.topics.topic_names import is_id, wanted_topic
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from flockmq_agent.fleet.sites.messages import Wanted
+    from flockmq_agent.fleet.sites.messages import SubscriptionInterest
 
 __all__ = [
-    "Claim",
+    "AdmitSigned",
     "Command",
-    "Enter",
+    "DeviceDelivery",
     "Gateway",
-    "Hand",
     "Publish",
+    "PublishClaim",
     "SiteView",
     "Subscribe",
     "Synchronise",
@@ -85,13 +89,13 @@ POLL_MS: Final = 1_000
 class SiteView(Protocol):
     """A gateway's read-only view of its own mesh."""
 
-    def current(self, topic_filter: str) -> Iterable[Message]:
+    def current(self, topic_filter: str) -> Iterable[SiteMessage]:
         """Return all current messages that match a filter, deletions included. Retained ones have their clocks."""
 
-    def wanted(self) -> Mapping[str, Wanted]:
+    def wanted(self) -> Mapping[str, SubscriptionInterest]:
         """Return the subscription interest of each device that is up."""
 
-    def summary(self) -> Summary:
+    def summary(self) -> SiteSummary:
         """Return the current summary of the site."""
 
     def knows(self, device: str) -> bool:
@@ -118,7 +122,7 @@ class Unsubscribe(NamedTuple):
 class Publish(NamedTuple):
     """Gateway command: publish at the backbone."""
 
-    message: Message
+    message: SiteMessage
     retained: bool = False
 
 
@@ -126,19 +130,21 @@ class Synchronise(NamedTuple):
     """Gateway command: call `Gateway.synchronised` once the broker has handled all earlier packets."""
 
 
-class Claim(NamedTuple):
+class PublishClaim(NamedTuple):
     """Gateway command: publish this gateway's claim to the active role in the mesh."""
 
     payload: bytes
 
 
-class Enter(NamedTuple):
+class AdmitSigned(NamedTuple):
     """Gateway command: publish a message in the mesh if an operator or the fleet's authority signed it."""
 
-    message: Message
+    message: SiteMessage
 
 
-Command: TypeAlias = Subscribe | Unsubscribe | Publish | Synchronise | Claim | Enter | Hand
+Command: TypeAlias = (
+    Subscribe | Unsubscribe | Publish | Synchronise | PublishClaim | AdmitSigned | DeviceDelivery
+)
 
 
 class Gateway:
@@ -163,10 +169,10 @@ class Gateway:
         bytes_s_max: float,
         now_ns: int,
     ) -> None:
-        self.claims = Claims(device, now_ns)
-        self.telling = Telling(site, view.current, bytes_s_max)
-        self.asking = Asking(site, device, boot)
-        self.namesake = ""
+        self.claims = GatewayElection(device, now_ns)
+        self.exporter = SiteExporter(site, view.current, bytes_s_max)
+        self.importer = SiteImporter(site, device, boot)
+        self.conflicting_gateway = ""
         """The gateway of another mesh that uses the same site name; empty if there is none."""
         self._device = device
         self._site = site
@@ -178,9 +184,9 @@ class Gateway:
         self._duplicate_until_ns = 0
         self._silent_until_ns = 0
         """Until this time, the gateway of another partition publishes the summary."""
-        self._other_partition: tuple[Summary, int] | None = None
+        self._other_partition: tuple[SiteSummary, int] | None = None
         """The summary of the other partition of a split mesh, and its expiry time."""
-        self._summary: Summary | None = None
+        self._summary: SiteSummary | None = None
         """The last summary published on this connection."""
         self._summary_ns = 0
         self._poll_ns = 0
@@ -204,14 +210,14 @@ class Gateway:
         self._wanted_prefix = wanted_topic(site=site, device="x")[:-1]
 
     @property
-    def takes_part(self) -> bool:
+    def is_exchanging(self) -> bool:
         """Whether this gateway currently exchanges messages: it is active, and its site name is unique."""
-        return self._is_synchronised and not self.namesake
+        return self._is_synchronised and not self.conflicting_gateway
 
     @property
     def is_idle(self) -> bool:
         """Whether there are neither local nor remote subscribers."""
-        return self.asking.is_idle and not self.telling.askers
+        return self.importer.is_idle and not self.exporter.subscribers
 
     # Connection and role.
 
@@ -235,7 +241,11 @@ class Gateway:
 
     def on_claim(self, device: str, payload: bytes, now_ns: int) -> None:
         """Handle a claim of another gateway."""
-        if self.takes_part and device != self._device and device not in self.claims.others(now_ns):
+        if (
+            self.is_exchanging
+            and device != self._device
+            and device not in self.claims.others(now_ns)
+        ):
             self._resend_ns = (
                 now_ns + JOIN_MS * MS
             )  # that gateway has started, or a split has ended
@@ -247,17 +257,19 @@ class Gateway:
         self._ticked_ns = now_ns
         self._update_role(now_ns)
         if self.claims.is_due(now_ns):
-            self._commands.append(Claim(self.claims.claim(connected=self._is_connected)))
-        if self.namesake and (now_ns >= self._duplicate_until_ns or self._is_ours(self.namesake)):
-            self.namesake = ""
-            self.telling.repeat()
+            self._commands.append(PublishClaim(self.claims.claim(connected=self._is_connected)))
+        if self.conflicting_gateway and (
+            now_ns >= self._duplicate_until_ns or self._is_ours(self.conflicting_gateway)
+        ):
+            self.conflicting_gateway = ""
+            self.exporter.repeat()
             self._start(now_ns)
         if self._resend_ns is not None and now_ns >= self._resend_ns:
             self._resend_ns = self._other_partition = None
-            self.telling.repeat()
-        if self.takes_part and now_ns >= self._poll_ns:
+            self.exporter.repeat()
+        if self.is_exchanging and now_ns >= self._poll_ns:
             self._poll_ns = now_ns + POLL_MS * MS
-            self.telling.expire(now_ns)
+            self.exporter.expire(now_ns)
             self._expire_interests(now_ns)
             self.update_interests(now_ns)
             self._write_summary(now_ns)
@@ -270,13 +282,13 @@ class Gateway:
         if not self.claims.update(now_ns, connected=self._is_connected):
             return
         if self.claims.active:
-            self.telling.restart()
+            self.exporter.restart()
             self._known_revocations.clear()
             self._own_interests.clear()
             self._commands += [Subscribe(self._own_filters, needed=True), Synchronise()]
         elif self._is_connected:
             self._is_synchronised = False
-            self._commands.append(Unsubscribe([*self._own_filters, *self.asking.subscribed]))
+            self._commands.append(Unsubscribe([*self._own_filters, *self.importer.subscribed]))
             self._commands += self._withdraw()
 
     def synchronised(self, now_ns: int) -> None:
@@ -287,7 +299,7 @@ class Gateway:
 
     def _start(self, now_ns: int) -> None:
         """Start afresh: publish the revocations, and schedule the interests and the summary."""
-        self.asking.restart(
+        self.importer.restart(
             site for site, gateway in self._own_interests if gateway == self._device
         )
         for topic, payload, _ in self._view.current(f"{self._revocation_prefix}+"):
@@ -297,7 +309,7 @@ class Gateway:
 
     # Messages.
 
-    def on_backbone(self, message: Message, now_ns: int) -> None:
+    def on_backbone(self, message: SiteMessage, now_ns: int) -> None:
         """Handle a message from the backbone."""
         topic, payload, _ = message
         if len(topic) > TOPIC_CHARACTERS_MAX:
@@ -306,42 +318,47 @@ class Gateway:
         if rest.startswith("wanted-by/"):
             subscriber = rest.removeprefix("wanted-by/")
             if site == self._site:
-                self.telling.on_wanted(subscriber, payload, now_ns)
+                self.exporter.on_interest(subscriber, payload, now_ns)
             else:
                 self._on_own_interest(site, subscriber.partition("/")[2], payload, now_ns)
             return
         if rest.startswith("revocation/"):
-            self._on_revocations(Message(f"flock/v1/{self._site}/{rest}", payload))
+            self._on_revocations(SiteMessage(f"flock/v1/{self._site}/{rest}", payload))
         elif site == self._site and rest == "summary":
             self._on_own_summary(payload, now_ns)
         elif site == self._site and rest == "part":
             self._on_part(payload, now_ns)
         elif site == self._site:
             if payload and rest.partition("/")[0] in SIGNED and self.claims.active:
-                self._commands.append(Enter(message))
+                self._commands.append(AdmitSigned(message))
             return  # no other message about this site is trusted
         if classify(topic).retained:
-            message = Message(topic, *read_clock(payload))
-        self.asking.on_message(message, now_ns)
+            message = SiteMessage(topic, *read_clock(payload))
+        self.importer.on_message(message, now_ns)
 
-    def _on_revocations(self, message: Message) -> None:
+    def _on_revocations(self, message: SiteMessage) -> None:
         """Admit a revocation list from any site. The fleet authority's signature makes it trustworthy."""
         self._known_revocations.append(sha256(message.payload).digest())
         if message.payload and self.claims.active:
-            self._commands.append(Enter(message))
+            self._commands.append(AdmitSigned(message))
 
     def _publish_revocations(self, topic: str, payload: bytes) -> None:
         """Publish a revocation list to all sites, unless the backbone already has the same payload."""
         digest = sha256(payload).digest()
         if payload and digest not in self._known_revocations:
             self._known_revocations.append(digest)
-            self._commands.append(Publish(Message(topic, payload), retained=True))
+            self._commands.append(Publish(SiteMessage(topic, payload), retained=True))
 
     def _on_own_interest(self, site: str, gateway: str, payload: bytes, now_ns: int) -> None:
         """Track an interest that a gateway of this site has published to a remote site."""
         self._own_interests.pop((site, gateway), None)
-        if payload and is_id(site) and is_id(gateway) and len(self._own_interests) < ASKERS_MAX:
-            self._own_interests[site, gateway] = now_ns + VALID_MS * MS
+        if (
+            payload
+            and is_id(site)
+            and is_id(gateway)
+            and len(self._own_interests) < REMOTE_SUBSCRIBERS_MAX
+        ):
+            self._own_interests[site, gateway] = now_ns + INTEREST_LIFETIME_MS * MS
 
     def _on_own_summary(self, payload: bytes, now_ns: int) -> None:
         """Handle this site's summary from another gateway: detect a duplicate site name or a split mesh."""
@@ -355,8 +372,8 @@ class Gateway:
             # A stale retained summary of a former gateway. If that gateway merely has a slow clock, it will send more.
             return
         if not self._view.knows(summary.by):
-            if not self.takes_part or summary.by < self._device:
-                self.namesake = summary.by
+            if not self.is_exchanging or summary.by < self._device:
+                self.conflicting_gateway = summary.by
                 self._duplicate_until_ns = now_ns + AWAY_MS * MS
         elif self._is_synchronised and summary.by < self._device:
             if now_ns >= self._silent_until_ns:
@@ -373,18 +390,18 @@ class Gateway:
 
     def on_mesh(self, topic: str, payload: bytes, now_ns: int, clock: int = 0) -> None:
         """Handle a message from this site's mesh. `clock` is the hybrid clock of a retained value, else 0."""
-        if self.takes_part:
+        if self.is_exchanging:
             if topic.startswith(self._revocation_prefix):
                 self._publish_revocations(topic, payload)
-            self.telling.on_message(topic, payload, now_ns, clock)
+            self.exporter.on_message(topic, payload, now_ns, clock)
             if topic.startswith(self._wanted_prefix):
                 self._poll_ns = now_ns
 
     def update_interests(self, now_ns: int) -> None:
         """Bring the backbone subscriptions and published interests in line with those of the local devices."""
-        if not self.takes_part:
+        if not self.is_exchanging:
             return
-        changes = self.asking.update(self._view.wanted(), now_ns)
+        changes = self.importer.update(self._view.wanted(), now_ns)
         if changes.subscribe:
             self._commands.append(Subscribe(changes.subscribe))
         if changes.unsubscribe:
@@ -393,14 +410,14 @@ class Gateway:
 
     def _withdraw(self) -> list[Command]:
         """Return the commands that withdraw this gateway's interests when another gateway takes over."""
-        return [Publish(message, retained=True) for message in self.asking.withdraw()]
+        return [Publish(message, retained=True) for message in self.importer.withdraw()]
 
     def _expire_interests(self, now_ns: int) -> None:
         """Withdraw the interests that other gateways of this site have stopped refreshing."""
         for (site, gateway), until_ns in list(self._own_interests.items()):
             if until_ns <= now_ns and gateway != self._device:
                 del self._own_interests[site, gateway]
-                message = Message(wanted_by_topic(site, self._site, gateway), b"")
+                message = SiteMessage(wanted_by_topic(site, self._site, gateway), b"")
                 self._commands.append(Publish(message, retained=True))
 
     def _write_summary(self, now_ns: int) -> None:
@@ -414,7 +431,7 @@ class Gateway:
             and not is_silent
             and now_ns < self._other_partition[1]
         ):
-            summary = summary.with_part(self._other_partition[0])
+            summary = summary.merged_with(self._other_partition[0])
         if (
             self._summary is None
             or passed_ms >= SUMMARY_EVERY_MS
@@ -422,7 +439,7 @@ class Gateway:
         ):
             self._summary, self._summary_ns = summary, now_ns
             topic = f"flock/v1/{self._site}/part" if is_silent else summary_topic(self._site)
-            message = Message(topic, msgspec.json.encode(summary))
+            message = SiteMessage(topic, msgspec.json.encode(summary))
             self._commands.append(Publish(message, retained=not is_silent))
 
     # Output.
@@ -435,23 +452,23 @@ class Gateway:
             capacity_bytes: How many bytes the connection can accept at the moment.
         """
         commands, self._commands = self._commands, []
-        if self.takes_part:
-            commands += map(_with_clock, self.telling.take(now_ns, capacity_bytes))
-            commands += self.asking.take(now_ns)
+        if self.is_exchanging:
+            commands += map(_with_clock, self.exporter.take(now_ns, capacity_bytes))
+            commands += self.importer.take(now_ns)
         return commands
 
     def leave(self) -> list[Command]:
         """Resign the active role. Return the commands that let another gateway take over."""
         self._is_connected = self._is_synchronised = False
         self._commands.clear()
-        return [*self._withdraw(), Claim(self.claims.resign())]
+        return [*self._withdraw(), PublishClaim(self.claims.resign())]
 
 
-def _with_clock(message: Message) -> Publish:
+def _with_clock(message: SiteMessage) -> Publish:
     topic, payload, clock = message
-    return Publish(Message(topic, mark_clock(payload, clock)) if clock else message)
+    return Publish(SiteMessage(topic, mark_clock(payload, clock)) if clock else message)
 
 
-def _significant_fields(summary: Summary) -> object:
+def _significant_fields(summary: SiteSummary) -> object:
     """Return the fields of a summary whose change triggers an early publish."""
     return summary.devices, summary.missing, summary.models, summary.counters, summary.problems

@@ -10,7 +10,7 @@ from typing import Final
 
 from flockmq_broker.mesh.limits import MS
 
-__all__ = ["Pace"]
+__all__ = ["IngressLimit"]
 
 BYTES_MAX: Final = 256 * 1024
 """Byte budget for a tick of 0.1 s: 20 Mbit/s, as much as twenty sites may send."""
@@ -18,7 +18,7 @@ BUSY_MS_MAX: Final = 25
 """CPU time budget for a tick: a quarter of a core. Verifying a signed message takes a millisecond."""
 
 
-class Pace:
+class IngressLimit:
     """Tracks the bytes and CPU time spent on incoming messages since the last tick."""
 
     def __init__(self) -> None:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from flockmq_agent.fleet.sites.gateway.outbox import Message
+from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
 from flockmq_broker.mesh.limits import MS, RETAINED_ENTRIES_MAX
 from flockmq_broker.topics.contract import Placement, Route, place
 from flockmq_broker.topics.topic_names import topic_matcher
@@ -20,7 +20,7 @@ from flockmq_broker.topics.topic_names import topic_matcher
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-__all__ = ["Latest"]
+__all__ = ["LastValueCache"]
 
 BYTES_MAX: Final = 16 * 1024 * 1024
 """Size limit of the cache; a site of 50 devices needs 200 KB. Beyond this size, or beyond the number of topics that a
@@ -51,7 +51,7 @@ class _Event(msgspec.Struct):
 _event: Final = msgspec.json.Decoder(_Event).decode
 
 
-class Latest:
+class LastValueCache:
     """The newest value of each topic of remote sites."""
 
     def __init__(self) -> None:
@@ -60,7 +60,7 @@ class Latest:
         self._matchers: list[Callable[[str], object]] | None = None
         """Matchers for the topics to cache; None caches all topics."""
 
-    def put(self, message: Message, now_ns: int) -> bool:
+    def put(self, message: SiteMessage, now_ns: int) -> bool:
         """Cache a message. Return False if it is a duplicate, out of date, or no longer subscribed to."""
         topic, payload, clock = message
         placed = place(topic, payload, 1, True)  # noqa: FBT003 - as `place` is called everywhere
@@ -85,14 +85,14 @@ class Latest:
             self._bytes -= len(oldest) + len(self._entries.pop(oldest).payload)
         return before is None or before.payload != payload
 
-    def matching(self, topic_filter: str, now_ns: int) -> Iterator[Message]:
+    def matching(self, topic_filter: str, now_ns: int) -> Iterator[SiteMessage]:
         """Yield the unexpired messages that match a filter, tombstones included."""
         matches = topic_matcher(topic_filter)
         for topic, entry in self._entries.items():
             if matches(topic) and entry.is_valid(now_ns):
-                yield Message(topic, entry.payload, entry.clock)
+                yield SiteMessage(topic, entry.payload, entry.clock)
 
-    def current(self, topic_filter: str, now_ns: int) -> Iterator[Message]:
+    def current(self, topic_filter: str, now_ns: int) -> Iterator[SiteMessage]:
         """Yield the unexpired messages that match a filter, without tombstones."""
         for message in self.matching(topic_filter, now_ns):
             if self._entries[message.topic].is_live:
@@ -105,7 +105,7 @@ class Latest:
             self._bytes -= len(topic) + len(self._entries.pop(topic).payload)
 
 
-def _read(message: Message, placed: Placement) -> tuple[tuple[int, int], bool]:
+def _read(message: SiteMessage, placed: Placement) -> tuple[tuple[int, int], bool]:
     """Return the sort key of a value, and whether the value is live rather than a tombstone.
 
     The key is (0, 0) for unordered values, of which the last to arrive wins.

@@ -33,12 +33,12 @@ from flockmq_agent.contract.text.printable import one_line
 from flockmq_agent.core.interfaces.backend import (
     NAME_CHARACTERS_MAX,
     Backend,
-    InputUnknown,
     InvokeFailed,
     ModelRejected,
     Runtime,
     RuntimeUnavailable,
     TensorInfo,
+    UnknownCategoryError,
     distinct_names,
     first_line,
 )
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from flockmq_agent.core.interfaces.backend import Array, FloatArray, InputArray
-    from flockmq_agent.inference.engine.runtimes.onnx_categories import Known
+    from flockmq_agent.inference.engine.runtimes.onnx_categories import ColumnCategories
 
 __all__ = ["GPU", "OnnxBackend", "find_runtime", "is_installed"]
 
@@ -151,7 +151,7 @@ class OnnxBackend(Backend):
         self._binding: Any = None
         self._categories = self._known_categories(model)
 
-    def _known_categories(self, model: bytes) -> dict[int, list[Known]]:
+    def _known_categories(self, model: bytes) -> dict[int, list[ColumnCategories]]:
         """Return the categories of each categorical input by input index, and record samples in `inputs`."""
         takes_text = any(tensor.is_text for tensor in self.inputs)
         if not takes_text and not any(name in model for name in ENCODERS):
@@ -187,7 +187,7 @@ class OnnxBackend(Backend):
         for at, known in self._categories.items():
             problem = unknown_category(self.inputs[at].name, arrays[at], known)
             if problem:
-                raise InputUnknown(problem)
+                raise UnknownCategoryError(problem)
 
     def _failure(self, problem: Exception) -> InvokeFailed:
         """Convert the runtime's exception from a failed inference to InvokeFailed."""
@@ -200,7 +200,7 @@ class OnnxBackend(Backend):
             for at, each in enumerate(self.inputs)
             if at in self._categories or not self._categories
         )
-        return InputUnknown(
+        return UnknownCategoryError(
             f"the model does not know a category in {names}; correct it, or train the model with it"
         )
 
@@ -299,7 +299,7 @@ def _describe_tensor(kind: str, tensor: Any, name: str) -> TensorInfo:
     return TensorInfo(shape, dtype, name=name, open=free)
 
 
-def _sample(known: Known, *, is_text: bool) -> str | float | None:
+def _sample(known: ColumnCategories, *, is_text: bool) -> str | float | None:
     """Return a valid category for sample inputs; None if any number is valid."""
     if is_text:
         texts = (each for each in known.categories if isinstance(each, str))

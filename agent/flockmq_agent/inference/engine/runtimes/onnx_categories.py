@@ -25,7 +25,14 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array
 
-__all__ = ["VALUES_MAX", "Category", "Known", "known_categories", "listed", "unknown_category"]
+__all__ = [
+    "VALUES_MAX",
+    "Category",
+    "ColumnCategories",
+    "format_categories",
+    "known_categories",
+    "unknown_category",
+]
 
 # Protobuf field numbers, from onnx.proto.
 GRAPH: Final = 7
@@ -57,7 +64,7 @@ SHOWN_MAX: Final = 8
 Category: TypeAlias = str | float
 
 
-class Known(NamedTuple):
+class ColumnCategories(NamedTuple):
     """The categories of one input column."""
 
     categories: tuple[Category, ...] = ()
@@ -70,14 +77,14 @@ Value = tuple[str, int]
 """An input column: the input's name and the column's index."""
 
 
-def known_categories(model: bytes, inputs: Mapping[str, int]) -> dict[str, list[Known]]:
+def known_categories(model: bytes, inputs: Mapping[str, int]) -> dict[str, list[ColumnCategories]]:
     """Return the categories of each column of the given inputs.
 
     Args:
         model: The ONNX file.
         inputs: The number of columns, by input name.
     """
-    found = {name: [Known()] * length for name, length in inputs.items()}
+    found = {name: [ColumnCategories()] * length for name, length in inputs.items()}
     rows: dict[str, list[Value]] = {
         name: [(name, at) for at in range(length)] for name, length in inputs.items()
     }
@@ -91,7 +98,7 @@ def known_categories(model: bytes, inputs: Mapping[str, int]) -> dict[str, list[
     return found
 
 
-def unknown_category(name: str, array: Array, known: Sequence[Known]) -> str:
+def unknown_category(name: str, array: Array, known: Sequence[ColumnCategories]) -> str:
     """Describe the first unknown category in an input; empty if all values are valid.
 
     Args:
@@ -108,13 +115,13 @@ def unknown_category(name: str, array: Array, known: Sequence[Known]) -> str:
             if (value if isinstance(value, str) else as_encoded(value)) not in only:
                 shown = f'"{value:.64}"' if isinstance(value, str) else f"{value:g}"
                 return (
-                    f"inputs.{name}: the model does not know {shown}, only {listed(categories)}; "
+                    f"inputs.{name}: the model does not know {shown}, only {format_categories(categories)}; "
                     "correct the value, or train the model with it"
                 )
     return ""
 
 
-def listed(categories: Sequence[Category]) -> str:
+def format_categories(categories: Sequence[Category]) -> str:
     """Format the first few categories for an error message."""
     few = categories[:SHOWN_MAX]
     shown = ", ".join(f"{each:g}" if isinstance(each, float) else str(each) for each in few)[:256]
@@ -125,7 +132,7 @@ def _trace_node(
     node: memoryview,
     constants: Mapping[str, memoryview],
     rows: dict[str, list[Value]],
-    found: dict[str, list[Known]],
+    found: dict[str, list[ColumnCategories]],
 ) -> None:
     """Trace input columns through one graph node. Raises ValueError, LookupError."""
     node_inputs = [bytes(value).decode() for value in parts_of(node, NODE_INPUT)]
@@ -146,7 +153,7 @@ def _trace_node(
             found[name][at] = _merge(found[name][at], known)
 
 
-def _encoder_categories(node: memoryview, kind: str) -> Known:
+def _encoder_categories(node: memoryview, kind: str) -> ColumnCategories:
     """Return the categories of an encoder node."""
     attributes = {text_of(each, ATTRIBUTE_NAME): each for each in parts_of(node, NODE_ATTRIBUTE)}
     found: list[Category] = []
@@ -168,16 +175,16 @@ def _encoder_categories(node: memoryview, kind: str) -> Known:
         only = zeros == [0] or ("zeros" in attributes and not zeros)
     else:
         only = not any(name.startswith("default_") for name in attributes)
-    return Known(tuple(found), frozenset(found if only else ()))
+    return ColumnCategories(tuple(found), frozenset(found if only else ()))
 
 
-def _merge(one: Known, other: Known) -> Known:
+def _merge(one: ColumnCategories, other: ColumnCategories) -> ColumnCategories:
     """Merge the categories of two encoders that read the same column."""
     if not one.categories:
         return other
     if one.only and other.only:
         only = one.only & other.only
-        return Known(tuple(each for each in one.categories if each in only), only)
+        return ColumnCategories(tuple(each for each in one.categories if each in only), only)
     return other if other.only else one
 
 

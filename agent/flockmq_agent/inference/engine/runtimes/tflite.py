@@ -232,7 +232,7 @@ def _is_plain(inputs: Sequence[TensorInfo], outputs: Sequence[TensorInfo]) -> bo
     )
 
 
-def _detection(details: list[dict[str, Any]]) -> detection_outputs.Outputs | None:
+def _detection(details: list[dict[str, Any]]) -> detection_outputs.DetectionOutputs | None:
     """Identify the outputs of a detection model; None for any other model."""
     return detection_outputs.outputs_of([tuple(map(int, detail["shape"])) for detail in details])
 

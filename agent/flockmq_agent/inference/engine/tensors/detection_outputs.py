@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import FloatArray
 
-__all__ = ["BOX", "COLUMNS", "KIND", "SCORE", "Outputs", "join", "outputs_of"]
+__all__ = ["BOX", "COLUMNS", "KIND", "SCORE", "DetectionOutputs", "join", "outputs_of"]
 
 COLUMNS: Final = 6
 """Columns of a row: top, left, bottom and right from 0 to 1, then class and score."""
@@ -27,7 +27,7 @@ SCORE: Final = 5
 SIDES: Final = 4
 
 
-class Outputs(NamedTuple):
+class DetectionOutputs(NamedTuple):
     """Index of each output in the file."""
 
     boxes: int
@@ -36,15 +36,15 @@ class Outputs(NamedTuple):
     found: int
 
 
-def outputs_of(shapes: Sequence[tuple[int, ...]]) -> Outputs | None:
+def outputs_of(shapes: Sequence[tuple[int, ...]]) -> DetectionOutputs | None:
     """Identify the outputs of a detection model by their shapes; None for any other model."""
-    if len(shapes) != len(Outputs._fields):
+    if len(shapes) != len(DetectionOutputs._fields):
         return None
-    orders = (Outputs(0, 1, 2, 3), Outputs(boxes=1, kinds=3, scores=0, found=2))
+    orders = (DetectionOutputs(0, 1, 2, 3), DetectionOutputs(boxes=1, kinds=3, scores=0, found=2))
     return next((order for order in orders if _fit(order, shapes)), None)
 
 
-def _fit(order: Outputs, shapes: Sequence[tuple[int, ...]]) -> bool:
+def _fit(order: DetectionOutputs, shapes: Sequence[tuple[int, ...]]) -> bool:
     boxes = shapes[order.boxes]
     if len(boxes) != 3 or boxes[0] != 1 or boxes[2] != SIDES:
         return False

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array, FloatArray, InputArray, TensorInfo
 
-__all__ = ["PictureBackend", "PixelConverter", "Pixels"]
+__all__ = ["ImageBackend", "PixelConverter", "Pixels"]
 
 
 class Pixels(NamedTuple):
@@ -77,7 +77,7 @@ def _broadcast(of_colours: float | Sequence[float]) -> float | FloatArray:
     return np.array(of_colours, np.float32).reshape(-1, 1, 1)
 
 
-class PictureBackend(Backend):
+class ImageBackend(Backend):
     """Wraps a backend so that its first input accepts uint8 pixels."""
 
     def __init__(self, backend: Backend, pixels: Pixels) -> None:

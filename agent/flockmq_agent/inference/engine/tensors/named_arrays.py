@@ -21,7 +21,15 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.tensors.shared_arrays import SharedArrays
     from flockmq_agent.world.values.paths import ValuePath
 
-__all__ = ["NamedInputs", "arrays_of", "checked", "flat", "read_outputs", "renamed", "wrong_names"]
+__all__ = [
+    "NamedInputs",
+    "arrays_of",
+    "coerce_value",
+    "describe_name_mismatch",
+    "flatten_value",
+    "match_keras_name",
+    "read_outputs",
+]
 
 V = TypeVar("V")
 
@@ -41,7 +49,9 @@ class NamedInputs(dict[str, Any]):
         self.tensors = tensors
 
 
-def flat(setting: str, path: ValuePath, value: Any, names: Sequence[str] = ()) -> list[Any]:
+def flatten_value(
+    setting: str, path: ValuePath, value: Any, names: Sequence[str] = ()
+) -> list[Any]:
     """Return a scalar or array as a flat list. Numbers become floats; booleans become `names`, if given.
 
     Raises:
@@ -66,7 +76,7 @@ def _plain(value: float | str, names: Sequence[str]) -> Any:
     return value if isinstance(value, bool | str) else float(value)
 
 
-def checked(setting: str, path: ValuePath, value: Any, *, is_text: bool) -> Any:
+def coerce_value(setting: str, path: ValuePath, value: Any, *, is_text: bool) -> Any:
     """Coerce a value to the input's type: numeric text to a number, an integer to text. Raises InputRefused."""
     if isinstance(value, str) and not is_text:
         parsed = value_of(value)
@@ -106,8 +116,8 @@ def arrays_of(
     Raises:
         InputRefused: An input is missing, unknown, or has the wrong shape or type.
     """
-    given = renamed(given, inputs)
-    wrong = wrong_names(given, inputs)
+    given = match_keras_name(given, inputs)
+    wrong = describe_name_mismatch(given, inputs)
     if wrong:
         raise InputRefused(wrong)
     arrays = []
@@ -119,7 +129,7 @@ def arrays_of(
     return arrays
 
 
-def renamed(given: Mapping[str, V], inputs: Sequence[TensorInfo]) -> Mapping[str, V]:
+def match_keras_name(given: Mapping[str, V], inputs: Sequence[TensorInfo]) -> Mapping[str, V]:
     """Rename a single input to the model's name for it, if the names differ only in a number added by Keras.
 
     Keras renumbers unnamed inputs each time a program trains a model: `keras_tensor` becomes `keras_tensor_12`, and
@@ -137,7 +147,7 @@ def _unnumbered(name: str) -> str:
     return _NUMBERED.sub(lambda found: found[1] or found[2], name)
 
 
-def wrong_names(names: Mapping[str, Any], inputs: Sequence[TensorInfo]) -> str:
+def describe_name_mismatch(names: Mapping[str, Any], inputs: Sequence[TensorInfo]) -> str:
     """Describe how `names` differs from the model's input names; empty if they match."""
     known = [tensor.name for tensor in inputs]
     for name in names:

@@ -8,17 +8,17 @@ import numpy as np
 
 from flockmq_agent.inference.engine.results import InputRefused
 
-__all__ = ["copy_of", "fill_again"]
+__all__ = ["copy_input", "restore_input"]
 
 
-def copy_of(given: Any) -> Any:
+def copy_input(given: Any) -> Any:
     """Return a copy of a model input, which is an array or a dictionary of named arrays."""
     if isinstance(given, dict):
         return {name: np.array(values) for name, values in given.items()}
     return given.copy()
 
 
-def fill_again(given: Any, into: Any) -> None:
+def restore_input(given: Any, into: Any) -> None:
     """Write a saved input into a model's input array, or into its dictionary of named inputs.
 
     Raises:

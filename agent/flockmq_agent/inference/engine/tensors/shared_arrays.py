@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array
 
-__all__ = ["Place", "SharedArrays", "is_text_valid"]
+__all__ = ["ArrayExtent", "SharedArrays", "is_text_valid"]
 
 ALIGNMENT_BYTES: Final = 64  # a cache line
 HEADER_BYTES_MAX: Final = 64 * 1024
@@ -35,7 +35,7 @@ LAST_CHARACTER: Final = 0x10FFFF
 SURROGATES: Final = (0xD800, 0xDFFF)
 
 
-class Place(NamedTuple):
+class ArrayExtent(NamedTuple):
     """Extent of written arrays: the size of their header in bytes, and the offset at which the last array ends."""
 
     header_bytes: int
@@ -55,7 +55,7 @@ class SharedArrays:
         self._bytes_max = bytes_max
         self._map: mmap.mmap | None = None
 
-    def write(self, arrays: Sequence[Array], start: int = 0) -> Place:
+    def write(self, arrays: Sequence[Array], start: int = 0) -> ArrayExtent:
         """Write a header and arrays, beginning at offset `start`.
 
         Raises:
@@ -72,7 +72,7 @@ class SharedArrays:
         memory[start : start + len(header)] = header
         for array, at in zip(arrays, starts, strict=True):
             np.ndarray(array.shape, array.dtype, memory, at)[...] = array
-        return Place(len(header), end)
+        return ArrayExtent(len(header), end)
 
     def read(self, header_bytes: int, start: int = 0) -> tuple[list[Array], int]:
         """Return views of the arrays at offset `start`, and their end offset. The next request overwrites them.

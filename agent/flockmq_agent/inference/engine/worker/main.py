@@ -29,17 +29,17 @@ from flockmq_agent.core.interfaces.backend import (
     FloatArray,
     InferenceError,
     InputArray,
-    InputUnknown,
     InvokeFailed,
     ModelRejected,
     Runtime,
     RuntimeUnavailable,
     TensorInfo,
-    split_row,
+    UnknownCategoryError,
+    split_flattened,
     with_categories,
 )
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.engine.tensors.image_input import PictureBackend
+from flockmq_agent.inference.engine.tensors.image_input import ImageBackend
 from flockmq_agent.inference.engine.tensors.shared_arrays import SharedArrays
 from flockmq_agent.inference.engine.worker import protocol as wire
 from flockmq_agent.inference.engine.worker.protocol import Verb, WorkerMessage
@@ -121,13 +121,13 @@ class ModelWorker:
         self._check_size(backend.input)
         self._check_size(backend.output)
         if self._settings.pixels is not None:
-            backend = PictureBackend(backend, self._settings.pixels)
+            backend = ImageBackend(backend, self._settings.pixels)
         row = with_categories(np.zeros(backend.input.shape, np.float32), backend.inputs)
         if backend.plain:
             backend.invoke(row.astype(self._settings.input_dtype))
             self._check_size(backend.output)  # the file may have declared a wrong shape
             return backend
-        zeros = split_row(row, backend.inputs)
+        zeros = split_flattened(row, backend.inputs)
         if self._settings.pixels is not None:
             zeros[0] = zeros[0].astype(np.uint8)
         try:
@@ -158,7 +158,7 @@ class ModelWorker:
             else:
                 self._output[...] = self._backend.invoke(self._input)
         except InvokeFailed as problem:
-            verb = Verb.REFUSED if isinstance(problem, InputUnknown) else Verb.FAILED
+            verb = Verb.REFUSED if isinstance(problem, UnknownCategoryError) else Verb.FAILED
             return WorkerMessage(verb, request.number, 0, problem.reason.encode())
         return WorkerMessage(
             Verb.DONE, request.number, time.perf_counter_ns() - started_ns, header_size

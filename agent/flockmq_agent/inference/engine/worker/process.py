@@ -22,7 +22,7 @@ from flockmq_agent.inference.engine.worker.protocol import Verb, WorkerMessage
 if TYPE_CHECKING:
     from flockmq_agent.inference.engine.limits import InferenceLimits
     from flockmq_agent.inference.engine.worker.fork_server.process import ForkedProcess
-    from flockmq_agent.inference.engine.worker.fork_server.shared import SharedTemplate
+    from flockmq_agent.inference.engine.worker.fork_server.shared import SharedForkServer
     from flockmq_agent.inference.engine.worker.settings import WorkerSettings
 
 __all__ = ["WorkerProcess"]
@@ -67,7 +67,7 @@ class WorkerProcess:
     @classmethod
     async def start(
         cls,
-        fork_server: SharedTemplate,
+        fork_server: SharedForkServer,
         memory: int,
         settings: WorkerSettings,
         limits: InferenceLimits,

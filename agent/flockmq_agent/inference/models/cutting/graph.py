@@ -11,18 +11,18 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-__all__ = ["Graph", "Key", "Operator"]
+__all__ = ["Graph", "Operator", "TensorKey"]
 
-Key: TypeAlias = int | str
+TensorKey: TypeAlias = int | str
 """Identifies a tensor: its index in a TFLite file, its name in an ONNX file."""
 
 
 class Operator(NamedTuple):
     """An operator of a model."""
 
-    inputs: tuple[Key, ...]
+    inputs: tuple[TensorKey, ...]
     """The tensors that the operator reads, weights included."""
-    outputs: tuple[Key, ...]
+    outputs: tuple[TensorKey, ...]
     work: float = 0.0
     """Approximate number of multiplications."""
 
@@ -36,7 +36,9 @@ class Graph:
         results: The model's outputs.
     """
 
-    def __init__(self, operators: Sequence[Operator], source: Key, results: Sequence[Key]) -> None:
+    def __init__(
+        self, operators: Sequence[Operator], source: TensorKey, results: Sequence[TensorKey]
+    ) -> None:
         self._operators = operators
         self._source = source
         self._results = results
@@ -45,15 +47,15 @@ class Graph:
         self._crossing = self._find_crossing()
 
     @property
-    def cuts(self) -> list[Key]:
+    def cuts(self) -> list[TensorKey]:
         """The tensors at which the model can be cut, in the order in which they are computed."""
         return [key for key, crossing in self._crossing.items() if crossing == {key}]
 
-    def crossing(self, key: Key) -> set[Key] | None:
+    def crossing(self, key: TensorKey) -> set[TensorKey] | None:
         """Return the tensors that would cross a cut at `key`; None if `key` does not depend on the input."""
         return self._crossing.get(key)
 
-    def between(self, taken: Key, given: Sequence[Key]) -> list[int]:
+    def between(self, taken: TensorKey, given: Sequence[TensorKey]) -> list[int]:
         """Return the indices of the operators that compute the tensors `given` from the tensor `taken`."""
         wanted, indices = set(given), []
         for number in range(len(self._operators) - 1, -1, -1):
@@ -79,9 +81,9 @@ class Graph:
             if dependent.intersection(self._operators[number].inputs)
         ]
 
-    def _find_crossing(self) -> dict[Key, set[Key]]:
+    def _find_crossing(self) -> dict[TensorKey, set[TensorKey]]:
         """Liveness analysis: return, for each tensor on the path, the tensors that are live once it is computed."""
-        last_use: dict[Key, int] = {}
+        last_use: dict[TensorKey, int] = {}
         for position, number in enumerate(self._path):
             last_use.update(dict.fromkeys(self._operators[number].inputs, position))
         last_use.update(dict.fromkeys(self._results, len(self._path)))

@@ -12,9 +12,9 @@ from flockmq_agent.contract.errors import ModelUnusable
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from flockmq_agent.inference.models.cutting.graph import Graph, Key
+    from flockmq_agent.inference.models.cutting.graph import Graph, TensorKey
 
-__all__ = ["Activation", "Cut", "CuttableFile", "describe_constraint", "suggested"]
+__all__ = ["Activation", "Cut", "CuttableFile", "describe_constraint", "suggest_cut"]
 
 VALUE_BYTES: Final = {"float32": 4, "int8": 1, "uint8": 1}
 """The tensor types that devices can pass between stages, with their sizes."""
@@ -66,22 +66,22 @@ class CuttableFile(ABC):
     """
 
     graph: Graph
-    source: Key
-    results: tuple[Key, ...]
-    activations: dict[Key, Activation]
+    source: TensorKey
+    results: tuple[TensorKey, ...]
+    activations: dict[TensorKey, Activation]
 
     def __init__(self, what: str) -> None:
         self.what = what
 
     @abstractmethod
-    def extract(self, taken: Key, given: tuple[Key, ...]) -> bytes:
+    def extract(self, taken: TensorKey, given: tuple[TensorKey, ...]) -> bytes:
         """Return a model file with the subgraph that computes the tensors `given` from the tensor `taken`."""
 
     @abstractmethod
     def locate(self, name: str) -> str:
         """Describe what a name denotes if it is not an activation, such as a weight; empty if it is unknown."""
 
-    def possible(self) -> list[Key]:
+    def possible(self) -> list[TensorKey]:
         """Return the tensors at which the file can be cut, in the order in which they run."""
         return [key for key in self.graph.cuts if not self.activations[key].problem]
 
@@ -104,7 +104,7 @@ class CuttableFile(ABC):
         activation = self.activations[first]
         return f"at {activation.name}, {activation.problem}"
 
-    def find(self, names: Iterable[str]) -> list[Key]:
+    def find(self, names: Iterable[str]) -> list[TensorKey]:
         """Return the tensors with these names, in execution order.
 
         Raises:
@@ -117,7 +117,7 @@ class CuttableFile(ABC):
                 raise ModelUnusable(f"--cut names {self.activations[key].name} twice")
         return sorted(found, key=order.index)
 
-    def _find(self, name: str, order: list[Key]) -> Key:
+    def _find(self, name: str, order: list[TensorKey]) -> TensorKey:
         keys = {activation.name: key for key, activation in self.activations.items()}
         key = keys.get(
             name, keys.get(name.partition(";")[0])
@@ -134,7 +134,7 @@ class CuttableFile(ABC):
             return key
         raise ModelUnusable(f"{self.what} cannot be cut at {name}: {self._explain(key)}; {listed}")
 
-    def _explain(self, key: Key) -> str:
+    def _explain(self, key: TensorKey) -> str:
         """Return why the file cannot be cut at an activation."""
         if key == self.source or key in self.results:
             return "it is the model's input or output"
@@ -151,7 +151,7 @@ class CuttableFile(ABC):
         return self.activations[key].problem
 
 
-def suggested(cuts: list[Cut]) -> Cut | None:
+def suggest_cut(cuts: list[Cut]) -> Cut | None:
     """Return the cut with the smallest tensor among those with enough work on both sides, or None."""
     useful = (cut for cut in cuts if WORK_SHARE_MIN <= cut.work_before <= 1 - WORK_SHARE_MIN)
     return min(useful, key=lambda cut: cut.size_bytes, default=None)

@@ -14,7 +14,7 @@ import numpy as np
 
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.interfaces.backend import first_line
-from flockmq_agent.inference.models.cutting.graph import Graph, Key, Operator
+from flockmq_agent.inference.models.cutting.graph import Graph, Operator, TensorKey
 from flockmq_agent.inference.models.cutting.model_file import (
     Activation,
     CuttableFile,
@@ -86,7 +86,10 @@ class OnnxFile(CuttableFile):
         return ""
 
     def extract(
-        self, taken: Key, given: tuple[Key, ...], turned: tuple[bool, bool] = (False, False)
+        self,
+        taken: TensorKey,
+        given: tuple[TensorKey, ...],
+        turned: tuple[bool, bool] = (False, False),
     ) -> bytes:
         """Return a model file with the subgraph that computes the tensors `given` from the tensor `taken`.
 

@@ -29,9 +29,9 @@ from flockmq_agent.inference.models.manifest import (
     STAGES_MAX,
     TENSOR_NAME_MAX,
     Draft,
-    Needs,
     Sample,
     Stage,
+    StageRequirements,
     Tensor,
     Variant,
     manifest_of_stage,
@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.cutting.model_file import CuttableFile
     from flockmq_agent.inference.models.packing.builder import VersionDescription
 
-__all__ = ["StagePlan", "Stages", "cut", "open_file", "split_compiled"]
+__all__ = ["StagePlan", "StagedVersion", "cut", "open_file", "split_compiled"]
 
 EXPECTED_MAX: Final = 128
 """Maximum number of output values in a stage's sample: at most 2 KB in the manifest."""
@@ -73,10 +73,10 @@ class StagePlan(NamedTuple):
     """An operator's description of a stage."""
 
     name: str
-    needs: Needs = Needs()
+    needs: StageRequirements = StageRequirements()
 
 
-class Stages(NamedTuple):
+class StagedVersion(NamedTuple):
     """A version that has been cut into stages."""
 
     draft: Draft
@@ -121,7 +121,7 @@ def cut(
     tensors: Sequence[str],
     plans: Sequence[StagePlan] = (),
     compiled: Sequence[tuple[str, bytes]] = (),
-) -> Stages:
+) -> StagedVersion:
     """Add stages to a version.
 
     Args:
@@ -179,7 +179,7 @@ def cut(
         cut_draft = msgspec.structs.replace(draft, stages=tuple(stages))
     except ValueError as error:
         raise ModelUnusable(str(error)) from None
-    return Stages(cut_draft, contents, run.difference)
+    return StagedVersion(cut_draft, contents, run.difference)
 
 
 def split_compiled(

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from flockmq_agent.core.interfaces.backend import FloatArray
-    from flockmq_agent.inference.models.cutting.graph import Key
+    from flockmq_agent.inference.models.cutting.graph import TensorKey
 
 __all__ = ["cut_at_same_values"]
 
@@ -32,7 +32,7 @@ file and its float original differ by a few hundredths. The value is an estimate
 
 class _Match(NamedTuple):
     difference: float
-    key: Key
+    key: TensorKey
     turned: bool
     """Whether the tensor must be transposed to channels-last."""
 
@@ -52,7 +52,7 @@ def cut_at_same_values(
         ModelUnusable: The file has no matching tensors.
     """
     file = OnnxFile(data, what)
-    ends: list[tuple[tuple[Key, ...], bool]] = [((file.source,), False)]
+    ends: list[tuple[tuple[TensorKey, ...], bool]] = [((file.source,), False)]
     for number, wanted in enumerate(values, 1):
         match = min(
             _compare(file, features, wanted), default=None, key=lambda each: each.difference

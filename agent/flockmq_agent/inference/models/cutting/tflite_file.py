@@ -15,7 +15,7 @@ from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
 from flockmq_agent.inference.engine.runtimes.tflite import FILE_IDENTIFIER
 from flockmq_agent.inference.engine.runtimes.tflite_schema import load_schema, new_builder
-from flockmq_agent.inference.models.cutting.graph import Graph, Key, Operator
+from flockmq_agent.inference.models.cutting.graph import Graph, Operator, TensorKey
 from flockmq_agent.inference.models.cutting.model_file import (
     Activation,
     CuttableFile,
@@ -74,14 +74,14 @@ class TfliteFile(CuttableFile):
                 return "it is inside an IF or WHILE, which runs on one device"
         return ""
 
-    def extract(self, taken: Key, given: tuple[Key, ...]) -> bytes:
+    def extract(self, taken: TensorKey, given: tuple[TensorKey, ...]) -> bytes:
         """Return a model file with the subgraph that computes the tensors `given` from the tensor `taken`."""
         operators = [self._main.operators[number] for number in self.graph.between(taken, given)]
         used = {taken, *given}
         for operator in operators:
             used.update(*map(_indices, (operator.inputs, operator.outputs, operator.intermediates)))
         kept = sorted(used)
-        places: dict[Key, int] = {old: new for new, old in enumerate(kept)} | {-1: -1}
+        places: dict[TensorKey, int] = {old: new for new, old in enumerate(kept)} | {-1: -1}
 
         part = copy.copy(self._main)
         part.tensors = [copy.copy(self._main.tensors[index]) for index in kept]
@@ -119,8 +119,8 @@ class TfliteFile(CuttableFile):
         data = self._model.buffers[tensor.buffer].data
         return 0 if data is None or not len(data) else math.prod(map(int, tensor.shape))
 
-    def _activations(self, operators: Iterable[Operator]) -> dict[Key, Activation]:
-        dependent: set[Key] = {self.source}
+    def _activations(self, operators: Iterable[Operator]) -> dict[TensorKey, Activation]:
+        dependent: set[TensorKey] = {self.source}
         for operator in operators:
             if dependent.intersection(operator.inputs):
                 dependent.update(operator.outputs)
@@ -148,7 +148,9 @@ class TfliteFile(CuttableFile):
         problem = f"it is {dtype} with {has}; quantise activations per tensor"
         return Activation(name, shape, dtype, problem=problem)
 
-    def _signatures(self, taken: Key, given: tuple[Key, ...], places: dict[Key, int]) -> list[Any]:
+    def _signatures(
+        self, taken: TensorKey, given: tuple[TensorKey, ...], places: dict[TensorKey, int]
+    ) -> list[Any]:
         """Return the signature of a stage, if the model has one. Tensors at a cut appear under their own names."""
         whole = next(
             (each for each in self._model.signatureDefs or [] if each.subgraphIndex == 0), None
@@ -190,7 +192,7 @@ def _quantisation(tensor: Any) -> tuple[list[float], list[int]]:
     return list(map(float, found.scale)), list(map(int, found.zeroPoint))
 
 
-def _moved(operator: Any, places: dict[Key, int]) -> Any:
+def _moved(operator: Any, places: dict[TensorKey, int]) -> Any:
     """Return a copy of an operator with its tensor indices remapped."""
     moved = copy.copy(operator)
     for field in ("inputs", "outputs", "intermediates"):

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.core.reports.fields import ContentState, Download
-from flockmq_agent.inference.models.errors import ContentDamaged, TransferError
+from flockmq_agent.inference.models.errors import ContentDamagedError, TransferError
 from flockmq_agent.inference.models.transfer.delta_fetcher import DeltaFetcher
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.completion import run_to_completion
@@ -85,7 +85,7 @@ class ModelLibrary:
         await self._fetcher.fetch(content, deltas)
         try:
             return await asyncio.to_thread(self._store.read, content.sha256)
-        except ContentDamaged:
+        except ContentDamagedError:
             decayed()
             await self._fetcher.fetch(content, deltas)
             return await asyncio.to_thread(self._store.read, content.sha256)

@@ -21,7 +21,7 @@ from flockmq_agent.inference.models.content import read_model, sha256_of
 from flockmq_agent.inference.models.manifest import (
     MANIFEST_BYTES_MAX,
     Draft,
-    ManifestInvalid,
+    InvalidManifestError,
     encode_manifest,
     manifest_from_draft,
 )
@@ -200,7 +200,7 @@ def _check(draft: Draft) -> None:
     )
     try:
         encode_manifest(manifest)
-    except ManifestInvalid as error:
+    except InvalidManifestError as error:
         reason, is_field, place = str(error).partition(" - at ")
         if not is_field:
             raise ModelUnusable(f"this version cannot be published: {error}") from None

@@ -35,7 +35,7 @@ from flockmq_agent.inference.models.manifest import (
     TENSOR_NAME_MAX,
     TENSOR_NAMES_MAX,
     Draft,
-    Rollout,
+    RolloutPolicy,
     Sample,
     Tensor,
     TensorForm,
@@ -91,7 +91,7 @@ class VersionDescription(NamedTuple):
     name: str
     version: str
     task: str
-    rollout: Rollout
+    rollout: RolloutPolicy
     low: float
     high: float
     seed: int

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.errors import ModelMissing
-from flockmq_agent.inference.models.manifest import ManifestInvalid, read_manifest
+from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest
 from flockmq_agent.inference.models.rollout.canaries.selection import RUNNING
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.base.files.secret_file import write_file
@@ -108,7 +108,7 @@ def read_published(identity: Path, site: str, name: str) -> list[PublishedVersio
     """
     found = []
     for path in _files(identity, site, name):
-        with contextlib.suppress(OSError, ManifestInvalid):
+        with contextlib.suppress(OSError, InvalidManifestError):
             manifest = read_manifest(path.read_bytes())
             package = _read_beside(path, FROM)
             unused = _read_beside(path, UNUSED) or ""
@@ -133,7 +133,7 @@ def find_superseded(identity: Path, current: Manifest) -> Manifest | None:
     """Return this operator's version that has the same counter as the current one, if the two differ."""
     try:
         own = read_manifest(_file_of(identity, current).read_bytes())
-    except (OSError, ManifestInvalid):
+    except (OSError, InvalidManifestError):
         return None
     return own if own != current else None
 

@@ -10,7 +10,7 @@ from flockmq_broker.base.errors import IdentityUnusable
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.certificates import verify_member
 from flockmq_broker.security.identity.folder import AUTHORITY_FILE
-from flockmq_broker.security.identity.member import CertificateInvalid
+from flockmq_broker.security.identity.member import InvalidCertificateError
 from flockmq_broker.security.identity.pem import read_authority
 from flockmq_broker.security.signing.model_key import read_operator
 
@@ -44,12 +44,12 @@ class OperatorIdentity(NamedTuple):
         try:
             authority = read_authority(self.device_folder / AUTHORITY_FILE)
             certificate, _ = verify_member(der, authority)
-        except (OSError, CertificateInvalid) as error:
+        except (OSError, InvalidCertificateError) as error:
             raise IdentityUnusable(
                 f"{self.folder} is not from the fleet of this device: {error}; get an identity from its authority"
             ) from None
         standing = self.trust.standing(certificate)
-        if not standing.counts:
+        if not standing.is_accepted:
             raise IdentityUnusable(
                 f"the certificate of {certificate.identity.name} in {self.folder} is {standing}; "
                 "set operator in [http] to the folder of another operator"

@@ -19,7 +19,7 @@ from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.publishing.history import REJECTED, read_published
 from flockmq_agent.inference.models.publishing.signing import (
-    Published,
+    PublishResult,
     SignedVersion,
     current_manifest,
     publish_signed,
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.packages.package import Package
     from flockmq_agent.inference.models.publishing.history import PublishedVersion
 
-__all__ = ["ROLLBACK_DAYS", "PreparedRollback", "RolledBack", "prepare_rollback"]
+__all__ = ["ROLLBACK_DAYS", "PreparedRollback", "RollbackResult", "prepare_rollback"]
 
 ROLLBACK_DAYS: Final = 365.0
 """Default number of days for which devices may adopt the republished version."""
@@ -46,10 +46,10 @@ MISSING_FILES: Final = (
 )
 
 
-class RolledBack(NamedTuple):
+class RollbackResult(NamedTuple):
     """The result of a rollback."""
 
-    published: Published
+    published: PublishResult
     lines: list[str]
     """The human-readable report."""
 
@@ -74,7 +74,7 @@ class PreparedRollback(NamedTuple):
     failure: str
     """Why the files were not uploaded."""
 
-    async def publish(self) -> RolledBack:
+    async def publish(self) -> RollbackResult:
         """Publish the version.
 
         Raises:
@@ -93,7 +93,7 @@ class PreparedRollback(NamedTuple):
         lines, uploaded = [published.describe(self.days)], self.uploaded
         if uploaded is None:
             lines.append(f"its files were not uploaded, and {MISSING_FILES}: {self.failure}")
-            return RolledBack(published, lines)
+            return RollbackResult(published, lines)
         published.uploaded_bytes = uploaded.sent_bytes
         if uploaded.sent_bytes:
             lines.append(f"uploaded {uploaded.sent_bytes:,} bytes to {uploaded.device}")
@@ -103,7 +103,7 @@ class PreparedRollback(NamedTuple):
                 f"{uploaded.device}{where} some of its files, and {MISSING_FILES}; upload them by publishing the old "
                 "package with `flockmq model publish`"
             )
-        return RolledBack(published, lines)
+        return RollbackResult(published, lines)
 
 
 async def prepare_rollback(

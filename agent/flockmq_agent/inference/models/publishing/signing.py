@@ -21,8 +21,8 @@ from flockmq_agent.core.signed_documents.retained import publish_retained
 from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_agent.core.signed_documents.signer import SIGNED_TOPICS, trust_of
 from flockmq_agent.inference.models.manifest import (
+    InvalidManifestError,
     Manifest,
-    ManifestInvalid,
     encode_manifest,
     manifest_from_draft,
     read_manifest,
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.manifest import Draft, Manifest
 
 __all__ = [
-    "Published",
+    "PublishResult",
     "SignedManifest",
     "SignedVersion",
     "current_manifest",
@@ -55,7 +55,7 @@ __all__ = [
 ]
 
 
-class Published(msgspec.Struct):
+class PublishResult(msgspec.Struct):
     """The machine-readable result of publishing a version."""
 
     name: str
@@ -99,7 +99,7 @@ def topics_of(name: str) -> list[str]:
 def current_manifest(signer: Signer, site: str, name: str) -> Manifest | None:
     """Return the manifest that is published now; None without one, or if its signature is invalid."""
     current = signer.current(model_topic(site=site, name=name))
-    with contextlib.suppress(ManifestInvalid):
+    with contextlib.suppress(InvalidManifestError):
         return None if current is None else read_manifest(current.data)
     return None
 
@@ -169,7 +169,7 @@ def _states(fleet: FleetSnapshot, name: str, digest: str) -> list[ModelState]:
 
 async def publish_signed(
     signed: SignedVersion, access: FleetAccess, folder: Path | None
-) -> Published:
+) -> PublishResult:
     """Publish a signed version, and remember it for rollbacks.
 
     Args:
@@ -191,8 +191,8 @@ async def publish_signed(
             raise ModelUnusable(
                 f"the version was published, but not stored for a rollback: {error}"
             ) from None
-    await asyncio.to_thread(signed.signer.check_rivals, topic, signed.payload, others)
-    return Published(manifest.name, manifest.site, manifest.version, manifest.counter)
+    await asyncio.to_thread(signed.signer.check_conflicts, topic, signed.payload, others)
+    return PublishResult(manifest.name, manifest.site, manifest.version, manifest.counter)
 
 
 class SignedManifest(NamedTuple):

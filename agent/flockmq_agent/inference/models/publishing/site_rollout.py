@@ -29,14 +29,14 @@ import msgspec
 from msgspec import Meta
 
 from flockmq_agent.contract.errors import ModelUnusable
-from flockmq_agent.core.signed_documents.backbone import meet_sites, retain, save
+from flockmq_agent.core.signed_documents.backbone import open_backbone_session, retain, save
 from flockmq_agent.core.signed_documents.kinds import MODEL
 from flockmq_agent.core.signed_documents.retained import FleetSnapshot
 from flockmq_agent.inference.models.limits import CHUNKS_MAX
-from flockmq_agent.inference.models.manifest import ManifestInvalid, read_manifest
+from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest
 from flockmq_agent.inference.models.publishing.history import remember
 from flockmq_agent.inference.models.publishing.signing import (
-    Published,
+    PublishResult,
     sign_version,
 )
 from flockmq_broker.topics.contract import classify
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from flockmq_agent.core.signed_documents.access import Connection, FleetAccess
-    from flockmq_agent.core.signed_documents.backbone import Sites
+    from flockmq_agent.core.signed_documents.backbone import BackboneSession
     from flockmq_agent.inference.models.content import Content
     from flockmq_agent.inference.models.manifest import Draft, Manifest
     from flockmq_agent.inference.models.packages.package import Package
@@ -80,7 +80,7 @@ async def publish_to_sites(
     sites: Sequence[str],
     days: float,
     after: int | None = None,
-) -> list[Published]:
+) -> list[PublishResult]:
     """Publish a version to several sites.
 
     Args:
@@ -96,7 +96,7 @@ async def publish_to_sites(
         IdentityUnusable: There is no identity, or it is not an operator's.
         NoDevice: No such site is known at this broker.
     """
-    async with meet_sites(access, MODEL, sites, f"{_LISTS}+") as session:
+    async with open_backbone_session(access, MODEL, sites, f"{_LISTS}+") as session:
         topics = {site: model_topic(site=site, name=draft.name) for site in session.chosen}
         for site, topic in topics.items():
             session.signer.check_after(
@@ -119,10 +119,10 @@ async def publish_to_sites(
         await session.publish(values)
         if await _put_files(session, package, manifest):
             await save(session.client)
-        session.check_rivals(values)
-        if session.are_all:
+        session.check_conflicts(values)
+        if session.targets_all_sites:
             await _delete_other_files(session, manifest)
-    return [Published(draft.name, site, draft.version, counter) for site in topics]
+    return [PublishResult(draft.name, site, draft.version, counter) for site in topics]
 
 
 def _counter_within(site: str, retained: Mapping[str, bytes], name: str) -> int:
@@ -146,9 +146,9 @@ async def _list(client: Connection, topic: str, listed: _FileList) -> None:
     await client.publish(topic, msgspec.json.encode(listed), retained=True)
 
 
-def _counters_observed(session: Sites, manifest: Manifest) -> set[int]:
+def _counters_observed(session: BackboneSession, manifest: Manifest) -> set[int]:
     """Return a version's counter, and the counters of all file lists written during this session."""
-    lists = map(_listed, session.heard[f"{_LISTS}{manifest.name}"])
+    lists = map(_listed, session.observed[f"{_LISTS}{manifest.name}"])
     return {manifest.counter, *(each.counter for each in lists)}
 
 
@@ -161,7 +161,7 @@ def _ends(content: Content) -> set[str]:
     return {_chunk_topic(content.sha256, index) for index in (0, content.count - 1)}
 
 
-async def _put_files(session: Sites, package: Package, manifest: Manifest) -> bool:
+async def _put_files(session: BackboneSession, package: Package, manifest: Manifest) -> bool:
     """Add a version's files to the list, and upload any that are incomplete. Return whether there were any."""
     topic, contents = f"{_LISTS}{manifest.name}", {each.sha256: each for each in manifest.contents}
     listed = _listed((await session.read(f"{_LISTS}+")).get(topic, b""))
@@ -181,7 +181,7 @@ async def _put_files(session: Sites, package: Package, manifest: Manifest) -> bo
     return bool(missing)
 
 
-async def _delete_other_files(session: Sites, manifest: Manifest) -> None:
+async def _delete_other_files(session: BackboneSession, manifest: Manifest) -> None:
     """Garbage-collect a model's files that neither this version nor another model uses.
 
     Raises:
@@ -209,9 +209,9 @@ async def _delete_other_files(session: Sites, manifest: Manifest) -> None:
             )
 
 
-def _versions_in(session: Sites, values: Mapping[str, bytes]) -> Iterator[Manifest]:
+def _versions_in(session: BackboneSession, values: Mapping[str, bytes]) -> Iterator[Manifest]:
     """Yield the manifests that operators have signed."""
     for topic, payload in values.items():
         if classify(topic).name == "model" and (document := session.signer.read(topic, payload)):
-            with suppress(ManifestInvalid):
+            with suppress(InvalidManifestError):
                 yield read_manifest(document.data)

@@ -48,7 +48,7 @@ IDLE_S: Final = 15.0
 """A device without progress for this long has failed. Devices wait twice as long for an upload."""
 
 
-class Files(Protocol):
+class VersionFiles(Protocol):
     """A source of a version's files, such as a `Package`."""
 
     def read_content(self, sha256: str) -> bytes:
@@ -69,7 +69,7 @@ async def upload(
     fleet: FleetSnapshot,
     payload: bytes,
     manifest: Manifest,
-    package: Files | None,
+    package: VersionFiles | None,
 ) -> UploadResult:
     """Upload all files of a version to a device.
 
@@ -136,7 +136,7 @@ class _Sender:
                 "without --examples"
             )
 
-    async def send(self, wanted: tuple[str, ...], manifest: Manifest, package: Files) -> int:
+    async def send(self, wanted: tuple[str, ...], manifest: Manifest, package: VersionFiles) -> int:
         """Send the wanted files, and return how many bytes were sent."""
         contents = {content.sha256: content for content in manifest.contents}
         if not contents.keys() >= set(wanted):

@@ -20,22 +20,22 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from flockmq_agent.core.signed_documents.history import FailedManifest
 from flockmq_agent.core.signed_documents.selection import (
-    DocumentRefused,
-    Outdone,
-    SignedDocuments,
+    DocumentRefusedError,
+    DocumentValidator,
+    SupersededError,
     read_document,
 )
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.manifest import (
+    InvalidManifestError,
     Manifest,
-    ManifestInvalid,
     Variant,
     manifest_of_stage,
     read_manifest,
 )
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.security.signing.model_envelope import (
-    SignatureInvalid,
+    ManifestSignatureError,
     manifest_in,
     read_envelope,
 )
@@ -51,11 +51,11 @@ if TYPE_CHECKING:
 
 __all__ = [
     "KINDS",
-    "Acceptance",
     "AcceptedManifest",
-    "CounterConflict",
-    "ManifestRefused",
-    "NotStored",
+    "CounterConflictError",
+    "CounterNotStoredError",
+    "ManifestRefusedError",
+    "ManifestValidator",
     "manifest_digest",
 ]
 
@@ -67,7 +67,7 @@ UNSIGNED_ADVICE: Final = (
 )
 
 
-class ManifestRefused(Exception):
+class ManifestRefusedError(Exception):
     """A manifest is not accepted.
 
     Args:
@@ -84,14 +84,14 @@ class ManifestRefused(Exception):
         self.published = published
 
 
-class NotStored(ManifestRefused):
+class CounterNotStoredError(ManifestRefusedError):
     """The new counter cannot be written to disk now; a retry may succeed."""
 
     def __init__(self, detail: str, published: PublishedManifest) -> None:
         super().__init__("not stored", detail, published)
 
 
-class CounterConflict(ManifestRefused):
+class CounterConflictError(ManifestRefusedError):
     """Another manifest has the same counter and a greater digest, so it wins.
 
     Args:
@@ -130,7 +130,7 @@ class AcceptedManifest(PublishedManifest):
     """The variant for this device."""
 
 
-class Acceptance:
+class ManifestValidator:
     """Decides which manifests of one model a device accepts.
 
     Args:
@@ -161,7 +161,7 @@ class Acceptance:
         """The model's key in the history."""
         self._trust = trust
         self._history = history
-        self._documents = SignedDocuments(history, trust)
+        self._documents = DocumentValidator(history, trust)
         self._moment = moment
         self._kinds = kinds
         self._unsigned = unsigned
@@ -208,7 +208,7 @@ class Acceptance:
             return None
         try:
             return self._select_variant(self._read(payload))
-        except ManifestRefused:
+        except ManifestRefusedError:
             return None
 
     def has_expired(self, published: PublishedManifest) -> bool:
@@ -265,22 +265,22 @@ class Acceptance:
     def _verify(self, payload: bytes) -> Document:
         """Verify the signature, unless this device accepts unsigned manifests."""
         if self._trust is None and not self._unsigned:
-            raise ManifestRefused("unsigned", UNSIGNED_ADVICE)
+            raise ManifestRefusedError("unsigned", UNSIGNED_ADVICE)
         try:
             return read_document(self._trust, self._topic, payload)
-        except SignatureInvalid as error:
-            raise ManifestRefused(error.reason, error.detail) from None
+        except ManifestSignatureError as error:
+            raise ManifestRefusedError(error.reason, error.detail) from None
 
     def _read(self, payload: bytes) -> PublishedManifest:
         """Decode and validate the manifest in a payload."""
         data = _manifest_in(payload)
         try:
             manifest = read_manifest(data)
-        except ManifestInvalid as error:
-            raise ManifestRefused("unreadable", str(error)) from None
+        except InvalidManifestError as error:
+            raise ManifestRefusedError("unreadable", str(error)) from None
         ids = parse(self._topic)
         if (manifest.site, manifest.name) != (ids["site"], ids["name"]):
-            raise ManifestRefused(
+            raise ManifestRefusedError(
                 "another model's", f"it is for {manifest.name} of site {manifest.site}"
             )
         return PublishedManifest(manifest, payload, sha256(data).hexdigest())
@@ -289,13 +289,15 @@ class Acceptance:
         """Check counter, key and expiry."""
         try:
             was_accepted = self._documents.was_accepted(self._model, document, self._gives_way)
-        except DocumentRefused as error:
-            if isinstance(error, Outdone) and error.winner:
-                raise CounterConflict(published, self._find_stored(error.winner)) from None
-            raise ManifestRefused(error.reason, error.detail, published) from None
+        except DocumentRefusedError as error:
+            if isinstance(error, SupersededError) and error.winner:
+                raise CounterConflictError(published, self._find_stored(error.winner)) from None
+            raise ManifestRefusedError(error.reason, error.detail, published) from None
         if not was_accepted and self.has_expired(published):
             advice = "publish the version again, or set this device's clock if that is wrong"
-            raise ManifestRefused("expired", f"it is {self._moment()} here; {advice}", published)
+            raise ManifestRefusedError(
+                "expired", f"it is {self._moment()} here; {advice}", published
+            )
 
     def _gives_way(self, digest: str) -> bool:
         """Return whether a manifest yields to others with the same counter, because it has failed here or expired."""
@@ -308,7 +310,7 @@ class Acceptance:
         try:
             self._documents.store(self._model, document)
         except SecretUnusable as error:
-            raise NotStored(str(error), accepted) from None
+            raise CounterNotStoredError(str(error), accepted) from None
 
     def _find_stored(self, digest: str) -> PublishedManifest | None:
         """Return the stored manifest with this digest, or None."""
@@ -323,7 +325,7 @@ class Acceptance:
             stage = manifest.stage(self._stage)
             if stage is None:
                 there = ", ".join(each.name for each in manifest.stages) or "none"
-                raise ManifestRefused(
+                raise ManifestRefusedError(
                     "no stage", f"it has no stage {self._stage}; its stages are: {there}", published
                 )
             manifest = manifest_of_stage(manifest, stage)
@@ -332,7 +334,7 @@ class Acceptance:
         if variant is None:
             there = ", ".join(each.kind for each in manifest.variants)
             here = ", ".join(self._kinds)
-            raise ManifestRefused(
+            raise ManifestRefusedError(
                 "no variant", f"it has {there}, and this device runs {here}", published
             )
         return AcceptedManifest(manifest, published.payload, published.sha256, variant)
@@ -355,5 +357,5 @@ def _manifest_in(payload: bytes) -> bytes:
     """
     try:
         return manifest_in(read_envelope(payload))
-    except SignatureInvalid as error:
-        raise ManifestRefused(error.reason, error.detail) from None
+    except ManifestSignatureError as error:
+        raise ManifestRefusedError(error.reason, error.detail) from None

@@ -35,19 +35,19 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Literal, TypeVar
 
 from flockmq_agent.core.interfaces.backend import ModelRejected
-from flockmq_agent.core.signed_documents.deferred_writes import LateWrites
-from flockmq_agent.inference.models.errors import RetryLater
+from flockmq_agent.core.signed_documents.deferred_writes import WriteRetrier
+from flockmq_agent.inference.models.errors import RetryLaterError
 from flockmq_agent.inference.models.packages.library import FETCH_RETRY_S
 from flockmq_agent.inference.models.rollout.acceptance import (
-    CounterConflict,
-    ManifestRefused,
-    NotStored,
+    CounterConflictError,
+    CounterNotStoredError,
+    ManifestRefusedError,
 )
 from flockmq_agent.inference.models.rollout.canaries.gate import CanaryGate
 from flockmq_agent.inference.models.rollout.canaries.selection import RUNNING
 from flockmq_agent.inference.models.rollout.health import NO_REPLY
 from flockmq_agent.inference.models.rollout.status_reporter import ModelStatusReporter
-from flockmq_agent.inference.models.rollout.trial import SettingsMisfit, VersionRejected
+from flockmq_agent.inference.models.rollout.trial import FeatureMismatchError, VersionRejectedError
 from flockmq_agent.inference.models.rollout.trial_runner import TrialRunner
 from flockmq_agent.inference.models.rollout.version_fetcher import VersionFetcher
 from flockmq_agent.inference.models.rollout.version_switcher import VersionSwitcher
@@ -61,13 +61,13 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.failover_client import FailoverClient
     from flockmq_agent.inference.models.packages.library import ModelLibrary
     from flockmq_agent.inference.models.rollout.acceptance import (
-        Acceptance,
         AcceptedManifest,
+        ManifestValidator,
         PublishedManifest,
     )
     from flockmq_agent.inference.models.rollout.follower_context import FollowerContext
     from flockmq_agent.inference.models.rollout.health import HealthVerdict
-    from flockmq_agent.inference.models.rollout.version_switcher import Compared
+    from flockmq_agent.inference.models.rollout.version_switcher import ComparedVersions
 
 __all__ = ["ModelFollower"]
 
@@ -108,7 +108,7 @@ class ModelFollower:
         self,
         client: FailoverClient,
         library: ModelLibrary,
-        acceptance: Acceptance,
+        acceptance: ManifestValidator,
         context: FollowerContext,
     ) -> None:
         self._client = client
@@ -125,7 +125,7 @@ class ModelFollower:
         """The accepted manifest in progress."""
         self._storing = asyncio.Lock()
         """Serialises updates of the protected files, however slow the disk is."""
-        self._late_writes = LateWrites()
+        self._late_writes = WriteRetrier()
         self._late_start: asyncio.Task[None] | None = None
         """The task that starts the last proven version, if that could not run at once."""
         self._switcher = VersionSwitcher(client, self._on_proved, self._on_rolled_back)
@@ -158,7 +158,7 @@ class ModelFollower:
         return self._reporter.last_refused
 
     @property
-    def compared(self) -> Compared | None:
+    def compared(self) -> ComparedVersions | None:
         """The versions whose forecasts are compared now, or None."""
         return self._switcher.compared
 
@@ -215,7 +215,7 @@ class ModelFollower:
                         self._pending = None
                 except _ReplacedError:
                     continue  # `_changed` is set, so the newer manifest is checked next
-                except RetryLater as later:
+                except RetryLaterError as later:
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(later.pause_s):
                             await self._changed.wait()
@@ -239,7 +239,7 @@ class ModelFollower:
         try:
             async with asyncio.timeout(START_TIMEOUT_S):
                 await self._resume(good)
-        except (RetryLater, TimeoutError):  # the reason is already in the published status
+        except (RetryLaterError, TimeoutError):  # the reason is already in the published status
             self._late_start = start_task(self._start_late(good), "starting the last good version")
 
     async def _start_late(self, good: AcceptedManifest) -> None:
@@ -251,7 +251,7 @@ class ModelFollower:
                 await self._library.fetch_until_available(content, deltas)
                 try:
                     await self._resume(good)
-                except RetryLater as later:
+                except RetryLaterError as later:
                     pause_s = later.pause_s
                 else:
                     self._changed.set()  # a manifest in progress may have the same files
@@ -267,7 +267,7 @@ class ModelFollower:
         files = await self._files.fetch(good)
         try:
             version = await self._trials.load(good, files)
-        except (ModelRejected, VersionRejected) as error:
+        except (ModelRejected, VersionRejectedError) as error:
             # Do not report `failed`: other devices may be waiting for this version's result, and it was proven here.
             self._reporter.count("does not load")
             text = f"it ran well before, but does not load now: {error}"
@@ -275,7 +275,7 @@ class ModelFollower:
             return
         if self.active is not None:
             self._client.retire(version)
-            raise RetryLater(ACTIVE_CHECK_S)
+            raise RetryLaterError(ACTIVE_CHECK_S)
         self._switcher.resume(good, version)
         await self._on_proved(good)
 
@@ -293,15 +293,15 @@ class ModelFollower:
         payload = self._topic_payload  # another manifest may arrive during the check
         try:
             self._pending = await asyncio.to_thread(self._acceptance.accept, payload)
-        except CounterConflict as error:
+        except CounterConflictError as error:
             await self._follow_winner(error, payload)
-        except ManifestRefused as error:
+        except ManifestRefusedError as error:
             # While another manifest is in progress, the published status is about that one.
             self._reporter.report_refusal(error, announce=self._pending is None)
             self._expired = error.published if error.reason == "expired" else None
-            if isinstance(error, NotStored):
+            if isinstance(error, CounterNotStoredError):
                 self._checked = False
-                raise RetryLater(FETCH_RETRY_S) from None
+                raise RetryLaterError(FETCH_RETRY_S) from None
 
     async def _recheck_expired(self) -> None:
         """Check an expired manifest again if the clock has been corrected and it is valid after all."""
@@ -309,7 +309,7 @@ class ModelFollower:
             self._checked = False
             self._changed.set()
 
-    async def _follow_winner(self, conflict: CounterConflict, payload: bytes) -> None:
+    async def _follow_winner(self, conflict: CounterConflictError, payload: bytes) -> None:
         """Keep the winning manifest instead of the refused one, unless the winner failed on a canary."""
         pending = self._pending
         if pending is not None and self._canary_gate.has_failed(pending):
@@ -351,16 +351,16 @@ class ModelFollower:
                 await asyncio.to_thread(self._acceptance.accept_again, accepted)
                 attempt = self._trials.try_version(accepted, files, self._switcher.version)
                 version, usual_ns = await self._unless_replaced(attempt)
-        except ManifestRefused as error:
+        except ManifestRefusedError as error:
             self._pending = None
             self._reporter.report_refusal(error, announce=True)
             return
-        except SettingsMisfit as error:
+        except FeatureMismatchError as error:
             self._reporter.count(error.reason, str(error))
             self._reporter.publish(accepted, "failed", str(error))
             await asyncio.to_thread(self._trials.cancel)
             return
-        except VersionRejected as error:
+        except VersionRejectedError as error:
             await self._on_failed(accepted, "failed", error.reason, str(error))
             return
         self._pending = None

@@ -18,9 +18,16 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from flockmq_agent.inference.engine.model_kinds import Kind
-    from flockmq_agent.inference.models.manifest import Rollout
+    from flockmq_agent.inference.models.manifest import RolloutPolicy
 
-__all__ = ["LATENCIES", "LATENCY_SLACK_NS", "NO_REPLY", "Health", "HealthVerdict", "too_slow"]
+__all__ = [
+    "LATENCIES",
+    "LATENCY_SLACK_NS",
+    "NO_REPLY",
+    "HealthVerdict",
+    "VersionHealth",
+    "too_slow",
+]
 
 NO_REPLY: Final = "no reply"
 """The verdict's reason if the worker timed out, which a slow or busy device may have caused."""
@@ -43,7 +50,7 @@ class HealthVerdict(NamedTuple):
     detail: str = ""
 
 
-class Health:
+class VersionHealth:
     """Counts the inferences of one version in use.
 
     Args:
@@ -54,7 +61,7 @@ class Health:
 
     def __init__(
         self,
-        rollout: Rollout,
+        rollout: RolloutPolicy,
         usual_ns: Mapping[Kind, int],
         changed: Callable[[], None] = lambda: None,
     ) -> None:

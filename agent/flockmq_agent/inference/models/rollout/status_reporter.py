@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.messages import ModelState
     from flockmq_agent.inference.models.rollout.acceptance import (
         AcceptedManifest,
-        ManifestRefused,
+        ManifestRefusedError,
         PublishedManifest,
     )
     from flockmq_agent.inference.models.rollout.follower_context import FollowerContext
@@ -132,7 +132,7 @@ class ModelStatusReporter:
                 self.republish()
             await asyncio.sleep(STATUS_INTERVAL_S)
 
-    def report_refusal(self, error: ManifestRefused, *, announce: bool) -> None:
+    def report_refusal(self, error: ManifestRefusedError, *, announce: bool) -> None:
         """Count a refused manifest and publish the refusal.
 
         Args:

@@ -17,8 +17,8 @@ import numpy as np
 from flockmq_agent.core.interfaces.backend import (
     InferenceError,
     InvokeFailed,
+    LoadTimeoutError,
     NoRoom,
-    NoTime,
     with_categories,
 )
 from flockmq_agent.inference.engine.results import WorkerLost
@@ -37,8 +37,8 @@ if TYPE_CHECKING:
 
 __all__ = [
     "INFERENCES",
-    "SettingsMisfit",
-    "VersionRejected",
+    "FeatureMismatchError",
+    "VersionRejectedError",
     "accelerator_check",
     "inference_ns",
     "run_trial",
@@ -56,7 +56,7 @@ ROUNDS_MAX: Final = 9
 one looked too slow in 11 of 100 first rounds, and in 1 of 2,000 trials."""
 
 
-class VersionRejected(Exception):
+class VersionRejectedError(Exception):
     """A version has failed, and must not be used.
 
     Args:
@@ -69,7 +69,7 @@ class VersionRejected(Exception):
         self.reason = reason
 
 
-class SettingsMisfit(VersionRejected):
+class FeatureMismatchError(VersionRejectedError):
     """This device's features do not fit the version's input. A change of device.toml can fix that."""
 
 
@@ -105,22 +105,22 @@ async def run_trial(
     info = version.info
     wrong = shape_mismatch(manifest, info)
     if wrong:
-        raise VersionRejected("wrong shape", wrong)
+        raise VersionRejectedError("wrong shape", wrong)
     if running is None or _input_signature(running.info) != _input_signature(info):
         misfit = describe_misfit(info)
         if misfit:
-            raise SettingsMisfit("wrong shape", f"it takes {info.input.shape}: {misfit}")
+            raise FeatureMismatchError("wrong shape", f"it takes {info.input.shape}: {misfit}")
     try:
         wrong = await sample_mismatch(version.client, manifest.sample, info)
         if wrong:
-            raise VersionRejected("sample", wrong)
+            raise VersionRejectedError("sample", wrong)
         return await _compare_speed(version, running, manifest.rollout.latency_factor_max)
     except (WorkerLost, InvokeFailed) as problem:
         if problem.reason.startswith(KILLED):
             raise NoRoom(f"its worker {problem.reason}, as happens if memory runs out") from None
         if problem.reason.startswith(LATE):
-            raise NoTime(f"its worker {problem.reason} during the trial") from None
-        raise VersionRejected("trial failed", problem.reason) from None
+            raise LoadTimeoutError(f"its worker {problem.reason} during the trial") from None
+        raise VersionRejectedError("trial failed", problem.reason) from None
 
 
 def shape_mismatch(manifest: Draft, model: ModelInfo | Backend) -> str:
@@ -227,4 +227,4 @@ async def _compare_speed(
         if not too_slow(min(taken), min(usual), factor_max):
             return min(usual)
     text = f"an inference takes {min(taken) / 1e6:.1f} ms, up from {min(usual) / 1e6:.1f} ms"
-    raise VersionRejected("slow", text)
+    raise VersionRejectedError("slow", text)

@@ -14,14 +14,19 @@ from functools import partial
 from random import SystemRandom
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.core.interfaces.backend import InferenceError, ModelRejected, NoRoom, NoTime
+from flockmq_agent.core.interfaces.backend import (
+    InferenceError,
+    LoadTimeoutError,
+    ModelRejected,
+    NoRoom,
+)
 from flockmq_agent.core.reports.process_usage import memory_free_mb
 from flockmq_agent.inference.engine.limits import LATE_TRIES_MAX
-from flockmq_agent.inference.models.errors import RetryLater
+from flockmq_agent.inference.models.errors import RetryLaterError
 from flockmq_agent.inference.models.manifest import needs_of
 from flockmq_agent.inference.models.rollout.health import NO_REPLY
 from flockmq_agent.inference.models.rollout.trial import (
-    VersionRejected,
+    VersionRejectedError,
     accelerator_check,
     run_trial,
 )
@@ -37,7 +42,10 @@ if TYPE_CHECKING:
         ModelFile,
     )
     from flockmq_agent.inference.engine.model_kinds import Kind
-    from flockmq_agent.inference.models.rollout.acceptance import Acceptance, AcceptedManifest
+    from flockmq_agent.inference.models.rollout.acceptance import (
+        AcceptedManifest,
+        ManifestValidator,
+    )
     from flockmq_agent.inference.models.rollout.follower_context import FollowerContext
     from flockmq_agent.inference.models.rollout.status_reporter import ModelStatusReporter
 
@@ -72,7 +80,7 @@ class TrialRunner:
     def __init__(
         self,
         client: FailoverClient,
-        acceptance: Acceptance,
+        acceptance: ManifestValidator,
         reporter: ModelStatusReporter,
         context: FollowerContext,
     ) -> None:
@@ -109,7 +117,7 @@ class TrialRunner:
             return await self._client.prepare(files, check, begin, self._late_tries(accepted))
         except ModelRejected:
             raise
-        except NoTime as error:
+        except LoadTimeoutError as error:
             raise self._after_late(accepted, error) from None
         except NoRoom as error:
             raise self._later(accepted, error, MEMORY_RETRY_S) from None
@@ -149,14 +157,14 @@ class TrialRunner:
                 self._client.retire(version)
                 if isinstance(error, NoRoom):
                     raise self._later(accepted, error, MEMORY_RETRY_S) from None
-                if isinstance(error, NoTime):
+                if isinstance(error, LoadTimeoutError):
                     raise self._after_late(accepted, error) from None
                 raise
         except ModelRejected as error:
-            raise VersionRejected("does not load", error.reason) from None
+            raise VersionRejectedError("does not load", error.reason) from None
         except SecretUnusable as error:
             raise self._later(accepted, error, WORKER_RETRY_S) from None
-        except RetryLater:
+        except RetryLaterError:
             # The version does not run during the wait, so a power cut then does not count against it.
             await run_to_completion(asyncio.to_thread(self.cancel))
             raise
@@ -200,20 +208,22 @@ class TrialRunner:
         boots = await self.count_crashes(accepted)
         if boots >= CRASHED_BOOTS_MAX:
             text = f"the device crashed or lost power {boots} times while it was tried or watched"
-            raise VersionRejected("restarts", text)
+            raise VersionRejectedError("restarts", text)
 
     def _late_tries(self, accepted: AcceptedManifest) -> int:
         sha256, tries = self._late
         return tries if sha256 == accepted.sha256 else 0
 
     def _after_late(
-        self, accepted: AcceptedManifest, error: NoTime
-    ) -> RetryLater | VersionRejected:
+        self, accepted: AcceptedManifest, error: LoadTimeoutError
+    ) -> RetryLaterError | VersionRejectedError:
         """Return the exception to raise after a timeout: a retry, or the version's rejection."""
         if self.allow_more_time(accepted):
             return self._later(accepted, error, WORKER_RETRY_S)
-        return VersionRejected(NO_REPLY, error.reason)
+        return VersionRejectedError(NO_REPLY, error.reason)
 
-    def _later(self, accepted: AcceptedManifest, error: Exception, pause_s: float) -> RetryLater:
+    def _later(
+        self, accepted: AcceptedManifest, error: Exception, pause_s: float
+    ) -> RetryLaterError:
         self._reporter.publish(accepted, "waiting", f"{error}; will retry")
-        return RetryLater(pause_s)
+        return RetryLaterError(pause_s)

@@ -23,7 +23,7 @@ import msgspec
 from flockmq_agent.inference.models.content import sha256_of
 from flockmq_agent.inference.models.errors import TransferError
 from flockmq_agent.inference.models.limits import OFFER_IDLE_S
-from flockmq_agent.inference.models.rollout.acceptance import ManifestRefused
+from flockmq_agent.inference.models.rollout.acceptance import ManifestRefusedError
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.completion import run_while_progressing
 from flockmq_broker.base.runtime.tasks import start_task
@@ -90,7 +90,7 @@ class UploadReceiver:
     async def _serve(self, request: Request) -> bytes:
         try:
             accepted = await asyncio.to_thread(self._check, request.payload)
-        except ManifestRefused as error:
+        except ManifestRefusedError as error:
             return _encode(OfferReply(refused=str(error)))
         async with self._turn:
             offer = f"{request.sender} {sha256_of(request.payload)}"

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_agent.inference.engine.failover_client import ModelFile
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.errors import RetryLater, TransferError
+from flockmq_agent.inference.models.errors import RetryLaterError, TransferError
 from flockmq_agent.inference.models.limits import COMPILED_STALE_S
 from flockmq_agent.inference.models.packages.library import FETCH_RETRY_S
 from flockmq_broker.base.logs import get_logger
@@ -102,7 +102,7 @@ class VersionFetcher:
         except TransferError as error:
             self._reporter.count(error.reason, str(error))
             self._reporter.publish(accepted, "missing", str(error))
-            raise RetryLater(FETCH_RETRY_S) from None
+            raise RetryLaterError(FETCH_RETRY_S) from None
 
     async def _read(self, accepted: AcceptedManifest, content: Content) -> ModelFile:
         """Return a file, waiting until it is fetched. Raises TransferError."""

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.models.rollout.health import Health, HealthVerdict
+from flockmq_agent.inference.models.rollout.health import HealthVerdict, VersionHealth
 from flockmq_agent.inference.models.rollout.trial import INFERENCES, inference_ns
 from flockmq_broker.base.runtime.tasks import start_task
 
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
     from flockmq_agent.inference.models.rollout.error_comparison import ErrorComparison
 
-__all__ = ["Compared", "VersionSwitcher"]
+__all__ = ["ComparedVersions", "VersionSwitcher"]
 
 CHECK_INTERVAL_S: Final = 0.25
 """Interval for checking for a lost worker, and whether the health window is over. A failed inference triggers a check
@@ -45,7 +45,7 @@ NAMES_MAX: Final = 8
 belong to the last two versions."""
 
 
-class Compared(NamedTuple):
+class ComparedVersions(NamedTuple):
     """A version in its health window and the previous version, whose forecasts are being compared."""
 
     version: str
@@ -59,7 +59,7 @@ class Compared(NamedTuple):
 class _InUse:
     accepted: AcceptedManifest
     version: LoadedVersion
-    health: Health
+    health: VersionHealth
     workers_lost: int
     proved: bool = False
 
@@ -105,7 +105,7 @@ class VersionSwitcher:
         return self._current.health.inferences if self._current is not None else None
 
     @property
-    def compared(self) -> Compared | None:
+    def compared(self) -> ComparedVersions | None:
         """The versions whose forecasts are compared now, or None."""
         now, before = self._current, self._previous
         if now is None or before is None or not now.health.errors.is_open:
@@ -114,7 +114,7 @@ class VersionSwitcher:
         if names[0] == names[1]:
             return None  # the forecasts of equally named versions cannot be told apart
         clients = {names[0]: now.version.client, names[1]: before.version.client}
-        return Compared(*names, clients, now.health.errors)
+        return ComparedVersions(*names, clients, now.health.errors)
 
     def version_of(self, sha256: str) -> str | None:
         """Return the version of a file that ran recently, or None."""
@@ -182,7 +182,7 @@ class VersionSwitcher:
         self, accepted: AcceptedManifest, version: LoadedVersion, usual_ns: dict[Kind, int]
     ) -> _InUse:
         rollout = accepted.manifest.rollout
-        health = Health(rollout, usual_ns, self._woken.set)
+        health = VersionHealth(rollout, usual_ns, self._woken.set)
         lost = version.client.statistics().workers_lost
         return _InUse(accepted, version, health, lost)
 

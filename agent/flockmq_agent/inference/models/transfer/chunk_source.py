@@ -102,7 +102,7 @@ class ChunkSource:
         return self._asked_ns + min(REASK_FIRST_NS << min(self._asked_times - 1, 16), REASK_NS)
 
     @property
-    def patience_ns(self) -> int:
+    def timeout_ns(self) -> int:
         """The timeout for a chunk from this neighbour."""
         if self._latency_ns is None:
             return PATIENCE_FIRST_NS
@@ -114,7 +114,7 @@ class ChunkSource:
         """When the oldest chunk in transit is overdue."""
         if not self.in_transit:
             return None
-        return next(iter(self.in_transit.values()))[0] + self.patience_ns
+        return next(iter(self.in_transit.values()))[0] + self.timeout_ns
 
     def on_chunk(self, index: int, now_ns: int) -> None:
         """Record a correct chunk."""

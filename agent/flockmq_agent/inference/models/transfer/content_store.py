@@ -26,11 +26,11 @@ import msgspec
 
 from flockmq_agent.inference.models.content import Content, content_of, sha256_of
 from flockmq_agent.inference.models.errors import (
-    ContentDamaged,
-    ContentMissing,
+    ContentDamagedError,
+    ContentMissingError,
+    ContentStoreFullError,
+    ContentTooLargeError,
     DiskFailed,
-    StoreFull,
-    TooLarge,
 )
 from flockmq_agent.inference.models.limits import MODEL_BYTES_MAX, STORE_BYTES_MAX
 from flockmq_agent.inference.models.transfer.partial_file import PartialFile
@@ -117,7 +117,7 @@ class ContentStore:
             DiskFailed: The file cannot be read.
         """
         if not self.holds(sha256):
-            raise ContentMissing(f"no content {sha256[:12]} in {self._directory}")
+            raise ContentMissingError(f"no content {sha256[:12]} in {self._directory}")
         path = self._directory / sha256
         try:
             data = path.read_bytes()
@@ -129,7 +129,9 @@ class ContentStore:
             os.utime(path)
         if sha256_of(data) != sha256:
             self._demote(sha256)
-            raise ContentDamaged(f"{path} is damaged or missing; its bad chunks are fetched again")
+            raise ContentDamagedError(
+                f"{path} is damaged or missing; its bad chunks are fetched again"
+            )
         self._update_entry(sha256, whole=True)
         if sha256 not in self._contents:
             self._describe(content_of(data))
@@ -167,7 +169,9 @@ class ContentStore:
         """
         limit_bytes = min(self._limit_bytes, MODEL_BYTES_MAX)
         if content.size_bytes > limit_bytes:
-            raise TooLarge(f"{content.size_bytes} bytes; this device stores at most {limit_bytes}")
+            raise ContentTooLargeError(
+                f"{content.size_bytes} bytes; this device stores at most {limit_bytes}"
+            )
 
     def open(self, content: Content) -> PartialFile:
         """Start or continue a file in progress. Call `release` afterwards.
@@ -228,7 +232,7 @@ class ContentStore:
                 self._unlink(f"{name}.part")
                 self._unlink(f"{name}.json")
                 self._remove_entry(name)
-                raise ContentDamaged(
+                raise ContentDamagedError(
                     f"the chunks of {name[:12]} give {found[:12]}; the manifest contradicts itself"
                 )
             partial.path.replace(self._directory / name)
@@ -331,7 +335,7 @@ class ContentStore:
                 evicted.append(name)
                 over_bytes -= self._entries[name].size_bytes
         if over_bytes > 0:
-            raise StoreFull(
+            raise ContentStoreFullError(
                 f"{content.size_bytes:,} bytes do not fit beside the models that this device runs; all may have "
                 f"{self._limit_bytes:,} bytes together, so let it run fewer or smaller ones"
             )

@@ -28,7 +28,7 @@ from typing import Final
 
 import numpy as np
 
-from flockmq_agent.inference.models.errors import DeltaRefused
+from flockmq_agent.inference.models.errors import DeltaRefusedError
 from flockmq_agent.inference.models.limits import DELTA_SHARE_MAX, DELTA_STEP_BYTES, MODEL_BYTES_MAX
 from flockmq_agent.inference.models.transfer.layer_order import (
     Bytes,
@@ -119,14 +119,14 @@ def apply_delta(delta: bytes, base: bytes) -> bytes:
     try:
         magic, base_digest, target_digest, *counts = _HEAD.unpack_from(delta)
     except struct.error:
-        raise DeltaRefused(f"{len(delta)} bytes are too few for a delta") from None
+        raise DeltaRefusedError(f"{len(delta)} bytes are too few for a delta") from None
     size_bytes, changes, begin, length, stride, levels_bytes, gaps_bytes = counts
     if magic != _MAGIC or levels_bytes + gaps_bytes > len(delta) - _HEAD.size:
-        raise DeltaRefused("the delta has an invalid header")
+        raise DeltaRefusedError("the delta has an invalid header")
     if size_bytes != len(base) or size_bytes > MODEL_BYTES_MAX:
-        raise DeltaRefused(f"it is for a base of {size_bytes} bytes, not {len(base)}")
+        raise DeltaRefusedError(f"it is for a base of {size_bytes} bytes, not {len(base)}")
     if hashlib.sha256(base).digest() != base_digest:
-        raise DeltaRefused("it is for another base")
+        raise DeltaRefusedError("it is for another base")
     gaps_at = _HEAD.size + levels_bytes
     levels = _Stream(delta[_HEAD.size : gaps_at])
     gaps = _Stream(delta[gaps_at : gaps_at + gaps_bytes])
@@ -134,23 +134,23 @@ def apply_delta(delta: bytes, base: bytes) -> bytes:
     target = np.frombuffer(base, np.uint8).copy()
     if length:
         if begin + length > size_bytes or not is_sortable(length, stride):
-            raise DeltaRefused("the sorted layer is out of range")
+            raise DeltaRefusedError("the sorted layer is out of range")
         sorting = LayerOrder(begin, length, stride, levels.read(level_count(length, stride)))
         listed = _change_sorted(target, sorting, gaps, differences)
     else:
         listed = _change(target, gaps, differences)
     if listed != changes or not levels.ended:
-        raise DeltaRefused("the number of changed bytes differs from the header")
+        raise DeltaRefusedError("the number of changed bytes differs from the header")
     data = target.tobytes()
     if hashlib.sha256(data).digest() != target_digest:
-        raise DeltaRefused("the result does not match the target's digest")
+        raise DeltaRefusedError("the result does not match the target's digest")
     return data
 
 
 def _change_sorted(target: Bytes, sorting: LayerOrder, gaps: _Stream, differences: _Stream) -> int:
     """Apply the differences to a layer in its sorted order. Return how many there were."""
     if len(sorting.levels) != level_count(sorting.length, sorting.stride):
-        raise DeltaRefused("there are too few levels for the rows and columns")
+        raise DeltaRefusedError("there are too few levels for the rows and columns")
     layer, order = target[sorting.begin : sorting.begin + sorting.length], sorting.order()
     layer[:] = layer[order]
     listed = _change(target, gaps, differences)
@@ -167,15 +167,15 @@ def _change(target: Bytes, gaps: _Stream, differences: _Stream) -> int:
         at = passed + np.cumsum(steps.astype(np.int64) + changed) - 1
         passed = int(at[-1]) + 1
         if passed > len(target):
-            raise DeltaRefused("a position is out of range")
+            raise DeltaRefusedError("a position is out of range")
         count = int(changed.sum())
         added = differences.read(count)
         if len(added) != count:
-            raise DeltaRefused("there are fewer differences than positions")
+            raise DeltaRefusedError("there are fewer differences than positions")
         target[at[changed]] += np.frombuffer(added, np.uint8)
         changes += count
     if not (gaps.ended and differences.ended):
-        raise DeltaRefused("the delta is cut off, or too long")
+        raise DeltaRefusedError("the delta is cut off, or too long")
     return changes
 
 
@@ -201,7 +201,7 @@ class _Stream:
             try:
                 more = self._unpack.decompress(self._given, size_bytes - len(found))
             except zlib.error as error:
-                raise DeltaRefused(f"it cannot be decompressed: {error}") from None
+                raise DeltaRefusedError(f"it cannot be decompressed: {error}") from None
             self._given = self._unpack.unconsumed_tail
             if not more and last:
                 break

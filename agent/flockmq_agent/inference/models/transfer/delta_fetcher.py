@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.core.reports.fields import DeltaCounters
 from flockmq_agent.inference.models.content import sha256_of
-from flockmq_agent.inference.models.errors import DeltaRefused, TransferError
+from flockmq_agent.inference.models.errors import DeltaRefusedError, TransferError
 from flockmq_agent.inference.models.limits import STALE_S
 from flockmq_agent.inference.models.transfer.delta import apply_delta
 from flockmq_broker.base.logs import get_logger
@@ -108,7 +108,7 @@ class DeltaFetcher:
         store = self._store
         data = apply_delta(store.read(delta.content.sha256), store.read(delta.base))
         if len(data) != content.size_bytes or sha256_of(data) != content.sha256:
-            raise DeltaRefused(
+            raise DeltaRefusedError(
                 f"the result has {len(data)} bytes and digest {sha256_of(data)[:12]}"
             )
         store.add(data, content.chunk_bytes)
@@ -119,4 +119,4 @@ class DeltaFetcher:
         try:
             await run_while_progressing(fetch, lambda: self.chunks_there(content), STALE_S)
         except TimeoutError:
-            raise DeltaRefused(f"no chunk of the delta arrived for {STALE_S:g} s") from None
+            raise DeltaRefusedError(f"no chunk of the delta arrived for {STALE_S:g} s") from None

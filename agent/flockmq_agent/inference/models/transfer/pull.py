@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.inference.models.content import Content
 
-__all__ = ["ChunkRequest", "PullStatistics", "Puller"]
+__all__ = ["ChunkRequest", "ChunkScheduler", "PullStatistics"]
 
 
 class ChunkRequest(NamedTuple):
@@ -66,7 +66,7 @@ class PullStatistics(NamedTuple):
     """Neighbours that are avoided."""
 
 
-class Puller:
+class ChunkScheduler:
     """Fetches one file.
 
     Args:
@@ -330,8 +330,8 @@ class Puller:
             late_ns = source.late_ns
             if late_ns is None or now_ns < late_ns:
                 continue
-            patience_ns = source.patience_ns
-            late = [i for i, asked in source.in_transit.items() if now_ns >= asked[0] + patience_ns]
+            timeout_ns = source.timeout_ns
+            late = [i for i, asked in source.in_transit.items() if now_ns >= asked[0] + timeout_ns]
             for index in late:
                 del source.in_transit[index]
             self._late += len(late)

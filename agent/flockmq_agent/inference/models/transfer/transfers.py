@@ -1,4 +1,4 @@
-"""Fetches model files from neighbours and serves them, by connecting `Puller` and the store to the mesh.
+"""Fetches model files from neighbours and serves them, by connecting `ChunkScheduler` and the store to the mesh.
 
 Queries are calls. Chunks have the lowest priority, so urgent messages overtake them on every link. A turn serves only a
 few chunks; slow work, such as digesting or syncing whole files, runs in threads. A file in progress is served, too.
@@ -45,7 +45,7 @@ from flockmq_agent.inference.models.transfer.chunks import (
     encode_chunk,
     transfer_id,
 )
-from flockmq_agent.inference.models.transfer.pull import Puller
+from flockmq_agent.inference.models.transfer.pull import ChunkScheduler
 from flockmq_broker.base.errors import CallFailed, CallTimeout, Refused, Unreachable
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.completion import run_to_completion
@@ -88,7 +88,7 @@ class FetchProgress(NamedTuple):
 class _Pull:
     """A file in progress."""
 
-    def __init__(self, puller: Puller, partial: PartialFile) -> None:
+    def __init__(self, puller: ChunkScheduler, partial: PartialFile) -> None:
         self.puller = puller
         self.partial = partial
         self.whole: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -183,7 +183,7 @@ class Transfers:
         store = self._store
         partial = await run_to_completion(asyncio.to_thread(store.open, content), store.release)
         now_ns = time.monotonic_ns()
-        puller = Puller(content, partial.have, self._node.device, now_ns)
+        puller = ChunkScheduler(content, partial.have, self._node.device, now_ns)
         self._listen()
         pull = self._pulls[content.sha256] = _Pull(puller, partial)
         for peer in self._node.links.reachable():
@@ -237,10 +237,10 @@ class Transfers:
         """Add a few distant devices as sources when no neighbour has had a missing chunk for long."""
         # A neighbour that has started may itself wait for a slow link. Do not add traffic to that
         # link too soon.
-        patience_ns = PATIENCE_MAX_NS if pull.puller.have else FAR_NS
+        timeout_ns = PATIENCE_MAX_NS if pull.puller.have else FAR_NS
         if pull.puller.has_source(now_ns):
             pull.source_seen_ns = now_ns
-        elif now_ns - pull.source_seen_ns >= patience_ns:
+        elif now_ns - pull.source_seen_ns >= timeout_ns:
             pull.source_seen_ns = now_ns
             known = {self._node.device, *pull.puller.sources}
             holders = sorted(set(self._holders(pull.puller.content.sha256)) - known)
@@ -317,7 +317,7 @@ class Transfers:
                 self._spawn(self._sync(pull))
         self._schedule(pull)
 
-    def _accept_chunk(self, puller: Puller, peer: str, chunk: Chunk, now_ns: int) -> bool:
+    def _accept_chunk(self, puller: ChunkScheduler, peer: str, chunk: Chunk, now_ns: int) -> bool:
         """Check a chunk. An operator uploads under the name of this device, or of the one it is connected to."""
         uploaders = {self._node.device, self.uploader}
         if peer in uploaders and not puller.is_awaiting(peer, chunk.index):

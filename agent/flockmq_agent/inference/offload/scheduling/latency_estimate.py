@@ -6,10 +6,10 @@ import math
 
 from flockmq_agent.inference.offload.limits import SLOW_S_MAX
 
-__all__ = ["UsualTime"]
+__all__ = ["LatencyEstimate"]
 
 
-class UsualTime:
+class LatencyEstimate:
     """An exponential moving average of latency that recovers from slow periods.
 
     A device that seems slow gets no more requests, so it could never show that it has recovered. After SLOW_S_MAX

@@ -16,31 +16,31 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.limits import SERVED_MAX
-from flockmq_agent.core.reports.fields import HelperStatus
+from flockmq_agent.core.reports.fields import RemoteWorkerStatus
 from flockmq_agent.inference.offload.limits import (
     BAN_FIRST_S,
     BAN_MAX_S,
     FIRST_BYTES_PER_MS,
     FIRST_OVERHEAD_MS,
-    HELPERS_MAX,
+    REMOTE_WORKERS_MAX,
     SECOND_BEST_MAX,
     SUSPECT_FIRST_S,
     SUSPECT_MAX_S,
 )
-from flockmq_agent.inference.offload.scheduling.latency_estimate import UsualTime
+from flockmq_agent.inference.offload.scheduling.latency_estimate import LatencyEstimate
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
     from flockmq_agent.contract.messages import Offer, Resources
 
-__all__ = ["Helper", "Helpers", "Penalties"]
+__all__ = ["RemoteWorker", "RemoteWorkerSelector", "SelectionPenalties"]
 
 WEIGHT: Final = 0.2
 """Weight of the newest sample in the moving average of the overhead."""
 
 
-class Penalties(NamedTuple):
+class SelectionPenalties(NamedTuple):
     """Penalties, in milliseconds, that are added to a remote worker's expected latency."""
 
     battery_ms: float = 50.0
@@ -56,7 +56,7 @@ HOT_C: Final = 85.0
 """A Raspberry Pi throttles from 80 degrees Celsius, and more strongly at 85."""
 
 
-class Helper(NamedTuple):
+class RemoteWorker(NamedTuple):
     """A device that can answer a request, with its expected latency."""
 
     device: str
@@ -71,7 +71,7 @@ class Helper(NamedTuple):
 class _WorkerStats:
     """Observed latency, load and failures of one remote worker."""
 
-    overhead: dict[str, UsualTime] = field(default_factory=dict)
+    overhead: dict[str, LatencyEstimate] = field(default_factory=dict)
     """Typical request latency without queueing and inference, by model name."""
     waiting: int = 0
     """Queue length that the worker reported in its last answer."""
@@ -89,14 +89,14 @@ class _WorkerStats:
     """Why the worker is suspended."""
 
 
-class Helpers:
+class RemoteWorkerSelector:
     """Tracks the offers, latency and failures of remote workers, and ranks them for a request.
 
     Args:
         penalties: Penalties for a low battery and for heat.
     """
 
-    def __init__(self, penalties: Penalties) -> None:
+    def __init__(self, penalties: SelectionPenalties) -> None:
         self._penalties = penalties
         self._known: dict[str, _WorkerStats] = {}
         self._offers: dict[str, dict[str, tuple[Offer, float]]] = {}
@@ -120,7 +120,7 @@ class Helpers:
         *,
         round_trips_ms: Mapping[str, float],
         without: Collection[str] = (),
-    ) -> list[Helper]:
+    ) -> list[RemoteWorker]:
         """Return the remote workers that offer a model or stage, lowest expected latency first.
 
         Args:
@@ -146,19 +146,19 @@ class Helpers:
                 recent = now_s - stats.waiting_s < RECENT_S
                 waiting = max(stats.in_flight, stats.waiting if recent else offer.waiting)
             expected_ms = overhead_ms + offer.ms * (waiting + 1) + penalty_ms
-            candidates.append(Helper(device, offer, expected_ms, waiting, is_timed))
+            candidates.append(RemoteWorker(device, offer, expected_ms, waiting, is_timed))
         return sorted(candidates, key=lambda worker: (worker.expected_ms, worker.device))
 
     @staticmethod
-    def choose(ranked: list[Helper]) -> Helper | None:
+    def choose(ranked: list[RemoteWorker]) -> RemoteWorker | None:
         """Return the less busy of the two best workers; None if `ranked` is empty."""
         if len(ranked) < 2 or ranked[1].expected_ms > SECOND_BEST_MAX * ranked[0].expected_ms:
             return ranked[0] if ranked else None
         return min(ranked[:2], key=lambda worker: worker.waiting)
 
-    def on_asked(self, device: str) -> None:
+    def on_request_sent(self, device: str) -> None:
         """Record that a request was sent to a device."""
-        if device not in self._known and len(self._known) >= HELPERS_MAX:
+        if device not in self._known and len(self._known) >= REMOTE_WORKERS_MAX:
             idle = (name for name, stats in self._known.items() if not stats.in_flight)
             self._known.pop(next(idle, next(iter(self._known))))
         self._known.setdefault(device, _WorkerStats()).in_flight += 1
@@ -174,7 +174,9 @@ class Helpers:
         stats.failures = 0
         if name not in stats.overhead and len(stats.overhead) >= SERVED_MAX:
             stats.overhead.pop(next(iter(stats.overhead)))
-        stats.overhead.setdefault(name, UsualTime(WEIGHT, forgets=True)).add(overhead_ms, now_s)
+        stats.overhead.setdefault(name, LatencyEstimate(WEIGHT, forgets=True)).add(
+            overhead_ms, now_s
+        )
 
     def on_refusal(self, device: str, waiting: int, now_s: float) -> None:
         """Record a refusal by a device that is too busy or has just changed its version."""
@@ -205,10 +207,10 @@ class Helpers:
         stats.banned_until_s = max(stats.banned_until_s, now_s + pause_s)
         stats.reason = "its answer differed from that of the others"
 
-    def report(self, now_s: float) -> dict[str, HelperStatus]:
+    def report(self, now_s: float) -> dict[str, RemoteWorkerStatus]:
         """Return the statistics of each remote worker, including any suspension and its reason."""
         return {
-            device: HelperStatus(
+            device: RemoteWorkerStatus(
                 answered=stats.answered,
                 wrong=stats.wrong,
                 overhead_ms={

@@ -16,7 +16,7 @@ from flockmq_agent.inference.offload.limits import (
 )
 
 if TYPE_CHECKING:
-    from flockmq_agent.inference.offload.wire.tensors import Packed
+    from flockmq_agent.inference.offload.wire.tensors import PackedTensor
 
 __all__ = ["AnswerCache"]
 
@@ -34,7 +34,7 @@ class AnswerCache:
         self._hits = 0
         self.on = True
 
-    def key(self, tensor: Packed, caller: str = "") -> bytes:
+    def key(self, tensor: PackedTensor, caller: str = "") -> bytes:
         """Count a request, and return a digest of its tensor and caller; empty while the cache is disabled."""
         self._requests += 1
         if (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.core.interfaces.backend import InferenceError, NoTime
+from flockmq_agent.core.interfaces.backend import InferenceError, LoadTimeoutError
 from flockmq_agent.inference.engine.failover_client import ModelFile
 from flockmq_agent.inference.models.errors import TransferError
 from flockmq_broker.base.logs import get_logger
@@ -63,7 +63,7 @@ class SecondWorker:
                     version = await self._load(wanted, late_tries)
                 except (InferenceError, OSError, TransferError) as error:
                     logger.warning("%s is not shared for now: %s", wanted.manifest.name, error)
-                    late_tries += isinstance(error, NoTime)
+                    late_tries += isinstance(error, LoadTimeoutError)
                     pause_s = RETRY_S
                 else:
                     self._client.use(version)

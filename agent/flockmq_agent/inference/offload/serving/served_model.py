@@ -13,11 +13,19 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import InputRefused, WorkerLost
 from flockmq_agent.inference.engine.runtimes.onnx import GPU
 from flockmq_agent.inference.models.manifest import NOT_SHARED, needs_of, status_name
-from flockmq_agent.inference.offload.scheduling.latency_estimate import UsualTime
+from flockmq_agent.inference.offload.scheduling.latency_estimate import LatencyEstimate
 from flockmq_agent.inference.offload.serving.answer_cache import AnswerCache
-from flockmq_agent.inference.offload.serving.worker_queue import QueueFull, TooLate, WorkerQueue
-from flockmq_agent.inference.offload.wire.messages import Answer, Failure, Step
-from flockmq_agent.inference.offload.wire.tensors import Form, Packed, TensorInvalid
+from flockmq_agent.inference.offload.serving.worker_queue import (
+    QueueDeadlineError,
+    WorkerQueue,
+    WorkerQueueFullError,
+)
+from flockmq_agent.inference.offload.wire.messages import Failure, InferenceAnswer, StageReport
+from flockmq_agent.inference.offload.wire.tensors import (
+    InvalidTensorError,
+    PackedTensor,
+    WireTensorInfo,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Mapping
@@ -31,7 +39,7 @@ if TYPE_CHECKING:
     Infer: TypeAlias = Callable[[], Coroutine[Any, Any, tuple[None, InferenceResult]]]
     """Runs one inference."""
 
-__all__ = ["Refusal", "ServedModel"]
+__all__ = ["JobRefusedError", "ServedModel"]
 
 
 class _TimedInference(NamedTuple):
@@ -41,7 +49,7 @@ class _TimedInference(NamedTuple):
     ran_ms: float
 
 
-class Refusal(Exception):
+class JobRefusedError(Exception):
     """A job could not be answered.
 
     Args:
@@ -54,9 +62,9 @@ class Refusal(Exception):
         self.failure = failure
         self.reason = reason
 
-    def answer(self, waiting: int = 0) -> Answer:
+    def answer(self, waiting: int = 0) -> InferenceAnswer:
         """Return the wire answer that reports this failure."""
-        return Answer(failure=self.failure, reason=self.reason[:500], waiting=waiting)
+        return InferenceAnswer(failure=self.failure, reason=self.reason[:500], waiting=waiting)
 
 
 class ServedModel:
@@ -93,8 +101,8 @@ class ServedModel:
         self._queue = WorkerQueue(waiting_max)
         self._cache = AnswerCache()
         self._cached_id = ""
-        self._usual = UsualTime(forgets=True)
-        self._inferring: asyncio.Task[_TimedInference | Refusal] | None = None
+        self._usual = LatencyEstimate(forgets=True)
+        self._inferring: asyncio.Task[_TimedInference | JobRefusedError] | None = None
         """The current or most recent inference task."""
         self.served = 0
         """Number of answered requests from other devices."""
@@ -157,8 +165,8 @@ class ServedModel:
         return Offer(_id(manifest), self.name, manifest.version, usual_ms, self._queue.waiting)
 
     async def run(
-        self, packed: Packed, due_s: float, *, own: bool, caller: str = ""
-    ) -> tuple[Packed, Step, bool]:
+        self, packed: PackedTensor, due_s: float, *, own: bool, caller: str = ""
+    ) -> tuple[PackedTensor, StageReport, bool]:
         """Run one inference.
 
         Args:
@@ -175,7 +183,7 @@ class ServedModel:
         """
         try:
             answer = await self._run(packed, due_s, own=own, caller=caller)
-        except Refusal as refusal:
+        except JobRefusedError as refusal:
             if not own:
                 self.refused[refusal.failure] = self.refused.get(refusal.failure, 0) + 1
             raise
@@ -184,7 +192,7 @@ class ServedModel:
 
     async def run_named(
         self, inputs: Mapping[str, Array], due_s: float
-    ) -> tuple[InferenceResult, Step]:
+    ) -> tuple[InferenceResult, StageReport]:
         """Run one inference on named inputs, for a program that uses this device.
 
         Raises:
@@ -192,40 +200,40 @@ class ServedModel:
         """
         manifest = self.manifest
         if manifest is None:
-            raise Refusal("unknown", f"{self._device} runs no version of {self.name} now")
+            raise JobRefusedError("unknown", f"{self._device} runs no version of {self.name} now")
         infer = partial(self._client.infer_named, lambda into: into.update(inputs))
         return await self._in_time(infer, manifest, due_s, own=False)
 
     async def _run(
-        self, packed: Packed, due_s: float, *, own: bool, caller: str
-    ) -> tuple[Packed, Step, bool]:
+        self, packed: PackedTensor, due_s: float, *, own: bool, caller: str
+    ) -> tuple[PackedTensor, StageReport, bool]:
         manifest = self.manifest
         if manifest is None:
-            raise Refusal("unknown", f"{self._device} runs no version of {self.name} now")
+            raise JobRefusedError("unknown", f"{self._device} runs no version of {self.name} now")
         if not manifest.plain:
-            raise Refusal("invalid", NOT_SHARED)
-        shape, output = manifest.inputs[0].shape, Form.of(manifest.outputs[0])
+            raise JobRefusedError("invalid", NOT_SHARED)
+        shape, output = manifest.inputs[0].shape, WireTensorInfo.of(manifest.outputs[0])
         if packed.form.shape != shape:
-            raise Refusal(
+            raise JobRefusedError(
                 "invalid", f"{self.name} takes a tensor of shape {shape}, not {packed.form.shape}"
             )
         version = _id(manifest)
         key = self._key(packed, version, caller)
         cached = self._cache.get(key) if key else None
         if cached is not None:
-            step = Step(self._device, self.name, manifest.version, 0.0, 0.0, self.runtime)
-            return Packed(output, cached), step, True
+            step = StageReport(self._device, self.name, manifest.version, 0.0, 0.0, self.runtime)
+            return PackedTensor(output, cached), step, True
         inference, step = await self._in_time(
             partial(self._infer, packed), manifest, due_s, own=own
         )
-        answer = Packed(output, values=inference.output)
+        answer = PackedTensor(output, values=inference.output)
         if key and version == self._cached_id:
             self._cache.put(key, answer.data)
         return answer, step, False
 
     async def _in_time(
         self, infer: Infer, manifest: Manifest, due_s: float, *, own: bool
-    ) -> tuple[InferenceResult, Step]:
+    ) -> tuple[InferenceResult, StageReport]:
         """Queue for the worker, then run one inference before the deadline. Raises JobRefusedError."""
         queued_s = time.monotonic()
         await self._wait_for_worker(due_s, own=own)
@@ -234,41 +242,41 @@ class ServedModel:
         self._inferring = asyncio.create_task(self._use_worker(infer))
         done, _ = await asyncio.wait({self._inferring}, timeout=max(0.0, due_s - time.monotonic()))
         if not done:
-            raise Refusal("late", "the deadline has passed")
+            raise JobRefusedError("late", "the deadline has passed")
         inferred = done.pop().result()
-        if isinstance(inferred, Refusal):
+        if isinstance(inferred, JobRefusedError):
             raise inferred
         inference, ran_ms = inferred
         if all(inference.model.sha256 != each.content.sha256 for each in manifest.variants):
-            raise Refusal("busy", f"the version of {self.name} has just changed; ask again")
+            raise JobRefusedError("busy", f"the version of {self.name} has just changed; ask again")
         runtime = inference.model.runtime
-        return inference, Step(
+        return inference, StageReport(
             self._device, self.name, manifest.version, waited_ms, ran_ms, runtime
         )
 
-    def _key(self, packed: Packed, version: str, caller: str) -> bytes:
+    def _key(self, packed: PackedTensor, version: str, caller: str) -> bytes:
         """Return the cache key of an input; empty if the cache is disabled."""
         if version != self._cached_id:
             self._cache.clear()
             self._cached_id = version
         return self._cache.key(packed, caller)
 
-    async def _use_worker(self, infer: Infer) -> _TimedInference | Refusal:
+    async def _use_worker(self, infer: Infer) -> _TimedInference | JobRefusedError:
         """Run an inference and release the worker. Errors are returned, since the caller may have given up."""
         begun_s = time.monotonic()
         try:
             _, inference = await infer()
-        except Refusal as refusal:
+        except JobRefusedError as refusal:
             return refusal
         except (
             InputRefused,
             OutputNotFinite,
         ) as error:  # the model's sample gave a finite output, so blame the input
-            return Refusal("invalid", error.reason)
+            return JobRefusedError("invalid", error.reason)
         except WorkerLost as error:
-            return Refusal("failed", f"the worker of {self.name} {error.reason}")
+            return JobRefusedError("failed", f"the worker of {self.name} {error.reason}")
         except InferenceError as error:
-            return Refusal("failed", error.reason)
+            return JobRefusedError("failed", error.reason)
         finally:
             self._queue.end()
         now_s = time.monotonic()
@@ -280,18 +288,20 @@ class ServedModel:
         usual_s = self._usual.ms(time.monotonic()) / 1000
         try:
             await self._queue.take(due_s - usual_s, own=own)
-        except QueueFull:
-            raise Refusal("busy", f"{self._queue.waiting} requests are waiting") from None
-        except TooLate:
-            raise Refusal("late", "the deadline would pass before the answer") from None
+        except WorkerQueueFullError:
+            raise JobRefusedError("busy", f"{self._queue.waiting} requests are waiting") from None
+        except QueueDeadlineError:
+            raise JobRefusedError("late", "the deadline would pass before the answer") from None
 
-    def _infer(self, packed: Packed) -> Coroutine[Any, Any, tuple[None, InferenceResult]]:
+    def _infer(self, packed: PackedTensor) -> Coroutine[Any, Any, tuple[None, InferenceResult]]:
         def fill(into: InputArray) -> None:
             if into.shape != packed.form.shape:
-                raise Refusal("busy", f"the version of {self.name} has just changed; ask again")
+                raise JobRefusedError(
+                    "busy", f"the version of {self.name} has just changed; ask again"
+                )
             try:
                 packed.write(into)
-            except TensorInvalid as error:
+            except InvalidTensorError as error:
                 raise InputRefused(str(error)) from None
 
         return self._client.infer_filled(fill)

@@ -10,14 +10,14 @@ from typing import NamedTuple
 
 from flockmq_agent.inference.offload.limits import OWN_WAITING_MAX
 
-__all__ = ["QueueFull", "TooLate", "WorkerQueue"]
+__all__ = ["QueueDeadlineError", "WorkerQueue", "WorkerQueueFullError"]
 
 
-class QueueFull(Exception):
+class WorkerQueueFullError(Exception):
     """Too many requests are waiting."""
 
 
-class TooLate(Exception):
+class QueueDeadlineError(Exception):
     """The deadline passed before the request reached the worker."""
 
 
@@ -57,13 +57,13 @@ class WorkerQueue:
         """
         left_s = due_s - time.monotonic()
         if left_s < 0:
-            raise TooLate
+            raise QueueDeadlineError
         if not self._taken:
             self._taken = True
             return
         queue = self._own if own else self._others
         if len(queue) >= (OWN_WAITING_MAX if own else self._waiting_max):
-            raise QueueFull
+            raise WorkerQueueFullError
         waiter = _Waiter(asyncio.get_running_loop().create_future(), due_s)
         queue.append(waiter)
         try:
@@ -76,7 +76,7 @@ class WorkerQueue:
             with contextlib.suppress(ValueError):  # `end` has already removed the waiter
                 queue.remove(waiter)
             if isinstance(error, TimeoutError):
-                raise TooLate from None
+                raise QueueDeadlineError from None
             raise
 
     def end(self) -> None:
@@ -90,5 +90,5 @@ class WorkerQueue:
                 if now_s <= due_s:
                     turn.set_result(None)
                     return
-                turn.set_exception(TooLate())
+                turn.set_exception(QueueDeadlineError())
         self._taken = False

@@ -13,21 +13,25 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from flockmq_agent.inference.offload.limits import MARGIN_MS
-from flockmq_agent.inference.offload.serving.served_model import Refusal
-from flockmq_agent.inference.offload.strategies.query import Plan, answer_in_time, own_begins_s
+from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
+from flockmq_agent.inference.offload.strategies.base import (
+    OffloadPlan,
+    answer_with_fallback,
+    fallback_start_s,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.engine.results import InferenceResult
-    from flockmq_agent.inference.offload.runner import Job, Runner
-    from flockmq_agent.inference.offload.strategies.query import Question
+    from flockmq_agent.inference.offload.runner import InferenceJob, JobRunner
+    from flockmq_agent.inference.offload.strategies.base import OffloadQuery
 
-__all__ = ["Experts"]
+__all__ = ["ExpertsPlan"]
 
 
-class Experts(Plan):
+class ExpertsPlan(OffloadPlan):
     """Queries the experts with the highest gate weights.
 
     Args:
@@ -37,32 +41,32 @@ class Experts(Plan):
         at_once: Number of experts that are queried for each input.
     """
 
-    def __init__(self, runner: Runner, gate: str, experts: Sequence[str], at_once: int) -> None:
+    def __init__(self, runner: JobRunner, gate: str, experts: Sequence[str], at_once: int) -> None:
         self._runner = runner
         self._gate = gate
         self._experts = experts
         self._at_once = at_once
 
-    async def answer(self, query: Question) -> InferenceResult:
+    async def answer(self, query: OffloadQuery) -> InferenceResult:
         """See `OffloadPlan.answer`. The device's own model answers if no expert does."""
-        return await answer_in_time(query, self._ask(query))
+        return await answer_with_fallback(query, self._ask(query))
 
-    async def _ask(self, query: Question) -> InferenceResult:
+    async def _ask(self, query: OffloadQuery) -> InferenceResult:
         job = query.job(model=self._gate)._replace(here=1, purpose=None)
         gate = await self._runner.run(job)
         weights = gate.values().ravel()
         if len(weights) != len(self._experts):
             text = f"the gate {self._gate} returns {len(weights)} weights for {len(self._experts)} experts"
-            raise Refusal("failed", text)
+            raise JobRefusedError("failed", text)
         chosen = [int(i) for i in np.argsort(-weights)[: self._at_once] if weights[i] > 0]
         requests = {
             asyncio.ensure_future(self._ask_expert(query, job, self._experts[i])): float(weights[i])
             for i in chosen
         }
         if not requests:
-            raise Refusal("failed", f"the gate {self._gate} chose no expert")
+            raise JobRefusedError("failed", f"the gate {self._gate} chose no expert")
         # Stop waiting just before the local fallback would start.
-        latest_s = own_begins_s(query) - MARGIN_MS / 1000
+        latest_s = fallback_start_s(query) - MARGIN_MS / 1000
         now_s = time.monotonic()
         if latest_s <= now_s:  # the fallback is already running
             latest_s = query.due_s
@@ -73,10 +77,12 @@ class Experts(Plan):
                 task.cancel()
         answers = [(requests[task], task.result()) for task in done if task.exception() is None]
         if not answers:
-            raise Refusal("late", "no expert has answered")
+            raise JobRefusedError("late", "no expert has answered")
         return _combined(answers)
 
-    async def _ask_expert(self, query: Question, job: Job, name: str) -> InferenceResult:
+    async def _ask_expert(
+        self, query: OffloadQuery, job: InferenceJob, name: str
+    ) -> InferenceResult:
         return query.result(await self._runner.run(job._replace(model=name, here=0)))
 
 

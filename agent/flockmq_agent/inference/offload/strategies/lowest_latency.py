@@ -4,29 +4,29 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_agent.inference.offload.strategies.query import Plan, answer_in_time
+from flockmq_agent.inference.offload.strategies.base import OffloadPlan, answer_with_fallback
 
 if TYPE_CHECKING:
     from flockmq_agent.inference.engine.results import InferenceResult
-    from flockmq_agent.inference.offload.runner import Runner
-    from flockmq_agent.inference.offload.strategies.query import Question
+    from flockmq_agent.inference.offload.runner import JobRunner
+    from flockmq_agent.inference.offload.strategies.base import OffloadQuery
 
-__all__ = ["Soonest"]
+__all__ = ["LowestLatencyPlan"]
 
 
-class Soonest(Plan):
+class LowestLatencyPlan(OffloadPlan):
     """Offloads a query if a remote worker is expected to answer before the local model."""
 
-    def __init__(self, runner: Runner) -> None:
+    def __init__(self, runner: JobRunner) -> None:
         self._runner = runner
 
-    async def answer(self, query: Question) -> InferenceResult:
+    async def answer(self, query: OffloadQuery) -> InferenceResult:
         """See `OffloadPlan.answer`."""
         wanted = query.manifest.variants[0].content.sha256
         ranked = self._runner.ranked(wanted, query.size_bytes)
         if not ranked or ranked[0].expected_ms >= query.own_ms:
             return await query.own()
-        return await answer_in_time(query, self._ask(query, wanted))
+        return await answer_with_fallback(query, self._ask(query, wanted))
 
-    async def _ask(self, query: Question, wanted: str) -> InferenceResult:
-        return query.result(await self._runner.run_elsewhere(query.job(wanted)))
+    async def _ask(self, query: OffloadQuery, wanted: str) -> InferenceResult:
+        return query.result(await self._runner.run_remotely(query.job(wanted)))

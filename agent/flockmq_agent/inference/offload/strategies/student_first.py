@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from flockmq_agent.inference.engine.results import Provenance
-from flockmq_agent.inference.offload.serving.served_model import Refusal
-from flockmq_agent.inference.offload.strategies.query import Plan
+from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
+from flockmq_agent.inference.offload.strategies.base import OffloadPlan
 from flockmq_broker.base.logs import get_logger
 
 if TYPE_CHECKING:
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.engine.results import InferenceResult
-    from flockmq_agent.inference.offload.runner import Runner
-    from flockmq_agent.inference.offload.strategies.query import Question
+    from flockmq_agent.inference.offload.runner import JobRunner
+    from flockmq_agent.inference.offload.strategies.base import OffloadQuery
 
-__all__ = ["StudentFirst", "Unsure", "margin_doubt"]
+__all__ = ["StudentFirstPlan", "UncertaintySampler", "margin_doubt"]
 
 logger = get_logger(__name__)
 
@@ -37,7 +37,7 @@ def margin_doubt(output: FloatArray) -> float:
     return 1.0 - float(values[-1] - values[-2]) if len(values) > 1 else 0.0
 
 
-class Unsure:
+class UncertaintySampler:
     """Selects the answers that are most uncertain compared with recent answers, up to a fixed fraction.
 
     Args:
@@ -65,7 +65,7 @@ class Unsure:
         return True
 
 
-class StudentFirst(Plan):
+class StudentFirstPlan(OffloadPlan):
     """Answers with the local student model, and sends the most uncertain inputs to the teacher.
 
     Args:
@@ -79,7 +79,7 @@ class StudentFirst(Plan):
     def __init__(
         self,
         device: str,
-        runner: Runner,
+        runner: JobRunner,
         teacher: str,
         share: float,
         doubt: Callable[[FloatArray], float],
@@ -87,10 +87,10 @@ class StudentFirst(Plan):
         self._device = device
         self._runner = runner
         self._teacher = teacher
-        self._sampler = Unsure(share)
+        self._sampler = UncertaintySampler(share)
         self._doubt = doubt
 
-    async def answer(self, query: Question) -> InferenceResult:
+    async def answer(self, query: OffloadQuery) -> InferenceResult:
         """See `OffloadPlan.answer`. The student's answer is used if the teacher does not answer in time."""
         own = await query.own()
         student = own._replace(
@@ -102,9 +102,9 @@ class StudentFirst(Plan):
         if not ranked or ranked[0].expected_ms > (query.due_s - time.monotonic()) * 1000:
             return student
         try:
-            answered = await self._runner.run_elsewhere(query.job(model=self._teacher))
+            answered = await self._runner.run_remotely(query.job(model=self._teacher))
             return query.result(answered)
-        except Refusal:
+        except JobRefusedError:
             return student
 
     def _is_unsure(self, output: FloatArray) -> bool:

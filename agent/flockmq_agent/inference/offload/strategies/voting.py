@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Literal
 
 import numpy as np
 
-from flockmq_agent.inference.offload.serving.served_model import Refusal
-from flockmq_agent.inference.offload.strategies.query import Plan, answer_in_time
+from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
+from flockmq_agent.inference.offload.strategies.base import OffloadPlan, answer_with_fallback
 from flockmq_broker.base.logs import get_logger
 
 if TYPE_CHECKING:
@@ -21,11 +21,14 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.engine.results import InferenceResult
-    from flockmq_agent.inference.offload.runner import Job, Runner
-    from flockmq_agent.inference.offload.scheduling.remote_workers import Helper, Helpers
-    from flockmq_agent.inference.offload.strategies.query import Question
+    from flockmq_agent.inference.offload.runner import InferenceJob, JobRunner
+    from flockmq_agent.inference.offload.scheduling.remote_workers import (
+        RemoteWorker,
+        RemoteWorkerSelector,
+    )
+    from flockmq_agent.inference.offload.strategies.base import OffloadQuery
 
-__all__ = ["Voting", "majority"]
+__all__ = ["VotingPlan", "majority"]
 
 logger = get_logger(__name__)
 
@@ -43,7 +46,7 @@ def majority(answers: Sequence[FloatArray], tolerance: float, voters: int) -> li
     return []
 
 
-class Voting(Plan):
+class VotingPlan(OffloadPlan):
     """Takes a majority vote among this device and remote workers.
 
     Args:
@@ -54,7 +57,11 @@ class Voting(Plan):
     """
 
     def __init__(
-        self, runner: Runner, selector: Helpers, voters: int, combine: Literal["vote", "median"]
+        self,
+        runner: JobRunner,
+        selector: RemoteWorkerSelector,
+        voters: int,
+        combine: Literal["vote", "median"],
     ) -> None:
         self._runner = runner
         self._selector = selector
@@ -63,15 +70,17 @@ class Voting(Plan):
         self._votes: set[asyncio.Future[InferenceResult]] = set()
         """Requests in flight; some finish after the decision."""
 
-    async def answer(self, query: Question) -> InferenceResult:
+    async def answer(self, query: OffloadQuery) -> InferenceResult:
         """See `OffloadPlan.answer`. Without a majority by the deadline, the local model's answer is used."""
         wanted = query.manifest.variants[0].content.sha256
         workers = self._runner.ranked(wanted, query.size_bytes)[: self._voters - 1]
         if len(workers) < 2:
             return await query.own()  # two voters cannot determine which of them is wrong
-        return await answer_in_time(query, self._vote(query, wanted, workers))
+        return await answer_with_fallback(query, self._vote(query, wanted, workers))
 
-    async def _vote(self, query: Question, wanted: str, workers: list[Helper]) -> InferenceResult:
+    async def _vote(
+        self, query: OffloadQuery, wanted: str, workers: list[RemoteWorker]
+    ) -> InferenceResult:
         job = query.job(wanted)
         chosen: asyncio.Future[FloatArray] = asyncio.get_running_loop().create_future()
         votes = {query.own(), *(self._ask(query, each, job, chosen) for each in workers)}
@@ -89,10 +98,16 @@ class Voting(Plan):
                     output = np.median(alike, axis=0).astype(np.float32)
                 chosen.set_result(output)
                 return results[agreeing[0]]._replace(output=output)
-        raise Refusal("failed", f"{len(results)} of {len(votes)} devices answered, and disagree")
+        raise JobRefusedError(
+            "failed", f"{len(results)} of {len(votes)} devices answered, and disagree"
+        )
 
     def _ask(
-        self, query: Question, worker: Helper, job: Job, chosen: asyncio.Future[FloatArray]
+        self,
+        query: OffloadQuery,
+        worker: RemoteWorker,
+        job: InferenceJob,
+        chosen: asyncio.Future[FloatArray],
     ) -> asyncio.Future[InferenceResult]:
         """Request one worker's vote. It is checked against the majority even if it arrives after the decision."""
 

@@ -11,16 +11,16 @@ from msgspec import Meta
 
 from flockmq_agent.contract.payloads.base import DurationMs, Id, SensorSecond, Sha256, Version
 from flockmq_agent.inference.offload.limits import STAGES_MAX
-from flockmq_agent.inference.offload.wire.tensors import Form
+from flockmq_agent.inference.offload.wire.tensors import WireTensorInfo
 
 __all__ = [
     "SERVICE",
-    "Answer",
     "AnswerKind",
+    "DelegatedDecision",
     "Failure",
+    "InferenceAnswer",
     "InferenceRequest",
-    "Purpose",
-    "Step",
+    "StageReport",
 ]
 
 SERVICE: Final = "infer"
@@ -32,7 +32,7 @@ Failure: TypeAlias = Literal["", "unknown", "busy", "late", "invalid", "failed",
 `unreachable`: the device for the next stage failed or did not answer."""
 
 
-class Purpose(msgspec.Struct, frozen=True):
+class DelegatedDecision(msgspec.Struct, frozen=True):
     """Asks another device to publish the decision; holds the fields of the `inference/` message besides the output."""
 
     at: Id
@@ -45,7 +45,7 @@ class Purpose(msgspec.Struct, frozen=True):
 class InferenceRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     """Header of an inference request; the input tensor follows it."""
 
-    tensor: Form
+    tensor: WireTensorInfo
     left_ms: DurationMs
     """Time until the deadline."""
     stages: Annotated[tuple[Sha256, ...], Meta(max_length=STAGES_MAX)] = ()
@@ -53,10 +53,10 @@ class InferenceRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     model: str = ""
     age_ms: DurationMs = 0.0
     """Time since the capture of the reading."""
-    purpose: Purpose | None = None
+    purpose: DelegatedDecision | None = None
 
 
-class Step(msgspec.Struct, frozen=True):
+class StageReport(msgspec.Struct, frozen=True):
     """Report on one stage of an answer: the device that ran it, and its timings."""
 
     device: Id
@@ -68,11 +68,11 @@ class Step(msgspec.Struct, frozen=True):
     runtime: Annotated[str, Meta(max_length=64)] = ""
 
 
-class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
+class InferenceAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
     """Header of an answer; the output tensor follows it. An answer without a tensor reports a failure."""
 
-    tensor: Form | None = None
-    steps: Annotated[tuple[Step, ...], Meta(max_length=STAGES_MAX)] = ()
+    tensor: WireTensorInfo | None = None
+    steps: Annotated[tuple[StageReport, ...], Meta(max_length=STAGES_MAX)] = ()
     kind: AnswerKind = "full"
     waiting: Annotated[int, Meta(ge=0, le=1_000_000)] = 0
     """Queue length at the device that ran the first stage."""

@@ -25,7 +25,15 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.models.manifest import Tensor
 
-__all__ = ["Form", "Packed", "TensorInvalid", "join", "pack", "split", "unpack"]
+__all__ = [
+    "InvalidTensorError",
+    "PackedTensor",
+    "WireTensorInfo",
+    "join",
+    "pack",
+    "split",
+    "unpack",
+]
 
 LENGTH: Final = Struct("<I")
 DTYPES: Final[dict[str, np.dtype[Any]]] = {
@@ -39,11 +47,11 @@ VALUES_MAX: Final = 4 * 1024 * 1024
 HeadT = TypeVar("HeadT", bound=msgspec.Struct)
 
 
-class TensorInvalid(ValueError):
+class InvalidTensorError(ValueError):
     """A message body or its tensor cannot be decoded. The error's text is one line with the reason."""
 
 
-class Form(msgspec.Struct, frozen=True, omit_defaults=True):
+class WireTensorInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     """Shape, type and quantisation of a tensor on the wire. Integers stand for `(integer - zero_point) * scale`."""
 
     shape: Annotated[tuple[Annotated[int, Meta(ge=1, le=VALUES_MAX)], ...], Meta(max_length=8)]
@@ -52,14 +60,14 @@ class Form(msgspec.Struct, frozen=True, omit_defaults=True):
     zero_point: Annotated[int, Meta(ge=-128, le=255)] = 0
 
     @classmethod
-    def of(cls, tensor: Tensor | TensorInfo) -> Form:
+    def of(cls, tensor: Tensor | TensorInfo) -> WireTensorInfo:
         """Return the wire description of a model's input or output."""
         dtype = tensor.dtype
         assert dtype in {"float32", "int8", "uint8"}, dtype
         return cls(tensor.shape, dtype, tensor.scale, tensor.zero_point)  # type: ignore[arg-type]  # checked above
 
 
-class Packed:
+class PackedTensor:
     """A tensor that converts lazily between float32 values and wire bytes.
 
     Args:
@@ -71,7 +79,7 @@ class Packed:
     __slots__ = ("_data", "_values", "form")
 
     def __init__(
-        self, form: Form, data: bytes | None = None, values: FloatArray | None = None
+        self, form: WireTensorInfo, data: bytes | None = None, values: FloatArray | None = None
     ) -> None:
         assert data is not None or values is not None, "one of them is given"
         self.form = form
@@ -115,7 +123,7 @@ class Packed:
             into[...] = self._values
 
 
-def pack(values: FloatArray, form: Form) -> bytes:
+def pack(values: FloatArray, form: WireTensorInfo) -> bytes:
     """Encode float32 values as wire bytes. Values outside the range of an integer type saturate."""
     if form.dtype == "float32":
         return np.ascontiguousarray(values, DTYPES[form.dtype]).tobytes()
@@ -125,7 +133,7 @@ def pack(values: FloatArray, form: Form) -> bytes:
     return quantise(values, info, steps, integers).tobytes()
 
 
-def unpack(data: bytes, form: Form, into: npt.NDArray[Any] | None = None) -> FloatArray:
+def unpack(data: bytes, form: WireTensorInfo, into: npt.NDArray[Any] | None = None) -> FloatArray:
     """Decode wire bytes to float32 values, written to `into` if it is given.
 
     Raises:
@@ -133,13 +141,13 @@ def unpack(data: bytes, form: Form, into: npt.NDArray[Any] | None = None) -> Flo
     """
     dtype = DTYPES[form.dtype]
     if len(data) != math.prod(form.shape) * dtype.itemsize:
-        raise TensorInvalid(f"{len(data)} bytes for {form.dtype} of shape {form.shape}")
+        raise InvalidTensorError(f"{len(data)} bytes for {form.dtype} of shape {form.shape}")
     raw = np.frombuffer(data, dtype).reshape(form.shape)
     values = np.empty(form.shape, np.float32) if into is None else into
     if form.dtype == "float32":
         values[...] = raw
         if not is_finite(values):
-            raise TensorInvalid("the tensor contains NaN or infinity")
+            raise InvalidTensorError("the tensor contains NaN or infinity")
         return values
     if not form.scale:
         values[...] = raw
@@ -162,12 +170,12 @@ def split(body: bytes, kind: type[HeadT]) -> tuple[HeadT, bytes]:
         InvalidTensorError: The header cannot be decoded.
     """
     if len(body) < LENGTH.size:
-        raise TensorInvalid(f"a body of {len(body)} bytes")
+        raise InvalidTensorError(f"a body of {len(body)} bytes")
     (length,) = LENGTH.unpack_from(body)
     if length > HEAD_BYTES_MAX:
-        raise TensorInvalid(f"a description of {length} bytes")
+        raise InvalidTensorError(f"a description of {length} bytes")
     end = LENGTH.size + length
     try:
         return msgspec.json.decode(body[LENGTH.size : end], type=kind), body[end:]
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
-        raise TensorInvalid(one_line(error)[:200]) from None
+        raise InvalidTensorError(one_line(error)[:200]) from None

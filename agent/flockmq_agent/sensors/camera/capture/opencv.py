@@ -25,7 +25,7 @@ import cv2
 
 from flockmq_agent.sensors.camera.capture.reader import SourceLost
 from flockmq_agent.sensors.camera.capture.source import SourceKind
-from flockmq_agent.sensors.camera.detection.formats import Placing
+from flockmq_agent.sensors.camera.detection.formats import ImageFit
 from flockmq_agent.sensors.camera.detection.letterbox import fitted
 from flockmq_agent.sensors.camera.detection.resampling import with_rows
 
@@ -83,7 +83,7 @@ class OpenCvSource:
         width: int,
         height: int,
         *,
-        placing: Placing = Placing.STRETCHED,
+        placing: ImageFit = ImageFit.STRETCHED,
         whole_side: int = 0,
         cameras: int = 1,
     ) -> None:
@@ -127,7 +127,7 @@ class OpenCvSource:
         self.aspect = taken.shape[1] / taken.shape[0]
         if self._whole_side:
             side = min(self._whole_side, max(taken.shape[:2]))
-            size = fitted((taken.shape[0], taken.shape[1]), (side, side), Placing.CENTRED)
+            size = fitted((taken.shape[0], taken.shape[1]), (side, side), ImageFit.CENTRED)
             self.whole = _scaled(taken, size, is_smooth=True)
         return prepared(taken, self._input_size, self._placing)
 
@@ -166,7 +166,7 @@ def _threads(cameras: int) -> int:
     return max(1, min(len(os.sched_getaffinity(0)), THREADS_MAX) // cameras)
 
 
-def prepared(picture: Picture, input_size: tuple[int, int], placing: Placing) -> Picture:
+def prepared(picture: Picture, input_size: tuple[int, int], placing: ImageFit) -> Picture:
     """Resize a frame for the camera's model, with the filter that the model was trained with, and return RGB.
 
     YOLO, YOLOX and RF-DETR were trained on images that were shrunk without anti-aliasing. With anti-aliasing they miss
@@ -179,12 +179,12 @@ def prepared(picture: Picture, input_size: tuple[int, int], placing: Placing) ->
         placing: How the frame is fitted into the input.
     """
     size = fitted((picture.shape[0], picture.shape[1]), input_size, placing)
-    if placing is Placing.STRETCHED_AS_PILLOW:
+    if placing is ImageFit.STRETCHED_AS_PILLOW:
         height, width = size
         columns = with_rows(cast("Picture", cv2.transpose(picture)), width)
         resized = with_rows(cast("Picture", cv2.transpose(columns)), height)
         return cast("Picture", cv2.cvtColor(resized, cv2.COLOR_BGR2RGB))
-    return _scaled(picture, size, is_smooth=placing is Placing.STRETCHED)
+    return _scaled(picture, size, is_smooth=placing is ImageFit.STRETCHED)
 
 
 def _scaled(picture: Picture, size: tuple[int, int], *, is_smooth: bool) -> Picture:

@@ -16,7 +16,7 @@ os.environ.setdefault("LIBCAMERA_LOG_LEVELS", "*:WARN")  # libcamera reads it on
 from picamera2 import Picamera2
 
 from flockmq_agent.sensors.camera.capture.reader import SourceLost
-from flockmq_agent.sensors.camera.detection.formats import Placing
+from flockmq_agent.sensors.camera.detection.formats import ImageFit
 from flockmq_agent.sensors.camera.detection.letterbox import fitted
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ class PiCameraSource:
     """
 
     def __init__(
-        self, source: Source, width: int, height: int, *, placing: Placing = Placing.STRETCHED
+        self, source: Source, width: int, height: int, *, placing: ImageFit = ImageFit.STRETCHED
     ) -> None:
         self.period_s = 0.0
         self.aspect = 1.0

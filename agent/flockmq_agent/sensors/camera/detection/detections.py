@@ -21,7 +21,7 @@ from flockmq_agent.sensors.camera.detection.label_notations import (
     labels_of,
 )
 from flockmq_agent.sensors.camera.geometry.overlaps import KEPT_MAX, overlaps
-from flockmq_broker.base.errors import TextUnusable
+from flockmq_broker.base.errors import TextFileError
 from flockmq_broker.base.files.text_file import read_text
 
 if TYPE_CHECKING:
@@ -107,7 +107,7 @@ def read_label_file(path: Path) -> Labels:
         text = read_text(path, "labels", bytes_max=LABELS_BYTES_MAX)
     except OSError as error:
         raise SensorError(f"labels {path} cannot be read: {error.strerror}") from None
-    except TextUnusable as error:
+    except TextFileError as error:
         raise SensorError(str(error)) from None
     try:
         return labels_of(text)

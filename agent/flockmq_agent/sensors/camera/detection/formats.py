@@ -30,9 +30,9 @@ __all__ = [
     "JOINED",
     "TARGET_SIZE",
     "Format",
-    "FormatMisfit",
-    "Placing",
-    "Traits",
+    "FormatMismatchError",
+    "FormatTraits",
+    "ImageFit",
     "main_output",
 ]
 
@@ -74,7 +74,7 @@ class Format(StrEnum):
     """D-FINE with its own exporter."""
 
 
-class Placing(Enum):
+class ImageFit(Enum):
     """How an image is fitted into a model's input, which has another aspect ratio."""
 
     STRETCHED = "stretched"
@@ -90,17 +90,17 @@ class Placing(Enum):
     @property
     def distorts(self) -> bool:
         """Whether the image is stretched to fill the whole input."""
-        return self not in {Placing.CENTRED, Placing.TOP_LEFT}
+        return self not in {ImageFit.CENTRED, ImageFit.TOP_LEFT}
 
 
-class FormatMisfit(ValueError):
+class FormatMismatchError(ValueError):
     """A model's outputs do not match a format. The message says what the format expects."""
 
 
-class Traits(NamedTuple):
+class FormatTraits(NamedTuple):
     """The preprocessing and decoding of one format."""
 
-    placing: Placing
+    placing: ImageFit
     classes_of: Callable[[Shapes, tuple[int, int]], int | None]
     """Returns the number of classes, given the outputs' shapes and the input's height and width; None if these do not
     show it. Raises FormatMismatchError."""
@@ -146,16 +146,16 @@ def main_output(outputs: Shapes) -> str:
 def _only(shapes: Shapes, what: str) -> tuple[int, ...]:
     """Return the shape of the only output."""
     if len(shapes) != 1:
-        raise FormatMisfit(f"one output, {what}")
+        raise FormatMismatchError(f"one output, {what}")
     (shape,) = shapes.values()
     if len(shape) != 3 or shape[0] != 1:
-        raise FormatMisfit(f"an output of shape {what}")
+        raise FormatMismatchError(f"an output of shape {what}")
     return shape
 
 
 def _plausible(classes: int, what: str) -> int:
     if not 1 <= classes <= CLASSES_MAX:
-        raise FormatMisfit(f"an output of shape {what}")
+        raise FormatMismatchError(f"an output of shape {what}")
     return classes
 
 
@@ -174,14 +174,14 @@ def _yolox_classes(shapes: Shapes, size: tuple[int, int]) -> int:
     what = f"(1, {cells}, 5 + classes) for this picture size"
     shape = _only(shapes, what)
     if shape[1] != cells:
-        raise FormatMisfit(f"an output of shape {what}")
+        raise FormatMismatchError(f"an output of shape {what}")
     return _plausible(shape[2] - 5, what)
 
 
 def _end2end_classes(shapes: Shapes, _: tuple[int, int]) -> None:
     what = "(1, boxes, 6)"
     if _only(shapes, what)[2] != COLUMNS:
-        raise FormatMisfit(f"an output of shape {what}")
+        raise FormatMismatchError(f"an output of shape {what}")
 
 
 def _queries_of(
@@ -201,7 +201,7 @@ def _queries_of(
         named, placed = shapes.get(scores, ()), shapes.get(boxes, ())
         fit = len(named) == 3 and named[0] == 1 and placed == (1, named[1], 4)
         if not fit or not 1 <= named[2] - nothing <= CLASSES_MAX:
-            raise FormatMisfit(what)
+            raise FormatMismatchError(what)
         return named[2] - nothing
 
     return classes_of
@@ -217,7 +217,9 @@ def _dfine_classes(shapes: Shapes, _: tuple[int, int]) -> None:
     labels = shapes.get("labels", ())
     fit = len(labels) == 2 and labels == shapes.get("scores") and labels[0] == 1
     if not fit or shapes.get("boxes") != (*labels, 4):
-        raise FormatMisfit("outputs labels (1, boxes), boxes (1, boxes, 4) and scores (1, boxes)")
+        raise FormatMismatchError(
+            "outputs labels (1, boxes), boxes (1, boxes, 4) and scores (1, boxes)"
+        )
 
 
 def _rows(corners: FloatArray, kinds: FloatArray, scores: FloatArray) -> FloatArray:
@@ -338,25 +340,25 @@ def _decode_dfine(outputs: Arrays, size: tuple[int, int], score_min: float) -> F
 
 
 FORMATS: Final = {
-    Format.YOLO: Traits(Placing.CENTRED, _yolo_classes, _decode_yolo),
-    Format.YOLO5: Traits(Placing.CENTRED, _yolo5_classes, _decode_yolo5),
-    Format.YOLO_END2END: Traits(Placing.CENTRED, _end2end_classes, _decode_end2end),
-    Format.YOLOX: Traits(
-        Placing.TOP_LEFT,
+    Format.YOLO: FormatTraits(ImageFit.CENTRED, _yolo_classes, _decode_yolo),
+    Format.YOLO5: FormatTraits(ImageFit.CENTRED, _yolo5_classes, _decode_yolo5),
+    Format.YOLO_END2END: FormatTraits(ImageFit.CENTRED, _end2end_classes, _decode_end2end),
+    Format.YOLOX: FormatTraits(
+        ImageFit.TOP_LEFT,
         _yolox_classes,
         _decode_yolox,
         deviation=(1.0, 1.0, 1.0),
         is_bgr=True,
     ),
-    Format.DETR: Traits(
-        Placing.STRETCHED_AS_PILLOW,
+    Format.DETR: FormatTraits(
+        ImageFit.STRETCHED_AS_PILLOW,
         _queries_of("logits", "pred_boxes"),
         _decode_detr,
         *IMAGENET,
         parts=HUB_PARTS,
     ),
-    Format.RFDETR: Traits(
-        Placing.STRETCHED_SHARP,
+    Format.RFDETR: FormatTraits(
+        ImageFit.STRETCHED_SHARP,
         _queries_of("labels", "dets"),
         _decode_rfdetr,
         *IMAGENET,
@@ -364,15 +366,17 @@ FORMATS: Final = {
         parts=("dets", "labels"),
         other_parts=HUB_PARTS,
     ),
-    Format.RTDETR: Traits(
-        Placing.STRETCHED_AS_PILLOW,
+    Format.RTDETR: FormatTraits(
+        ImageFit.STRETCHED_AS_PILLOW,
         _queries_of("logits", "pred_boxes", nothing=0),
         _decode_rtdetr,
         parts=HUB_PARTS,
     ),
-    Format.RTDETR_YOLO: Traits(Placing.STRETCHED_SHARP, _rtdetr_yolo_classes, _decode_rtdetr_yolo),
-    Format.DFINE: Traits(
-        Placing.STRETCHED_AS_PILLOW,
+    Format.RTDETR_YOLO: FormatTraits(
+        ImageFit.STRETCHED_SHARP, _rtdetr_yolo_classes, _decode_rtdetr_yolo
+    ),
+    Format.DFINE: FormatTraits(
+        ImageFit.STRETCHED_AS_PILLOW,
         _dfine_classes,
         _decode_dfine,
         parts=("boxes", "labels", "scores"),

@@ -16,7 +16,7 @@ import unicodedata
 from collections import Counter
 from typing import Final, NamedTuple
 
-from flockmq_agent.contract.text.names import shortened_apart
+from flockmq_agent.contract.text.names import shortened_distinct
 from flockmq_agent.sensors.camera.detection.label_structures import (
     in_flow,
     in_json,
@@ -112,7 +112,7 @@ def labels_of(text: str) -> Labels:
     else:
         labels = Labels(_structured_names(text) or names_by_number(text))
     names = {number: clean_name(name) for number, name in labels.names.items() if name.strip()}
-    short = shortened_apart(names.values(), KIND_CHARACTERS_MAX)
+    short = shortened_distinct(names.values(), KIND_CHARACTERS_MAX)
     return labels._replace(names={number: short[name] for number, name in names.items()})
 
 

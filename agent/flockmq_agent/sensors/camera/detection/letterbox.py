@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from flockmq_agent.inference.engine.tensors.detection_outputs import BOX
-from flockmq_agent.sensors.camera.detection.formats import Placing
-from flockmq_agent.sensors.camera.geometry.polygons import inside
+from flockmq_agent.sensors.camera.detection.formats import ImageFit
+from flockmq_agent.sensors.camera.geometry.polygons import pixels_inside
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     Picture = npt.NDArray[np.uint8]
     Size = tuple[int, int]
 
-__all__ = ["Masks", "fitted", "place", "resized", "take_back"]
+__all__ = ["Masks", "fitted", "place", "resized", "unpad_boxes"]
 
 GREY: Final = 114
 """The padding value, with which the YOLOs were trained."""
@@ -30,7 +30,7 @@ ALMOST_WHOLE: Final = 1e-6
 """Added before rounding down, so that a length that computes to 415.9999999 does not lose a pixel."""
 
 
-def fitted(size: Size, input_size: Size, placing: Placing) -> Size:
+def fitted(size: Size, input_size: Size, placing: ImageFit) -> Size:
     """Return the height and width of an image after it has been fitted into a model's input.
 
     Args:
@@ -42,7 +42,7 @@ def fitted(size: Size, input_size: Size, placing: Placing) -> Size:
         return input_size
     ratio = min(input_size[0] / size[0], input_size[1] / size[1])
     exact = (size[0] * ratio, size[1] * ratio)
-    if placing is Placing.TOP_LEFT:  # YOLOX truncates, the others round
+    if placing is ImageFit.TOP_LEFT:  # YOLOX truncates, the others round
         height, width = (floor(length + ALMOST_WHOLE) for length in exact)
     else:
         height, width = (round(length) for length in exact)
@@ -59,7 +59,7 @@ def resized(picture: Picture, size: Size) -> Picture:
     return picture[np.ix_(rows, columns)]
 
 
-def place(picture: Picture, placing: Placing, into: Picture) -> None:
+def place(picture: Picture, placing: ImageFit, into: Picture) -> None:
     """Fit an image into a model's input buffer, both of shape (height, width, 3), padding it if needed."""
     input_size = (into.shape[0], into.shape[1])
     if placing.distorts:
@@ -72,8 +72,8 @@ def place(picture: Picture, placing: Placing, into: Picture) -> None:
     covered[...] = resized(picture, (height, width))
 
 
-def take_back(
-    rows: FloatArray, size: Size, aspect: float, placing: Placing, input_size: Size
+def unpad_boxes(
+    rows: FloatArray, size: Size, aspect: float, placing: ImageFit, input_size: Size
 ) -> None:
     """Convert the boxes in `rows` from fractions of the model's input to fractions of the image, without padding.
 
@@ -87,7 +87,7 @@ def take_back(
     if not placing.distorts:
         top, left, height, width = _placement(size, placing, input_size)
         covered: tuple[float, float] = (height, width)
-        if placing is Placing.TOP_LEFT:  # YOLOX's boxes refer to the size before truncation
+        if placing is ImageFit.TOP_LEFT:  # YOLOX's boxes refer to the size before truncation
             covered = (
                 min(input_size[0], input_size[1] / aspect),
                 min(input_size[1], input_size[0] * aspect),
@@ -98,10 +98,10 @@ def take_back(
         boxes /= np.array((*covered, *covered), np.float32)
 
 
-def _placement(size: Size, placing: Placing, input_size: Size) -> tuple[int, int, int, int]:
+def _placement(size: Size, placing: ImageFit, input_size: Size) -> tuple[int, int, int, int]:
     """Return top, left, height and width of an image within the model's input."""
     height, width = fitted(size, input_size, placing)
-    if placing is Placing.TOP_LEFT:
+    if placing is ImageFit.TOP_LEFT:
         return 0, 0, height, width
     return (input_size[0] - height) // 2, (input_size[1] - width) // 2, height, width
 
@@ -123,7 +123,7 @@ class Masks:
         if not self._polygons:
             return picture
         if self._mask.shape[:2] != picture.shape[:2]:
-            hidden = [inside(each, *picture.shape[:2]) for each in self._polygons]
+            hidden = [pixels_inside(each, *picture.shape[:2]) for each in self._polygons]
             shown = (~np.logical_or.reduce(hidden)).astype(np.uint8)
             self._mask = np.repeat(shown[..., None], 3, axis=2)
         return picture * self._mask

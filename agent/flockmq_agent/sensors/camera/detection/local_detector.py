@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.inference.engine.tensors.image_input import Pixels
 from flockmq_agent.sensors.camera.detection.formats import Format
-from flockmq_agent.sensors.camera.detection.model import DetectionModel, Wanted
+from flockmq_agent.sensors.camera.detection.model import ClassSelection, DetectionModel
 from flockmq_agent.sensors.camera.detection.model_files import read_own_labels
 from flockmq_agent.sensors.camera.detection.shared_worker import LocalModel
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo
     from flockmq_agent.sensors.camera.options import Options
 
-__all__ = ["Detector", "OwnDetector"]
+__all__ = ["Detector", "LocalDetector"]
 
 M = TypeVar("M")
 
@@ -57,7 +57,7 @@ class Detector(Protocol):
         """Return where the model last ran, for `flockmq status`."""
 
 
-class OwnDetector(Detector):
+class LocalDetector(Detector):
     """Uses a model file on this device.
 
     Args:
@@ -72,7 +72,7 @@ class OwnDetector(Detector):
         self.model = DetectionModel(
             Format(options.format),
             read_own_labels(options),
-            Wanted(options.kinds, options.heights_m),
+            ClassSelection(options.kinds, options.heights_m),
             Pixels(options.mean, options.deviation),
         )
         self.runner = LocalModel.of_device(options, self.model.pixels)

@@ -15,10 +15,10 @@ from flockmq_agent.sensors.camera.detection.formats import (
     FORMATS,
     JOINED,
     Format,
-    FormatMisfit,
-    Placing,
+    FormatMismatchError,
+    ImageFit,
 )
-from flockmq_agent.sensors.camera.detection.letterbox import place, take_back
+from flockmq_agent.sensors.camera.detection.letterbox import place, unpad_boxes
 from flockmq_broker.base.logs import get_logger
 
 if TYPE_CHECKING:
@@ -27,17 +27,17 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import FloatArray, InputArray
     from flockmq_agent.sensors.camera.capture.reader import Frame, Picture
     from flockmq_agent.sensors.camera.detection.detections import Detection
-    from flockmq_agent.sensors.camera.detection.formats import Traits
+    from flockmq_agent.sensors.camera.detection.formats import FormatTraits
     from flockmq_agent.sensors.camera.detection.label_notations import Labels
 
     Shapes = Mapping[str, tuple[int, ...]]
 
-__all__ = ["DetectionModel", "Wanted"]
+__all__ = ["ClassSelection", "DetectionModel"]
 
 logger = get_logger(__name__)
 
 
-class Wanted(NamedTuple):
+class ClassSelection(NamedTuple):
     """The user's options that refer to classes by name."""
 
     kinds: Sequence[str] = ()
@@ -77,7 +77,7 @@ class DetectionModel:
     """
 
     def __init__(
-        self, format_: Format, labels: Labels | None, wanted: Wanted, pixels: Pixels
+        self, format_: Format, labels: Labels | None, wanted: ClassSelection, pixels: Pixels
     ) -> None:
         self.format = format_
         self._traits = FORMATS.get(format_)
@@ -123,9 +123,9 @@ class DetectionModel:
         return size
 
     @property
-    def placing(self) -> Placing:
+    def placing(self) -> ImageFit:
         """How a frame is fitted into the model's input."""
-        return Placing.STRETCHED if self._traits is None else self._traits.placing
+        return ImageFit.STRETCHED if self._traits is None else self._traits.placing
 
     @property
     def names(self) -> Mapping[int, str]:
@@ -168,7 +168,7 @@ class DetectionModel:
                     '"rtdetr"'
                 )
             height, width = frame.picture.shape[:2]
-            take_back(rows, (height, width), frame.aspect, self.placing, target)
+            unpad_boxes(rows, (height, width), frame.aspect, self.placing, target)
         return detections_of(rows[None], self._names, self.kinds, score_min)
 
     def _split(self, outputs: Mapping[str, FloatArray]) -> Mapping[str, FloatArray]:
@@ -217,7 +217,7 @@ def _fit_shapes(
     size = (takes[2], takes[3])
     try:
         return size, traits.classes_of(outputs, size)
-    except FormatMisfit as problem:
+    except FormatMismatchError as problem:
         others = _matching_formats(outputs, size)
         advice = f"set format = {others}" if others else "export it without changes to its outputs"
         raise ValueError(
@@ -225,7 +225,7 @@ def _fit_shapes(
         ) from None
 
 
-def _fit_labels(labels: Labels, classes: int | None, traits: Traits) -> dict[int, str]:
+def _fit_labels(labels: Labels, classes: int | None, traits: FormatTraits) -> dict[int, str]:
     """Return class number to name. Raises ValueError."""
     return labels.fit(classes, may_name_nothing=traits.may_name_nothing)
 

@@ -41,13 +41,13 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.options import Options
 
 __all__ = [
-    "PictureSizeMisfit",
+    "ImageSizeError",
     "as_detector",
+    "has_image_input",
     "labels_in",
     "read_files",
     "read_own_labels",
-    "takes_pictures",
-    "with_picture_size",
+    "with_image_size",
 ]
 
 YOLO_CELL: Final = 32
@@ -58,7 +58,7 @@ NAMES: Final = "names"
 """The key under which YOLO exporters write the class names into an ONNX file's metadata."""
 
 
-class PictureSizeMisfit(ValueError):
+class ImageSizeError(ValueError):
     """A model's input size is missing, or differs from the size fixed in its file.
 
     Args:
@@ -148,7 +148,7 @@ def _as_onnx(options: Options, data: bytes) -> bytes:
         return as_detector(data, Format(options.format), options.size)
     except AgentError as error:
         raise SensorError(f"the model in [sensor]: {error}") from None
-    except PictureSizeMisfit as error:
+    except ImageSizeError as error:
         remedy = error.remedy("size = [640, 640]", "size")
         raise SensorError(f"the model {options.model} {error}; {remedy}, in [sensor]") from None
 
@@ -172,10 +172,10 @@ def as_detector(data: bytes, format_: Format, size: tuple[int, int] | None) -> b
             break
     if len(outputs) > 1 and not traits.parts and (name := main_output(outputs)):
         data = with_only_output(data, name)
-    return with_picture_size(data, size, in_cells=not traits.placing.distorts)
+    return with_image_size(data, size, in_cells=not traits.placing.distorts)
 
 
-def takes_pictures(data: bytes) -> bool:
+def has_image_input(data: bytes) -> bool:
     """Return whether an ONNX file has an image input."""
     return _image_input(facts_of(data)) is not None
 
@@ -185,9 +185,7 @@ def _image_input(facts: OnnxFacts) -> str | None:
     return next((name for name, shape in facts.inputs.items() if len(shape) == 4), None)
 
 
-def with_picture_size(
-    data: bytes, size: tuple[int, int] | None, *, in_cells: bool = False
-) -> bytes:
+def with_image_size(data: bytes, size: tuple[int, int] | None, *, in_cells: bool = False) -> bytes:
     """Return an ONNX file whose input is one image of a fixed size.
 
     Args:
@@ -221,12 +219,12 @@ def _fixed_shape(
     sides = takes[2:]  # height and width, 0 if they are dynamic
     if size is None:
         if not all(sides):
-            raise PictureSizeMisfit("leaves the size of its pictures open", is_missing=True)
+            raise ImageSizeError("leaves the size of its pictures open", is_missing=True)
         size = sides[1], sides[0]
     given = size[1], size[0]
     if any(fixed not in {0, side} for fixed, side in zip(sides, given, strict=True)):
         height, width = (fixed or side for fixed, side in zip(sides, given, strict=True))
-        raise PictureSizeMisfit(f"takes pictures of {[width, height]}, not {list(size)}")
+        raise ImageSizeError(f"takes pictures of {[width, height]}, not {list(size)}")
     if in_cells:
         given = _whole_cells(given[0]), _whole_cells(given[1])
     grown = (fixed or side for fixed, side in zip(sides, given, strict=True))

@@ -21,7 +21,7 @@ from flockmq_agent.sensors.camera.detection.detections import read_label_file
 from flockmq_agent.sensors.camera.detection.formats import JOINED, Format
 from flockmq_agent.sensors.camera.detection.label_notations import Labels
 from flockmq_agent.sensors.camera.detection.local_detector import Detector
-from flockmq_agent.sensors.camera.detection.model import DetectionModel, Wanted
+from flockmq_agent.sensors.camera.detection.model import ClassSelection, DetectionModel
 from flockmq_broker.base.runtime.tasks import log_failure
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import InputArray
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.offload.fleet_models import SharedModels
-    from flockmq_agent.sensors.camera.detection.local_detector import OwnDetector
+    from flockmq_agent.sensors.camera.detection.local_detector import LocalDetector
     from flockmq_agent.sensors.camera.options import Options
 
 __all__ = ["SharedDetector"]
@@ -53,7 +53,7 @@ class SharedDetector(Detector):
         SensorError: The file of `labels` cannot be used.
     """
 
-    def __init__(self, name: str, options: Options, own: OwnDetector | None) -> None:
+    def __init__(self, name: str, options: Options, own: LocalDetector | None) -> None:
         self.models: SharedModels | None = None
         """The client for the fleet's shared models; set it before `start`."""
         self._name = name
@@ -197,9 +197,9 @@ class SharedDetector(Detector):
     def _describe(
         self, format_: Format, labels: Labels | None, *, is_published: bool = True
     ) -> DetectionModel:
-        options, wanted = self._options, Wanted()
+        options, wanted = self._options, ClassSelection()
         if is_published or labels is not None:  # otherwise the model may bring the names
-            wanted = Wanted(options.kinds, options.heights_m)
+            wanted = ClassSelection(options.kinds, options.heights_m)
         return DetectionModel(format_, labels, wanted, Pixels(options.mean, options.deviation))
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from weakref import WeakValueDictionary
 
 from flockmq_agent.contract.errors import SensorError
-from flockmq_agent.core.interfaces.backend import InferenceError, ModelRejected, NoTime
+from flockmq_agent.core.interfaces.backend import InferenceError, LoadTimeoutError, ModelRejected
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
@@ -119,7 +119,7 @@ class LocalModel:
                 if str(error) != self.problem:
                     logger.error("camera: no inference for now: %s", error)
                 self.problem = str(error)
-                late_tries += isinstance(error, NoTime)
+                late_tries += isinstance(error, LoadTimeoutError)
                 await asyncio.sleep(START_AGAIN_S)
             else:
                 self.problem = ""

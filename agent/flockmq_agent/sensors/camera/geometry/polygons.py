@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     Point = tuple[float, float]
 
-__all__ = ["POINTS_MAX", "closed", "flaw_of", "has", "inside", "turn"]
+__all__ = ["POINTS_MAX", "contains_point", "cross_product", "flaw_of", "pixels_inside", "sides_of"]
 
 POINTS_MAX: Final = 32
 """Maximum points of a polygon or line. Frigate's editor produces up to about twenty. An estimate."""
@@ -33,10 +33,10 @@ def flaw_of(points: Sequence[Point], *, is_line: bool) -> str:
     for point in points:
         if not all(0 <= share <= 1 for share in point):
             return f"has the point {list(point)} outside the picture; x and y are shares from 0 to 1, from the top left"
-    sides = list(pairwise(points)) if is_line else closed(points)
+    sides = list(pairwise(points)) if is_line else sides_of(points)
     if any(start == end for start, end in sides):
         return "has a point twice in a row; leave one out"
-    if not is_line and not any(turn(points[0], points[1], point) for point in points):
+    if not is_line and not any(cross_product(points[0], points[1], point) for point in points):
         return "has all its points on one straight line; move one away"
     for (i, first), (j, second) in combinations(enumerate(sides), 2):
         adjacent = j == i + 1 or (not is_line and i == 0 and j == len(sides) - 1)
@@ -45,17 +45,17 @@ def flaw_of(points: Sequence[Point], *, is_line: bool) -> str:
     return ""
 
 
-def closed(points: Sequence[Point]) -> list[tuple[Point, Point]]:
+def sides_of(points: Sequence[Point]) -> list[tuple[Point, Point]]:
     """Return the sides of a polygon."""
     return list(zip(points, (*points[1:], points[0]), strict=True))
 
 
-def turn(a: Point, b: Point, c: Point) -> float:
+def cross_product(a: Point, b: Point, c: Point) -> float:
     """Return the cross product: positive if `c` is to the right of the line from `a` to `b`, negative if left."""
     return (b[0] - a[0]) * (c[1] - a[1]) - (b[1] - a[1]) * (c[0] - a[0])
 
 
-def has(sides: Sequence[tuple[Point, Point]], point: Point) -> bool:
+def contains_point(sides: Sequence[tuple[Point, Point]], point: Point) -> bool:
     """Return whether a point is in the polygon with these sides."""
     x, y = point
     within = False
@@ -65,12 +65,12 @@ def has(sides: Sequence[tuple[Point, Point]], point: Point) -> bool:
     return within
 
 
-def inside(polygon: Sequence[Point], height: int, width: int) -> npt.NDArray[np.bool_]:
+def pixels_inside(polygon: Sequence[Point], height: int, width: int) -> npt.NDArray[np.bool_]:
     """Return which pixels of an image have their centre in a polygon, shape (height, width)."""
     y = (np.arange(height)[:, None] + 0.5) / height
     x = (np.arange(width)[None, :] + 0.5) / width
     mask = np.zeros((height, width), np.bool_)
-    for (x1, y1), (x2, y2) in closed(polygon):
+    for (x1, y1), (x2, y2) in sides_of(polygon):
         if y1 != y2:
             mask ^= ((y1 > y) != (y2 > y)) & (x < x1 + (y - y1) / (y2 - y1) * (x2 - x1))
     return mask
@@ -85,8 +85,15 @@ def _meet(first: tuple[Point, Point], second: tuple[Point, Point], *, adjacent: 
         back = (one[0] - shared[0]) * (other[0] - shared[0]) + (one[1] - shared[1]) * (
             other[1] - shared[1]
         )
-        return turn(shared, one, other) == 0 and back > 0  # the outline doubles back on itself
-    sides = turn(a, b, c), turn(a, b, d), turn(c, d, a), turn(c, d, b)
+        return (
+            cross_product(shared, one, other) == 0 and back > 0
+        )  # the outline doubles back on itself
+    sides = (
+        cross_product(a, b, c),
+        cross_product(a, b, d),
+        cross_product(c, d, a),
+        cross_product(c, d, b),
+    )
     if sides[0] * sides[1] < 0 and sides[2] * sides[3] < 0:
         return True
     touching = ((a, b, c), (a, b, d), (c, d, a), (c, d, b))

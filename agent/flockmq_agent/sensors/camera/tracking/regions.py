@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final, Protocol
 
-from flockmq_agent.sensors.camera.geometry.polygons import closed, has, turn
+from flockmq_agent.sensors.camera.geometry.polygons import contains_point, cross_product, sides_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -37,7 +37,7 @@ LOWEST: Final = 1 - 1e-6
 """The y of feet that are cut off by the image's edge. A zone that extends to the edge does not contain y = 1 itself."""
 
 
-class Tracked(Protocol):
+class TrackedObject(Protocol):
     """A tracked object in the image."""
 
     id: str
@@ -76,11 +76,11 @@ class Regions:
     def __init__(
         self, zones: Mapping[str, Sequence[Point]], lines: Mapping[str, Sequence[Point]]
     ) -> None:
-        self._zones = {name: closed(zone) for name, zone in zones.items()}
+        self._zones = {name: sides_of(zone) for name, zone in zones.items()}
         self._lines = lines
         self._states: dict[str, _ObjectState] = {}
 
-    def see(self, tracks: Iterable[Tracked], now_ns: int) -> list[tuple[str, int]]:
+    def see(self, tracks: Iterable[TrackedObject], now_ns: int) -> list[tuple[str, int]]:
         """Process all objects of a frame. Return the new crossings as (line name, 1 for in or -1 for out)."""
         states: dict[str, _ObjectState] = {}
         crossed: list[tuple[str, int]] = []
@@ -101,12 +101,12 @@ class Regions:
         self._states = states
         return crossed
 
-    def zones_of(self, track: Tracked) -> tuple[str, ...]:
+    def zones_of(self, track: TrackedObject) -> tuple[str, ...]:
         """Return the zones that an object is in."""
         within = self._states[track.id].within
         return tuple(name for name in self._zones if name in within)
 
-    def counts(self, tracks: Iterable[Tracked]) -> dict[str, Counter[str]]:
+    def counts(self, tracks: Iterable[TrackedObject]) -> dict[str, Counter[str]]:
         """Return how many objects of each kind are in each zone."""
         counts: dict[str, Counter[str]] = {name: Counter() for name in self._zones}
         for track in tracks:
@@ -116,7 +116,7 @@ class Regions:
 
     def _update_zones(self, state: _ObjectState, foot: Point) -> None:
         for name, zone in self._zones.items():
-            if has(zone, foot) == (name in state.within):
+            if contains_point(zone, foot) == (name in state.within):
                 state.zones.pop(name, None)
                 continue
             frames = state.zones[name] = state.zones.get(name, 0) + 1
@@ -132,7 +132,7 @@ def foot_of(box: tuple[float, float, float, float]) -> Point:
 
 
 def _update_crossing(
-    state: _ObjectState, name: str, line: Sequence[Point], track: Tracked, foot: Point
+    state: _ObjectState, name: str, line: Sequence[Point], track: TrackedObject, foot: Point
 ) -> int:
     """Advance an object to its next position. Return 1 or -1 if it has now crossed the line, else 0."""
     before, frames = state.passed.pop(name, (0, 0))
@@ -158,8 +158,8 @@ def _update_crossing(
 
 def _through(start: Point, end: Point, a: Point, b: Point) -> int:
     """Return 1 if the step from `start` to `end` crosses segment `a`-`b` rightwards, -1 if leftwards, else 0."""
-    before, after = turn(a, b, start) > 0, turn(a, b, end) > 0
-    if before == after or (turn(start, end, a) > 0) == (turn(start, end, b) > 0):
+    before, after = cross_product(a, b, start) > 0, cross_product(a, b, end) > 0
+    if before == after or (cross_product(start, end, a) > 0) == (cross_product(start, end, b) > 0):
         return 0
     return 1 if after else -1
 
@@ -175,5 +175,5 @@ def _nearest(foot: Point, line: Sequence[Point], size: tuple[float, float]) -> t
         part = min(max(part, 0.0), 1.0)
         distance = ((away[0] - part * along[0]) ** 2 + (away[1] - part * along[1]) ** 2) ** 0.5
         if distance < nearest[0]:
-            nearest = (distance, turn(a, b, foot) > 0)
+            nearest = (distance, cross_product(a, b, foot) > 0)
     return nearest

@@ -22,11 +22,17 @@ from flockmq_broker.mqtt.user_properties.timestamp import with_time
 from flockmq_broker.server.clients.queues.queued_message import expires_flags
 from flockmq_broker.server.clients.queues.routed_message import RoutedMessage, with_properties
 from flockmq_broker.server.clients.sessions.past_subscriptions import (
-    Past,
+    PastReplay,
     live_filter,
     past_seconds,
 )
-from flockmq_broker.storage.delivery_log.losses import Cause, Kind, LogStatistics, Movable, Waiting
+from flockmq_broker.storage.delivery_log.losses import (
+    LogStatistics,
+    LossCause,
+    MigrationStatistics,
+    ReaderBacklog,
+    ReaderKind,
+)
 from flockmq_broker.topics.topic_names import topic_matcher
 
 if TYPE_CHECKING:
@@ -34,12 +40,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from flockmq_broker.server.clients.queues.message_queue import SessionMessage
-    from flockmq_broker.server.clients.sessions.migration_interface import Moves
+    from flockmq_broker.server.clients.sessions.migration_interface import MigrationHooks
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.sessions.trie import Targets
-    from flockmq_broker.storage.delivery_log.entry import Entry
+    from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.log import DeliveryLog
-    from flockmq_broker.storage.delivery_log.reader import Reader
+    from flockmq_broker.storage.delivery_log.reader import LogReader
 
 __all__ = ["Backlogs"]
 
@@ -79,17 +85,17 @@ class Backlogs:
     def restore(self, sessions: Mapping[str, Session]) -> None:
         """Give stored sessions their readers. An earlier release may have removed a session since."""
         for reader in list(self._log.readers.values()):
-            if reader.kind is Kind.CLIENT:
+            if reader.kind is ReaderKind.CLIENT:
                 if reader.name in sessions and reader.waiting:
                     self.reader_of(sessions[reader.name])
                 else:
                     self._log.close(reader)
 
-    def reader_of(self, session: Session) -> Reader:
+    def reader_of(self, session: Session) -> LogReader:
         """Return the reader of a session, whose messages go to the log from now on."""
         if session.reader is None:
             stored = not session.clean
-            session.reader = self._log.open(Kind.CLIENT, session.client_id, stored=stored)
+            session.reader = self._log.open(ReaderKind.CLIENT, session.client_id, stored=stored)
             session.uses_log = True
         return session.reader
 
@@ -101,7 +107,7 @@ class Backlogs:
             self._queued.pop(session, None)
         session.uses_log = False
 
-    def past_of(self, session: Session, topic_filter: str, options: int) -> Past:
+    def past_of(self, session: Session, topic_filter: str, options: int) -> PastReplay:
         """Return the replay that a `$past/` filter requests.
 
         Raises:
@@ -115,9 +121,9 @@ class Backlogs:
         if len(session.pasts) >= PASTS_MAX:
             raise ValueError(f"{PASTS_MAX} filters of this client still get past messages")
         self._log.follow_clock()
-        entries, keep_s = self._log.entries, self._log.readers[Kind.PAST, ""].keep_s
+        entries, keep_s = self._log.entries, self._log.readers[ReaderKind.PAST, ""].keep_s
         since_ms = entries.clock.now_ms() - int(min(seconds, keep_s) * 1000)
-        past = Past(inner, options, since_ms, entries.end)
+        past = PastReplay(inner, options, since_ms, entries.end)
         if seconds > keep_s:
             past.shortened = f"this device keeps only the last {duration_text(keep_s)}"
         return past
@@ -140,18 +146,22 @@ class Backlogs:
         for task in self._filling.values():
             task.cancel()
 
-    def statistics(self, sessions: Iterable[Session], moves: Moves | None) -> LogStatistics:
+    def statistics(
+        self, sessions: Iterable[Session], migration: MigrationHooks | None
+    ) -> LogStatistics:
         """Return the statistics of the delivery log: backlogs, losses and migratable sessions."""
         log = self._log
         waiting = [_waiting_for(each) for each in sessions if each.waiting]
         waiting += [
-            Waiting(each.kind.value, each.name, each.waiting, each.waiting_bytes, each.since_ms)
+            ReaderBacklog(
+                each.kind.value, each.name, each.waiting, each.waiting_bytes, each.since_ms
+            )
             for each in log.readers.values()
-            if each.waiting and each.kind is not Kind.CLIENT
+            if each.waiting and each.kind is not ReaderKind.CLIENT
         ]
         waiting.sort(key=lambda each: -each.messages)
         shown, lost = tuple(waiting[:WAITING_SHOWN_MAX]), tuple(reversed(log.losses))
-        movable = Movable() if moves is None else moves.statistics()
+        movable = MigrationStatistics() if migration is None else migration.statistics()
         return LogStatistics(log.entries.segments.size_bytes, log.bytes_max, shown, lost, movable)
 
     def _on_filled(self, session: Session, task: asyncio.Task[None]) -> None:
@@ -166,7 +176,7 @@ class Backlogs:
         reader = session.reader
         if reader is not None and reader.waiting:
             batch = await reader.read(reader.position, MESSAGES_AT_ONCE, BYTES_AT_ONCE)
-            if session.reader is not reader or session.output is None or session.loans:
+            if session.reader is not reader or session.output is None or session.transfers:
                 return
             # If the log is full, the reader may have been advanced during the read.
             entries = [entry for entry in batch.entries if entry.position >= reader.position]
@@ -177,7 +187,7 @@ class Backlogs:
         if reader is None or not reader.waiting:
             self.forget(session)
 
-    def _deliver(self, session: Session, entries: list[Entry]) -> None:
+    def _deliver(self, session: Session, entries: list[LogEntry]) -> None:
         subscriptions: dict[str, tuple[bytes, int, tuple[int, ...]]] = {}
         for entry in entries:
             if entry.has_expired:
@@ -202,13 +212,13 @@ class Backlogs:
                     return field, granted, options
         return string_field(topic), 1, ()
 
-    async def _fill_past(self, session: Session, past: Past) -> None:
-        reader = self._log.readers[Kind.PAST, ""]
+    async def _fill_past(self, session: Session, past: PastReplay) -> None:
+        reader = self._log.readers[ReaderKind.PAST, ""]
         if past.position is None:
             past.position = await reader.position_at(past.since_ms)
         elif past.position < min(reader.position, past.end):
             times_ms = past.since_ms, reader.since_ms
-            self._log.lose(Kind.CLIENT, session.client_id, 0, times_ms, Cause.PAST_GONE)
+            self._log.lose(ReaderKind.CLIENT, session.client_id, 0, times_ms, LossCause.PAST_GONE)
         matches = topic_matcher(past.topic_filter)
         batch = await reader.read(past.position, MESSAGES_AT_ONCE, BYTES_AT_ONCE, matches)
         if not session.pasts or session.pasts[0] is not past:
@@ -225,7 +235,7 @@ class Backlogs:
             del session.pasts[0]
 
 
-def _queue_again(session: Session, entry: Entry) -> None:
+def _queue_again(session: Session, entry: LogEntry) -> None:
     flags, content = (
         entry.qos << 1 | entry.retained | expires_flags(entry.properties),
         entry.payload,
@@ -237,7 +247,7 @@ def _queue_again(session: Session, entry: Entry) -> None:
         session.deliver_qos12(flags, field, content)
 
 
-def _past_message(entry: Entry, options: int, *, mqtt5: bool) -> SessionMessage:
+def _past_message(entry: LogEntry, options: int, *, mqtt5: bool) -> SessionMessage:
     flags = min(entry.qos, options & QOS_MASK) << 1 | expires_flags(entry.properties)
     content = entry.payload
     if mqtt5:
@@ -246,7 +256,9 @@ def _past_message(entry: Entry, options: int, *, mqtt5: bool) -> SessionMessage:
     return flags, string_field(entry.topic), content
 
 
-def _waiting_for(session: Session) -> Waiting:
+def _waiting_for(session: Session) -> ReaderBacklog:
     size_bytes = session.queue.size_bytes + (session.reader.waiting_bytes if session.reader else 0)
     since_ms = session.waiting_since_ms
-    return Waiting(Kind.CLIENT.value, session.client_id, session.waiting, size_bytes, since_ms)
+    return ReaderBacklog(
+        ReaderKind.CLIENT.value, session.client_id, session.waiting, size_bytes, since_ms
+    )

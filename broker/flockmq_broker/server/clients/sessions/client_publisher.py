@@ -1,4 +1,4 @@
-"""Passes clients' publishes to the node, if `flockmq_broker/security/acl/permissions.py` and the topic-access plugins allow them.
+"""Passes clients' publishes to the node, if `acl/permissions.py` and the topic-access plugins allow them.
 
 Only a bridge may report the state of its connection below BRIDGE_STATES, as in Mosquitto; these messages stay on the
 device. Plugins of the broker have the rights of a program on the device. Refusals are counted, and returned as reason

@@ -21,7 +21,7 @@ _IDS_MAX: Final = 100
 """Maximum tracked client ids; LRU eviction. The value is an estimate."""
 
 
-class SharedIds:
+class DuplicateIdDetector:
     """Counts session takeovers per client id at one broker."""
 
     def __init__(self, counters: Counters) -> None:

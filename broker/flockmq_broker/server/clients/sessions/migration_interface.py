@@ -10,23 +10,25 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.admission.admitted_client import AdmittedClient
     from flockmq_broker.server.clients.sessions.session import Session
-    from flockmq_broker.storage.delivery_log.entry import Entry
-    from flockmq_broker.storage.delivery_log.losses import Movable
-    from flockmq_broker.storage.delivery_log.reader import Reader
+    from flockmq_broker.storage.delivery_log.entry import LogEntry
+    from flockmq_broker.storage.delivery_log.losses import MigrationStatistics
+    from flockmq_broker.storage.delivery_log.reader import LogReader
 
 
-class Tap(ABC):
+class MessageTap(ABC):
     """A subscriber that collects messages on behalf of a session on another device."""
 
     @abstractmethod
-    def take(self, entry: Entry) -> Reader | None:
+    def take(self, entry: LogEntry) -> LogReader | None:
         """Receive a QoS 1 or 2 message from the mesh. Return a log reader if the message is to be logged for it."""
 
 
-class Moves(Protocol):
+class MigrationHooks(Protocol):
     """The session events that the broker reports to session migration."""
 
-    async def bring(self, name: str, client: AdmittedClient, address: str, *, clean: bool) -> bool:
+    async def fetch_session(
+        self, name: str, client: AdmittedClient, address: str, *, clean: bool
+    ) -> bool:
         """Fetch the session of a client on another machine to this device. Return False if the client must retry."""
 
     def on_connected(self, session: Session, address: str, *, clean: bool) -> None:
@@ -38,13 +40,13 @@ class Moves(Protocol):
     def on_filter(self, session: Session, topic_filter: str) -> None:
         """Record that a subscription of a persistent session was added, changed or removed."""
 
-    def delays(self, session: Session, answer: Callable[[], None]) -> bool:
+    def defers_reply(self, session: Session, answer: Callable[[], None]) -> bool:
         """Return whether a SUBACK or UNSUBACK must wait for another device. If so, the callback sends it later."""
 
     def on_removed(self, session: Session) -> None:
         """Note that a persistent session has ended."""
 
-    def statistics(self) -> Movable:
+    def statistics(self) -> MigrationStatistics:
         """Return the numbers of migratable and replicated sessions."""
 
     def on_message(self, payload: bytes, sender: str) -> None:

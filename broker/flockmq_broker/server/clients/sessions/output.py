@@ -5,7 +5,7 @@ from typing import Protocol
 from flockmq_broker.mqtt.reason_codes import UNSPECIFIED_ERROR
 
 
-class Output(Protocol):
+class SessionOutput(Protocol):
     """The connection that a session writes to."""
 
     is_command: bool

@@ -40,7 +40,7 @@ def past_seconds(topic_filter: str) -> float:
 
 
 @dataclass(slots=True)
-class Past:
+class PastReplay:
     """The progress of one subscription's replay of past messages."""
 
     topic_filter: str

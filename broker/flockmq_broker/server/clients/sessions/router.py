@@ -42,11 +42,11 @@ from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES, 
 from flockmq_broker.server.clients.queues.routed_message import RoutedMessage, with_properties
 from flockmq_broker.server.clients.sessions.backlogs import Backlogs
 from flockmq_broker.server.clients.sessions.client_publisher import ClientPublisher
-from flockmq_broker.server.clients.sessions.duplicate_ids import SharedIds
-from flockmq_broker.server.clients.sessions.migration_interface import Moves, Tap
-from flockmq_broker.server.clients.sessions.output import Output
+from flockmq_broker.server.clients.sessions.duplicate_ids import DuplicateIdDetector
+from flockmq_broker.server.clients.sessions.migration_interface import MessageTap, MigrationHooks
+from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.server.clients.sessions.past_subscriptions import (
-    Past,
+    PastReplay,
     asks_for_past,
     live_filter,
 )
@@ -73,19 +73,23 @@ from flockmq_broker.server.ingress import Ingress
 from flockmq_broker.server.limits import TURN_SLICE_S, Limits
 from flockmq_broker.server.statistics import Counters
 from flockmq_broker.server.transport.time_slices import TimeSlices
-from flockmq_broker.storage.delivery_log.entry import Entry
+from flockmq_broker.storage.delivery_log.entry import LogEntry
 from flockmq_broker.storage.delivery_log.log import DeliveryLog
-from flockmq_broker.storage.delivery_log.losses import Cause, Kind
-from flockmq_broker.storage.delivery_log.reader import Reader
+from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.storage.delivery_log.reader import LogReader
 from flockmq_broker.storage.delivery_log.store_interface import StoredLog
 from flockmq_broker.storage.store.session_journal import Change, SessionJournal, StoredSession
-from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC, MOVING_LIST, MOVING_PART
+from flockmq_broker.topics.clients_topic import (
+    CLIENTS_TOPIC,
+    DIRECTORY_PREFIX,
+    MIGRATION_RPC_PREFIX,
+)
 from flockmq_broker.topics.contract import Route, classify
-from flockmq_broker.topics.topic_names import unfit_character
+from flockmq_broker.topics.topic_names import forbidden_character
 
 logger = get_logger(__name__)
 
-PLACE_S = 7 * 86_400
+MEMBERSHIP_S = 7 * 86_400
 """How long an absent program remains a member of a work queue: longer than a weekend. The value is an estimate."""
 # Filters of one session that are removed between two checks of the time: 0.4 ms if each has 64 levels.
 _FILTERS_AT_ONCE = 16
@@ -128,8 +132,8 @@ class Router:
         self.expiry = SessionExpiry(self.journal, self._on_expired)
         self.sessions: dict[str, Session] = {}  # by name
         self.wills = Wills(ingress, device, self.journal, limits, self.counters, self.sessions)
-        self.trie: Trie[Session | SharedSubscription | Reader | Tap] = Trie()
-        self.sys_topics, self.shared_ids = SysTopics(self), SharedIds(self.counters)
+        self.trie: Trie[Session | SharedSubscription | LogReader | MessageTap] = Trie()
+        self.sys_topics, self.shared_ids = SysTopics(self), DuplicateIdDetector(self.counters)
         self.connected = self.connected_max = 0  # connected sessions: current and peak
         self.slices = TimeSlices(TURN_SLICE_S, ingress.has_neighbours)  # shared by all clients
         self.writes: WriteScheduler = WriteScheduler(ingress.request_flush, self.slices)
@@ -154,7 +158,7 @@ class Router:
         self._copies_max = limits.copies_max  # or 0 while memory is short
         self._unchecked_bytes = 0  # bytes routed at QoS 1 and 2 since the queues were last summed
         self.on_subscribed: Callable[[str], None] = lambda _: None  # called with each filter
-        self.moves: Moves | None = None  # None: sessions do not migrate
+        self.migration: MigrationHooks | None = None  # None: sessions do not migrate
 
     # Messages.
 
@@ -190,12 +194,12 @@ class Router:
             flags5, block = HAS_PROPERTIES, encode_variable(len(properties)) + properties
             if properties[0] == MESSAGE_EXPIRY:
                 expires = expires_flags(properties)
-        readers: list[Reader] = []
-        taps: tuple[Tap, ...] = ()
+        readers: list[LogReader] = []
+        taps: tuple[MessageTap, ...] = ()
         is_for_many = len(targets) > self._copies_max
         for session, granted, options in targets:
             if not isinstance(session, Session):
-                if isinstance(session, Reader):
+                if isinstance(session, LogReader):
                     if session.wants(topic, qos, via) and classify(topic).route is not _UNICAST:
                         readers.append(session)  # calls are not logged: they are useless later
                 elif not isinstance(session, SharedSubscription):
@@ -242,7 +246,9 @@ class Router:
                 session.deliver_qos0(frame, expires)
         if readers or taps:
             origin, clock, _ = source or (self.device, self.ingress.clock(), False)
-            entry = Entry(0, 0, b"", topic, payload, qos, origin, clock, retained, via, properties)
+            entry = LogEntry(
+                0, 0, b"", topic, payload, qos, origin, clock, retained, via, properties
+            )
             self._log(readers, taps, entry, source)
         if qos and (copies := len(targets) - len(readers) - len(taps)):
             self._unchecked_bytes += copies * (len(payload) + OVERHEAD_BYTES)
@@ -251,9 +257,9 @@ class Router:
 
     def _log(
         self,
-        readers: list[Reader],
-        taps: tuple[Tap, ...],
-        entry: Entry,
+        readers: list[LogReader],
+        taps: tuple[MessageTap, ...],
+        entry: LogEntry,
         source: MessageSource | None,
     ) -> None:
         """Log a message for readers, and give it to the taps of other devices' sessions."""
@@ -265,9 +271,9 @@ class Router:
             self.log.append(readers, entry)
 
     def _on_notice(self, payload: bytes, sender: str) -> None:
-        if payload.startswith((MOVING_PART, MOVING_LIST)):
-            if self.moves is not None and sender not in {"", self.device}:
-                self.moves.on_message(payload, sender)
+        if payload.startswith((MIGRATION_RPC_PREFIX, DIRECTORY_PREFIX)):
+            if self.migration is not None and sender not in {"", self.device}:
+                self.migration.on_message(payload, sender)
             return
         notice = read_notice(payload)
         self.wills.on_notice(notice, sender)
@@ -284,7 +290,9 @@ class Router:
             return session.is_bridge
         return not any(each & QOS_MASK and not each & NO_LOCAL for each in options)
 
-    def log_reader(self, kind: Kind, name: str, filters: Iterable[str], keep_s: float) -> Reader:
+    def log_reader(
+        self, kind: ReaderKind, name: str, filters: Iterable[str], keep_s: float
+    ) -> LogReader:
         """Open a log reader for all messages that match these valid filters, with a retention of `keep_s`."""
         reader, before = self.log.open(kind, name, keep_s), self.trie.count
         for topic_filter in filters:
@@ -292,17 +300,17 @@ class Router:
         self.reader_filters += self.trie.count - before
         return reader
 
-    def _count_lost(self, kind: Kind, name: str, messages: int) -> None:
+    def _count_lost(self, kind: ReaderKind, name: str, messages: int) -> None:
         """Count lost messages as a problem, unless their session has expired and was removed."""
-        if kind is Kind.CLIENT and (name in self.sessions or not messages):
+        if kind is ReaderKind.CLIENT and (name in self.sessions or not messages):
             self.counters.dropped_offline += messages
             self.counters.last_dropped_offline = name
 
-    def _record_loss(self, session: Session, messages: int, cause: Cause) -> None:
+    def _record_loss(self, session: Session, messages: int, cause: LossCause) -> None:
         """Record the loss of a session's oldest messages."""
         if messages:
             times_ms = self._waiting_times_ms(session)
-            self.log.lose(Kind.CLIENT, session.client_id, messages, times_ms, cause)
+            self.log.lose(ReaderKind.CLIENT, session.client_id, messages, times_ms, cause)
 
     def _waiting_times_ms(self, session: Session) -> tuple[int, int]:
         now_ms = self.log.entries.clock.now_ms()
@@ -346,9 +354,9 @@ class Router:
             if longest.client_id not in self.sessions:
                 continue
             if longest.queue.messages:
-                self._record_loss(longest, longest.queue.drop_older_half(), Cause.MEMORY_FULL)
+                self._record_loss(longest, longest.queue.drop_older_half(), LossCause.MEMORY_FULL)
             else:
-                self._record_loss(longest, longest.unacknowledged, Cause.MEMORY_FULL)
+                self._record_loss(longest, longest.unacknowledged, LossCause.MEMORY_FULL)
                 logger.warning(
                     "removing the session of %s: too much is in flight", longest.client_id
                 )
@@ -362,7 +370,7 @@ class Router:
     def open_session(
         self,
         client_id: str,
-        output: Output,
+        output: SessionOutput,
         *,
         clean: bool,
         bridge: bool = False,
@@ -476,7 +484,7 @@ class Router:
                 break
         self.ingress.request_flush()
 
-    def release_session(self, session: Session, output: Output) -> None:
+    def release_session(self, session: Session, output: SessionOutput) -> None:
         """Detach a connection from its session, unless a newer one has taken it. Call once per `open_session`."""
         self.connected -= 1
         if session.output is not None and session.output is not output:
@@ -484,7 +492,9 @@ class Router:
         if session.expiry_s and session.lacks_past:
             now_ms = self.log.entries.clock.now_ms()
             since_ms = min((each.since_ms for each in session.pasts), default=now_ms)
-            self.log.lose(Kind.CLIENT, session.client_id, 0, (since_ms, now_ms), Cause.PAST_LEFT)
+            self.log.lose(
+                ReaderKind.CLIENT, session.client_id, 0, (since_ms, now_ms), LossCause.PAST_LEFT
+            )
         session.detach()
         self.shares.client_left(session)
         if self.sessions.get(session.client_id) is not session:
@@ -493,8 +503,8 @@ class Router:
             self.remove_session(session)
             return
         self.expiry.client_left(session)
-        if self.moves is not None:
-            self.moves.on_left(session)
+        if self.migration is not None:
+            self.migration.on_left(session)
         if len(self.sessions) > self.limits.sessions_max:
             absent = least_used(self.sessions.values(), session)
             logger.warning(
@@ -503,7 +513,7 @@ class Router:
                 len(self.sessions),
                 absent.waiting,
             )
-            self._record_loss(absent, absent.unacknowledged, Cause.TOO_MANY_SESSIONS)
+            self._record_loss(absent, absent.unacknowledged, LossCause.TOO_MANY_SESSIONS)
             self.remove_session(absent)
 
     def drop_changed_users(self, users: Users) -> None:
@@ -522,8 +532,8 @@ class Router:
         del self.sessions[session.client_id]
         if not session.clean:
             self.journal.record("forget", session.client_id)
-            if self.moves is not None:
-                self.moves.on_removed(session)
+            if self.migration is not None:
+                self.migration.on_removed(session)
         session.is_removed = True
         self.backlogs.forget(session)
         filters = []
@@ -540,7 +550,9 @@ class Router:
         messages, times_ms = session.unacknowledged, self._waiting_times_ms(session)
         self.remove_session(session)
         if messages:
-            self.log.lose(Kind.CLIENT, session.client_id, messages, times_ms, Cause.EXPIRED)
+            self.log.lose(
+                ReaderKind.CLIENT, session.client_id, messages, times_ms, LossCause.EXPIRED
+            )
         self.ingress.request_flush()
 
     def _unsubscribe(self, session: Session, filters: list[str]) -> None:
@@ -578,7 +590,7 @@ class Router:
         unless the client has asked for fewer. The options are those of MQTT 5; in MQTT 3.1.1 there is only the QoS.
         For filters that begin in the past, see `past_subscriptions.py`.
         """
-        past: Past | None = None
+        past: PastReplay | None = None
         if asks_for_past(matched_filter(topic_filter)):
             try:
                 past = self.backlogs.past_of(session, topic_filter, options)
@@ -610,8 +622,8 @@ class Router:
         session.subscriptions[topic_filter] = options
         if is_changed and not session.clean:
             self.journal.record("subscribe", session.client_id, topic_filter, options)
-            if self.moves is not None:
-                self.moves.on_filter(session, topic_filter)
+            if self.migration is not None:
+                self.migration.on_filter(session, topic_filter)
         self._add_filter(session, topic_filter, options)
         self.on_subscribed(topic_filter)
         if topic_filter.startswith(PREFIX):
@@ -629,7 +641,7 @@ class Router:
             logger.warning("the filter %s", remark)
         self._last_remark = session.remark = remark
 
-    def keep_place(self, name: str, topic_filter: str) -> Callable[[], None]:
+    def keep_membership(self, name: str, topic_filter: str) -> Callable[[], None]:
         """Let a shared subscription collect messages for a program, even while the program is not running.
 
         Returns the function to call when the program leaves. The program then has a week to return.
@@ -638,7 +650,7 @@ class Router:
             Refused: There are too many subscriptions.
         """
         session = self.sessions.get(name) or self._create_session(name, clean=False)
-        self.expiry.client_connected(session, PLACE_S)
+        self.expiry.client_connected(session, MEMBERSHIP_S)
         if (
             topic_filter not in session.subscriptions
             and self.subscribe(session, topic_filter, 1) == SUBACK_REFUSED
@@ -661,7 +673,7 @@ class Router:
             *self.ingress.retained_matching(topic_filter),
             *self.sys_topics.matching(topic_filter),
         ):
-            if unfit_character(topic):  # accepted by an older device
+            if forbidden_character(topic):  # accepted by an older device
                 continue
             flags, content = min(qos, published) << 1 | FLAG_RETAIN, payload
             if session.mqtt5:
@@ -691,8 +703,8 @@ class Router:
         session.filter_levels -= topic_filter.count("/") + 1
         if not session.clean:
             self.journal.record("unsubscribe", session.client_id, topic_filter)
-            if self.moves is not None:
-                self.moves.on_filter(session, topic_filter)
+            if self.migration is not None:
+                self.migration.on_filter(session, topic_filter)
         if topic_filter.startswith(PREFIX):
             self.shares.unsubscribe(session, topic_filter)
         else:

@@ -57,16 +57,16 @@ from flockmq_broker.server.clients.queues.queued_message import (
     has_expired,
 )
 from flockmq_broker.server.clients.queues.replies import ReplyQueue
-from flockmq_broker.server.clients.sessions.output import Output
-from flockmq_broker.server.clients.sessions.past_subscriptions import Past
+from flockmq_broker.server.clients.sessions.output import SessionOutput
+from flockmq_broker.server.clients.sessions.past_subscriptions import PastReplay
 from flockmq_broker.server.ingress import TurnResult
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.statistics import Counters
 from flockmq_broker.storage.store.session_journal import Change, SessionJournal, StoredSession
-from flockmq_broker.topics.topic_names import unfit_character
+from flockmq_broker.topics.topic_names import forbidden_character
 
 if TYPE_CHECKING:
-    from flockmq_broker.storage.delivery_log.reader import Reader
+    from flockmq_broker.storage.delivery_log.reader import LogReader
 
 logger = get_logger(__name__)
 
@@ -94,11 +94,13 @@ class Session:
         self.access: TopicAccess | None = None
         self.dirty = self.early_write_queued = False
         self.is_removed = False  # nothing is delivered any more
-        self.output: Output | None = None
+        self.output: SessionOutput | None = None
         self.uses_log = False  # whether new messages at QoS 1 and 2 must wait in the delivery log
-        self.reader: Reader | None = None  # the log reader for those messages
-        self.loans = 0  # running session transfers; the logged backlog must stay in place meanwhile
-        self.pasts: list[Past] = []  # running `$past/` replays
+        self.reader: LogReader | None = None  # the log reader for those messages
+        self.transfers = (
+            0  # running session transfers; the logged backlog must stay in place meanwhile
+        )
+        self.pasts: list[PastReplay] = []  # running `$past/` replays
         self.remark = ""  # for the next SUBACK: why a filter is refused or shortened
         self.subscriptions: dict[str, int] = {}
         self.filter_levels = 0  # total levels of all its filters
@@ -122,7 +124,7 @@ class Session:
     # The connection.
 
     def attach(
-        self, output: Output, options: ConnectOptions | None = None, *, bridge: bool = False
+        self, output: SessionOutput, options: ConnectOptions | None = None, *, bridge: bool = False
     ) -> None:
         """Attach a connection, and resend the in-flight messages. `options` are those of an MQTT 5 client."""
         self.output = output
@@ -255,7 +257,7 @@ class Session:
         if len(self._replay) > self._limits.replay_messages_max:
             self.cut_off(f"{len(self._replay)} retained messages wait")
 
-    def begin_past(self, past: Past) -> None:
+    def begin_past(self, past: PastReplay) -> None:
         """Start a replay of past messages ahead of live ones. It replaces a running replay of the same filter."""
         self.end_past(past.topic_filter)
         self.pasts.append(past)
@@ -281,7 +283,9 @@ class Session:
         """Whether its client is ready for more messages from the log."""
         if self.pasts:
             return not self._replay
-        return self.uses_log and self.output is not None and self.queue.is_short and not self.loans
+        return (
+            self.uses_log and self.output is not None and self.queue.is_short and not self.transfers
+        )
 
     @property
     def waiting(self) -> int:
@@ -523,7 +527,7 @@ class Session:
             message.packet_id and message.flags & HAS_PROPERTIES for message in stored.messages
         )
         for message in stored.messages:
-            if self._journal is not None and unfit_character(message.topic_field[2:].decode()):
+            if self._journal is not None and forbidden_character(message.topic_field[2:].decode()):
                 # An older release accepted this topic. Clients disconnect when they receive it.
                 self._journal.record("done", self.client_id, message.serial)
             elif message.packet_id:

@@ -18,7 +18,7 @@ from typing import Final, Generic, TypeAlias, TypeVar
 from flockmq_broker.mesh.limits import CACHED_CHARACTERS_MAX
 from flockmq_broker.mqtt.packets import string_field
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
-from flockmq_broker.topics.topic_names import is_of_other_site, unfit_character
+from flockmq_broker.topics.topic_names import forbidden_character, is_of_other_site
 
 T = TypeVar("T", bound=Hashable)
 
@@ -155,7 +155,7 @@ class Trie(Generic[T]):
         matches: dict[T, list[int]] = {}
         hidden = (
             topic == CLIENTS_TOPIC
-            or unfit_character(topic)
+            or forbidden_character(topic)
             or (self.site and not named and is_of_other_site(topic, self.site))
         )
         for subscribers in () if hidden else self._walk(topic, named):

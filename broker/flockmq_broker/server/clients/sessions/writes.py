@@ -11,7 +11,7 @@ together with what has arrived for them meanwhile. Replies are small and do not 
 
 from collections.abc import Callable
 
-from flockmq_broker.server.clients.sessions.output import Output
+from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.ingress import TurnResult
 from flockmq_broker.server.transport.time_slices import TimeSlices
@@ -26,7 +26,9 @@ class WriteScheduler:
     """
 
     def __init__(self, request_flush: Callable[[], None], slices: TimeSlices) -> None:
-        self.lagging: set[Output] = set()  # connections that publishers wait for; see `Session`
+        self.lagging: set[SessionOutput] = (
+            set()
+        )  # connections that publishers wait for; see `Session`
         self.slowed_topics: set[str] = set()  # topics whose publishers wait for the log; see `Pace`
         self.fill: Callable[[Session], None] = lambda _: None  # reads the log for a session
         self._request_flush = request_flush
@@ -127,7 +129,7 @@ class WriteScheduler:
             if session.replies.awaits_sync:
                 self._awaiting_sync[session] = None
 
-    def let_publishers_go_on(self, output: Output) -> None:
+    def release_publishers(self, output: SessionOutput) -> None:
         """Stop waiting for a lagging connection, and release the acknowledgements unless another one lags."""
         self.lagging.discard(output)
         if not self.lagging:

@@ -10,10 +10,10 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
 
-__all__ = ["Backlog"]
+__all__ = ["ReplicationQueue"]
 
 
-class Backlog:
+class ReplicationQueue:
     """The messages that are due for replication. Bounded by those that the subscription holds or has just held."""
 
     def __init__(self) -> None:
@@ -27,7 +27,8 @@ class Backlog:
     def plan(self, due_s: float, *, at_once: bool) -> None:
         """Plan to replicate all messages for a device that has joined.
 
-        This happens at `due_s`, when that device's completion reports are known, and with `at_once` also immediately.
+        This happens at `due_s`, when that device's completion reports are known, and with `checked_increase` also
+        immediately.
         """
         self._is_due, self._due_s = self._is_due or at_once, due_s
         self._copied.clear()

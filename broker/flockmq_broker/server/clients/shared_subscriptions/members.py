@@ -19,7 +19,7 @@ from flockmq_broker.mesh.wire.hashes import text_hash
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-__all__ = ["LEAD", "STEPS_MAX", "Members", "MessageId", "Steps", "next_steps"]
+__all__ = ["LEAD", "STEPS_MAX", "MemberHistory", "MemberRing", "MessageId", "next_steps"]
 
 MessageId = tuple[str, int]
 """Origin and hybrid clock of a message."""
@@ -37,14 +37,14 @@ _TOGETHER: Final = 250 << LOGICAL_BITS
 _POSITIONS_PER_MEMBER: Final = 32
 """Ring positions (virtual nodes) per member. The shares of two members then differ by a quarter."""
 
-Steps = Annotated[
+MemberHistory = Annotated[
     list[tuple[int, Annotated[int, msgspec.Meta(ge=1, le=MEMBERS_MAX)]]],
     msgspec.Meta(max_length=STEPS_MAX),
 ]
 """The history of a device's member count, as (hybrid clock, count). The first step is when it got its first member."""
 
 
-def next_steps(steps: Steps, count: int, clock: int, lead: int) -> Steps:
+def next_steps(steps: MemberHistory, count: int, clock: int, lead: int) -> MemberHistory:
     """Return the history of a device that has `count` members at `clock`. The change takes effect after `lead`."""
     if not count:
         return []
@@ -61,11 +61,11 @@ def next_steps(steps: Steps, count: int, clock: int, lead: int) -> Steps:
     return steps
 
 
-class Members:
+class MemberRing:
     """The connected members of one shared subscription."""
 
     def __init__(self) -> None:
-        self._steps: dict[str, Steps] = {}
+        self._steps: dict[str, MemberHistory] = {}
         self._holds: dict[str, int] = {}
         """By device: the hybrid clock from which it holds all messages."""
         self._ring: list[tuple[int, str, int]] = []
@@ -90,7 +90,7 @@ class Members:
         """Return the other devices with members, in the order of their names, beginning after this one."""
         return sorted(self._steps.keys() - {device}, key=lambda name: (name < device, name))
 
-    def set(self, device: str, steps: Steps, holds: int = 0) -> None:
+    def set(self, device: str, steps: MemberHistory, holds: int = 0) -> None:
         """Set a device's member history, and the hybrid clock from which it holds all messages."""
         former = self._steps.get(device, [])
         if former == steps:

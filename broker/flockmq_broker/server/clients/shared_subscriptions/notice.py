@@ -4,7 +4,7 @@ from typing import Annotated
 
 import msgspec
 
-from flockmq_broker.server.clients.shared_subscriptions.members import Steps
+from flockmq_broker.server.clients.shared_subscriptions.members import MemberHistory
 
 __all__ = ["DeviceMembers", "MessageIds", "MessageSource", "MovedMessage", "ShareNotice"]
 
@@ -14,7 +14,7 @@ MessageSource = tuple[str, int, bool]
 MessageIds = dict[str, dict[str, list[int]]]
 """The hybrid clocks of messages, by subscription and origin."""
 
-DeviceMembers = tuple[int, Steps]
+DeviceMembers = tuple[int, MemberHistory]
 """The hybrid clock from which a device holds a subscription's messages, and the history of its member count."""
 
 

@@ -9,9 +9,9 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
 
-__all__ = ["End", "ProgramMember"]
+__all__ = ["CompletionCallback", "ProgramMember"]
 
-End: TypeAlias = "Callable[[bool], None]"
+CompletionCallback: TypeAlias = "Callable[[bool], None]"
 """Completion callback: called with True once the program is done with a message, or with False to hand it back."""
 
 
@@ -28,7 +28,7 @@ class ProgramMember:
     access: Final = None
     is_removed: Final = True  # once it leaves, others get its unfinished messages at once
 
-    def __init__(self, deliver: Callable[[SharedMessage, End | None], None]) -> None:
+    def __init__(self, deliver: Callable[[SharedMessage, CompletionCallback | None], None]) -> None:
         self.deliver = deliver
         self.hand_out: Callable[[], None] = lambda: None
         """Hands out waiting messages. Set by the shared subscription."""

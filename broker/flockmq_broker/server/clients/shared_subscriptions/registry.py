@@ -33,7 +33,11 @@ from flockmq_broker.server.clients.queues.queued_message import (
     left_ms,
     now_ms,
 )
-from flockmq_broker.server.clients.shared_subscriptions.members import LEAD, Steps, next_steps
+from flockmq_broker.server.clients.shared_subscriptions.members import (
+    LEAD,
+    MemberHistory,
+    next_steps,
+)
 from flockmq_broker.server.clients.shared_subscriptions.notice import (
     DeviceMembers,
     MessageIds,
@@ -54,14 +58,14 @@ from flockmq_broker.topics.topic_names import topic_matcher
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from flockmq_broker.server.clients.sessions.migration_interface import Tap
+    from flockmq_broker.server.clients.sessions.migration_interface import MessageTap
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.sessions.trie import Trie
     from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
     from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
     from flockmq_broker.server.limits import Limits
     from flockmq_broker.server.statistics import Counters
-    from flockmq_broker.storage.delivery_log.reader import Reader
+    from flockmq_broker.storage.delivery_log.reader import LogReader
     from flockmq_broker.storage.store.session_journal import (
         Change,
         SessionJournal,
@@ -137,7 +141,7 @@ class SharedSubscriptions:
         limits: Limits,
         counters: Counters,
         journal: SessionJournal,
-        trie: Trie[Session | SharedSubscription | Reader | Tap],
+        trie: Trie[Session | SharedSubscription | LogReader | MessageTap],
         *,
         wrote: Callable[[Session | ProgramMember], None],
         notify: Callable[[ShareNotice, int], bool],
@@ -157,13 +161,13 @@ class SharedSubscriptions:
         self._started = False
         self._groups: dict[str, SharedSubscription] = {}
         """The subscriptions by key, which is the hash of the name."""
-        self._steps: dict[str, Steps] = {}
+        self._steps: dict[str, MemberHistory] = {}
         """By key: the history of this device's member count."""
         self._connected: set[Session | ProgramMember] = set()
         """The members that are connected."""
         self._others: dict[str, tuple[float, dict[str, DeviceMembers]]] = {}
         """By other device: the deadline for its next announcement, and its members."""
-        self.has_to_tell = False
+        self.has_new_division = False
         """Whether `announce_division` must be called before the next message above QoS 0."""
         self._divisions = Divisions()
         self._division: tuple[int, frozenset[str]] = 0, frozenset()
@@ -222,7 +226,7 @@ class SharedSubscriptions:
         if up:
             for group in self._groups.values():
                 group.settles_s = time.monotonic() + SETTLE_S
-            self.has_to_tell = self.has_to_tell or bool(self._division[1])
+            self.has_new_division = self.has_new_division or bool(self._division[1])
         self._ask()
 
     def on_joining(self) -> None:
@@ -291,7 +295,7 @@ class SharedSubscriptions:
 
     def _compare_division(self) -> None:
         """Check whether this device's division has changed, so that it must be announced before the next message."""
-        self.has_to_tell = self._known_devices() != self._division[1]
+        self.has_new_division = self._known_devices() != self._division[1]
 
     def _known_devices(self) -> frozenset[str]:
         """Return the devices that are known to have connected members, including this one."""
@@ -303,15 +307,15 @@ class SharedSubscriptions:
             )
         )
 
-    def tell_division(self) -> None:
+    def announce_division(self) -> None:
         """Announce the devices among which this device's next messages are distributed."""
-        self.has_to_tell = False
+        self.has_new_division = False
         division = self._clock(), self._known_devices()
         if self._notify(self._announcement(division), 1):
             self._division = division
             self._divisions.note(self._device, *division)
         else:
-            self.has_to_tell = True
+            self.has_new_division = True
 
     def _announcement(self, division: tuple[int, frozenset[str]]) -> ShareNotice:
         members = {

@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
     from flockmq_broker.storage.store.session_journal import StoredMessage
 
-__all__ = ["WAITS", "SharedMessage"]
+__all__ = ["UNASSIGNED", "SharedMessage"]
 
-WAITS: Final = "?"
+UNASSIGNED: Final = "?"
 """Placeholder for the responsible device while none has been chosen."""
 _CLOCK_BYTES: Final = 8
 
@@ -55,7 +55,9 @@ class SharedMessage:
         self.topic_field = topic_field
         self.payload = payload
         self.passed_on = passed_on  # MQTT 5 properties
-        self.responsible = WAITS  # the device that hands it out; empty if no member is connected
+        self.responsible = (
+            UNASSIGNED  # the device that hands it out; empty if no member is connected
+        )
         self.claimed = 0  # the hybrid clock at which that device claimed it; 0: unclaimed
         self.is_offered = False  # whether that device was given it, and has not claimed it yet
         self.reported = 0  # the hybrid clock at which this device last claimed it

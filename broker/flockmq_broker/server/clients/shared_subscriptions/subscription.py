@@ -24,10 +24,17 @@ from flockmq_broker.server.clients.queues.queued_message import (
     has_expired,
 )
 from flockmq_broker.server.clients.queues.routed_message import with_properties
-from flockmq_broker.server.clients.shared_subscriptions.backlog import Backlog
-from flockmq_broker.server.clients.shared_subscriptions.members import LEAD, Members, Steps
+from flockmq_broker.server.clients.shared_subscriptions.backlog import ReplicationQueue
+from flockmq_broker.server.clients.shared_subscriptions.members import (
+    LEAD,
+    MemberHistory,
+    MemberRing,
+)
 from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
-from flockmq_broker.server.clients.shared_subscriptions.shared_message import WAITS, SharedMessage
+from flockmq_broker.server.clients.shared_subscriptions.shared_message import (
+    UNASSIGNED,
+    SharedMessage,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -99,7 +106,7 @@ class SharedSubscription:
         on_done: Callable[[], None],
     ) -> None:
         self.name = name
-        self.members = Members()
+        self.members = MemberRing()
         self.sessions: dict[Session | ProgramMember, int] = {}
         """The members on this device, including absent ones, with their subscription options."""
         self.since = 0
@@ -136,7 +143,7 @@ class SharedSubscription:
         self._checks: list[tuple[float, MessageId]] = []
         """A heap of messages to check again, by time. An entry is valid only if its time equals
         `SharedMessage.check_s`."""
-        self._replication = Backlog()
+        self._replication = ReplicationQueue()
         self._early: OrderedDict[MessageId, tuple[int, str]] = OrderedDict()
         """Reports that arrived before their messages: `_DONE`, or the clock and device of a claim."""
 
@@ -176,7 +183,13 @@ class SharedSubscription:
         self.hand_out()
 
     def set_members(
-        self, device: str, steps: Steps, holds: int, settle_s: float, *, is_new: bool = False
+        self,
+        device: str,
+        steps: MemberHistory,
+        holds: int,
+        settle_s: float,
+        *,
+        is_new: bool = False,
     ) -> None:
         """Set a device's connected members, and the hybrid clock from which it holds all messages.
 
@@ -197,7 +210,7 @@ class SharedSubscription:
     def _release(self, device: str, until_s: float) -> None:
         for message in self._held.values():
             if message.responsible == device and message.message_id not in self._handed_out:
-                message.responsible, message.claimed, message.attempt = WAITS, 0, 0
+                message.responsible, message.claimed, message.attempt = UNASSIGNED, 0, 0
                 message.is_offered = False
                 self._check_at(message, until_s)
         if device == self._device:
@@ -571,7 +584,7 @@ class SharedSubscription:
         elif self._divisions.waits(message.message_id, now_s):
             self._check_at(message, now_s + TAKE_OVER_S)
             return
-        elif message.responsible not in {"", WAITS}:
+        elif message.responsible not in {"", UNASSIGNED}:
             message.attempt += 1
         self._assign(message)
 

@@ -22,7 +22,7 @@ from collections.abc import Callable, Container, Mapping
 from typing import Final, NamedTuple
 
 from flockmq_broker.mesh.wire.hashes import text_hash
-from flockmq_broker.server.clients.sessions.output import Output
+from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.wills.client_notice import ClientNotice
 from flockmq_broker.server.ingress import Ingress
@@ -41,7 +41,7 @@ class _Query(NamedTuple):
     until_s: float
 
 
-class Questions:
+class WillQueries:
     """The open will queries that one device has received.
 
     Args:
@@ -100,7 +100,7 @@ class Questions:
             self._ingress.known_wills.published(topic_hash) > 0 and client_hash in self._connected()
         )
 
-    def moved_here(self, topic: str) -> list[Output | None]:
+    def moved_here(self, topic: str) -> list[SessionOutput | None]:
         """Return the connections of clients that other devices reported lost with a will on this topic."""
         topic_hash = text_hash(topic)
         lost = {client for client, will_topic in self._lost if will_topic == topic_hash}

@@ -26,13 +26,13 @@ from typing import Final
 from flockmq_broker.base.errors import NotBelieved, Refused
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.clock import LOGICAL_BITS
-from flockmq_broker.mesh.events import Replaced
+from flockmq_broker.mesh.events import ValueReplaced
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.mqtt.client_packets import NEVER_S, Will
-from flockmq_broker.server.clients.sessions.output import Output
+from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.wills.client_notice import ClientNotice, encode_notice
-from flockmq_broker.server.clients.wills.presence_queries import Questions
+from flockmq_broker.server.clients.wills.presence_queries import WillQueries
 from flockmq_broker.server.clients.wills.replaced_values import ReplacedValues
 from flockmq_broker.server.clients.wills.will import HeldWill, read_stored
 from flockmq_broker.server.ingress import Ingress
@@ -91,7 +91,7 @@ class Wills:
         """Whether there has been a link since the start."""
         self._replaced_values = ReplacedValues(ingress, self._is_connected)
         self._sessions = sessions
-        self._queries = Questions(
+        self._queries = WillQueries(
             ingress,
             limits,
             sessions,
@@ -115,7 +115,7 @@ class Wills:
         client_id: str,
         will: Will,
         keep_alive_s: int,
-        output: Output | None = None,
+        output: SessionOutput | None = None,
     ) -> HeldWill:
         """Hold the will of a client that has connected, until `client_lost` or `discard`."""
         serial = self._journal.next_serial()
@@ -382,7 +382,7 @@ class Wills:
             if not topics[will.topic]:
                 del topics[will.topic]
 
-    def on_replaced(self, event: Replaced) -> None:
+    def on_replaced(self, event: ValueReplaced) -> None:
         """Restore a retained value that a will has replaced, if the will's client is connected here."""
         outputs = [
             held.output
@@ -394,7 +394,7 @@ class Wills:
         if outputs:
             self._replaced_values.on_replaced(event, outputs)
 
-    def _is_connected(self, output: Output | None) -> bool:
+    def _is_connected(self, output: SessionOutput | None) -> bool:
         """Return whether a connection still exists. None stands for the program in this process."""
         if output is None:
             return any(held.output is None for held in self._held.values())

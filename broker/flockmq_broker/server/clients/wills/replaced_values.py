@@ -18,10 +18,10 @@ from typing import Final, NamedTuple
 
 from flockmq_broker.base.errors import NotBelieved, Refused, TooLong
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mesh.events import Replaced
+from flockmq_broker.mesh.events import ValueReplaced
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry
-from flockmq_broker.server.clients.sessions.output import Output
+from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.server.ingress import Ingress
 
 logger = get_logger(__name__)
@@ -35,8 +35,8 @@ _CHECK_S: Final = 1.0
 class _PendingValue(NamedTuple):
     """A value that waits until its client has proved to be alive."""
 
-    event: Replaced
-    outputs: list[Output | None]
+    event: ValueReplaced
+    outputs: list[SessionOutput | None]
     """The connections of the clients that registered the will; None for the program that embeds this broker."""
     since_s: float
 
@@ -49,7 +49,7 @@ class ReplacedValues:
         is_held: Returns whether the client of a connection is still connected.
     """
 
-    def __init__(self, ingress: Ingress, is_held: Callable[[Output | None], bool]) -> None:
+    def __init__(self, ingress: Ingress, is_held: Callable[[SessionOutput | None], bool]) -> None:
         self._ingress = ingress
         self._is_held = is_held
         self._waiting: dict[str, _PendingValue] = {}
@@ -59,7 +59,7 @@ class ReplacedValues:
         """Discard all waiting values."""
         self._waiting.clear()
 
-    def on_replaced(self, event: Replaced, outputs: list[Output | None]) -> None:
+    def on_replaced(self, event: ValueReplaced, outputs: list[SessionOutput | None]) -> None:
         """Republish the overwritten value once a client on one of these connections has proved to be alive."""
         former = event.former
         if event.payload == (b"" if former is None else former.payload):
@@ -85,12 +85,12 @@ class ReplacedValues:
         else:
             asyncio.get_running_loop().call_later(next_s, self._check, topic)
 
-    def _has_will(self, event: Replaced) -> bool:
+    def _has_will(self, event: ValueReplaced) -> bool:
         """Return whether the will is still the topic's value."""
         present = [payload for _, payload, _ in self._ingress.retained_matching(event.topic)]
         return event.payload in present or not (event.payload or present)
 
-    def _publish(self, event: Replaced) -> None:
+    def _publish(self, event: ValueReplaced) -> None:
         former, payload, qos, properties = event.former, b"", 1, b""
         if former is not None:
             payload, qos, properties = former.payload, former.qos, former.properties

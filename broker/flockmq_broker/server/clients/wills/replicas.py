@@ -42,7 +42,7 @@ WAIT_S_MAX: Final = 1 << 33
 """Upper bound of `wait_s`: a will delay has 32 bits, and the time that a client may be silent is added to it."""
 
 
-class WillCopy(NamedTuple):
+class WillReplica(NamedTuple):
     """The replica of a will, as it is sent to neighbours."""
 
     client_id: str
@@ -63,7 +63,7 @@ class WillChanges(msgspec.Struct, array_like=True):
 
     everything: bool
     """Whether this begins a full list, which replaces the last one."""
-    held: list[WillCopy]
+    held: list[WillReplica]
     settled: list[str]
     """Keys of wills that are no longer needed."""
 
@@ -78,19 +78,19 @@ class _Neighbour:
     def __init__(self, boot: int) -> None:
         self.boot = boot
         """The neighbour's boot number, which identifies its process."""
-        self.copies: dict[str, WillCopy] = {}
+        self.copies: dict[str, WillReplica] = {}
         """The replicas by will key."""
         self.timers: dict[str, asyncio.TimerHandle] = {}
         """By will key, while the link is down: the timer that takes the will over."""
         self.size_bytes = 0
 
-    def put(self, key: str, copy: WillCopy) -> None:
+    def put(self, key: str, copy: WillReplica) -> None:
         """Add a replica, replacing any with the same key."""
         self.drop(key)
         self.copies[key] = copy
         self.size_bytes += _size_bytes(copy)
 
-    def drop(self, key: str) -> WillCopy | None:
+    def drop(self, key: str) -> WillReplica | None:
         """Remove a replica and return it."""
         if (timer := self.timers.pop(key, None)) is not None:
             timer.cancel()
@@ -100,7 +100,7 @@ class _Neighbour:
         return copy
 
 
-class WillCopies:
+class WillReplicator:
     """Sends one broker's wills to its neighbours, and keeps the replicas of theirs.
 
     Args:
@@ -218,10 +218,10 @@ class WillCopies:
             messages += self._messages([], settled[KEYS_MAX:])
         return messages
 
-    def _copy(self, held: HeldWill) -> WillCopy:
+    def _copy(self, held: HeldWill) -> WillReplica:
         wait_s = held.keep_alive_s * self._limits.keep_alive_factor or self._limits.reconnect_s
         topic, payload, qos, retained, properties, delay_s = held.will
-        return WillCopy(
+        return WillReplica(
             held.client_id,
             held.session,
             topic,
@@ -262,11 +262,11 @@ class WillCopies:
             if self._may_publish(peer, copy):
                 neighbour.put(will.key, copy)
 
-    def _held(self, copy: WillCopy) -> HeldWill:
+    def _held(self, copy: WillReplica) -> HeldWill:
         will = Will(copy.topic, copy.payload, copy.qos, copy.retained, copy.properties)
         return HeldWill(copy.session, copy.client_id, will, int(copy.wait_s), 0, copy.number)
 
-    def _may_publish(self, peer: str, copy: WillCopy) -> bool:
+    def _may_publish(self, peer: str, copy: WillReplica) -> bool:
         """Return whether a program may publish a will, both on the neighbour and on this device."""
         try:
             check_topic_name(copy.topic)
@@ -284,5 +284,5 @@ class WillCopies:
             self._wills.take_over(peer, self._held(copy), copy.wait_s + LINK_TIMEOUT_MS / 1000)
 
 
-def _size_bytes(copy: WillCopy) -> int:
+def _size_bytes(copy: WillReplica) -> int:
     return len(_encode(copy))

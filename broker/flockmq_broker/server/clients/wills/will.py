@@ -9,7 +9,7 @@ from flockmq_broker.mqtt.client_packets import Will
 from flockmq_broker.mqtt.packets import FLAG_RETAIN, string_field
 from flockmq_broker.mqtt.properties import take_block, with_length
 from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES
-from flockmq_broker.server.clients.sessions.output import Output
+from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.storage.store.session_journal import StoredSession
 
 _DELAY_SHIFT: Final = 8
@@ -28,7 +28,7 @@ class HeldWill(NamedTuple):
     serial: int  # in the journal
     number: int = 0  # the will's id, by which devices recognise duplicate publishes
     restored: bool = False  # loaded from the store at the last start
-    output: Output | None = (
+    output: SessionOutput | None = (
         None  # the client's connection, if any; a program in this process has none
     )
     connected: int = 0  # the hybrid clock when its client connected

@@ -14,32 +14,37 @@ import time
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.wire.hashes import text_hash
-from flockmq_broker.server.migration.host import NotMoved, wait_until
+from flockmq_broker.server.migration.host import MigrationError, wait_until
 from flockmq_broker.server.migration.limits import (
     ANSWER_S,
     ASK_AGAIN_S,
-    KEEPER_AWAY_S,
     LAST_ANSWER_S,
-    LOOK_S,
+    POLL_S,
+    REPLICA_HOLDER_AWAY_S,
     RETRY_S,
     SUBACK_S,
     TICK_S,
 )
-from flockmq_broker.server.migration.wire import Ask, Progress, Report, Verdict
+from flockmq_broker.server.migration.wire import (
+    ProbeRequest,
+    ProgressReport,
+    ReplicaStatus,
+    SessionProgress,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_broker.server.migration.channel import Channel
-    from flockmq_broker.server.migration.checkpoints import Vector
-    from flockmq_broker.server.migration.directory import Directory
-    from flockmq_broker.server.migration.host import Host
-    from flockmq_broker.server.migration.local_session import Held
+    from flockmq_broker.server.migration.channel import MigrationChannel
+    from flockmq_broker.server.migration.checkpoints import VersionVector
+    from flockmq_broker.server.migration.directory import SessionDirectory
+    from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.owned_session import OwnedSession
 
-__all__ = ["Reports"]
+__all__ = ["ProgressReporter"]
 
 
-class Reports:
+class ProgressReporter:
     """Sends one device's progress reports to its replica holder.
 
     Args:
@@ -50,7 +55,11 @@ class Reports:
     """
 
     def __init__(
-        self, host: Host, channel: Channel, directory: Directory, sessions: Callable[[], list[Held]]
+        self,
+        host: MigrationHost,
+        channel: MigrationChannel,
+        directory: SessionDirectory,
+        sessions: Callable[[], list[OwnedSession]],
     ) -> None:
         self._host, self._channel, self._directory = host, channel, directory
         self._sessions = sessions
@@ -62,7 +71,7 @@ class Reports:
         self._is_reset = False
         """Whether the replica holder may have lost the state of earlier reports."""
         self._deferred_replies: dict[
-            Held, tuple[asyncio.TimerHandle, list[Callable[[], None]]]
+            OwnedSession, tuple[asyncio.TimerHandle, list[Callable[[], None]]]
         ] = {}
         """By session: the timeout, and the callbacks that send the replies which wait for its replica."""
 
@@ -70,14 +79,14 @@ class Reports:
         """Trigger a report of pending changes without waiting for the next tick."""
         self._woken.set()
 
-    def delays(self, held: Held, answer: Callable[[], None]) -> bool:
+    def defers_reply(self, held: OwnedSession, answer: Callable[[], None]) -> bool:
         """Return whether a reply to a client waits, for up to SUBACK_S, until the replica has the new filters.
 
         After one timeout, no further reply waits until the replica has caught up. Otherwise a client with 500 filters
         would wait for each of them.
         """
         if held not in self._deferred_replies:
-            if held.is_copy_late or not self._awaits_replica(held):
+            if held.is_replica_late or not self._awaits_replica(held):
                 return False
             timer = asyncio.get_running_loop().call_later(SUBACK_S, self._send_replies, held)
             self._deferred_replies[held] = timer, []
@@ -85,41 +94,47 @@ class Reports:
         self._deferred_replies[held][1].append(answer)
         return True
 
-    def _awaits_replica(self, held: Held) -> bool:
-        keeper = self._directory.keeper
-        is_usable = keeper in self._host.linked and keeper not in self._declined_s
-        return is_usable and not held.is_copied and held.verdict is not Verdict.NO_ROOM
+    def _awaits_replica(self, held: OwnedSession) -> bool:
+        replica_holder = self._directory.replica_holder
+        is_usable = replica_holder in self._host.linked and replica_holder not in self._declined_s
+        return (
+            is_usable
+            and not held.is_replicated
+            and held.replica_status is not ReplicaStatus.NO_ROOM
+        )
 
-    def _send_replies(self, held: Held) -> None:
+    def _send_replies(self, held: OwnedSession) -> None:
         timer, answers = self._deferred_replies.pop(held)
         timer.cancel()
-        held.is_copy_late = self._awaits_replica(held)
+        held.is_replica_late = self._awaits_replica(held)
         for answer in answers:
             answer()
 
     def on_link(self, peer: str, *, up: bool) -> None:
         """Note that the link to a neighbour came up or went down."""
         self._declined_s.pop(peer, None)
-        if peer == self._directory.keeper:
+        if peer == self._directory.replica_holder:
             self._heard_s, self._is_reset = time.monotonic(), True
         if up:
             self.wake()
 
-    async def find_keeper(self) -> bool:
+    async def find_replica_holder(self) -> bool:
         """Replace an unreachable replica holder at once, for shutdown. Return whether one is reachable in time."""
         linked, directory = self._host.linked, self._directory
-        if directory.keeper and directory.keeper not in linked:
+        if directory.replica_holder and directory.replica_holder not in linked:
             self._heard_s = -math.inf
             self.wake()
-            await wait_until(lambda: not linked or directory.keeper in {"", *linked}, ANSWER_S)
-        return directory.keeper in linked
+            await wait_until(
+                lambda: not linked or directory.replica_holder in {"", *linked}, ANSWER_S
+            )
+        return directory.replica_holder in linked
 
     async def run(self, has_sessions: Callable[[], bool]) -> None:
         """Send reports until cancelled."""
         while True:
             for held in [each for each in self._deferred_replies if not self._awaits_replica(each)]:
                 self._send_replies(held)
-            pause_s = LOOK_S if self._deferred_replies else TICK_S
+            pause_s = POLL_S if self._deferred_replies else TICK_S
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(
                     pause_s if has_sessions() and self._host.linked else None
@@ -128,20 +143,20 @@ class Reports:
             self._woken.clear()
             if not has_sessions() or not self._host.linked:
                 continue
-            keeper = self._directory.keeper
+            replica_holder = self._directory.replica_holder
             try:
-                if keeper in self._host.linked and keeper not in self._declined_s:
-                    await self._report(keeper)
+                if replica_holder in self._host.linked and replica_holder not in self._declined_s:
+                    await self._report(replica_holder)
                     self._heard_s = time.monotonic()
-                elif not keeper or time.monotonic() - self._heard_s > KEEPER_AWAY_S:
+                elif not replica_holder or time.monotonic() - self._heard_s > REPLICA_HOLDER_AWAY_S:
                     await self._choose_replica_holder()
-            except NotMoved:
+            except MigrationError:
                 self._is_reset = True
-                if time.monotonic() - self._heard_s > KEEPER_AWAY_S:
-                    self._declined_s[keeper] = time.monotonic()
+                if time.monotonic() - self._heard_s > REPLICA_HOLDER_AWAY_S:
+                    self._declined_s[replica_holder] = time.monotonic()
                 await asyncio.sleep(RETRY_S)
             if self._woken.is_set():
-                await asyncio.sleep(LOOK_S)  # batches a thousand filter changes into a few reports
+                await asyncio.sleep(POLL_S)  # batches a thousand filter changes into a few reports
 
     async def _choose_replica_holder(self) -> None:
         """Choose the first neighbour that agrees to keep replicas.
@@ -155,36 +170,40 @@ class Reports:
         for name in sorted(host.linked, key=lambda each: text_hash(f"{host.device}\0{each}")):
             if name not in self._declined_s and host.mesh.boot_of(name):
                 try:
-                    is_willing = await self._channel.call(name, Ask(0), bool, LAST_ANSWER_S)
-                except NotMoved:
+                    is_willing = await self._channel.call(
+                        name, ProbeRequest(0), bool, LAST_ANSWER_S
+                    )
+                except MigrationError:
                     is_willing = False
                 if not is_willing:
                     if name in host.linked:
                         self._declined_s[name] = time.monotonic()
                     continue
-                self._directory.name_keeper(name)
+                self._directory.set_replica_holder(name)
                 self._heard_s, self._is_reset = time.monotonic(), True
                 self.wake()
                 return
-        self._directory.name_keeper("")
+        self._directory.set_replica_holder("")
 
-    async def _report(self, keeper: str) -> None:
+    async def _report(self, replica_holder: str) -> None:
         if not self._host.settle():
             return
-        vector, is_reset, self._is_reset = self._host.passed(), self._is_reset, False
+        vector, is_reset, self._is_reset = self._host.passed_vector(), self._is_reset, False
         now_s = time.monotonic()
-        due: list[tuple[Held, Vector]] = []
-        report = Report([], [])
+        due: list[tuple[OwnedSession, VersionVector]] = []
+        report = ProgressReport([], [])
         vector_indexes: dict[tuple[int, int], int] = {}
         # Sessions in use come first, so their replicas are also fetched first.
-        for held in sorted(self._sessions(), key=lambda each: not each.is_visited):
-            held.follow(vector)
+        for held in sorted(self._sessions(), key=lambda each: not each.may_have_delivered):
+            held.advance_done(vector)
             name = held.name
-            if is_reset or not self._directory.lists(keeper, name.key, name.line):
-                held.verdict = max(held.verdict, Verdict.MISSING)
+            if is_reset or not self._directory.is_listed(replica_holder, name.key, name.line):
+                held.replica_status = max(held.replica_status, ReplicaStatus.MISSING)
                 held.reported = {}
-            has_news = held.verdict is Verdict.WAITING and held.done != held.reported
-            is_missing = held.verdict >= Verdict.MISSING and held.pauses_until_s <= now_s
+            has_news = held.replica_status is ReplicaStatus.WAITING and held.done != held.reported
+            is_missing = (
+                held.replica_status >= ReplicaStatus.MISSING and held.retry_after_s <= now_s
+            )
             if not (held.is_changed or has_news or is_missing):
                 continue
             pair = id(held.reported), id(held.done)  # most sessions share both vectors
@@ -193,21 +212,25 @@ class Reports:
                 report.vectors.append(dict(held.done.items() - held.reported.items()))
             session = held.session.client_id
             state = held.version, held.standing, held.wants_exact, vector_indexes[pair]
-            report.sessions.append(Progress(session, name.key, name.line, *state))
+            report.sessions.append(SessionProgress(session, name.key, name.line, *state))
             held.is_changed = False
             due.append((held, held.done))
         if not due:
             return
-        statuses: list[Verdict] = await self._channel.call(
-            keeper, report, list[Verdict], LAST_ANSWER_S
+        statuses: list[ReplicaStatus] = await self._channel.call(
+            replica_holder, report, list[ReplicaStatus], LAST_ANSWER_S
         )
-        for (held, done), sent, verdict in zip(due, report.sessions, statuses, strict=False):
-            held.verdict, held.copied_version = verdict, sent.version
-            held.pauses_until_s = now_s + KEEPER_AWAY_S * (verdict is Verdict.NO_ROOM)
-            held.reported = done if verdict < Verdict.MISSING and not held.is_changed else {}
-            if verdict < Verdict.MISSING and not held.is_changed:
-                held.wants_exact = held.is_copy_late = False
-                held.is_visited = held.session.output is not None
+        for (held, done), sent, replica_status in zip(due, report.sessions, statuses, strict=False):
+            held.replica_status, held.replicated_version = replica_status, sent.version
+            held.retry_after_s = now_s + REPLICA_HOLDER_AWAY_S * (
+                replica_status is ReplicaStatus.NO_ROOM
+            )
+            held.reported = (
+                done if replica_status < ReplicaStatus.MISSING and not held.is_changed else {}
+            )
+            if replica_status < ReplicaStatus.MISSING and not held.is_changed:
+                held.wants_exact = held.is_replica_late = False
+                held.may_have_delivered = held.session.output is not None
                 rows = self._directory.rows(held.name.key, held.name.line)
                 if (self._host.device, held.row) in rows:  # the session is still owned here
-                    held.on_copied(keeper, self._directory.others(held.name))
+                    held.on_replicated(replica_holder, self._directory.others(held.name))

@@ -17,34 +17,40 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from flockmq_broker.mqtt.client_packets import NEVER_S
-from flockmq_broker.server.migration.checkpoints import Mark, Marks
+from flockmq_broker.server.migration.checkpoints import Checkpoint, Checkpoints
 from flockmq_broker.server.migration.limits import (
-    COMPARED_MAX,
     RECENT_BYTES_MAX,
     RECENT_MESSAGES_MAX,
     RECENT_S,
+    RECONCILED_MAX,
 )
-from flockmq_broker.server.migration.tap import Listening, version_of
-from flockmq_broker.server.migration.wire import Filters, Has, Number, Row, State
-from flockmq_broker.storage.delivery_log.losses import Kind
+from flockmq_broker.server.migration.tap import FilterTap, filters_hash
+from flockmq_broker.server.migration.wire import (
+    DirectoryRow,
+    Filters,
+    Number,
+    RowKind,
+    SessionState,
+)
+from flockmq_broker.storage.delivery_log.losses import ReaderKind
 
 if TYPE_CHECKING:
-    from flockmq_broker.server.migration.checkpoints import Vector
-    from flockmq_broker.server.migration.host import Host
-    from flockmq_broker.storage.delivery_log.entry import Entry
-    from flockmq_broker.storage.delivery_log.reader import Reader
+    from flockmq_broker.server.migration.checkpoints import VersionVector
+    from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.storage.delivery_log.entry import LogEntry
+    from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["Copy", "Record"]
+__all__ = ["ReplicaRecord", "SessionReplica"]
 
 
-class Record(Struct, array_like=True):
+class ReplicaRecord(Struct, array_like=True):
     """The stored metadata of a replica. Its filters and messages are stored separately."""
 
     name: str
     holder: str
     key: Number
     line: Number
-    state: State
+    state: SessionState
     is_logged: bool = True
     """Whether all of the replica's messages are in the delivery log, and none only in memory."""
 
@@ -54,38 +60,38 @@ class Record(Struct, array_like=True):
         return f"of {self.name} at {self.holder}"
 
 
-class Copy:
+class SessionReplica:
     """One session replica. Its initial backlog must be in the log already, for the reader named `record.title`."""
 
-    def __init__(self, host: Host, record: Record, filters: Filters) -> None:
+    def __init__(self, host: MigrationHost, record: ReplicaRecord, filters: Filters) -> None:
         self.record, self.state = record, record.state
-        self.filters, self.version = filters, version_of(filters)
-        self.reader = host.log.open(Kind.COPY, record.title)
-        self.done: Vector = {}
+        self.filters, self.version = filters, filters_hash(filters)
+        self.reader = host.log.open(ReaderKind.COPY, record.title)
+        self.done: VersionVector = {}
         """The version vector up to which the client has acknowledged everything."""
         self.ends_s: float | None = None
         """Monotonic time at which the session expires; None while its client is connected."""
-        self.loans = 0
+        self.transfers = 0
         """The number of transfers that are reading this replica. No message is dropped during a transfer."""
         self.is_closed = False
         self._host = host
-        self._recent: deque[Entry] = deque()
+        self._recent: deque[LogEntry] = deque()
         """Messages that are only in memory. They are newer than the messages in the log."""
         self._recent_bytes = 0
         self._count = self.reader.waiting
         """The local sequence number of the newest message."""
         self._checkpointed = 0
         self._is_stored = True
-        self._checkpoints = Marks()
-        self._tap = Listening(host.router, filters, self._collect)
+        self._checkpoints = Checkpoints()
+        self._tap = FilterTap(host.router, filters, self._collect)
         self.state.is_whole &= record.is_logged
         record.is_logged = True
 
     @property
-    def row(self) -> Row:
+    def row(self) -> DirectoryRow:
         """The replica's row in the directory."""
         record = self.record
-        return Row(record.key, record.line, self.state.epoch, Has.COPY, record.holder)
+        return DirectoryRow(record.key, record.line, self.state.epoch, RowKind.COPY, record.holder)
 
     @property
     def waiting(self) -> int:
@@ -93,11 +99,11 @@ class Copy:
         return self.reader.waiting + len(self._recent)
 
     @property
-    def needs_mark(self) -> bool:
+    def needs_checkpoint(self) -> bool:
         """Whether messages have arrived since the last checkpoint."""
         return self._count > self._checkpointed
 
-    def count_down(self, *, is_away: bool = False) -> None:
+    def start_expiry(self, *, is_away: bool = False) -> None:
         """Start the session's expiry countdown, or cancel it if the client is connected.
 
         With `is_away` the owner is unreachable, so its client is treated as disconnected.
@@ -118,38 +124,41 @@ class Copy:
         self._is_stored = True
         self._host.store("copy", self.record.title, self.record)
 
-    def follow(self, filters: Filters) -> None:
+    def replace_filters(self, filters: Filters) -> None:
         """Replace the filters, and mark the replica as incomplete: it lacks their earlier messages."""
         self._tap.close()
-        self._tap = Listening(self._host.router, filters, self._collect)
-        self.filters, self.version, self.state.is_whole = filters, version_of(filters), False
+        self._tap = FilterTap(self._host.router, filters, self._collect)
+        self.filters, self.version, self.state.is_whole = filters, filters_hash(filters), False
         self._host.store("filters", self.record.title, filters)
         self.store()
 
-    def mark(self, vector: Vector) -> None:
+    def checkpoint(self, vector: VersionVector) -> None:
         """Add a checkpoint: the messages collected so far are those up to this version vector."""
         self._checkpointed = self._count
-        self._checkpoints.add(Mark(self._count, vector, time.monotonic()))
+        self._checkpoints.add(Checkpoint(self._count, vector, time.monotonic()))
 
     async def drop_done(self) -> None:
         """Drop the messages that the client has acknowledged."""
-        mark = None if self.loans else self._checkpoints.take_covered(self.done)
-        while mark is not None and (count := mark.number - (self._count - self.waiting)) > 0:
+        checkpoint = None if self.transfers else self._checkpoints.take_covered(self.done)
+        while (
+            checkpoint is not None
+            and (count := checkpoint.number - (self._count - self.waiting)) > 0
+        ):
             if not self.reader.waiting:
                 for _ in range(count):
                     self._recent_bytes -= self._recent.popleft().size_bytes
                 return
             batch = await self.reader.read(self.reader.position, count)
-            if self.is_closed or self.loans:
+            if self.is_closed or self.transfers:
                 return
             self.reader.advance(batch.entries)
             self._host.router.ingress.request_flush()
 
-    def choose_place(self) -> None:
+    def choose_storage(self) -> None:
         """Buffer new messages in memory if they will soon be acknowledged, and otherwise in the log."""
         checkpoints = self._checkpoints.all
         is_behind = bool(checkpoints) and time.monotonic() - checkpoints[0].at_s > RECENT_S
-        if is_behind or self.ends_s is not None or self.loans:
+        if is_behind or self.ends_s is not None or self.transfers:
             self.use_log()
         elif self.record.is_logged:
             self.record.is_logged = False
@@ -178,10 +187,10 @@ class Copy:
         if losses := [each for each in self._host.log.losses if each.name == title]:
             state.lost_ms = state.lost_ms[0] or losses[-1].from_ms, losses[-1].to_ms
 
-    def _collect(self, entry: Entry) -> Reader | None:
+    def _collect(self, entry: LogEntry) -> LogReader | None:
         unsure = self.state.unsure
         if self._host.compared.has(entry):  # reports do not cover reconciled values
-            if entry.topic in unsure or len(unsure) < COMPARED_MAX:
+            if entry.topic in unsure or len(unsure) < RECONCILED_MAX:
                 unsure[entry.topic], self._is_stored = (entry.clock, bool(entry.payload)), False
                 return None
             self.state.is_whole = self._is_stored = False

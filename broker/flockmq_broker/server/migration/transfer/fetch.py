@@ -17,71 +17,92 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX, PROPERTIES_BYTES_MAX
-from flockmq_broker.server.migration.host import NotMoved
+from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.limits import CALL_S, CATCH_UP_S, REPEATS_S, STAGED_BYTES_MAX
-from flockmq_broker.server.migration.tap import Listening, check_filters, hash_of, may_leave
-from flockmq_broker.server.migration.wire import Cut, Frozen, Opened, Page, Read
-from flockmq_broker.storage.delivery_log.losses import Kind
+from flockmq_broker.server.migration.tap import (
+    FilterTap,
+    check_filters,
+    is_transferable,
+    message_hash,
+)
+from flockmq_broker.server.migration.wire import (
+    BacklogPage,
+    CutRequest,
+    CutResponse,
+    OpenResponse,
+    ReadRequest,
+)
+from flockmq_broker.storage.delivery_log.losses import ReaderKind
 from flockmq_broker.topics.topic_names import is_publishable
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_broker.server.migration.channel import Channel
-    from flockmq_broker.server.migration.host import Host
-    from flockmq_broker.server.migration.wire import Filters, Open, State
-    from flockmq_broker.storage.delivery_log.entry import Entry
-    from flockmq_broker.storage.delivery_log.reader import Reader
+    from flockmq_broker.server.migration.channel import MigrationChannel
+    from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.wire import Filters, OpenRequest, SessionState
+    from flockmq_broker.storage.delivery_log.entry import LogEntry
+    from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["Fetch", "Fetched", "is_in_flight"]
+__all__ = ["FetchedSession", "SessionFetch", "is_in_flight"]
 
 
-class Fetched(NamedTuple):
+class FetchedSession(NamedTuple):
     """A fetched session. Subscribe to its filters before the next `await`, or messages are missed."""
 
     filters: Filters
-    state: State
-    reader: Reader
+    state: SessionState
+    reader: LogReader
     """The log reader that holds the session's backlog."""
-    in_flight: list[Entry]
+    in_flight: list[LogEntry]
     """The leading messages of the backlog that were in flight, and so have packet ids."""
     withheld: int = 0
     """The number of messages that were not allowed to leave the source."""
 
 
-class Fetch:
+class SessionFetch:
     """One attempt to fetch a session from a source. With `needs_whole`, it fails if messages may be missing."""
 
     def __init__(
-        self, host: Host, channel: Channel, source: str, request: Open, *, needs_whole: bool = False
+        self,
+        host: MigrationHost,
+        channel: MigrationChannel,
+        source: str,
+        request: OpenRequest,
+        *,
+        needs_whole: bool = False,
     ) -> None:
         self._needs_whole = needs_whole
         self._host, self._channel, self._source, self._request = host, channel, source, request
-        self._staged: list[Entry] = []
+        self._staged: list[LogEntry] = []
         self._staged_bytes = 0
-        self._in_flight: list[Entry] = []
+        self._in_flight: list[LogEntry] = []
 
-    async def run(self, on_opened: Callable[[Filters], None] = lambda _: None) -> Fetched | None:
+    async def run(
+        self, on_opened: Callable[[Filters], None] = lambda _: None
+    ) -> FetchedSession | None:
         """Fetch the session. Return None if the source does not have it, or another client is using it."""
         host, request = self._host, self._request
-        opened: Opened | None = await self._channel.call(self._source, request, Opened | None)
+        opened: OpenResponse | None = await self._channel.call(
+            self._source, request, OpenResponse | None
+        )
         if opened is None:
             return None
         # Replicas leave half of the subscription capacity to this device's own clients.
         check_filters(host.router, opened.filters, 0.5 if request.address is None else 1.0)
         on_opened(opened.filters)
-        await host.reach(opened.vector, REPEATS_S)
+        await host.catch_up_to(opened.vector, REPEATS_S)
         gaps = host.gaps()
-        tap = Listening(host.router, opened.filters, self._stage)
+        tap = FilterTap(host.router, opened.filters, self._stage)
         title = f"session {request.name} from {self._source} ({opened.loan:x})"
-        reader = host.log.open(Kind.ARRIVING, title, stored=False)
+        reader = host.log.open(ReaderKind.ARRIVING, title, stored=False)
         try:
-            cut = Cut(opened.loan, host.vector(), host.compared.recent(tap.matches))
-            snapshot: Frozen = await self._channel.call(
-                self._source, cut, Frozen, CATCH_UP_S + CALL_S
+            cut = CutRequest(opened.loan, host.vector(), host.compared.recent(tap.matches))
+            snapshot: CutResponse = await self._channel.call(
+                self._source, cut, CutResponse, CATCH_UP_S + CALL_S
             )
             withheld = await self._read(opened.loan, reader, snapshot.state)
-            await host.reach(snapshot.vector, REPEATS_S)
+            await host.catch_up_to(snapshot.vector, REPEATS_S)
             for entry in self._new_entries(snapshot):
                 if request.address is None and host.compared.has(entry):
                     snapshot.state.unsure[entry.topic] = entry.clock, bool(entry.payload)
@@ -94,29 +115,33 @@ class Fetch:
         finally:
             tap.close()
         snapshot.state.is_whole &= host.gaps() == gaps
-        return Fetched(opened.filters, snapshot.state, reader, self._in_flight, withheld)
+        return FetchedSession(opened.filters, snapshot.state, reader, self._in_flight, withheld)
 
-    def _stage(self, entry: Entry) -> None:
+    def _stage(self, entry: LogEntry) -> None:
         self._staged_bytes += 2 * entry.size_bytes  # doubled for Python's object overhead
         if self._staged_bytes <= STAGED_BYTES_MAX:
             self._staged.append(entry)
 
-    def _check_capacity(self, reader: Reader) -> None:
+    def _check_capacity(self, reader: LogReader) -> None:
         if reader.lost:
-            raise NotMoved("the delivery log has no room for the session's messages")
+            raise MigrationError("the delivery log has no room for the session's messages")
         if self._staged_bytes > STAGED_BYTES_MAX:
-            raise NotMoved("new messages arrive faster than the session's backlog is transferred")
+            raise MigrationError(
+                "new messages arrive faster than the session's backlog is transferred"
+            )
 
-    async def _read(self, loan: int, reader: Reader, state: State) -> int:
+    async def _read(self, loan: int, reader: LogReader, state: SessionState) -> int:
         """Copy the source's backlog into the log. Return the number of messages that the source withheld."""
         withheld, in_flight_max = 0, self._host.router.limits.inflight_messages_max
         while True:
             if self._needs_whole and (state.lost or not state.is_whole):
-                raise NotMoved(f"{self._source} may also lack messages of the session")
-            page: Page = await self._channel.call(self._source, Read(loan), Page)
+                raise MigrationError(f"{self._source} may also lack messages of the session")
+            page: BacklogPage = await self._channel.call(
+                self._source, ReadRequest(loan), BacklogPage
+            )
             for entry in page.entries:
                 if not _is_valid(entry):
-                    raise NotMoved(f"{self._source} sends an invalid message")
+                    raise MigrationError(f"{self._source} sends an invalid message")
                 if is_in_flight(entry) and len(self._in_flight) == reader.waiting < in_flight_max:
                     self._in_flight.append(entry)
                     entry.has_expired = False
@@ -128,16 +153,16 @@ class Fetch:
             if page.is_last:
                 return withheld
 
-    def _new_entries(self, snapshot: Frozen) -> list[Entry]:
+    def _new_entries(self, snapshot: CutResponse) -> list[LogEntry]:
         """Return the staged messages that are neither in the fetched backlog nor superseded by a value in it."""
         seen = {snapshot.seen[at : at + 8] for at in range(0, len(snapshot.seen), 8)}
         return [
             entry
             for entry in self._staged
-            if hash_of(entry) not in seen and not self._is_superseded(entry, snapshot)
+            if message_hash(entry) not in seen and not self._is_superseded(entry, snapshot)
         ]
 
-    def _is_superseded(self, entry: Entry, snapshot: Frozen) -> bool:
+    def _is_superseded(self, entry: LogEntry, snapshot: CutResponse) -> bool:
         """Return whether the source skipped a retained message because it had received a newer value first."""
         version = entry.clock, entry.origin
         if not entry.retained or version >= snapshot.values.get(entry.topic, version):
@@ -146,15 +171,15 @@ class Fetch:
         return value is not None and (value.clock, value.origin) != version
 
 
-def is_in_flight(entry: Entry) -> bool:
+def is_in_flight(entry: LogEntry) -> bool:
     """Return whether a transferred message was in flight, and so carries a packet id in place of its clock."""
     return not entry.origin and entry.clock > 0
 
 
-def _is_valid(entry: Entry) -> bool:
+def _is_valid(entry: LogEntry) -> bool:
     return (
         is_publishable(entry.topic)
-        and may_leave(entry.topic)
+        and is_transferable(entry.topic)
         and entry.qos in {1, 2}
         and len(entry.payload) <= MESSAGE_BYTES_MAX
         and len(entry.properties) <= 2 * PROPERTIES_BYTES_MAX  # includes subscription identifiers

@@ -17,25 +17,30 @@ from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry, with_expir
 from flockmq_broker.mqtt.packets import FLAG_RETAIN
 from flockmq_broker.mqtt.properties import take_block
 from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES, has_expired, left_ms
-from flockmq_broker.server.migration.host import NotMoved
+from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.limits import CATCH_UP_S, PAGE_BYTES, PAGE_MESSAGES, SEEN_MAX
-from flockmq_broker.server.migration.local_session import new_number
-from flockmq_broker.server.migration.replication.replica import Copy
-from flockmq_broker.server.migration.tap import Listening, hash_of, may_leave
-from flockmq_broker.server.migration.wire import Frozen, Opened, Page, State
-from flockmq_broker.storage.delivery_log.entry import Entry
+from flockmq_broker.server.migration.owned_session import new_random_id
+from flockmq_broker.server.migration.replication.replica import SessionReplica
+from flockmq_broker.server.migration.tap import FilterTap, is_transferable, message_hash
+from flockmq_broker.server.migration.wire import (
+    BacklogPage,
+    CutResponse,
+    OpenResponse,
+    SessionState,
+)
+from flockmq_broker.storage.delivery_log.entry import LogEntry
 
 if TYPE_CHECKING:
     from flockmq_broker.server.clients.queues.message_queue import SessionMessage
-    from flockmq_broker.server.migration.host import Host
-    from flockmq_broker.server.migration.local_session import Held
-    from flockmq_broker.server.migration.wire import Cut
-    from flockmq_broker.storage.delivery_log.reader import Reader
+    from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.owned_session import OwnedSession
+    from flockmq_broker.server.migration.wire import CutRequest
+    from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["Loan"]
+__all__ = ["SessionTransfer"]
 
 
-class Loan:
+class SessionTransfer:
     """Source side of one session transfer. Create it only while the device is settled (no pending deliveries).
 
     Args:
@@ -44,32 +49,38 @@ class Loan:
         is_migration: Whether the client is on the destination. The transfer then fails if the client reconnects here.
     """
 
-    def __init__(self, host: Host, source: Held | Copy, *, is_migration: bool) -> None:
-        filters = source.filters if isinstance(source, Copy) else source.session.subscriptions
-        self.opened = Opened(new_number(), dict(filters), host.vector())
+    def __init__(
+        self, host: MigrationHost, source: OwnedSession | SessionReplica, *, is_migration: bool
+    ) -> None:
+        filters = (
+            source.filters if isinstance(source, SessionReplica) else source.session.subscriptions
+        )
+        self.opened = OpenResponse(new_random_id(), dict(filters), host.vector())
         self.used_s = time.monotonic()
         self.is_closed = False
         self._host, self._source = host, source
         self._version = source.version
-        self._visit = None if isinstance(source, Copy) or not is_migration else source.visit
+        self._visit = (
+            None if isinstance(source, SessionReplica) or not is_migration else source.connection_id
+        )
         self._gaps = host.gaps()
         self._seen = bytearray()
         self._values: dict[str, tuple[int, str]] = {}
-        self._tap = Listening(host.router, filters, self._record_seen)
+        self._tap = FilterTap(host.router, filters, self._record_seen)
         self._is_cut = False
         self._head: deque[tuple[int, SessionMessage]] = deque()
         """The head of the backlog: messages in flight with their packet ids, then queued messages with id 0."""
-        self._reader: Reader | None = None
+        self._reader: LogReader | None = None
         self._position = self._end = self._unread = 0
 
-    async def cut(self, request: Cut) -> Frozen:
+    async def cut(self, request: CutRequest) -> CutResponse:
         """Take a snapshot of the backlog, once the session has all messages up to the destination's vector."""
-        has_all = await self._host.reach(request.vector, CATCH_UP_S)
+        has_all = await self._host.catch_up_to(request.vector, CATCH_UP_S)
         self._check(is_cut=False)
         self._tap.close()
         self._is_cut, source = True, self._source
-        if isinstance(source, Copy):
-            source.loans += 1
+        if isinstance(source, SessionReplica):
+            source.transfers += 1
             source.use_log()
             source.store()
             state, self._reader = msgspec.structs.replace(source.state), source.reader
@@ -80,9 +91,9 @@ class Loan:
             self._end = self._reader.end
         state.is_whole &= has_all and self._host.gaps() == self._gaps
         state.unsure = state.unsure | self._host.compared.lacking(request.compared)
-        return Frozen(state, self._host.vector(), bytes(self._seen), self._values)
+        return CutResponse(state, self._host.vector(), bytes(self._seen), self._values)
 
-    async def read(self) -> Page:
+    async def read(self) -> BacklogPage:
         """Return the next page of the backlog."""
         self._check(is_cut=True)
         if self._head:
@@ -93,13 +104,13 @@ class Loan:
             self._position = batch.position
             entries = [each for each in batch.entries if each.position < self._end]
             self._unread -= len(entries)
-            for entry in () if isinstance(self._source, Copy) else entries:
+            for entry in () if isinstance(self._source, SessionReplica) else entries:
                 entry.clock *= bool(entry.origin)  # clear the packet id of an earlier migration
         else:
             entries = []
         is_last = not self._head and (self._position >= self._end or self._unread <= 0)
-        transferable = [each for each in entries if may_leave(each.topic)]
-        return Page(
+        transferable = [each for each in entries if is_transferable(each.topic)]
+        return BacklogPage(
             transferable, is_last, max(0, self._unread) * is_last, len(entries) - len(transferable)
         )
 
@@ -107,31 +118,31 @@ class Loan:
         """End the transfer, and let the session resume delivery. Idempotent."""
         self._tap.close()
         if self._is_cut and not self.is_closed:
-            if isinstance(self._source, Copy):
-                self._source.loans -= 1
+            if isinstance(self._source, SessionReplica):
+                self._source.transfers -= 1
             else:
-                self._source.session.loans -= 1
+                self._source.session.transfers -= 1
                 self._host.router.flush_session(self._source.session)
         self.is_closed = True
 
     def _check(self, *, is_cut: bool) -> None:
         source, self.used_s = self._source, time.monotonic()
-        if isinstance(source, Copy):
+        if isinstance(source, SessionReplica):
             is_stale = source.is_closed
         else:
-            is_stale = source.session.is_removed or self._visit not in {None, source.visit}
+            is_stale = source.session.is_removed or self._visit not in {None, source.connection_id}
         if is_stale or self.is_closed or source.version != self._version or self._is_cut != is_cut:
-            raise NotMoved("the session changed during the transfer")
+            raise MigrationError("the session changed during the transfer")
 
-    def _record_seen(self, entry: Entry) -> None:
+    def _record_seen(self, entry: LogEntry) -> None:
         if len(self._seen) < 8 * SEEN_MAX:
-            self._seen += hash_of(entry)
+            self._seen += message_hash(entry)
             if entry.retained:
                 self._values[entry.topic] = entry.clock, entry.origin
 
-    def _cut_session(self, held: Held) -> State:
+    def _cut_session(self, held: OwnedSession) -> SessionState:
         session = held.session
-        session.loans += 1
+        session.transfers += 1
         in_flight = session.window.unfinished()
         self._head.extend((packet_id, each) for packet_id, each in in_flight if each is not None)
         self._head.extend((0, each) for each in session.unsent())
@@ -144,10 +155,12 @@ class Loan:
         if held.doubtful_ids:  # the client has not connected here yet
             standing.packet_id = held.doubtful_ids[0]
         ahead_ms = 0 if self._visit is None else held.name.ahead_ms
-        return State(held.name.epoch, standing, is_exact, released, incoming, ahead_ms=ahead_ms)
+        return SessionState(
+            held.name.epoch, standing, is_exact, released, incoming, ahead_ms=ahead_ms
+        )
 
-    def _read_head(self) -> list[Entry]:
-        entries: list[Entry] = []
+    def _read_head(self) -> list[LogEntry]:
+        entries: list[LogEntry] = []
         size_bytes = 0
         while self._head and len(entries) < PAGE_MESSAGES and size_bytes < PAGE_BYTES:
             packet_id, message = self._head.popleft()
@@ -157,11 +170,11 @@ class Loan:
         return entries
 
 
-def _entry_of(packet_id: int, message: SessionMessage) -> Entry:
+def _entry_of(packet_id: int, message: SessionMessage) -> LogEntry:
     flags, topic_field, content = message
     properties, start = take_block(content, 0) if flags & HAS_PROPERTIES else (b"", 0)
     if remaining_ms := left_ms(flags):
         properties = properties or with_expiry(remaining_ms / 1000)
         properties = reduce_expiry(properties, expiry_ms(properties) - remaining_ms)
     topic, qos, retained = topic_field[2:].decode(), flags >> 1 & 3, bool(flags & FLAG_RETAIN)
-    return Entry(0, 0, b"", topic, content[start:], qos, "", packet_id, retained, 0, properties)
+    return LogEntry(0, 0, b"", topic, content[start:], qos, "", packet_id, retained, 0, properties)

@@ -9,23 +9,23 @@ from flockmq_broker.mqtt.packets import string_field
 from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES, PUBLISH_FLAGS
 from flockmq_broker.server.clients.queues.routed_message import with_properties
 from flockmq_broker.server.migration.limits import RELEASED_MAX
-from flockmq_broker.server.migration.tap import may_leave
-from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+from flockmq_broker.server.migration.tap import is_transferable
+from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from flockmq_broker.storage.store.session_journal import StoredMessage, StoredSession
 
 if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.session import Session
-    from flockmq_broker.server.migration.host import Host
-    from flockmq_broker.server.migration.transfer.fetch import Fetched
+    from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.transfer.fetch import FetchedSession
 
-__all__ = ["doubtful_ids", "name_losses", "open_session"]
+__all__ = ["doubtful_ids", "open_session", "record_losses"]
 
 _IDS: Final = 65_535
 _SPARE_IDS: Final = 64
 """Extra packet ids to release, for messages that a replica lacks, such as retained ones. The value is an estimate."""
 
 
-def open_session(host: Host, name: str, fetched: Fetched) -> Session:
+def open_session(host: MigrationHost, name: str, fetched: FetchedSession) -> Session:
     """Create the local session from a fetched one."""
     state, reader, journal = fetched.state, fetched.reader, host.router.journal
     messages: dict[int, StoredMessage] = {}
@@ -49,9 +49,9 @@ def open_session(host: Host, name: str, fetched: Fetched) -> Session:
         incoming=incoming,
         expiry_s=state.standing.expiry_s,
     )
-    host.log.rename(reader, Kind.CLIENT, name)
+    host.log.rename(reader, ReaderKind.CLIENT, name)
     for entry in host.compared.entries(state.unsure):
-        if may_leave(entry.topic):
+        if is_transferable(entry.topic):
             host.log.append([reader], entry)
     session = host.router.adopt(stored)
     if not messages:
@@ -62,7 +62,7 @@ def open_session(host: Host, name: str, fetched: Fetched) -> Session:
     return session
 
 
-def doubtful_ids(fetched: Fetched) -> list[int]:
+def doubtful_ids(fetched: FetchedSession) -> list[int]:
     """Return the QoS 2 packet ids that a killed owner may have left unreleased.
 
     A client that still holds such an id would treat a later message with that id as a duplicate, and drop it.
@@ -74,12 +74,12 @@ def doubtful_ids(fetched: Fetched) -> list[int]:
     return [(state.standing.packet_id - 1 + n) % _IDS + 1 for n in range(count)]
 
 
-def name_losses(host: Host, name: str, fetched: Fetched) -> None:
+def record_losses(host: MigrationHost, name: str, fetched: FetchedSession) -> None:
     """Record the messages that were lost or withheld during a migration as losses of the client."""
     state, since_ms = fetched.state, fetched.reader.since_ms
     if state.lost or not state.is_whole:
         from_ms, to_ms = state.lost_ms
         to_ms = to_ms if state.is_whole else 0  # incomplete: later messages may be missing, too
-        host.lose(name, state.lost, Cause.NOT_IN_COPY, from_ms or since_ms, to_ms)
+        host.lose(name, state.lost, LossCause.NOT_IN_COPY, from_ms or since_ms, to_ms)
     if fetched.withheld:
-        host.lose(name, fetched.withheld, Cause.STAYED, since_ms)
+        host.lose(name, fetched.withheld, LossCause.STAYED, since_ms)

@@ -14,35 +14,43 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mqtt.reason_codes import SESSION_TAKEN_OVER
-from flockmq_broker.server.migration.host import NotMoved, wait_until
+from flockmq_broker.server.migration.host import MigrationError, wait_until
 from flockmq_broker.server.migration.limits import (
     CALL_S,
     DRAIN_S,
     HAND_OVER_S,
-    LOAN_S,
     REQUESTS_MAX,
     RETRY_S,
+    TRANSFER_IDLE_S,
 )
-from flockmq_broker.server.migration.transfer.outgoing import Loan
-from flockmq_broker.server.migration.wire import Cut
+from flockmq_broker.server.migration.transfer.outgoing import SessionTransfer
+from flockmq_broker.server.migration.wire import CutRequest
 
 if TYPE_CHECKING:
-    from flockmq_broker.server.migration.host import Host
-    from flockmq_broker.server.migration.local_session import Held
-    from flockmq_broker.server.migration.local_sessions import Holder
-    from flockmq_broker.server.migration.replication.replica import Copy
-    from flockmq_broker.server.migration.replication.replica_store import Keeper
-    from flockmq_broker.server.migration.wire import Frozen, Open, Opened, Page, Read
+    from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.owned_session import OwnedSession
+    from flockmq_broker.server.migration.owner import SessionOwner
+    from flockmq_broker.server.migration.replication.replica import SessionReplica
+    from flockmq_broker.server.migration.replication.replica_holder import ReplicaHolder
+    from flockmq_broker.server.migration.wire import (
+        BacklogPage,
+        CutResponse,
+        OpenRequest,
+        OpenResponse,
+        ReadRequest,
+    )
 
-__all__ = ["Lender"]
+__all__ = ["TransferSource"]
 
 
-class Lender:
+class TransferSource:
     """The outgoing session transfers of one device."""
 
-    def __init__(self, host: Host, holder: Holder, keeper: Keeper) -> None:
-        self._host, self._owner, self._replica_holder = host, holder, keeper
-        self._transfers: dict[tuple[str, int], Loan] = {}
+    def __init__(
+        self, host: MigrationHost, holder: SessionOwner, replica_holder: ReplicaHolder
+    ) -> None:
+        self._host, self._owner, self._replica_holder = host, holder, replica_holder
+        self._transfers: dict[tuple[str, int], SessionTransfer] = {}
 
     def has(self, line: int) -> bool:
         """Return whether a session or its replica can be fetched from this device.
@@ -50,25 +58,27 @@ class Lender:
         While the device shuts down, its own sessions must be fetched from the replica holder instead.
         """
         self._replica_holder.expire()
-        is_held = line in self._owner.lines and not self._owner.is_leaving
+        is_held = line in self._owner.lineages and not self._owner.is_leaving
         return (
-            is_held or line in self._replica_holder.copies or line in self._replica_holder.fetching
+            is_held
+            or line in self._replica_holder.replicas
+            or line in self._replica_holder.fetching
         )
 
-    async def copy_of(self, request: Open) -> Copy | None:
+    async def replica_for(self, request: OpenRequest) -> SessionReplica | None:
         """Return the replica for a request, after waiting for a fresher one that its owner is handing over."""
-        keeper, line = self._replica_holder, request.line
-        replica = keeper.copies.get(line)
+        replica_holder, line = self._replica_holder, request.line
+        replica = replica_holder.replicas.get(line)
         await wait_until(
             lambda: (
-                line not in keeper.fetching
+                line not in replica_holder.fetching
                 or (replica is not None and replica.record.holder not in self._host.linked)
             ),
             HAND_OVER_S,
         )
-        keeper.note_gaps()
-        keeper.expire()
-        replica = keeper.copies.get(line)
+        replica_holder.note_gaps()
+        replica_holder.expire()
+        replica = replica_holder.replicas.get(line)
         if replica is None or (replica.record.name, replica.record.key) != (
             request.name,
             request.key,
@@ -76,11 +86,11 @@ class Lender:
             return None
         return replica
 
-    async def open(self, destination: str, request: Open) -> Opened | None:
+    async def open(self, destination: str, request: OpenRequest) -> OpenResponse | None:
         """Start a transfer. Return None if the session is not here, or another client is using it."""
         is_migration = request.address is not None
-        source: Held | Copy | None
-        if (source := self._owner.lines.get(request.line)) is not None:
+        source: OwnedSession | SessionReplica | None
+        if (source := self._owner.lineages.get(request.line)) is not None:
             if (source.session.client_id, source.name.key) != (request.name, request.key):
                 return None
             if (
@@ -90,33 +100,35 @@ class Lender:
             ):
                 return None
         else:
-            source = await self.copy_of(request) if is_migration else None
+            source = await self.replica_for(request) if is_migration else None
             if source is None:
                 return None
         if len(self._transfers) >= REQUESTS_MAX or not await wait_until(self._host.settle, CALL_S):
-            raise NotMoved("the device is too busy to start a session transfer")
-        transfer = Loan(self._host, source, is_migration=is_migration)
+            raise MigrationError("the device is too busy to start a session transfer")
+        transfer = SessionTransfer(self._host, source, is_migration=is_migration)
         self._transfers[destination, transfer.opened.loan] = transfer
         self._host.spawn(self._close_when_idle(destination, transfer))
         return transfer.opened
 
-    async def go_on(self, destination: str, request: Cut | Read) -> Frozen | Page:
+    async def continue_transfer(
+        self, destination: str, request: CutRequest | ReadRequest
+    ) -> CutResponse | BacklogPage:
         """Serve the cut request or a read request of an open transfer."""
         transfer = self._transfers.get((destination, request.loan))
         if transfer is None:
-            raise NotMoved("the session transfer has timed out")
+            raise MigrationError("the session transfer has timed out")
         try:
-            if isinstance(request, Cut):
+            if isinstance(request, CutRequest):
                 return await transfer.cut(request)
             page = await transfer.read()
-        except NotMoved:
+        except MigrationError:
             self._close(destination, transfer)
             raise
         if page.is_last:
             self._close(destination, transfer)
         return page
 
-    async def _may_migrate(self, held: Held, address: str) -> bool:
+    async def _may_migrate(self, held: OwnedSession, address: str) -> bool:
         """Return whether a session that still has a connection may migrate to a client at this address."""
         session, output = held.session, held.session.output
         assert output is not None, "the caller has checked"
@@ -124,7 +136,7 @@ class Lender:
             async with asyncio.timeout(DRAIN_S):
                 await output.finish()
         if session.output is output and address == held.address:
-            held.is_given_away = True
+            held.is_requested_elsewhere = True
             return True
         if await held.is_alive(asyncio.get_running_loop().time()):
             return False
@@ -132,13 +144,13 @@ class Lender:
             output.close("its client has connected to another device", SESSION_TAKEN_OVER)
         return not session.is_removed
 
-    async def _close_when_idle(self, destination: str, transfer: Loan) -> None:
+    async def _close_when_idle(self, destination: str, transfer: SessionTransfer) -> None:
         """Close a transfer once the destination has sent no request for TRANSFER_IDLE_S."""
         while not transfer.is_closed:
             await asyncio.sleep(RETRY_S)
-            if time.monotonic() - transfer.used_s > LOAN_S:
+            if time.monotonic() - transfer.used_s > TRANSFER_IDLE_S:
                 self._close(destination, transfer)
 
-    def _close(self, destination: str, transfer: Loan) -> None:
+    def _close(self, destination: str, transfer: SessionTransfer) -> None:
         transfer.close()
         self._transfers.pop((destination, transfer.opened.loan), None)

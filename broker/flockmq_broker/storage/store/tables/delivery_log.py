@@ -1,4 +1,4 @@
-"""Stores the delivery log's metadata in SQLite (`flockmq_broker/storage/delivery_log/store_interface.py`). Earlier releases ignore the table."""
+"""The table with the delivery log's metadata (`delivery_log/store_interface.py`). Earlier releases ignore it."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flockmq_broker.mesh.clock import ClockOffset
-from flockmq_broker.mesh.events import OwnBundle, Restored
+from flockmq_broker.mesh.events import OwnBundle, RestoredState
 from flockmq_broker.mesh.limits import (
     INCARNATION_STEP,
     LOG_BUNDLES_MAX,
@@ -20,13 +20,13 @@ from flockmq_broker.mesh.limits import (
     STREAMS_MAX,
     WILLS_KNOWN_MAX,
 )
-from flockmq_broker.mesh.retained.retained_map import Entry, Proof
+from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
 
 if TYPE_CHECKING:
     import sqlite3
     from collections.abc import Iterator
 
-    from flockmq_broker.mesh.events import Changes
+    from flockmq_broker.mesh.events import MeshChanges
 
 __all__ = ["MeshTable", "unstored_incarnation"]
 
@@ -40,7 +40,7 @@ _decode_own: Final = msgspec.msgpack.Decoder(list[OwnBundle]).decode
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
-def unstored_incarnation(restored: Restored) -> int:
+def unstored_incarnation(restored: RestoredState) -> int:
     """Return a substitute incarnation for a boot that cannot store its regular incarnation.
 
     The number lies between the last stored incarnation and the next regular incarnation. It is random, since earlier
@@ -92,7 +92,7 @@ CREATE TABLE IF NOT EXISTS heard (
     device TEXT PRIMARY KEY, incarnation INTEGER NOT NULL, clock INTEGER NOT NULL) WITHOUT ROWID;
 """
 
-    def load(self, database: sqlite3.Connection) -> Restored:
+    def load(self, database: sqlite3.Connection) -> RestoredState:
         """Load the stored state, with the number of the new incarnation."""
         numbers = dict(database.execute("SELECT name, value FROM number"))
         first_boot = "incarnation" not in numbers
@@ -102,7 +102,7 @@ CREATE TABLE IF NOT EXISTS heard (
             if first_boot
             else numbers["incarnation"] + INCARNATION_STEP
         )
-        return Restored(
+        return RestoredState(
             incarnation=incarnation,
             clock_bound=numbers.get("clock_bound", 0),
             known_since=numbers.get("known_since"),
@@ -132,9 +132,9 @@ CREATE TABLE IF NOT EXISTS heard (
         )
 
     @staticmethod
-    def _load_retained(database: sqlite3.Connection) -> dict[str, Entry]:
+    def _load_retained(database: sqlite3.Connection) -> dict[str, RetainedEntry]:
         retained = {
-            topic: Entry(rank, clock, origin, payload, qos)
+            topic: RetainedEntry(rank, clock, origin, payload, qos)
             for topic, rank, clock, origin, payload, qos in _rows(
                 database, "retained", str, int, int, str, bytes, int
             )
@@ -164,7 +164,7 @@ CREATE TABLE IF NOT EXISTS heard (
             ]
         return list(newest)
 
-    def write(self, database: sqlite3.Connection, changes: Changes, upto: int) -> None:
+    def write(self, database: sqlite3.Connection, changes: MeshChanges, upto: int) -> None:
         """Store changes from the journals up to the number `upto`."""
         if changes.incarnation is not None:
             self.set_incarnation(database, changes.incarnation)
@@ -219,7 +219,7 @@ CREATE TABLE IF NOT EXISTS heard (
             )
 
     @staticmethod
-    def _write_retained(database: sqlite3.Connection, changes: Changes) -> None:
+    def _write_retained(database: sqlite3.Connection, changes: MeshChanges) -> None:
         for topic, entry in changes.retained.items():
             if entry is None:
                 database.execute("DELETE FROM retained WHERE topic = ?", (topic,))

@@ -16,7 +16,7 @@ import traceback
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
-__all__ = ["ForkedTemplate", "fork_template", "take_template"]
+__all__ = ["EarlyForkServer", "start_early_fork_server", "take_early_fork_server"]
 
 MODEL: Final = re.compile(rb"^[^#\n]*\bmodel\b", re.MULTILINE)
 """Matches the word `model` outside comments, which a device.toml contains if the device runs a model."""
@@ -25,7 +25,7 @@ BYTES_MAX: Final = 1024 * 1024
 THREADS: Final = Path("/proc/self/task")
 
 
-class ForkedTemplate(NamedTuple):
+class EarlyForkServer(NamedTuple):
     """A fork server that was forked at start-up and is not in use yet."""
 
     pid: int
@@ -35,10 +35,10 @@ class ForkedTemplate(NamedTuple):
     """Read end of the pipe from the fork server's standard error."""
 
 
-_forked: list[ForkedTemplate] = []
+_forked: list[EarlyForkServer] = []
 
 
-def fork_template(config: Path) -> None:
+def start_early_fork_server(config: Path) -> None:
     """Fork the fork server if device.toml has a model. Otherwise the first request for a worker starts it."""
     if not _has_model(config):
         return
@@ -52,7 +52,7 @@ def fork_template(config: Path) -> None:
         _forked.append(_fork())
 
 
-def take_template() -> ForkedTemplate | None:
+def take_early_fork_server() -> EarlyForkServer | None:
     """Return the early fork server to the first caller; None to later callers, or if none was forked."""
     return _forked.pop() if _forked else None
 
@@ -66,7 +66,7 @@ def _has_model(config: Path) -> bool:
         return False
 
 
-def _fork() -> ForkedTemplate:
+def _fork() -> EarlyForkServer:
     """Fork this process, and run the fork server in the child. Raises OSError."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     errors, child_errors = os.pipe()
@@ -78,7 +78,7 @@ def _fork() -> ForkedTemplate:
         _become_fork_server(theirs, child_errors)
     theirs.close()
     os.close(child_errors)
-    return ForkedTemplate(pid, ours, errors)
+    return EarlyForkServer(pid, ours, errors)
 
 
 def _become_fork_server(device: socket.socket, errors: int) -> NoReturn:

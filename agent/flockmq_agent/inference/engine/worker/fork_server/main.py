@@ -40,14 +40,14 @@ from flockmq_agent.inference.engine.worker import protocol as wire
 from flockmq_agent.inference.engine.worker.protocol import Verb, WorkerMessage
 from flockmq_agent.inference.engine.worker.settings import WorkerSettings
 
-__all__ = ["Template", "main", "serve"]
+__all__ = ["ForkServer", "main", "serve"]
 
 OOM_SCORE: Final = 500
 DESCRIPTORS: Final = 3
 """Descriptors in a request: the worker's socket, the shared memory, and its standard error."""
 
 
-class Template:
+class ForkServer:
     """Forks workers for the device at the other end of a socket."""
 
     def __init__(self, device: socket.socket) -> None:
@@ -147,7 +147,7 @@ def serve(device: socket.socket) -> None:
     gc.freeze()
     # Ignore errors if the device closed the socket before reading.
     with device, contextlib.suppress(BrokenPipeError, ConnectionResetError):
-        Template(device).serve()
+        ForkServer(device).serve()
 
 
 def main() -> None:

@@ -23,7 +23,7 @@ import flockmq_agent
 import flockmq_broker
 from flockmq_agent.inference.engine.results import WorkerLost
 from flockmq_agent.inference.engine.worker import protocol as wire
-from flockmq_agent.inference.engine.worker.fork_server.bootstrap import take_template
+from flockmq_agent.inference.engine.worker.fork_server.bootstrap import take_early_fork_server
 from flockmq_agent.inference.engine.worker.process_exit import StderrTail, wait_or_kill
 from flockmq_agent.inference.engine.worker.protocol import Verb, WorkerMessage
 from flockmq_broker.base.logs import get_logger
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.worker.process_exit import ChildProcess
     from flockmq_agent.inference.engine.worker.settings import WorkerSettings
 
-__all__ = ["ForkedProcess", "TemplateProcess"]
+__all__ = ["ForkServerProcess", "ForkedProcess"]
 
 logger = get_logger(__name__)
 
@@ -68,7 +68,7 @@ class ForkedProcess:
     async def wait(self) -> int | None:
         """Wait for the process to end. Return its exit status; None if the fork server does not report it."""
         await self._ended.wait()
-        done, _ = await asyncio.wait({self._status}, timeout=self._limits.template_timeout_s)
+        done, _ = await asyncio.wait({self._status}, timeout=self._limits.fork_server_timeout_s)
         return self._status.result() if done else None
 
     def set_status(self, status: int | None) -> None:
@@ -88,7 +88,7 @@ class ForkedProcess:
         self._ended.set()
 
 
-class TemplateProcess:
+class ForkServerProcess:
     """A running fork server. Create it with `start`, stop it with `close`.
 
     Attributes:
@@ -120,9 +120,9 @@ class TemplateProcess:
         self._loop.add_reader(device, self._read)
 
     @classmethod
-    async def start(cls, limits: InferenceLimits) -> TemplateProcess:
+    async def start(cls, limits: InferenceLimits) -> ForkServerProcess:
         """Start a fork server, and return when it is ready. Raises WorkerLost, OSError."""
-        forked = take_template()
+        forked = take_early_fork_server()
         if forked is None:
             fork_server = await cls._start_program(limits)
         else:
@@ -138,7 +138,7 @@ class TemplateProcess:
         return fork_server
 
     @classmethod
-    async def _start_program(cls, limits: InferenceLimits) -> TemplateProcess:
+    async def _start_program(cls, limits: InferenceLimits) -> ForkServerProcess:
         """Start a fork server as a new program. Raises OSError."""
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         ours.settimeout(0)
@@ -174,7 +174,7 @@ class TemplateProcess:
         self._requests[number] = forked
         try:
             socket.send_fds(self._device, [packet], descriptors)
-            return await self._wait_reply(forked, limits.template_timeout_s)
+            return await self._wait_reply(forked, limits.fork_server_timeout_s)
         except (
             OSError
         ):  # the fork server died unnoticed, or has stopped reading and its socket is full

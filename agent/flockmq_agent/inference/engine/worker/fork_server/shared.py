@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from flockmq_agent.inference.engine.worker.fork_server.process import TemplateProcess
+from flockmq_agent.inference.engine.worker.fork_server.process import ForkServerProcess
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -18,12 +18,12 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.worker.fork_server.process import ForkedProcess
     from flockmq_agent.inference.engine.worker.settings import WorkerSettings
 
-__all__ = ["SharedTemplate"]
+__all__ = ["SharedForkServer"]
 
-_BY_LOOP: dict[asyncio.AbstractEventLoop, SharedTemplate] = {}
+_BY_LOOP: dict[asyncio.AbstractEventLoop, SharedForkServer] = {}
 
 
-class SharedTemplate:
+class SharedForkServer:
     """Reference-counted handle to the fork server of one event loop. Obtain it with `hold`.
 
     Attributes:
@@ -32,11 +32,11 @@ class SharedTemplate:
 
     def __init__(self) -> None:
         self.holders = 0
-        self._process: TemplateProcess | None = None
+        self._process: ForkServerProcess | None = None
         self._starting = asyncio.Lock()
 
     @classmethod
-    def hold(cls) -> SharedTemplate:
+    def hold(cls) -> SharedForkServer:
         """Return the fork server of the running loop. Call `release` once for each `hold`."""
         fork_server = _BY_LOOP.setdefault(asyncio.get_running_loop(), cls())
         fork_server.holders += 1
@@ -56,6 +56,6 @@ class SharedTemplate:
         """Fork a worker; see `ForkServerProcess.fork`. Raises WorkerLost, OSError."""
         async with self._starting:  # start only one fork server
             if self._process is None or self._process.lost:
-                self._process = await TemplateProcess.start(limits)
+                self._process = await ForkServerProcess.start(limits)
             process = self._process
         return await process.fork(settings, descriptors, limits)

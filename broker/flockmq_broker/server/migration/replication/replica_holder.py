@@ -12,42 +12,55 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.server.migration.checkpoints import covers
-from flockmq_broker.server.migration.host import Declined, NotMoved
+from flockmq_broker.server.migration.host import MigrationDeclinedError, MigrationError
 from flockmq_broker.server.migration.limits import (
     ASK_AGAIN_S,
-    COPIES_MAX,
     FETCHES_MAX,
     RETRY_S,
+    SESSION_REPLICAS_MAX,
     TICK_S,
 )
-from flockmq_broker.server.migration.replication.replica import Copy, Record
-from flockmq_broker.server.migration.tap import version_of
-from flockmq_broker.server.migration.transfer.fetch import Fetch, Fetched
-from flockmq_broker.server.migration.wire import NUMBER_MAX, Filters, Has, Open, Row, Verdict
-from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+from flockmq_broker.server.migration.replication.replica import ReplicaRecord, SessionReplica
+from flockmq_broker.server.migration.tap import filters_hash
+from flockmq_broker.server.migration.transfer.fetch import FetchedSession, SessionFetch
+from flockmq_broker.server.migration.wire import (
+    NUMBER_MAX,
+    DirectoryRow,
+    Filters,
+    OpenRequest,
+    ReplicaStatus,
+    RowKind,
+)
+from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 
 if TYPE_CHECKING:
-    from flockmq_broker.server.migration.channel import Channel
-    from flockmq_broker.server.migration.checkpoints import Vector
-    from flockmq_broker.server.migration.directory import Directory
-    from flockmq_broker.server.migration.host import Host
-    from flockmq_broker.server.migration.wire import Notice, Progress, Report
+    from flockmq_broker.server.migration.channel import MigrationChannel
+    from flockmq_broker.server.migration.checkpoints import VersionVector
+    from flockmq_broker.server.migration.directory import SessionDirectory
+    from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.wire import (
+        DirectoryNotice,
+        ProgressReport,
+        SessionProgress,
+    )
 
-__all__ = ["Keeper"]
+__all__ = ["ReplicaHolder"]
 
 logger = get_logger(__name__)
 
 
-class Keeper:
+class ReplicaHolder:
     """The session replicas on one device."""
 
-    def __init__(self, host: Host, channel: Channel, directory: Directory) -> None:
-        self.copies: dict[int, Copy] = {}
+    def __init__(
+        self, host: MigrationHost, channel: MigrationChannel, directory: SessionDirectory
+    ) -> None:
+        self.replicas: dict[int, SessionReplica] = {}
         """The replicas by lineage."""
         self.fetching: set[int] = set()
         """The lineages whose fetch is running or queued."""
         self._host, self._channel, self._directory = host, channel, directory
-        self._by_title: dict[str, Copy] = {}
+        self._by_title: dict[str, SessionReplica] = {}
         self._backing_off: set[int] = set()
         """The lineages that are backing off after a failed fetch."""
         self._fetch_slots = asyncio.Semaphore(FETCHES_MAX)
@@ -58,22 +71,22 @@ class Keeper:
         """Resume the stored replicas."""
         host = self._host
         filters = dict(host.take_stored("filters", Filters))
-        for title, record in host.take_stored("copy", Record):
-            if title in filters and (Kind.COPY, title) in host.log.readers:
+        for title, record in host.take_stored("copy", ReplicaRecord):
+            if title in filters and (ReaderKind.COPY, title) in host.log.readers:
                 lost = (loss for loss in host.log.losses if loss.name == title)
                 record.state.is_whole &= not any(lost)
-                replica = Copy(host, record, filters[title])
-                replica.count_down(is_away=True)
+                replica = SessionReplica(host, record, filters[title])
+                replica.start_expiry(is_away=True)
                 self._add(replica)
         for reader in list(host.log.readers.values()):
-            if reader.kind is Kind.COPY and reader.name not in self._by_title:
+            if reader.kind is ReaderKind.COPY and reader.name not in self._by_title:
                 host.log.close(reader)
         host.spawn(self._maintain())
 
     def close(self) -> None:
         """Write all replicas and their buffered messages to the store, before the device stops."""
         self.note_gaps()
-        for replica in self.copies.values():
+        for replica in self.replicas.values():
             replica.use_log()
             replica.store()
 
@@ -81,49 +94,57 @@ class Keeper:
         """Mark all replicas as incomplete if the mesh has given up on another gap since the last check."""
         if self._gaps != (gaps := self._host.gaps()):
             self._gaps = gaps
-            for replica in self.copies.values():
+            for replica in self.replicas.values():
                 replica.state.is_whole = False
                 replica.store()
 
-    def remove(self, replica: Copy, *, keep_reader: bool = False) -> None:
+    def remove(self, replica: SessionReplica, *, keep_reader: bool = False) -> None:
         """Remove a replica. With `keep_reader` its log reader stays open, so that a session can take it over."""
-        del self.copies[replica.record.line], self._by_title[replica.record.title]
+        del self.replicas[replica.record.line], self._by_title[replica.record.title]
         replica.close()
         if not keep_reader:
             self._host.log.close(replica.reader)
-        self._directory.put(Row(replica.record.key, replica.record.line, 0, Has.NOTHING))
+        self._directory.put(
+            DirectoryRow(replica.record.key, replica.record.line, 0, RowKind.NOTHING)
+        )
 
     def on_link_down(self, peer: str) -> None:
         """Start the expiry countdown for the sessions of a neighbour that may be dead."""
-        for replica in self.copies.values():
+        for replica in self.replicas.values():
             if replica.record.holder == peer and replica.ends_s is None:
-                replica.count_down(is_away=True)
+                replica.start_expiry(is_away=True)
                 replica.use_log()
 
-    def on_notice(self, sender: str, notice: Notice) -> None:
+    def on_notice(self, sender: str, notice: DirectoryNotice) -> None:
         """Remove the replicas that a directory notice shows to be outdated."""
         if notice.whole and notice.keeper != self._host.device:
-            for replica in [each for each in self.copies.values() if each.record.holder == sender]:
+            for replica in [
+                each for each in self.replicas.values() if each.record.holder == sender
+            ]:
                 self.remove(replica)
         for row in notice.sessions:
-            if row.line in self.copies:
-                self._check_against_directory(self.copies[row.line])
+            if row.line in self.replicas:
+                self._check_against_directory(self.replicas[row.line])
 
-    def on_report(self, holder: str, report: Report) -> list[Verdict]:
+    def on_report(self, holder: str, report: ProgressReport) -> list[ReplicaStatus]:
         """Apply an owner's progress report, and return the replica status of each session in it."""
         if any(each.vector >= len(report.vectors) for each in report.sessions):
-            raise NotMoved("the report lacks a vector")
+            raise MigrationError("the report lacks a vector")
         self.note_gaps()
-        passed = self._host.passed()
+        passed_vector = self._host.passed_vector()
         return [
-            self._on_progress(holder, each, report.vectors[each.vector], passed)
+            self._on_progress(holder, each, report.vectors[each.vector], passed_vector)
             for each in report.sessions
         ]
 
     def _on_progress(
-        self, holder: str, progress: Progress, done: Vector, passed: Vector
-    ) -> Verdict:
-        replica = self.copies.get(progress.line)
+        self,
+        holder: str,
+        progress: SessionProgress,
+        done: VersionVector,
+        passed_vector: VersionVector,
+    ) -> ReplicaStatus:
+        replica = self.replicas.get(progress.line)
         if replica is None or replica.record.holder != holder:
             return self._fetch_soon(holder, progress)
         state, standing = replica.state, progress.standing
@@ -133,49 +154,53 @@ class Keeper:
         )
         state.is_exact &= not is_new
         state.standing = standing
-        replica.count_down()
+        replica.start_expiry()
         if progress.version != replica.version:
             state.is_whole = False
         else:
             replica.done.update(done)
         if is_new:
             replica.store()
-        replica.choose_place()
+        replica.choose_storage()
         if not state.is_whole or (progress.wants_exact and not state.is_exact):
             return self._fetch_soon(holder, progress)
         self._host.spawn(replica.drop_done())
         return (
-            Verdict.WAITING if replica.waiting or not covers(passed, replica.done) else Verdict.DONE
+            ReplicaStatus.WAITING
+            if replica.waiting or not covers(passed_vector, replica.done)
+            else ReplicaStatus.DONE
         )
 
-    def _fetch_soon(self, holder: str, progress: Progress) -> Verdict:
+    def _fetch_soon(self, holder: str, progress: SessionProgress) -> ReplicaStatus:
         if progress.line in self._backing_off:
-            return Verdict.NO_ROOM
+            return ReplicaStatus.NO_ROOM
         if progress.line not in self.fetching:
-            count = len(self.copies) + len(self.fetching) + len(self._backing_off)
-            if count - (progress.line in self.copies) >= COPIES_MAX:
-                return Verdict.NO_ROOM
+            count = len(self.replicas) + len(self.fetching) + len(self._backing_off)
+            if count - (progress.line in self.replicas) >= SESSION_REPLICAS_MAX:
+                return ReplicaStatus.NO_ROOM
             self.fetching.add(progress.line)
             self._host.spawn(
-                self._fetch(holder, Open(progress.name, progress.key, progress.line, None))
+                self._fetch(holder, OpenRequest(progress.name, progress.key, progress.line, None))
             )
-        return Verdict.MISSING
+        return ReplicaStatus.MISSING
 
-    async def _fetch(self, holder: str, request: Open) -> None:
+    async def _fetch(self, holder: str, request: OpenRequest) -> None:
         def on_opened(filters: Filters) -> None:
-            replica = self.copies.get(request.line)
-            if replica is not None and replica.version != version_of(filters):
-                replica.follow(filters)
+            replica = self.replicas.get(request.line)
+            if replica is not None and replica.version != filters_hash(filters):
+                replica.replace_filters(filters)
 
         try:
             async with self._fetch_slots:
                 began_s = time.monotonic()
-                fetched = await Fetch(self._host, self._channel, holder, request).run(on_opened)
-        except NotMoved as error:
+                fetched = await SessionFetch(self._host, self._channel, holder, request).run(
+                    on_opened
+                )
+        except MigrationError as error:
             logger.info(
                 "cannot fetch a replica of session %s from %s: %s", request.name, holder, error
             )
-            if not isinstance(error, Declined):
+            if not isinstance(error, MigrationDeclinedError):
                 self._backing_off.add(request.line)
                 pause_s = min(ASK_AGAIN_S, RETRY_S + 10 * (time.monotonic() - began_s))
                 asyncio.get_running_loop().call_later(
@@ -185,42 +210,42 @@ class Keeper:
         finally:
             self.fetching.discard(request.line)
         if fetched is not None:
-            record = Record(request.name, holder, request.key, request.line, fetched.state)
+            record = ReplicaRecord(request.name, holder, request.key, request.line, fetched.state)
             self._install(record, fetched)
 
-    def _install(self, record: Record, fetched: Fetched) -> None:
+    def _install(self, record: ReplicaRecord, fetched: FetchedSession) -> None:
         self.note_gaps()
         rows = self._directory.rows(record.key, record.line)
-        is_here = any(d == self._host.device and row.has is Has.SESSION for d, row in rows)
+        is_here = any(d == self._host.device and row.has is RowKind.SESSION for d, row in rows)
         if is_here or self._is_outdated(record):
             self._host.log.close(fetched.reader)
             return
-        for old in {self.copies.get(record.line), self._by_title.get(record.title)}:
+        for old in {self.replicas.get(record.line), self._by_title.get(record.title)}:
             if old is not None:
                 self.remove(old)
-        self._host.log.rename(fetched.reader, Kind.COPY, record.title)
-        replica = Copy(self._host, record, fetched.filters)
-        replica.count_down()
-        replica.mark(self._host.vector())
+        self._host.log.rename(fetched.reader, ReaderKind.COPY, record.title)
+        replica = SessionReplica(self._host, record, fetched.filters)
+        replica.start_expiry()
+        replica.checkpoint(self._host.vector())
         self._host.store("filters", record.title, fetched.filters)
         replica.store()
         self._add(replica)
         if record.holder not in self._host.linked:
             self.on_link_down(record.holder)
 
-    def _add(self, replica: Copy) -> None:
-        self.copies[replica.record.line] = self._by_title[replica.record.title] = replica
+    def _add(self, replica: SessionReplica) -> None:
+        self.replicas[replica.record.line] = self._by_title[replica.record.title] = replica
         self._directory.put(replica.row)
         self._has_replicas.set()
 
-    def _is_outdated(self, record: Record) -> bool:
+    def _is_outdated(self, record: ReplicaRecord) -> bool:
         return any(
             row.epoch > record.state.epoch
-            and (row.has is Has.END or (row.holder or device) != record.holder)
+            and (row.has is RowKind.END or (row.holder or device) != record.holder)
             for device, row in self._directory.rows(record.key, record.line)[:1]
         )
 
-    def _check_against_directory(self, replica: Copy) -> None:
+    def _check_against_directory(self, replica: SessionReplica) -> None:
         """Remove a replica if its session has ended or migrated, and otherwise adopt its owner's epoch."""
         _, row = self._directory.rows(replica.record.key, replica.record.line)[0]
         if self._is_outdated(replica.record):
@@ -234,34 +259,37 @@ class Keeper:
         """End the sessions that have expired while their owners are unreachable."""
         now_s = time.monotonic()
         for replica in [
-            c for c in self.copies.values() if c.ends_s is not None and c.ends_s <= now_s
+            c for c in self.replicas.values() if c.ends_s is not None and c.ends_s <= now_s
         ]:
             record = replica.record
-            is_held = self._directory.lists(record.holder, record.key, record.line)
+            is_held = self._directory.is_listed(record.holder, record.key, record.line)
             if not is_held or record.holder not in self._host.linked:
                 if replica.waiting:
                     self._host.lose(
-                        record.name, replica.waiting, Cause.EXPIRED, replica.reader.since_ms
+                        record.name, replica.waiting, LossCause.EXPIRED, replica.reader.since_ms
                     )
                 self.remove(replica)
                 # An owner that is still alive uses a higher epoch, so this tombstone does not end its session.
                 epoch = min(replica.state.epoch + 1, NUMBER_MAX)
-                self._directory.put(Row(record.key, record.line, epoch, Has.END))
+                self._directory.put(DirectoryRow(record.key, record.line, epoch, RowKind.END))
 
     async def _maintain(self) -> None:
         while await self._has_replicas.wait():
             await asyncio.sleep(TICK_S)
             self.note_gaps()
             self.expire()
-            if any(replica.needs_mark for replica in self.copies.values()) and self._host.settle():
+            if (
+                any(replica.needs_checkpoint for replica in self.replicas.values())
+                and self._host.settle()
+            ):
                 vector = self._host.vector()
-                for replica in self.copies.values():
-                    if replica.needs_mark:
-                        replica.mark(vector)
-            for replica in list(self.copies.values()):
+                for replica in self.replicas.values():
+                    if replica.needs_checkpoint:
+                        replica.checkpoint(vector)
+            for replica in list(self.replicas.values()):
                 if not replica.is_closed:
                     await replica.drop_done()
                 if not replica.is_closed:
-                    replica.choose_place()
-            if not self.copies:
+                    replica.choose_storage()
+            if not self.replicas:
                 self._has_replicas.clear()

@@ -1,4 +1,4 @@
-"""Shared by the tests of nodes: a resolver that knows no names."""
+"""Shared by the broker's tests: a resolver that knows no names."""
 
 import socket
 

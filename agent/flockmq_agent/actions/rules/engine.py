@@ -28,27 +28,27 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 import msgspec
 
 from flockmq_agent.actions.rules.rule import shown_value
-from flockmq_agent.actions.rules.state_file import Remembered
+from flockmq_agent.actions.rules.state_file import SavedRuleValue
 from flockmq_agent.contract.payloads.alert import (
     CALLS_MAX,
     VALUE_CHARACTERS_MAX,
     Alert,
-    Call,
-    number_of,
+    PendingWebhookCall,
+    alert_number,
 )
-from flockmq_agent.contract.text.written_values import says_nothing
-from flockmq_agent.world.values.paths import entry, holding
+from flockmq_agent.contract.text.written_values import is_placeholder
+from flockmq_agent.world.values.paths import entry, mapping_of_kind
 from flockmq_broker.mesh.clock import wall_ms_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 
-    from flockmq_agent.actions.rules.rule import Command, Rule
+    from flockmq_agent.actions.rules.rule import Rule, RuleCommand
     from flockmq_agent.contract.payloads.alert import State
     from flockmq_agent.world.snapshot import Heard, Snapshot
-    from flockmq_broker.mqtt.user_properties.alert import Mark
+    from flockmq_broker.mqtt.user_properties.alert import AlertMark
 
-__all__ = ["Act", "Decisions", "Key"]
+__all__ = ["AlertKey", "RuleAction", "RuleEngine"]
 
 _S: Final = 1_000_000_000
 WAIT_NS: Final = 10 * _S
@@ -71,14 +71,14 @@ readings of four full devices."""
 MATCHING_MAX: Final = 16_384
 """Size of the cache that maps values to their rules. The cache is cleared when it is full."""
 
-Key: TypeAlias = tuple[str, str, str]
+AlertKey: TypeAlias = tuple[str, str, str]
 """(rule, device, name), as in the alert's topic."""
 
 
-class Act(NamedTuple):
+class RuleAction(NamedTuple):
     """Messages to publish now: first the commands, then the alert."""
 
-    commands: list[Command]
+    commands: list[RuleCommand]
     alert: Alert
 
 
@@ -106,7 +106,7 @@ class _PartialAlert(NamedTuple):
     done: frozenset[int]
 
 
-class Decisions:
+class RuleEngine:
     """Evaluates the rules of one device.
 
     Args:
@@ -122,7 +122,7 @@ class Decisions:
         device: str,
         rules: Sequence[Rule],
         now_ns: int,
-        is_deleted: Callable[[Key], bool] = lambda _: True,
+        is_deleted: Callable[[AlertKey], bool] = lambda _: True,
     ) -> None:
         self._device = device
         self._is_deleted = is_deleted
@@ -134,39 +134,39 @@ class Decisions:
         """Since when this device has been receiving without a stall, and when `evaluate` last ran."""
         self._world_values: dict[str, Mapping[Any, Any]] = {}
         self._matching: dict[tuple[str, str, str], tuple[Rule, ...]] = {}
-        self._watched: dict[Key, _WatchedValue] = {}
-        self._restored: dict[Key, Remembered] = {}
+        self._watched: dict[AlertKey, _WatchedValue] = {}
+        self._restored: dict[AlertKey, SavedRuleValue] = {}
         """Restored values that have not been received again since the start."""
-        self._evicted: dict[Key, None] = {}
+        self._evicted: dict[AlertKey, None] = {}
         """Watched values whose readings the world has evicted, oldest first."""
-        self._obsolete: list[Key] = []
+        self._obsolete: list[AlertKey] = []
         """Values that are no longer watched and whose alerts must be deleted."""
         self._statuses: Mapping[str, Any] = {}
         """The devices that have a status in the world."""
         self.has_changed = False
         """Whether the state has changed since the last call of `remember`."""
-        self._world_alerts: Mapping[Key, Heard[Alert]] = {}
-        self._alerts: dict[Key, Alert] = {}
-        self._on_ns: dict[Key, int] = {}
+        self._world_alerts: Mapping[AlertKey, Heard[Alert]] = {}
+        self._alerts: dict[AlertKey, Alert] = {}
+        self._on_ns: dict[AlertKey, int] = {}
         """When the last `on` alert of each value arrived."""
-        self._alert_received_ns: dict[Key, int] = {}
+        self._alert_received_ns: dict[AlertKey, int] = {}
         """When the newest alert of each value arrived. Its sender may have had a newer value than this device."""
-        self._partial: dict[Key, _PartialAlert] = {}
-        self._unsettled: dict[Key, None] = {}
+        self._partial: dict[AlertKey, _PartialAlert] = {}
+        self._unsettled: dict[AlertKey, None] = {}
         """Values that may need an action."""
-        self._webhook_pending: dict[Key, None] = {}
+        self._webhook_pending: dict[AlertKey, None] = {}
         """Values with an alert that has not been delivered to the webhook."""
         self._first_ns: dict[str, int] = {}
         """By rule: since when this device has been the first live device with that rule."""
         self._unknown_ns: dict[str, int] = {}
         """By live device: since when its list of rules has been unknown."""
         self._last_number = 0
-        self._type_errors: dict[Key, str] = {}
+        self._type_errors: dict[AlertKey, str] = {}
         """Error text for each value that could not be compared with its rule."""
 
     # Persistence across restarts.
 
-    def recall(self, known: Iterable[Remembered], off_ns: int, now_ns: int) -> None:
+    def recall(self, known: Iterable[SavedRuleValue], off_ns: int, now_ns: int) -> None:
         """Restore the state that was saved when this device stopped, `off_ns` ago. Call before `evaluate`."""
         for each in known:
             rule, key = self._rules.get(each.rule), (each.rule, each.device, each.name)
@@ -184,11 +184,11 @@ class Decisions:
             if rule.silent_ns is None and each.value is not None:
                 self._compare(rule, key, watched, now_ns)  # the limit may have changed since
 
-    def remember(self, now_ns: int) -> list[Remembered]:
+    def remember(self, now_ns: int) -> list[SavedRuleValue]:
         """Return the state of all watched values, for `recall` after a restart."""
         self.has_changed = False
         return [
-            Remembered(
+            SavedRuleValue(
                 rule, str(self._rules[rule].path), device, name, shown_value(watched.value), watched.holds,
                 since_s=(now_ns - watched.since_ns) / _S,
                 heard_s=(now_ns - watched.heard_ns) / _S,
@@ -199,12 +199,12 @@ class Decisions:
             for (rule, device, name), watched in self._watched.items()
         ]  # fmt: skip
 
-    def _on_s(self, key: Key, now_ns: int) -> float | None:
+    def _on_s(self, key: AlertKey, now_ns: int) -> float | None:
         return (now_ns - self._on_ns[key]) / _S if key in self._on_ns else None
 
     # Inputs.
 
-    def look(self, world: Snapshot, now_ns: int, clock: int) -> Iterator[Act]:
+    def evaluate(self, world: Snapshot, now_ns: int, clock: int) -> Iterator[RuleAction]:
         """Evaluate the rules against `world` and yield actions. Call `published` for each that succeeds."""
         if now_ns - self._evaluated_ns > PAUSE_NS:
             self._listening_ns = now_ns
@@ -229,15 +229,15 @@ class Decisions:
                 if key[0] == rule.name and watched.value is not None:
                     self._compare(rule, key, watched, now_ns)
 
-    def note(self, mark: Mark) -> None:
+    def note(self, mark: AlertMark) -> None:
         """Record that this or another device has published the command with this mark."""
         key = (mark.rule, mark.device, mark.name)
         alert, partial = self._alerts.get(key), self._partial.get(key)
-        if mark.rule not in self._rules or number_of(mark.id) >= NUMBER_MAX:
+        if mark.rule not in self._rules or alert_number(mark.id) >= NUMBER_MAX:
             return
-        if alert is not None and number_of(alert.id) >= number_of(mark.id):
+        if alert is not None and alert_number(alert.id) >= alert_number(mark.id):
             return
-        if partial is not None and number_of(partial.id) > number_of(mark.id):
+        if partial is not None and alert_number(partial.id) > alert_number(mark.id):
             return
         done = partial.done if partial is not None and partial.id == mark.id else frozenset()
         self._partial.pop(key, None)  # reinsert to keep the oldest entry first
@@ -253,7 +253,7 @@ class Decisions:
             self._alert_received_ns[key] = now_ns
         self._record_alert(key, alert, self._on_ns.get(key, now_ns) if alert.again else now_ns)
 
-    def take_obsolete(self) -> list[Key]:
+    def take_obsolete(self) -> list[AlertKey]:
         """Return and forget the alerts to delete because their values were evicted, like those of passing phones."""
         obsolete, self._obsolete = self._obsolete, []
         return [key for key in obsolete if self.acts(key[0])]
@@ -345,13 +345,15 @@ class Decisions:
             else:
                 self._first_ns.setdefault(name, now_ns)
 
-    def _update_alerts(self, heard: Mapping[Key, Heard[Alert]], now_ns: int, clock: int) -> None:
+    def _update_alerts(
+        self, heard: Mapping[AlertKey, Heard[Alert]], now_ns: int, clock: int
+    ) -> None:
         before, self._world_alerts = self._world_alerts, heard
         if heard is before:
             return
         for key, each in heard.items():
             alert = each.message
-            is_new = before.get(key) is not each and number_of(alert.id) < NUMBER_MAX
+            is_new = before.get(key) is not each and alert_number(alert.id) < NUMBER_MAX
             if is_new and key[0] in self._rules:
                 known = self._alerts.get(key)
                 if known is None or known.id != alert.id:
@@ -370,29 +372,29 @@ class Decisions:
                 if key in self._restored or key in self._evicted:
                     self._forget(key)  # the sensor was removed
 
-    def _forget_alert(self, key: Key) -> None:
+    def _forget_alert(self, key: AlertKey) -> None:
         for known in (self._alerts, self._on_ns, self._alert_received_ns, self._webhook_pending):
             known.pop(key, None)
         self._unsettled[key] = None
 
-    def _record_alert(self, key: Key, alert: Alert, at_ns: int) -> None:
+    def _record_alert(self, key: AlertKey, alert: Alert, at_ns: int) -> None:
         self._alerts[key] = alert
         if alert.state == "on":
             self._on_ns[key] = at_ns
         partial = self._partial.get(key)
-        if partial is not None and number_of(partial.id) <= number_of(alert.id):
+        if partial is not None and alert_number(partial.id) <= alert_number(alert.id):
             del self._partial[key]
         if alert.webhook == "waiting":  # otherwise earlier alerts are too late to send
             self._webhook_pending[key] = None
         else:
             self._webhook_pending.pop(key, None)
-        self._last_number = max(self._last_number, number_of(alert.id))
+        self._last_number = max(self._last_number, alert_number(alert.id))
         self._unsettled[key] = None
 
     def _update_values(self, world: Snapshot, now_ns: int) -> None:
         """Compare changed values with the rules that watch them."""
         for kind in self._by_kind:
-            before, now = self._world_values.get(kind, {}), holding(world, kind)
+            before, now = self._world_values.get(kind, {}), mapping_of_kind(world, kind)
             self._world_values[kind] = now
             if now is before:
                 continue
@@ -442,12 +444,12 @@ class Decisions:
         while len(self._evicted) > DISPLACED_MAX:
             self._give_up(next(iter(self._evicted)))
 
-    def _give_up(self, key: Key) -> None:
+    def _give_up(self, key: AlertKey) -> None:
         if key in self._alerts:
             self._obsolete.append(key)
         self._forget(key)
 
-    def _is_on(self, key: Key) -> bool:
+    def _is_on(self, key: AlertKey) -> bool:
         return key in self._alerts and self._alerts[key].state == "on"
 
     def _forget_removed(self) -> None:
@@ -456,7 +458,7 @@ class Decisions:
             if known.is_listed and key[1] not in self._statuses:
                 self._forget(key)
 
-    def _forget(self, key: Key) -> None:
+    def _forget(self, key: AlertKey) -> None:
         self._watched.pop(key, None)
         self._type_errors.pop(key, None)
         self._restored.pop(key, None)
@@ -474,12 +476,12 @@ class Decisions:
             self._matching[kind, device, name] = matching
         return matching
 
-    def _record_value(self, rule: Rule, key: Key, value: Any, heard_ns: int) -> None:
+    def _record_value(self, rule: Rule, key: AlertKey, value: Any, heard_ns: int) -> None:
         watched = self._watched.get(key)
         if watched is None:
             watched = self._watched[key] = _WatchedValue(heard_ns)
             self.has_changed = True
-        elif rule.silent_ns is not None and says_nothing(value):
+        elif rule.silent_ns is not None and is_placeholder(value):
             return
         watched.value, watched.heard_ns, watched.deaf_ns = value, heard_ns, 0
         self._evicted.pop(key, None)
@@ -487,7 +489,7 @@ class Decisions:
         if rule.silent_ns is None:
             self._compare(rule, key, watched, heard_ns)
 
-    def _compare(self, rule: Rule, key: Key, watched: _WatchedValue, at_ns: int) -> None:
+    def _compare(self, rule: Rule, key: AlertKey, watched: _WatchedValue, at_ns: int) -> None:
         """Evaluate a rule's condition for a value. A value of the wrong type never ends a numeric condition."""
         misfit, holds = rule.misfit(watched.value), rule.holds(watched.value)
         if misfit:
@@ -513,14 +515,14 @@ class Decisions:
                 self._set_condition(key, watched, holds=True, at_ns=now_ns)
 
     def _set_condition(
-        self, key: Key, watched: _WatchedValue, *, holds: bool | None, at_ns: int
+        self, key: AlertKey, watched: _WatchedValue, *, holds: bool | None, at_ns: int
     ) -> None:
         if holds is not watched.holds:
             watched.holds, watched.since_ns = holds, at_ns
             self._unsettled[key] = None
             self.has_changed = True
 
-    def _next_action(self, key: Key, now_ns: int, clock: int) -> Act | None:
+    def _next_action(self, key: AlertKey, now_ns: int, clock: int) -> RuleAction | None:
         """Return the action that is due for a value, if any."""
         rule = self._rules[key[0]]
         acts = self.acts(rule.name)
@@ -548,11 +550,14 @@ class Decisions:
             key, _PartialAlert(f"{rule.name}-{self._last_number}", state, frozenset()), clock
         )
 
-    def _build_action(self, key: Key, partial: _PartialAlert, clock: int) -> Act:
+    def _build_action(self, key: AlertKey, partial: _PartialAlert, clock: int) -> RuleAction:
         rule, last, watched = self._rules[key[0]], self._alerts.get(key), self._watched.get(key)
-        earlier: tuple[Call, ...] = ()
+        earlier: tuple[PendingWebhookCall, ...] = ()
         if last is not None and last.webhook == "waiting":
-            earlier = (*last.earlier, Call(last.id, last.state, last.value, last.at_ms))
+            earlier = (
+                *last.earlier,
+                PendingWebhookCall(last.id, last.state, last.value, last.at_ms),
+            )
         alert = Alert(
             rule=key[0], device=key[1], name=key[2], state=partial.state, id=partial.id,
             value=None if watched is None else shown_value(watched.value),
@@ -571,9 +576,11 @@ class Decisions:
         if commands:
             done = f"published {', '.join(each.topic for each in commands)}"
             alert = msgspec.structs.replace(alert, done=done[:VALUE_CHARACTERS_MAX])
-        return Act([each for each in commands if each.mark.number not in partial.done], alert)
+        return RuleAction(
+            [each for each in commands if each.mark.number not in partial.done], alert
+        )
 
-    def _others_are_on(self, key: Key) -> bool:
+    def _others_are_on(self, key: AlertKey) -> bool:
         """Return whether the same rule has another alert that stays on and that a future value can end."""
         return any(
             other[0] == key[0]

@@ -25,7 +25,7 @@ from flockmq_broker.mesh.limits import (
 )
 from flockmq_broker.mesh.wire.bundle import is_device_id
 
-__all__ = ["CONTROL", "OWN", "PROGRAMS", "Room", "Share", "share_of"]
+__all__ = ["CONTROL", "OWN", "PROGRAMS", "RetainedQuotas", "ShareUsage", "share_of"]
 
 
 PROGRAMS: Final = 0
@@ -73,7 +73,7 @@ def _share_of(topic: str) -> int:
     return share if fits else PROGRAMS
 
 
-class Share(NamedTuple):
+class ShareUsage(NamedTuple):
     """Usage and limits of a share."""
 
     topics: int
@@ -91,7 +91,7 @@ def _limits(share: int) -> tuple[int, int]:
     return RETAINED_TOPICS_MAX, RETAINED_BYTES_MAX
 
 
-class Room:
+class RetainedQuotas:
     """Tracks the usage of one retained map by share, and within each share by the publishing device."""
 
     __slots__ = ("_bytes", "_topics", "_writers")
@@ -140,7 +140,7 @@ class Room:
             within_quota = has_topic and used_bytes <= RETAINED_WRITER_OWN_BYTES_MAX
         return within_quota and self._bytes[share] + growth <= bytes_max
 
-    def usage(self, share: int) -> Share:
+    def usage(self, share: int) -> ShareUsage:
         """Return the usage of a share."""
         topics_max, bytes_max = _limits(share)
-        return Share(self._topics[share], topics_max, self._bytes[share], bytes_max)
+        return ShareUsage(self._topics[share], topics_max, self._bytes[share], bytes_max)

@@ -18,27 +18,37 @@ from flockmq_broker.mqtt.reason_codes import SESSION_TAKEN_OVER
 from flockmq_broker.mqtt.topic_filters import first_level
 from flockmq_broker.server.migration.host import wait_until
 from flockmq_broker.server.migration.limits import DRAIN_S, EXACT_MESSAGES_MAX, HAND_OVER_S
-from flockmq_broker.server.migration.local_session import Held, Name, new_number
-from flockmq_broker.server.migration.replication.progress_reports import Reports
+from flockmq_broker.server.migration.owned_session import (
+    OwnedSession,
+    SessionIdentity,
+    new_random_id,
+)
+from flockmq_broker.server.migration.replication.progress_reports import ProgressReporter
 from flockmq_broker.server.migration.transfer.subscription_merge import make_offer
-from flockmq_broker.server.migration.wire import NUMBER_MAX, Has, Offer, Row, Verdict
+from flockmq_broker.server.migration.wire import (
+    NUMBER_MAX,
+    DirectoryRow,
+    FilterOffer,
+    ReplicaStatus,
+    RowKind,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_broker.server.admission.admitted_client import AdmittedClient
     from flockmq_broker.server.clients.sessions.session import Session
-    from flockmq_broker.server.migration.channel import Channel
-    from flockmq_broker.server.migration.directory import Directory
-    from flockmq_broker.server.migration.host import Host
-    from flockmq_broker.server.migration.wire import Notice
+    from flockmq_broker.server.migration.channel import MigrationChannel
+    from flockmq_broker.server.migration.directory import SessionDirectory
+    from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.wire import DirectoryNotice
 
-__all__ = ["Holder", "key_of"]
+__all__ = ["SessionOwner", "session_key"]
 
 logger = get_logger(__name__)
 
 
-def key_of(name: str, client: AdmittedClient) -> int | None:
+def session_key(name: str, client: AdmittedClient) -> int | None:
     """Return the session key: a hash of the session's name and its client's roles.
 
     Returns None if this device's plugins took part in admitting the client, so that its session must not migrate.
@@ -50,7 +60,7 @@ def key_of(name: str, client: AdmittedClient) -> int | None:
     return text_hash(f"{name}\0{by_certificate}\0{by_password}") >> 11
 
 
-class Holder:
+class SessionOwner:
     """The migratable sessions that one device owns.
 
     Args:
@@ -61,41 +71,45 @@ class Holder:
     """
 
     def __init__(
-        self, host: Host, channel: Channel, directory: Directory, reported: Callable[[], list[Held]]
+        self,
+        host: MigrationHost,
+        channel: MigrationChannel,
+        directory: SessionDirectory,
+        reported: Callable[[], list[OwnedSession]],
     ) -> None:
-        self.sessions: dict[str, Held] = {}
+        self.sessions: dict[str, OwnedSession] = {}
         """The sessions by name."""
-        self.lines: dict[int, Held] = {}
+        self.lineages: dict[int, OwnedSession] = {}
         self.is_leaving = False
         """Whether the device is shutting down."""
-        self.reports = Reports(host, channel, directory, reported)
+        self.reports = ProgressReporter(host, channel, directory, reported)
         self._host, self._channel, self._directory = host, channel, directory
 
     def start(self) -> None:
         """Resume the stored sessions. An earlier release may have removed some of them in the meantime."""
-        for name, stored in self._host.take_stored("session", Name):
+        for name, stored in self._host.take_stored("session", SessionIdentity):
             if (session := self._host.router.sessions.get(name)) is not None:
-                self._add(Held(self._host, session, stored))
+                self._add(OwnedSession(self._host, session, stored))
             else:
                 self._host.store("session", name, None)
         self._host.spawn(self.reports.run(lambda: bool(self.sessions)))
 
-    def hold(self, session: Session, name: Name) -> Held:
+    def hold(self, session: Session, name: SessionIdentity) -> OwnedSession:
         """Register a session as migratable."""
         name.others = self._directory.others(name)
-        held = Held(self._host, session, name)
+        held = OwnedSession(self._host, session, name)
         self._add(held)
         held.store()
         return held
 
-    def give_up(self, held: Held) -> None:
+    def give_up(self, held: OwnedSession) -> None:
         """Remove a session that continues on another device, and offer that device any filters that it may lack."""
         name, winner = held.name, self._conflicting_owner(held)
-        if name.ahead_ms and winner is not None and winner[1].has is not Has.END:
+        if name.ahead_ms and winner is not None and winner[1].has is not RowKind.END:
             filters = dict(held.session.subscriptions)
-            offer = Offer(held.session.client_id, name.key, name.line, filters, name.ahead_ms)
+            offer = FilterOffer(held.session.client_id, name.key, name.line, filters, name.ahead_ms)
             self._host.spawn(make_offer(self._host, self._channel, winner[0], offer))
-        self._forget(held, Has.NOTHING)
+        self._forget(held, RowKind.NOTHING)
         if held.session.output is not None:
             held.session.output.close("its session has moved", SESSION_TAKEN_OVER)
         if not held.session.is_removed:
@@ -103,7 +117,7 @@ class Holder:
 
     async def leave(self) -> None:
         """Prepare for shutdown: drain in-flight messages, disconnect the clients, and wait for exact replicas."""
-        if not self.sessions or not await self.reports.find_keeper():
+        if not self.sessions or not await self.reports.find_replica_holder():
             return
         connected = [each for each in self.sessions.values() if each.session.output is not None]
         for held in connected:
@@ -122,8 +136,8 @@ class Holder:
         await wait_until(self._are_handed_over, HAND_OVER_S)
 
     def _are_handed_over(self) -> bool:
-        return self._directory.keeper not in self._host.linked or all(
-            not held.wants_exact or held.verdict is Verdict.NO_ROOM
+        return self._directory.replica_holder not in self._host.linked or all(
+            not held.wants_exact or held.replica_status is ReplicaStatus.NO_ROOM
             for held in self.sessions.values()
         )
 
@@ -135,18 +149,23 @@ class Holder:
         if not session.expiry_s or any(map(_is_local, session.subscriptions)):
             key = None
         if held is not None and held.name.key != key:
-            self._forget(held, Has.END)
+            self._forget(held, RowKind.END)
             held = None
         if key is None:
             return
         if held is None:
-            held = self.hold(session, Name(key, new_number(), self._host.epoch_above(0)))
-        elif self._directory.keeper and self._directory.keeper not in self._host.linked:
+            held = self.hold(
+                session, SessionIdentity(key, new_random_id(), self._host.epoch_above(0))
+            )
+        elif (
+            self._directory.replica_holder
+            and self._directory.replica_holder not in self._host.linked
+        ):
             # The replica holder is unreachable, and its replica may be in use.
             self._set_epoch(held, self._host.epoch_above(held.name.epoch))
-        held.address, held.visit, held.is_visited = address, new_number(), True
+        held.address, held.connection_id, held.may_have_delivered = address, new_random_id(), True
         held.is_changed, held.is_defended, held.wants_exact = True, False, False
-        held.is_given_away = False
+        held.is_requested_elsewhere = False
         for packet_id in held.doubtful_ids:
             session.replies.reply(encode_ack(PUBREL, packet_id))
         held.doubtful_ids = []
@@ -155,7 +174,10 @@ class Holder:
     def on_left(self, session: Session) -> None:
         """Record that a client's connection has ended."""
         if (held := self.sessions.get(session.client_id)) is not None:
-            if self._directory.keeper and self._directory.keeper not in self._host.linked:
+            if (
+                self._directory.replica_holder
+                and self._directory.replica_holder not in self._host.linked
+            ):
                 # This epoch beats the replica holder's tombstone for an expired replica, but loses to a migration.
                 self._set_epoch(held, min(held.name.epoch + 2, NUMBER_MAX))
             held.is_changed, held.wants_exact = True, session.waiting <= EXACT_MESSAGES_MAX
@@ -166,27 +188,27 @@ class Holder:
         if (held := self.sessions.get(session.client_id)) is None:
             return
         if _is_local(topic_filter):
-            self._forget(held, Has.END)
+            self._forget(held, RowKind.END)
         else:
             held.on_filter(topic_filter)
             self.reports.wake()
 
-    def delays(self, session: Session, answer: Callable[[], None]) -> bool:
+    def defers_reply(self, session: Session, answer: Callable[[], None]) -> bool:
         """Return whether a SUBACK or UNSUBACK must wait for the replica. If so, the callback sends it later."""
         held = self.sessions.get(session.client_id)
-        return held is not None and self.reports.delays(held, answer)
+        return held is not None and self.reports.defers_reply(held, answer)
 
     def on_removed(self, session: Session) -> None:
         """Record that a session has ended."""
         if (held := self.sessions.get(session.client_id)) is not None:
-            self._forget(held, Has.END)
+            self._forget(held, RowKind.END)
 
     # Conflicting claims of other devices.
 
-    def on_notice(self, notice: Notice) -> None:
+    def on_notice(self, notice: DirectoryNotice) -> None:
         """Give up the sessions that a notice shows to be superseded. Probe those that are connected first."""
         for row in notice.sessions:
-            held = self.lines.get(row.line)
+            held = self.lineages.get(row.line)
             if held is None or held.is_contested or self._conflicting_owner(held) is None:
                 continue
             if held.session.output is None:
@@ -196,29 +218,29 @@ class Holder:
                 held.is_contested = True
                 self._host.spawn(self._resolve_conflict(held))
 
-    def _conflicting_owner(self, held: Held) -> tuple[str, Row] | None:
+    def _conflicting_owner(self, held: OwnedSession) -> tuple[str, DirectoryRow] | None:
         """Return the owner with the highest epoch and its row; None if that owner is this device."""
         device, row = self._directory.rows(held.name.key, held.name.line)[0]
         holder = row.holder or device
         return None if holder == self._host.device else (holder, row)
 
-    async def _resolve_conflict(self, held: Held) -> None:
+    async def _resolve_conflict(self, held: OwnedSession) -> None:
         # The client's machine is known to be up and answers TCP probes, so only an MQTT packet is proof.
-        if is_given_away := held.is_given_away:
-            is_alive = await held.speaks()
+        if is_requested_elsewhere := held.is_requested_elsewhere:
+            is_alive = await held.sends_again()
         else:
             is_alive = await held.is_alive(asyncio.get_running_loop().time())
-        held.is_contested = held.is_given_away = False
+        held.is_contested = held.is_requested_elsewhere = False
         if (
-            self.lines.get(held.name.line) is not held
+            self.lineages.get(held.name.line) is not held
             or (winner := self._conflicting_owner(held)) is None
         ):
             return
         if not is_alive:
             self.give_up(held)
-        elif held.is_defended or is_given_away:
-            self._forget(held, Has.NOTHING)
-            held.name = Name(held.name.key, new_number(), held.name.epoch)
+        elif held.is_defended or is_requested_elsewhere:
+            self._forget(held, RowKind.NOTHING)
+            held.name = SessionIdentity(held.name.key, new_random_id(), held.name.epoch)
             self._add(held)
             self._set_epoch(held, held.name.epoch)
             held.reported = {}
@@ -226,23 +248,25 @@ class Holder:
             held.is_defended = True
             self._set_epoch(held, self._host.epoch_above(winner[1].epoch))
 
-    def _add(self, held: Held) -> None:
-        self.sessions[held.session.client_id] = self.lines[held.name.line] = held
+    def _add(self, held: OwnedSession) -> None:
+        self.sessions[held.session.client_id] = self.lineages[held.name.line] = held
         self._directory.put(held.row)
         self.reports.wake()
 
-    def _set_epoch(self, held: Held, epoch: int) -> None:
+    def _set_epoch(self, held: OwnedSession, epoch: int) -> None:
         held.name.epoch = epoch
         held.store()
         self._directory.put(held.row)
 
-    def _forget(self, held: Held, kind: Has) -> None:
+    def _forget(self, held: OwnedSession, kind: RowKind) -> None:
         name = held.name
-        del self.sessions[held.session.client_id], self.lines[name.line]
+        del self.sessions[held.session.client_id], self.lineages[name.line]
         self._host.store("session", held.session.client_id, None)
         # Raise the epoch by only one. A stale session that expires must not end a migration that this device has not
         # learnt of yet.
-        self._directory.put(Row(name.key, name.line, min(name.epoch + 1, NUMBER_MAX), kind))
+        self._directory.put(
+            DirectoryRow(name.key, name.line, min(name.epoch + 1, NUMBER_MAX), kind)
+        )
 
 
 def _is_local(topic_filter: str) -> bool:

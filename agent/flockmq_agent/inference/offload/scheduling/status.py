@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from flockmq_agent.core.reports.fields import WantedStatus
+from flockmq_agent.core.reports.fields import OffloadedModelStatus
 from flockmq_agent.inference.models.manifest import NOT_SHARED, status_name
 
 if TYPE_CHECKING:
@@ -12,12 +12,12 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.config.tables.offload import AskConfig
     from flockmq_agent.inference.models.manifest import Manifest
-    from flockmq_agent.inference.offload.scheduling.remote_workers import Helper
+    from flockmq_agent.inference.offload.scheduling.remote_workers import RemoteWorker
 
-__all__ = ["Wanted", "describe", "wanted_by"]
+__all__ = ["OffloadTarget", "describe", "offload_targets"]
 
 
-class Wanted(NamedTuple):
+class OffloadTarget(NamedTuple):
     """A model or stage that this device wants to offload."""
 
     name: str
@@ -34,7 +34,9 @@ class Wanted(NamedTuple):
     """Why the target cannot be offloaded to any device; empty if it can."""
 
 
-def wanted_by(ask: AskConfig, manifest: Manifest | None, own_ms: float) -> list[Wanted]:
+def offload_targets(
+    ask: AskConfig, manifest: Manifest | None, own_ms: float
+) -> list[OffloadTarget]:
     """Return the models and stages that `[ask]` offloads.
 
     Args:
@@ -43,38 +45,42 @@ def wanted_by(ask: AskConfig, manifest: Manifest | None, own_ms: float) -> list[
         own_ms: Typical run time of that version on this device.
     """
     if manifest is not None and not manifest.plain:
-        return [Wanted(manifest.name, "", why_not=NOT_SHARED)]
+        return [OffloadTarget(manifest.name, "", why_not=NOT_SHARED)]
     dtype = manifest.inputs[0].dtype if manifest is not None else ""
     if ask.teacher is not None:
-        return [Wanted(ask.teacher, ask.teacher, dtype=dtype)]
+        return [OffloadTarget(ask.teacher, ask.teacher, dtype=dtype)]
     if ask.experts:
-        return [Wanted(name, name, dtype=dtype) for name in ask.experts]
+        return [OffloadTarget(name, name, dtype=dtype) for name in ask.experts]
     if manifest is None:
         return []
     if ask.stages:
         if not manifest.stages:
             return [
-                Wanted(manifest.name, "", why_not="this version has no stages; pack it with --cut")
+                OffloadTarget(
+                    manifest.name, "", why_not="this version has no stages; pack it with --cut"
+                )
             ]
         first = manifest.stages[0].name
         if first not in ask.stages:
             why_not = f"stages in [ask] must name {first}, the first stage of this version"
-            return [Wanted(manifest.name, "", why_not=why_not)]
+            return [OffloadTarget(manifest.name, "", why_not=why_not)]
         remote_stages = [stage for stage in manifest.stages if stage.name not in ask.stages]
         return [
             # Only the first remote stage gets its input from this device.
-            Wanted(
+            OffloadTarget(
                 status_name(manifest.name, stage.name), stage.id, dtype=remote_stages[0].input.dtype
             )
             for stage in remote_stages
         ]
     version = manifest.variants[0].content.sha256
     if ask.voters > 1:
-        return [Wanted(manifest.name, version, devices=2, dtype=dtype)]
-    return [Wanted(manifest.name, version, own_ms=own_ms, dtype=dtype)]
+        return [OffloadTarget(manifest.name, version, devices=2, dtype=dtype)]
+    return [OffloadTarget(manifest.name, version, own_ms=own_ms, dtype=dtype)]
 
 
-def describe(target: Wanted, ranked: Callable[[str], list[Helper]]) -> WantedStatus:
+def describe(
+    target: OffloadTarget, ranked: Callable[[str], list[RemoteWorker]]
+) -> OffloadedModelStatus:
     """Return a target's remote workers with their expected latencies, and the reason if none is used.
 
     Args:
@@ -82,7 +88,7 @@ def describe(target: Wanted, ranked: Callable[[str], list[Helper]]) -> WantedSta
         ranked: Returns the remote workers that offer an id or a name, lowest expected latency first.
     """
     if target.why_not:
-        return WantedStatus(devices={}, why_not=target.why_not)
+        return OffloadedModelStatus(devices={}, why_not=target.why_not)
     workers = ranked(target.id)
     why_not = ""
     if len(workers) < target.devices:
@@ -97,4 +103,4 @@ def describe(target: Wanted, ranked: Callable[[str], list[Helper]]) -> WantedSta
         first = workers[0]
         why_not = f"this device needs {target.own_ms:.1f} ms, and {first.device} {first.expected_ms:.1f} ms"
     devices = {worker.device: round(worker.expected_ms, 2) for worker in workers}
-    return WantedStatus(devices=devices, why_not=why_not)
+    return OffloadedModelStatus(devices=devices, why_not=why_not)

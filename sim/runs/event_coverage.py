@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-from sim.watcher import Death, Watcher
+from sim.watcher import CrashKind, Watcher
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import Gap
     from sim.network import Network
 
-__all__ = ["MUST_HAPPEN", "Sometimes", "never_happened"]
+__all__ = ["MUST_HAPPEN", "CoverageWatcher", "never_happened"]
 
 MUST_HAPPEN: Final = (
     "conflated",
@@ -40,7 +40,7 @@ MUST_HAPPEN: Final = (
 )
 
 
-class Sometimes(Watcher):
+class CoverageWatcher(Watcher):
     """Sums up the counters of a run, before each crash and at the end."""
 
     def __init__(self) -> None:
@@ -63,7 +63,7 @@ class Sometimes(Watcher):
             self.counts["conflated"] += peer.conflated
             self.counts["dropped"] += peer.dropped
 
-    def died(self, now_ns: int, device: str, how: Death) -> None:
+    def died(self, now_ns: int, device: str, how: CrashKind) -> None:
         """Count crashes by kind."""
         self.counts[f"died: {how}"] += 1
 

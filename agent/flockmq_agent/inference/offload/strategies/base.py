@@ -11,9 +11,9 @@ import numpy as np
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.inference.engine.results import InferenceResult, Provenance
 from flockmq_agent.inference.offload.limits import MARGIN_MS
-from flockmq_agent.inference.offload.runner import Job
-from flockmq_agent.inference.offload.serving.served_model import Refusal
-from flockmq_agent.inference.offload.wire.tensors import Form, Packed
+from flockmq_agent.inference.offload.runner import InferenceJob
+from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
+from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo
 from flockmq_broker.base.logs import get_logger
 
 if TYPE_CHECKING:
@@ -22,15 +22,15 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.models.manifest import Manifest
-    from flockmq_agent.inference.offload.runner import Result
-    from flockmq_agent.inference.offload.wire.messages import Purpose
+    from flockmq_agent.inference.offload.runner import JobResult
+    from flockmq_agent.inference.offload.wire.messages import DelegatedDecision
 
-__all__ = ["Plan", "Question", "answer_in_time", "own_begins_s"]
+__all__ = ["OffloadPlan", "OffloadQuery", "answer_with_fallback", "fallback_start_s"]
 
 logger = get_logger(__name__)
 
 
-class Question:
+class OffloadQuery:
     """One model input that needs an answer by a deadline.
 
     Args:
@@ -53,7 +53,7 @@ class Question:
         own_ms: float,
         captured_s: float,
         due_s: float,
-        purpose: Purpose | None = None,
+        purpose: DelegatedDecision | None = None,
     ) -> None:
         self.manifest = manifest
         self.info = info
@@ -77,14 +77,14 @@ class Question:
             self._own.add_done_callback(_log_defect)
         return self._own
 
-    def job(self, *stages: str, model: str = "") -> Job:
+    def job(self, *stages: str, model: str = "") -> InferenceJob:
         """Return a job for the given stages, or for the current version of another model."""
-        form = Form.of(self.manifest.inputs[0])
-        packed = Packed(form, values=self.values)
-        job = Job(packed, self.due_s, self.captured_s, stages, model, purpose=self.purpose)
+        form = WireTensorInfo.of(self.manifest.inputs[0])
+        packed = PackedTensor(form, values=self.values)
+        job = InferenceJob(packed, self.due_s, self.captured_s, stages, model, purpose=self.purpose)
         return job._replace(output_shape=self.info.output.shape) if stages else job
 
-    def result(self, job_result: Result) -> InferenceResult:
+    def result(self, job_result: JobResult) -> InferenceResult:
         """Convert a job's result to an `InferenceResult`.
 
         Raises:
@@ -98,10 +98,10 @@ class Question:
         return InferenceResult(output, ran_ns, self.info, provenance)
 
 
-class Plan(Protocol):
+class OffloadPlan(Protocol):
     """A strategy for answering queries with the help of other devices."""
 
-    async def answer(self, query: Question) -> InferenceResult:
+    async def answer(self, query: OffloadQuery) -> InferenceResult:
         """Return an answer by the deadline, from the device's own model if no other device answers.
 
         Raises:
@@ -109,7 +109,7 @@ class Plan(Protocol):
         """
 
 
-def own_begins_s(query: Question) -> float:
+def fallback_start_s(query: OffloadQuery) -> float:
     """Return the time at which the local model must start if no other device has answered.
 
     A model that is too slow to meet the deadline starts at the deadline. If it started earlier, it would run for every
@@ -120,8 +120,8 @@ def own_begins_s(query: Question) -> float:
     return query.due_s - (query.own_ms + MARGIN_MS) / 1000
 
 
-async def answer_in_time(
-    query: Question, remote_request: Coroutine[None, None, InferenceResult]
+async def answer_with_fallback(
+    query: OffloadQuery, remote_request: Coroutine[None, None, InferenceResult]
 ) -> InferenceResult:
     """Return the remote answer, or the local model's answer if the remote request fails or takes too long.
 
@@ -137,7 +137,7 @@ async def answer_in_time(
     if not query.own_ms:
         query.own()  # its run time is unknown, so start the fallback now
     try:
-        left_s = own_begins_s(query) - time.monotonic()
+        left_s = fallback_start_s(query) - time.monotonic()
         await asyncio.wait({remote}, timeout=max(0.0, left_s))
         if not _answered(remote):
             waiting = {query.own(), remote}
@@ -156,5 +156,5 @@ def _answered(task: asyncio.Future[InferenceResult]) -> bool:
 def _log_defect(task: asyncio.Future[InferenceResult]) -> None:
     """Log a task's unexpected exception. Expected errors are ignored, since another source may still answer."""
     error = None if task.cancelled() else task.exception()
-    if error is not None and not isinstance(error, Refusal | InferenceError):
+    if error is not None and not isinstance(error, JobRefusedError | InferenceError):
         logger.error("an inference failed unexpectedly", exc_info=error)

@@ -16,7 +16,7 @@ from flockmq_agent.contract.text.written_values import TableNotation
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-__all__ = ["Explainer", "explain_syntax", "number_meant"]
+__all__ = ["ValidationExplainer", "explain_syntax", "normalised_number"]
 
 _KINDS: Final = {
     "int": "a whole number",
@@ -72,7 +72,10 @@ def explain_syntax(text: str, error: str) -> str:
             "and nothing between thousands"
         )
     if number := _NUMBER.search(line):
-        return f'line {place[1]} has the number {number[1]}; write {number_meant(number[1])}, or "{number[1]}" for text'
+        return (
+            f"line {place[1]} has the number {number[1]}; "
+            f'write {normalised_number(number[1])}, or "{number[1]}" for text'
+        )
     if name := _BARE_NAME.search(line):
         return f'line {place[1]} has a name with letters that need quotes; write "{name[0]}"'
     if error.startswith("Invalid value"):
@@ -82,13 +85,13 @@ def explain_syntax(text: str, error: str) -> str:
     return f"{error}; correct that line"
 
 
-def number_meant(word: str) -> str:
+def normalised_number(word: str) -> str:
     """Return the valid TOML and JSON spelling of a number such as `.5`, `5.` or `007`; empty if it is not a number."""
     number = TableNotation(is_local=False).number(word)
     return "" if number is None else repr(number)
 
 
-class Explainer:
+class ValidationExplainer:
     """Rewrites msgspec's validation errors for a configuration in the user's terms.
 
     Args:
