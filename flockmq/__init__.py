@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.changes import Change, ChangeKind, ChangeStream
     from flockmq_agent.world.snapshot import Heard, Seen, Snapshot
     from flockmq_agent.world.values.newest_readings import NewestReadings
-    from flockmq_broker.base.errors import (
+    from flockmq_broker.api.errors import (
         CallError,
         CallFailed,
         CallTimeout,
@@ -58,9 +58,8 @@ if TYPE_CHECKING:
         TooLong,
         Unreachable,
     )
-    from flockmq_broker.base.values.payload import Payload
-    from flockmq_broker.server.links.link import Neighbour
-    from flockmq_broker.services.rpc.calls import Handler, Request
+    from flockmq_broker.api.node import Handler, Neighbour, Request
+    from flockmq_broker.api.runtime import Payload
 
 __all__ = [
     "AgentError",
@@ -129,8 +128,8 @@ _MODULES: Final = {
     "flockmq_agent.core.interfaces.sensor": ("Observation", "Sensor", "Sighting"),
     "flockmq_agent.world.changes": ("Change", "ChangeKind", "ChangeStream"),
     "flockmq_agent.world.snapshot": ("Heard", "Seen", "Snapshot"),
-    "flockmq_broker.services.rpc.calls": ("Handler", "Request"),
-    "flockmq_broker.base.errors": (
+    "flockmq_broker.api.node": ("Handler", "Neighbour", "Request"),
+    "flockmq_broker.api.errors": (
         "CallError",
         "CallFailed",
         "CallTimeout",
@@ -145,8 +144,7 @@ _MODULES: Final = {
         "TooLong",
         "Unreachable",
     ),
-    "flockmq_broker.server.links.link": ("Neighbour",),
-    "flockmq_broker.base.values.payload": ("Payload",),
+    "flockmq_broker.api.runtime": ("Payload",),
     "flockmq.calls": ("Calls",),
     "flockmq.fleet": ("BlockingStream", "Fleet", "connect"),
     "flockmq_agent.core.program_api.messages": ("Message", "MessageStream", "QoS", "Will"),

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_agent.core.program_api.arguments import check_name
-from flockmq_broker.node import node as broker_node
-from flockmq_broker.services.rpc import calls as broker_calls
+from flockmq_broker.api.node import calls as broker_calls
+from flockmq_broker.api.node import node as broker_node
 
 if TYPE_CHECKING:
     from flockmq.node import Node

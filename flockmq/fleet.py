@@ -13,7 +13,7 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.program_api.arguments import check_text
 from flockmq_agent.core.program_api.work_stream import WorkStream
 from flockmq_agent.world.values.newest_readings import NewestReadings
-from flockmq_broker.base.values.seconds import timeout_ms
+from flockmq_broker.api.runtime import timeout_ms
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.fleet_models import Answered
     from flockmq_agent.world.changes import Change, ChangeKind
     from flockmq_agent.world.snapshot import Snapshot
-    from flockmq_broker.base.values.payload import Payload
+    from flockmq_broker.api.runtime import Payload
 
 __all__ = ["BlockingStream", "Fleet", "connect"]
 

@@ -8,7 +8,7 @@ from threading import RLock, Thread, current_thread
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from flockmq_agent.contract.errors import ConfigError
-from flockmq_broker.base.runtime.event_loop import loop_factory
+from flockmq_broker.api.runtime import loop_factory
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine

@@ -24,13 +24,9 @@ from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.world.changes import WorldChanges
 from flockmq_agent.world.reducer import World
-from flockmq_broker.security.trust import Trust
-from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX
-from flockmq_broker.services.credentials import system_moment
-from flockmq_broker.services.rpc.calls import Calls
-from flockmq_broker.topics.delivered import Delivered
-from flockmq_broker.topics.topic_names import resources_topic, sensor_topic
+from flockmq_broker.api.node import COMMANDS_PREFIX, Calls, Neighbour
+from flockmq_broker.api.security import Trust, system_moment
+from flockmq_broker.api.topics import Delivered, resources_topic, sensor_topic
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -42,8 +38,8 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.fleet_models import Answered, SharedModels
     from flockmq_agent.world.changes import ChangeKind, ChangeStream
     from flockmq_agent.world.snapshot import Snapshot
-    from flockmq_broker.base.values.payload import Payload
-    from flockmq_broker.node import node as broker_node
+    from flockmq_broker.api.node import node as broker_node
+    from flockmq_broker.api.runtime import Payload
 
 __all__ = ["FleetClient", "join"]
 

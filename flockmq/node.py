@@ -23,30 +23,27 @@ from flockmq_agent.core.program_api.arguments import (
 from flockmq_agent.core.program_api.link_watch import LinkWatch
 from flockmq_agent.core.program_api.messages import Will
 from flockmq_agent.core.program_api.streams import MessageStreams
-from flockmq_broker.base.errors import StoreFailed
-from flockmq_broker.base.runtime.startable import Startable, warn_not_started
-from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.base.values.payload import payload_bytes
-from flockmq_broker.base.values.seconds import timeout_ms
-from flockmq_broker.mqtt import client_packets as mqtt
-from flockmq_broker.mqtt.topic_filters import first_level
-from flockmq_broker.node import node as broker_node
-from flockmq_broker.server.clients.sessions.trie import LINKS
-from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.services.credentials import CredentialUpdater
-from flockmq_broker.services.device_identity import load_device_identity
-from flockmq_broker.services.rpc.calls import Calls
-from flockmq_broker.storage.store.commits import Durability
-from flockmq_broker.storage.store.state_store import Store
-from flockmq_broker.topics.contract import CALL_DEADLINE_MS
-from flockmq_broker.topics.topic_names import check_topic_name
+from flockmq_broker.api.errors import StoreFailed
+from flockmq_broker.api.mqtt import client_packets as mqtt
+from flockmq_broker.api.mqtt import first_level
+from flockmq_broker.api.node import LINKS, Calls, Durability, Neighbour, Store
+from flockmq_broker.api.node import node as broker_node
+from flockmq_broker.api.runtime import (
+    Startable,
+    payload_bytes,
+    start_task,
+    timeout_ms,
+    warn_not_started,
+)
+from flockmq_broker.api.security import CredentialUpdater, load_device_identity
+from flockmq_broker.api.topics import CALL_DEADLINE_MS, check_topic_name
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from flockmq_agent.core.program_api.messages import MessageStream, QoS
-    from flockmq_broker.base.values.payload import Payload
-    from flockmq_broker.server.clients.wills.will import HeldWill
+    from flockmq_broker.api.node import HeldWill
+    from flockmq_broker.api.runtime import Payload
 
 __all__ = ["Node"]
 

@@ -33,13 +33,10 @@ from flockmq_agent.sensors.factory import make_sensors
 from flockmq_agent.world.current_values import current_values
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.values.newest_readings import NewestReadings
-from flockmq_broker.base.errors import StoreFailed
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.startable import Startable, warn_not_started
-from flockmq_broker.base.values.seconds import timeout_ms
-from flockmq_broker.services.rpc.calls import Calls
-from flockmq_broker.storage.store.state_store import Store
-from flockmq_broker.topics import topic_names
+from flockmq_broker.api.errors import StoreFailed
+from flockmq_broker.api.node import Calls, Store
+from flockmq_broker.api.runtime import Startable, get_logger, timeout_ms, warn_not_started
+from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -57,7 +54,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.fleet_models import Answered
     from flockmq_agent.inference.part import InferencePart
     from flockmq_agent.world.changes import ChangeKind, ChangeStream, WorldChanges
-    from flockmq_broker.base.values.payload import Payload
+    from flockmq_broker.api.runtime import Payload
 
 __all__ = ["Device"]
 

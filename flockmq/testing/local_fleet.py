@@ -24,12 +24,9 @@ from flockmq.testing.waiting import until
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import Config, DiscoveryConfig, TopologyConfig, load
 from flockmq_agent.core.program_api.arguments import check_name
-from flockmq_broker.base.errors import NotStarted, StoreFailed
-from flockmq_broker.base.runtime.startable import Startable
-from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.mesh.wire.bundle import START
-from flockmq_broker.server.links.manager import LINKS_MAX
-from flockmq_broker.storage.store.commits import Durability
+from flockmq_broker.api.errors import NotStarted, StoreFailed
+from flockmq_broker.api.node import LINKS_MAX, START, Durability
+from flockmq_broker.api.runtime import Startable, start_task
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
@@ -37,8 +34,8 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.sensor import Sensor
     from flockmq_agent.core.program_api.messages import Will
     from flockmq_agent.device import Device
-    from flockmq_broker.node import node as broker_node
-    from flockmq_broker.node.statistics import NodeProgress
+    from flockmq_broker.api.node import NodeProgress
+    from flockmq_broker.api.node import node as broker_node
 
 __all__ = ["LocalFleet"]
 

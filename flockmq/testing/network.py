@@ -11,13 +11,12 @@ import asyncio
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.server.limits import LINK_AHEAD_BYTES
+from flockmq_broker.api.node import LINK_AHEAD_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from flockmq_broker.node.node import Node
-    from flockmq_broker.server.links.padding import ConstantRatePacer
+    from flockmq_broker.api.node import ConstantRatePacer, Node
 
 __all__ = ["LATENCY_S", "Network"]
 

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from unittest.mock import patch
 
-from flockmq_broker.storage.store import background_sync
+from flockmq_broker.api.node import background_sync
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator

@@ -1,17 +1,28 @@
 """The package's names: those of earlier releases, those beside a program's own modules, and mistyped ones."""
 
+import logging
 import subprocess
 import sys
+from importlib.util import find_spec
 
 import pytest
 
-from tests.support.paths import ROOT
+from flockmq import earlier_names
+from flockmq_agent import device
+from flockmq_broker.base.runtime import tasks
+from tests.support.paths import IMPORT_PATH, ROOT
 
 OLD_NAMES = """
 import agent.device, agent.messages, broker.errors, flockmq
 from agent.traffic import trace
-import flockmq_agent.apps.traffic.sensor
-assert agent.device is flockmq_agent.device
+import flockmq.agent.device, flockmq.agent.interfaces.sensor, flockmq.broker.errors, flockmq.messages
+from flockmq.agent.crdt import orset
+import flockmq_agent.apps.traffic.sensor, flockmq_agent.world.crdt.orset
+assert agent.device is flockmq.agent.device is flockmq_agent.device
+assert broker.errors is flockmq.broker.errors
+assert flockmq.agent.interfaces.sensor.Sensor is flockmq.Sensor
+assert flockmq.messages.Message is flockmq.Message
+assert orset is flockmq_agent.world.crdt.orset
 assert agent.device.Device is flockmq.Device
 assert agent.messages.__name__ == "flockmq_agent.contract.messages"
 assert agent.messages.__spec__.name == "flockmq_agent.contract.messages"
@@ -27,6 +38,7 @@ assert flockmq.Node and flockmq.Device and flockmq.load_config
 from flockmq_agent.core.config.factories import call_factory
 from flockmq_agent.core.interfaces.sensor import Sensor
 assert call_factory("agent.traffic.trace:make", "j-1-1", {}, Sensor).ttl_ms
+assert call_factory("flockmq.agent.junctions.trace:make", "j-1-1", {}, Sensor).ttl_ms
 """
 
 
@@ -39,7 +51,7 @@ assert call_factory("examples.occupancy_features:make", "a", {}, Features)
 """
 
 
-def run(code, *, folder, path=ROOT):
+def run(code, *, folder, path=IMPORT_PATH):
     """Run a program in a folder, with flockmq installed in `path`."""
     (folder / "program.py").write_text(code)
     return subprocess.run(
@@ -69,7 +81,7 @@ def test_earlier_names_are_the_same_modules_in_the_checkout():
 def test_earlier_names_can_be_run(tmp_path):
     """As the releases 0.1.0 and 0.2.0 could be, for example by a service."""
     command = [sys.executable, "-m", "agent.cli", "--version"]
-    path = {"PYTHONPATH": str(ROOT)}
+    path = {"PYTHONPATH": IMPORT_PATH}
     done = subprocess.run(
         command, cwd=tmp_path, env=path, capture_output=True, text=True, check=False
     )
@@ -92,3 +104,30 @@ def test_own_copy_of_an_example_comes_before_the_shipped_one(tmp_path):
         "def make(device, options):\n    return Lot()\n"
     )
     assert run(OWN_EXAMPLE, folder=tmp_path).stderr == ""
+
+
+@pytest.mark.parametrize("file", ["agent.py", "broker.py", "agent/__init__.py", "agent/sensor.py"])
+def test_own_module_beside_device_toml_wins_as_a_factory(tmp_path, file):
+    own = tmp_path / "device" / file
+    own.parent.mkdir(parents=True)
+    own.write_text("def make(device, options):\n    raise SystemExit('own module')\n")
+    module = file.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+    (tmp_path / "device" / "device.toml").write_text(
+        f'device = "a"\n[sensor]\nfactory = "{module}:make"\n'
+    )
+    done = run("import flockmq; flockmq.Device('device/device.toml')", folder=tmp_path)
+    assert done.stderr == "own module\n"
+
+
+def test_each_alias_leads_to_a_module():
+    targets = [*earlier_names._ALIASES.values(), *earlier_names._FOLDERS.values()]
+    targets += [module for modules in earlier_names._SPLIT.values() for module in modules]
+    assert [name for name in targets if find_spec(name) is None] == []
+
+
+@pytest.mark.parametrize("module", [device, tasks])
+def test_loggers_are_below_the_logger_flockmq(module, caplog):
+    with caplog.at_level(logging.DEBUG, "flockmq"):
+        module.logger.debug("heard")
+    (record,) = caplog.records
+    assert record.name in {"flockmq.agent.device", "flockmq.broker.base.runtime.tasks"}

@@ -17,7 +17,7 @@ from tests.support.waiting import DEADLINE_S
 
 PROGRAM = [sys.executable, "-P", "-m", "flockmq"]
 CHEAP_HASHES = """
-from flockmq_broker.security.identity import passwords
+from flockmq_broker.security.users import passwords
 passwords.LOG2_N = 1
 from flockmq_agent.cli.start import main
 main()

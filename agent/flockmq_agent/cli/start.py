@@ -16,7 +16,7 @@ import sys
 from flockmq_agent.contract.errors import AgentError
 from flockmq_agent.contract.text.typed_values import expanded
 from flockmq_agent.inference.engine.worker.fork_server.bootstrap import start_early_fork_server
-from flockmq_broker.base.errors import FlockmqError
+from flockmq_broker.api.errors import FlockmqError
 
 __all__ = ["main"]
 
@@ -74,7 +74,7 @@ def _report_full_disk(error: OSError) -> None:
 
     An error without a file name concerns standard output.
     """
-    from flockmq_broker.base.files.disk_faults import is_disk_fault  # noqa: PLC0415 - its imports
+    from flockmq_broker.api.runtime import is_disk_fault  # noqa: PLC0415 - its imports
 
     if not is_disk_fault(error):
         raise error

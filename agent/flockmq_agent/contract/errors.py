@@ -17,7 +17,7 @@ other error that reaches the command line, except `broker.errors.FlockmqError`, 
 handles have their own types, such as `agent.infer.backend.InferenceError` and `agent.messages.PayloadInvalid`.
 """
 
-from flockmq_broker.base.errors import FlockmqError
+from flockmq_broker.api.errors import FlockmqError
 
 
 class AgentError(FlockmqError):

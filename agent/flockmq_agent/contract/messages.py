@@ -46,9 +46,9 @@ from flockmq_agent.contract.payloads.resources import Offer, Resources
 from flockmq_agent.contract.text.long_numbers import may_have_long_number, read_json
 from flockmq_agent.contract.text.printable import one_line
 from flockmq_agent.contract.text.typed_values import is_in_seconds, whole_numbers
-from flockmq_broker.base.values.json_text import to_builtins, write_json
-from flockmq_broker.security.signing.model_envelope import ENVELOPE_BYTES_MAX
-from flockmq_broker.topics.contract import COUNTER_MAX, REFUTATION_BITS, TTL_MS_MAX
+from flockmq_broker.api.runtime import to_builtins, write_json
+from flockmq_broker.api.security import ENVELOPE_BYTES_MAX
+from flockmq_broker.api.topics import COUNTER_MAX, REFUTATION_BITS, TTL_MS_MAX
 
 __all__ = [
     "CLASSES",

@@ -6,12 +6,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from aiohttp import BasicAuth, web
 
-from flockmq_broker.security.acl.permissions import client_may_publish
-from flockmq_broker.security.acl.rights import Right, may
+from flockmq_broker.api.security import Right, client_may_publish, may
 
 if TYPE_CHECKING:
-    from flockmq_broker.security.users.users_file import Users
-    from flockmq_broker.server.admission.admitted_client import AdmittedClient
+    from flockmq_broker.api.security import AdmittedClient, Users
 
 __all__ = ["CLIENT", "HttpClient", "client_of", "name_and_password"]
 

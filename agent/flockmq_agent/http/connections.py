@@ -24,8 +24,8 @@ from flockmq_agent.core.interfaces.http_limits import (
     UNREAD_S,
 )
 from flockmq_agent.http.browser_security import RESPONSE_HEADERS, add_headers
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.server.transport.deadlines import Deadline
+from flockmq_broker.api.node import Deadline
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from flockmq_agent.http.client import HttpClient

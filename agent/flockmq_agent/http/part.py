@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from flockmq_agent.fleet.status.part import StatusPart
     from flockmq_agent.inference.learning.part import LearningPart
     from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
-    from flockmq_broker.security.trust import Trust
+    from flockmq_broker.api.security import Trust
 
 __all__ = ["HttpPart"]
 

@@ -7,8 +7,7 @@ import errno
 from typing import TYPE_CHECKING
 
 from flockmq_agent.core.interfaces.http_limits import RETRY_S
-from flockmq_broker.base.files.os_errors import error_text
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.runtime import error_text, get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

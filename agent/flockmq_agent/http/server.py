@@ -24,12 +24,10 @@ from flockmq_agent.http.browser_security import BrowserRules, add_headers
 from flockmq_agent.http.client import CLIENT, HttpClient, name_and_password
 from flockmq_agent.http.connections import HttpConnection, HttpConnections
 from flockmq_agent.http.port_opener import PortOpener
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.mqtt.client_packets import REFUSED_UNAVAILABLE
-from flockmq_broker.server.admission.logins import ClientRefusedError
-from flockmq_broker.server.admission.tls_listener import TlsListener
-from flockmq_broker.server.transport.sockets import listen_on
+from flockmq_broker.api.mqtt import REFUSED_UNAVAILABLE
+from flockmq_broker.api.node import listen_on
+from flockmq_broker.api.runtime import get_logger, start_task
+from flockmq_broker.api.security import ClientRefusedError, TlsListener
 
 if TYPE_CHECKING:
     import socket
@@ -37,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
 
     from flockmq_agent.core.config.device_config import HttpConfig
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.api.node import Node
 
 __all__ = ["HttpServer"]
 

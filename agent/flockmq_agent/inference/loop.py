@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, Typ
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.inference.engine.limits import LoopLimits
 from flockmq_agent.inference.engine.results import InputIncomplete, InputRefused
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

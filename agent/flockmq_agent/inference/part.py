@@ -31,8 +31,8 @@ from flockmq_agent.inference.models.manager import DeviceModels
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.inference.models.rollout.acceptance import KINDS, ManifestValidator
 from flockmq_agent.inference.models.transfer.content_store import ContentStore
-from flockmq_broker.security.identity.member import Moment
-from flockmq_broker.topics import topic_names
+from flockmq_broker.api.security import Moment
+from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Mapping

@@ -15,9 +15,8 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 
 from flockmq_agent.contract.text.names import short_hash
-from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.base.files.secret_file import write_file
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.errors import SecretUnusable
+from flockmq_broker.api.runtime import get_logger, write_file
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -27,14 +27,14 @@ from flockmq_agent.sensors.capabilities.sparse_fields import DynamicFieldSensor
 from flockmq_agent.sensors.expected_readings import RegularReadings
 from flockmq_agent.sensors.mqtt.client_messages import ClientMessages, ClientSubscriber
 from flockmq_agent.sensors.publisher import PublishingSensor
-from flockmq_broker.services.kept_readings import ReadingsLog
-from flockmq_broker.topics import contract
+from flockmq_broker.api.node import ReadingsLog
+from flockmq_broker.api.topics import contract
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.supervisor import PartContext
-    from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["SensorsPart"]
 

@@ -14,9 +14,9 @@ from flockmq_agent.core.parts.base import CountEvent, ObservationEvent, Obstacle
 from flockmq_agent.fleet.telemetry.counters import OBSTACLES_COUNT
 from flockmq_agent.sensors.obstacle_events import ObstacleTracker
 from flockmq_agent.sensors.runner import SensorRunner
-from flockmq_broker.base.errors import Refused
-from flockmq_broker.mesh.wire.expiry import with_expiry
-from flockmq_broker.topics import topic_names
+from flockmq_broker.api.errors import Refused
+from flockmq_broker.api.node import with_expiry
+from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -19,8 +19,7 @@ from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX, REASON_CHARACTERS_MAX
 from flockmq_agent.core.interfaces.sensor import Reporting, SensorReport
 from flockmq_agent.core.reports.fields import SensorState, SilentReading
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.values.redaction import reason_of, traceback_of, without_secrets
+from flockmq_broker.api.runtime import get_logger, reason_of, traceback_of, without_secrets
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

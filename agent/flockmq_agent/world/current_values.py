@@ -13,7 +13,7 @@ import orjson
 
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
 from flockmq_agent.contract.messages import encode
-from flockmq_broker.topics.topic_names import obstacle_topic, topic_matcher
+from flockmq_broker.api.topics import obstacle_topic, topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -54,10 +54,8 @@ from flockmq_agent.world.replicas import counter_of, prune_context, task_set_of
 from flockmq_agent.world.snapshot import Heard, Seen, Snapshot
 from flockmq_agent.world.view import ReadingViews, View
 from flockmq_agent.world.writer_quotas import CLASS_QUOTAS, ClassQuota, WriterQuotas
-from flockmq_broker.mesh.clock import LOGICAL_BITS
-from flockmq_broker.mesh.limits import CACHED_CHARACTERS_MAX
-from flockmq_broker.topics.contract import TABLE, classify, parse
-from flockmq_broker.topics.topic_names import sensor_topic
+from flockmq_broker.api.node import CACHED_CHARACTERS_MAX, LOGICAL_BITS
+from flockmq_broker.api.topics import TABLE, classify, parse, sensor_topic
 
 __all__ = ["Applied", "Invalid", "Outcome", "Statistics", "World"]
 

@@ -17,7 +17,7 @@ from flockmq_agent.contract.messages import (
     SensorReading,
     read_fields,
 )
-from flockmq_broker.base.eviction import EvictionPolicy, describe_common_prefix
+from flockmq_broker.api.runtime import EvictionPolicy, describe_common_prefix
 
 __all__ = ["Heard", "ReadingViews", "View"]
 

@@ -1,4 +1,4 @@
-"""A full retained map: which topics still have quotas, and what is evicted when two full maps merge."""
+"""A full retained map: which topics still have room, and what is evicted when two full maps merge."""
 
 import pytest
 
@@ -30,7 +30,7 @@ def small_limits(monkeypatch):
     """Limit the map to a few topics."""
     for name, value in SMALL.items():
         assert hasattr(limits, name)
-        for module in (retained_map, room):
+        for module in (retained_map, quotas):
             if hasattr(module, name):
                 monkeypatch.setattr(module, name, value)
 

@@ -13,8 +13,8 @@ from flockmq_agent.actions.home_assistant.values import (
     platform_of,
     values_of,
 )
-from flockmq_broker.base.eviction import EvictionPolicy, describe_common_prefix
-from flockmq_broker.topics import topic_names
+from flockmq_broker.api.runtime import EvictionPolicy, describe_common_prefix
+from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

@@ -27,8 +27,8 @@ from flockmq_agent.actions.home_assistant.topics.part import device_id, topics_b
 from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.core.interfaces.sensor import UNNAMED, WORKING_STATES, silent_sensors
 from flockmq_agent.core.parts.base import Part, SilentReadingsEvent
-from flockmq_broker.base.errors import Refused
-from flockmq_broker.topics import topic_names
+from flockmq_broker.api.errors import Refused
+from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -21,7 +21,7 @@ from flockmq_agent.contract.text.names import shortened
 from flockmq_agent.contract.text.written_values import is_id_field
 from flockmq_agent.world.values.paths import LEAVES_MAX, RESULTS_MAX, Steps, walk
 from flockmq_agent.world.values.units import unit_of
-from flockmq_broker.topics import topic_names
+from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

@@ -38,7 +38,7 @@ from flockmq_agent.contract.payloads.alert import (
 )
 from flockmq_agent.contract.text.written_values import is_placeholder
 from flockmq_agent.world.values.paths import entry, mapping_of_kind
-from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.api.node import wall_ms_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from flockmq_agent.actions.rules.rule import Rule, RuleCommand
     from flockmq_agent.contract.payloads.alert import State
     from flockmq_agent.world.snapshot import Heard, Snapshot
-    from flockmq_broker.mqtt.user_properties.alert import AlertMark
+    from flockmq_broker.api.mqtt import AlertMark
 
 __all__ = ["AlertKey", "RuleAction", "RuleEngine"]
 

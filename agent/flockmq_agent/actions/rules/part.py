@@ -18,10 +18,10 @@ from flockmq_agent.contract.messages import Alert, PayloadInvalid, encode
 from flockmq_agent.core.parts.base import BatchEvent, Part
 from flockmq_agent.core.reports.fields import RuleStatus
 from flockmq_agent.world.values.paths import entries, missing_field_text
-from flockmq_broker.base.errors import Refused
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mqtt.user_properties.alert import read_mark
-from flockmq_broker.topics import topic_names
+from flockmq_broker.api.errors import Refused
+from flockmq_broker.api.mqtt import read_mark
+from flockmq_broker.api.runtime import get_logger
+from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
@@ -194,7 +194,7 @@ class RulesPart(Part):
 
     def _webhook(self, config: RuleConfig) -> Webhook:
         from flockmq_agent.actions.rules.webhook import Webhook  # noqa: PLC0415 - aiohttp takes memory
-        from flockmq_broker.bridge.client.tls import foreign_context  # noqa: PLC0415 - most rules need none
+        from flockmq_broker.api.mqtt import foreign_context  # noqa: PLC0415 - most rules need none
 
         def waiting() -> Iterator[Alert]:
             return self._engine.calls(config.name)

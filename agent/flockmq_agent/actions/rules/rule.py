@@ -16,7 +16,7 @@ from flockmq_agent.contract.text.written_values import (
 )
 from flockmq_agent.core.config.tables.rules import PLACEHOLDERS
 from flockmq_agent.world.values.paths import parse_path
-from flockmq_broker.mqtt.user_properties.alert import AlertMark
+from flockmq_broker.api.mqtt import AlertMark
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -14,11 +14,9 @@ from typing import Final
 import msgspec
 
 from flockmq_agent.contract.payloads.alert import Value
-from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.base.files.damaged_files import set_aside
-from flockmq_broker.base.files.secret_file import write_file
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.api.errors import SecretUnusable
+from flockmq_broker.api.node import wall_ms_of
+from flockmq_broker.api.runtime import get_logger, set_aside, write_file
 
 __all__ = ["FILE", "VALUES_MAX", "RuleStateFile", "SavedRuleValue"]
 

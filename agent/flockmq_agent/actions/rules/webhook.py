@@ -17,8 +17,8 @@ import aiohttp
 
 from flockmq_agent.contract.messages import encode
 from flockmq_agent.contract.payloads.alert import alert_number
-from flockmq_broker.base.files.os_errors import error_text
-from flockmq_broker.bridge.client.tls import explain
+from flockmq_broker.api.mqtt import explain
+from flockmq_broker.api.runtime import error_text
 
 if TYPE_CHECKING:
     import ssl

@@ -45,7 +45,7 @@ from flockmq_agent.apps.demo.scenario import ScenarioAction, timeline
 from flockmq_agent.apps.demo.screen import LiveTable, TextLines
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.paths import temporary_folder
-from flockmq_broker.base.errors import FlockmqError
+from flockmq_broker.api.errors import FlockmqError
 
 __all__ = ["demo"]
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from flockmq_broker.base.errors import FlockmqError
+from flockmq_broker.api.errors import FlockmqError
 
 __all__ = [
     "AllowPeers",

@@ -17,7 +17,7 @@ from flockmq_agent.apps.demo.measure.usage import Usage
 from flockmq_agent.apps.demo.plan import DEVICES, LINKS, WATCHED
 from flockmq_agent.apps.demo.scenario import FaultInjection, ScenarioAction
 from flockmq_agent.apps.demo.table import EVENTS, TableData, watch_command
-from flockmq_broker.base.errors import FlockmqError
+from flockmq_broker.api.errors import FlockmqError
 
 if TYPE_CHECKING:
     from collections.abc import Callable

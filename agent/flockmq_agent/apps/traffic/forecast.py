@@ -21,9 +21,8 @@ from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.contract.payloads.junction import JunctionReading
 from flockmq_agent.core.interfaces.features import Features, Judge, Judged
 from flockmq_agent.core.interfaces.sensor import SENSOR_NAME
-from flockmq_broker.base.files.text_file import read_text
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.topics.topic_names import TopicError, sensor_topic
+from flockmq_broker.api.runtime import get_logger, read_text
+from flockmq_broker.api.topics import TopicError, sensor_topic
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -27,9 +27,8 @@ from flockmq_agent.contract.messages import JunctionReading
 from flockmq_agent.contract.text.typed_values import exists, is_in_seconds, whole_numbers
 from flockmq_agent.core.config.sensor_options import read_options
 from flockmq_agent.core.interfaces.sensor import Observation, Sighting
-from flockmq_broker.base.errors import TextFileError
-from flockmq_broker.base.files.text_file import decode_text
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.errors import TextFileError
+from flockmq_broker.api.runtime import decode_text, get_logger
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping

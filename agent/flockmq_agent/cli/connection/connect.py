@@ -21,10 +21,10 @@ from flockmq_agent.cli.output.progress import progress, waiting
 from flockmq_agent.cli.output.text import printable
 from flockmq_agent.contract.errors import ConfigError, NoDevice, NotAcceptedError
 from flockmq_agent.core.config.addresses import is_loopback
-from flockmq_broker.base.files.os_errors import error_text
-from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
-from flockmq_broker.security.identity.tls import explain
-from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX
+from flockmq_broker.api.mqtt import FAILURE, reason_text
+from flockmq_broker.api.node import COMMANDS_PREFIX
+from flockmq_broker.api.runtime import error_text
+from flockmq_broker.api.security import explain
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.connection.fleet_tls import BackboneTls, FleetTls
     from flockmq_agent.cli.connection.listening_client import ListeningClient
     from flockmq_agent.cli.connection.password import Login
-    from flockmq_broker.security.trust import Trust
+    from flockmq_broker.api.security import Trust
 
 __all__ = ["WAIT_S", "Target", "connect", "decoded", "first_payload", "listen", "target_of"]
 
@@ -141,8 +141,7 @@ def target_of(
 
 
 def _trust_of(identity: Path) -> Trust:
-    from flockmq_broker.security.trust import Trust
-    from flockmq_broker.services.credentials import system_moment
+    from flockmq_broker.api.security import Trust, system_moment
 
     return Trust(identity, system_moment)
 

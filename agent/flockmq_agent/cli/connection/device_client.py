@@ -12,14 +12,20 @@ from itertools import cycle
 from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeVar
 
 from flockmq_agent.contract.errors import NoDevice
-from flockmq_broker.base.errors import MalformedPacket
-from flockmq_broker.base.runtime.host_lookup import HostLookup
-from flockmq_broker.mqtt import packets
-from flockmq_broker.mqtt.broker_packets import read_connack, read_disconnect, read_puback
-from flockmq_broker.mqtt.packet_connection import KEEP_ALIVE_S, PacketConnection
-from flockmq_broker.mqtt.properties import take_block
-from flockmq_broker.mqtt.reason_codes import SUCCESS
-from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
+from flockmq_broker.api.errors import MalformedPacket
+from flockmq_broker.api.mqtt import (
+    FAILURE,
+    KEEP_ALIVE_S,
+    SUCCESS,
+    PacketConnection,
+    packets,
+    read_connack,
+    read_disconnect,
+    read_puback,
+    reason_text,
+    take_block,
+)
+from flockmq_broker.api.runtime import HostLookup
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable

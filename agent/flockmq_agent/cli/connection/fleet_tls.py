@@ -5,10 +5,10 @@ from __future__ import annotations
 import ssl
 from typing import TYPE_CHECKING, Any
 
-from flockmq_broker.base.errors import NotAdmitted
+from flockmq_broker.api.errors import NotAdmitted
 
 if TYPE_CHECKING:
-    from flockmq_broker.security.trust import Trust
+    from flockmq_broker.api.security import Trust
 
 __all__ = ["BackboneTls", "FleetTls"]
 

@@ -11,7 +11,7 @@ from paho.mqtt.properties import Properties
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
 from flockmq_agent.cli.connection.device_client import HUNG_UP, ConnectionEndedError
-from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
+from flockmq_broker.api.mqtt import FAILURE, reason_text
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Sequence

@@ -8,7 +8,7 @@ import sys
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.errors import ConfigError
-from flockmq_broker.base.files.secret_file import passwords_in, read_passwords
+from flockmq_broker.api.runtime import passwords_in, read_passwords
 
 if TYPE_CHECKING:
     from pathlib import Path

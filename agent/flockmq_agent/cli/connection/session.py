@@ -35,8 +35,8 @@ CLEAN_SESSION: Final = CommandSession()
 
 def checked_client_id(client_id: str) -> str:
     """Return a client id, or raise `ConfigError` if devices do not accept it."""
-    from flockmq_broker.mqtt.limits import CLIENT_ID_BYTES_MAX
-    from flockmq_broker.topics.topic_names import forbidden_character
+    from flockmq_broker.api.mqtt import CLIENT_ID_BYTES_MAX
+    from flockmq_broker.api.topics import forbidden_character
 
     if not client_id:
         raise ConfigError("--id is empty; give at least one character")

@@ -6,7 +6,7 @@ import msgspec
 from msgspec import Meta
 
 from flockmq_agent.contract.limits import AT_MS_MAX, COUNT_MAX
-from flockmq_broker.topics.contract import INCARNATION_MAX
+from flockmq_broker.api.topics import INCARNATION_MAX
 
 __all__ = [
     "AtMs",

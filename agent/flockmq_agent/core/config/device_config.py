@@ -48,9 +48,8 @@ from flockmq_agent.core.config.tables.sensors import (
 )
 from flockmq_agent.core.config.tables.store import StoreConfig, store_problem
 from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS, ConfigTable, Id, RemotePort
-from flockmq_broker.server.links.padding import KBIT_S_MAX, KBIT_S_MIN
-from flockmq_broker.server.links.topology import FAR_MAX, NEAR_MAX, TopologyKind
-from flockmq_broker.topics.topic_names import TopicError, check_topic_name
+from flockmq_broker.api.node import FAR_MAX, KBIT_S_MAX, KBIT_S_MIN, NEAR_MAX, TopologyKind
+from flockmq_broker.api.topics import TopicError, check_topic_name
 
 __all__ = [
     "BridgeConfig",

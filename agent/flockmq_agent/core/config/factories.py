@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from flockmq.earlier_names import current_name
 from flockmq_agent.contract.errors import AgentError, ConfigError
 from flockmq_agent.contract.text.printable import one_line
-from flockmq_broker.base.values.redaction import hide_secrets, reason_of
+from flockmq_broker.api.runtime import hide_secrets, reason_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

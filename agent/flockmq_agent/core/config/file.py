@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.text.printable import one_line
-from flockmq_broker.base.errors import TextFileError
-from flockmq_broker.base.files.text_file import read_text
+from flockmq_broker.api.errors import TextFileError
+from flockmq_broker.api.runtime import read_text
 
 if TYPE_CHECKING:
     from pathlib import Path

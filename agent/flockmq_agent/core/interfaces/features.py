@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.sensor import Observation
     from flockmq_agent.world.snapshot import Snapshot
     from flockmq_agent.world.values.paths import ValuePath
-    from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = [
     "INSTEAD",

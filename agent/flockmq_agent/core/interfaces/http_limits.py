@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from flockmq_broker.mqtt.limits import KIB, MIB
+from flockmq_broker.api.mqtt import KIB, MIB
 
 CONNECTIONS_MAX: Final = 128
 """Maximum number of HTTP connections. A browser opens six, a client library a few dozen. MQTT clients, neighbours and

@@ -20,8 +20,8 @@ from enum import Enum
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from flockmq_agent.core.interfaces.http_limits import BODY_BYTES_MAX
-from flockmq_broker.base.values.histogram import Histogram
-from flockmq_broker.security.acl.rights import Right
+from flockmq_broker.api.runtime import Histogram
+from flockmq_broker.api.security import Right
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

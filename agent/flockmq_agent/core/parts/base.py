@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.sensor import Observation
     from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.world.outcomes import Outcome
-    from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = [
     "BatchEvent",

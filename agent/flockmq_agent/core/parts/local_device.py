@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any
 import orjson
 
 from flockmq_agent.contract.messages import Payload, PayloadInvalid, encode
-from flockmq_broker.base.errors import NotBelieved, Refused
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.api.errors import NotBelieved, Refused
+from flockmq_broker.api.node import wall_ms_of
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.api.node import Node
 
 __all__ = ["LocalDevice"]
 

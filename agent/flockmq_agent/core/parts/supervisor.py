@@ -17,9 +17,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_agent.core.parts.base import BatchEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.values.redaction import reason_of, traceback_of
-from flockmq_broker.topics.contract import READING_MS, TABLE, classify
+from flockmq_broker.api.runtime import get_logger, reason_of, traceback_of
+from flockmq_broker.api.topics import READING_MS, TABLE, classify
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -33,10 +32,9 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Drills, Part
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.node.node import Node
-    from flockmq_broker.security.trust import TlsAt
-    from flockmq_broker.services.rpc.calls import Calls
-    from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.api.node import Calls, Node
+    from flockmq_broker.api.security import TlsAt
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["PartContext", "PartSupervisor"]
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.interfaces.sensor import silent_sensors
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.api.runtime import wall_ms
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.contract.payloads.problem import BAD, FAILING, NOTE
 from flockmq_agent.core.interfaces.sensor import UNNAMED, WORKING_STATES
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_broker.security.identity.tls import UNFINISHED_HANDSHAKES
-from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+from flockmq_broker.api.node import LossCause, ReaderKind
+from flockmq_broker.api.security import UNFINISHED_HANDSHAKES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from flockmq_agent.contract.errors import ConfigError
-from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.topics.topic_names import is_id
+from flockmq_broker.api.node import Neighbour
+from flockmq_broker.api.topics import is_id
 
 __all__ = ["check_name", "check_neighbour", "check_port", "check_text"]
 

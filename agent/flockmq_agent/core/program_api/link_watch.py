@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.program_api.arguments import check_name
-from flockmq_broker.base.values.seconds import timeout_ms
+from flockmq_broker.api.runtime import timeout_ms
 
 if TYPE_CHECKING:
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.api.node import Node
 
 __all__ = ["LinkWatch"]
 

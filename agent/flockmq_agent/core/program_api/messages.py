@@ -7,15 +7,15 @@ from collections import deque
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self, TypeAlias
 
-from flockmq_broker.base.values.payload import json_value
-from flockmq_broker.topics.topic_names import topic_matcher
+from flockmq_broker.api.runtime import json_value
+from flockmq_broker.api.topics import topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from types import TracebackType
 
-    from flockmq_broker.base.values.payload import Payload
-    from flockmq_broker.mesh.retained.retained_map import Version
+    from flockmq_broker.api.node import Version
+    from flockmq_broker.api.runtime import Payload
 
 __all__ = ["Message", "MessageStream", "QoS", "Will"]
 

@@ -10,13 +10,13 @@ from weakref import WeakSet, finalize
 from flockmq_agent.core.program_api.arguments import check_text
 from flockmq_agent.core.program_api.messages import Message, MessageStream
 from flockmq_agent.core.program_api.work_stream import WorkStream, call_soon
-from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
-from flockmq_broker.topics.topic_names import check_topic_filter, is_id
+from flockmq_broker.api.node import matched_filter
+from flockmq_broker.api.topics import check_topic_filter, is_id
 
 if TYPE_CHECKING:
     from flockmq_agent.core.program_api.messages import QoS
-    from flockmq_broker.node.node import Node
-    from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["MessageStreams"]
 

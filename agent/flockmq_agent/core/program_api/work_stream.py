@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, Self, cast
 from weakref import WeakSet, ref
 
 from flockmq_agent.core.program_api.messages import Message, MessageStream
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
+from flockmq_broker.api.node import ProgramMember
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -23,9 +23,7 @@ if TYPE_CHECKING:
     from weakref import finalize
 
     from flockmq_agent.core.program_api.messages import QoS
-    from flockmq_broker.node.node import Node
-    from flockmq_broker.server.clients.shared_subscriptions.program_member import CompletionCallback
-    from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
+    from flockmq_broker.api.node import CompletionCallback, Node, SharedMessage
 
 __all__ = ["WorkStream", "call_soon"]
 

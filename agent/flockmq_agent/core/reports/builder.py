@@ -21,10 +21,8 @@ from flockmq_agent.world.outcomes import Outcome
 
 if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.mesh.peer.peer import PeerStatistics
-    from flockmq_broker.node.node import NodeStatistics, RetainedStatistics
-    from flockmq_broker.security.trust import Trust
-    from flockmq_broker.services.credentials import CredentialUpdater
+    from flockmq_broker.api.node import NodeStatistics, PeerStatistics, RetainedStatistics
+    from flockmq_broker.api.security import CredentialUpdater, Trust
 
 __all__ = ["SHARES", "device_report", "identity_report", "node_report"]
 

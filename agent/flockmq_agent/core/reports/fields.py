@@ -8,7 +8,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from flockmq_agent.contract.payloads.problem import Problem
-from flockmq_broker.storage.delivery_log.losses import LogStatistics
+from flockmq_broker.api.node import LogStatistics
 
 __all__ = [
     "BridgeStatus",

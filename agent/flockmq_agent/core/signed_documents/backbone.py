@@ -28,11 +28,10 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.core.signed_documents.signer import SIGNED_TOPICS, Signer
-from flockmq_broker.base.errors import IdentityUnusable
-from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.security.signing.model_key import read_operator
-from flockmq_broker.topics.topic_names import is_id
+from flockmq_broker.api.errors import IdentityUnusable
+from flockmq_broker.api.runtime import wall_ms
+from flockmq_broker.api.security import DAY_MS, read_operator
+from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Mapping, Sequence

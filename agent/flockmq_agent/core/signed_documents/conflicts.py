@@ -14,19 +14,17 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.core.signed_documents.restorer import random_pause_s
 from flockmq_agent.core.signed_documents.selection import read_document
-from flockmq_broker.base.errors import Refused, SecretUnusable
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.security.signing.model_envelope import ManifestSignatureError
-from flockmq_broker.topics.contract import classify, parse
-from flockmq_broker.topics.topic_names import outdone_topic
+from flockmq_broker.api.errors import Refused, SecretUnusable
+from flockmq_broker.api.runtime import get_logger, start_task
+from flockmq_broker.api.security import ManifestSignatureError
+from flockmq_broker.api.topics import classify, outdone_topic, parse
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.core.signed_documents.history import ManifestHistory, PastVersion
-    from flockmq_broker.security.signing.model_trust import ModelTrust
+    from flockmq_broker.api.security import ModelTrust
 
 __all__ = ["ConflictTracker", "are_concurrent", "outdone_topic_of"]
 

@@ -11,8 +11,8 @@ from flockmq_agent.core.signed_documents.conflicts import ConflictTracker
 from flockmq_agent.core.signed_documents.history import ManifestHistory
 from flockmq_agent.core.signed_documents.kinds import format_key
 from flockmq_agent.core.signed_documents.restorer import ManifestRestorer
-from flockmq_broker.base.errors import NotBelieved, Refused
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.errors import NotBelieved, Refused
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.history import PastVersion
     from flockmq_agent.core.signed_documents.kinds import DocumentKind
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.security.signing.model_trust import ModelTrust
+    from flockmq_broker.api.security import ModelTrust
 
 __all__ = ["DeviceDocuments"]
 

@@ -23,9 +23,9 @@ import msgspec
 from msgspec import Meta
 from msgspec.structs import asdict, replace
 
-from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.base.files.state_file import StateFile
-from flockmq_broker.security.signing.model_envelope import manifest_in, read_envelope
+from flockmq_broker.api.errors import SecretUnusable
+from flockmq_broker.api.runtime import StateFile
+from flockmq_broker.api.security import manifest_in, read_envelope
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

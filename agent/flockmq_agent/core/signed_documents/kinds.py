@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from flockmq_agent.contract.errors import AgentError, ModelUnusable, SettingError
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC, VERSIONS_TOPIC
-from flockmq_broker.topics.contract import classify
+from flockmq_broker.api.topics import classify
 
 __all__ = ["MODEL", "SETTING", "DocumentKind", "format_key", "key_of", "kind_of"]
 

@@ -14,7 +14,7 @@ import msgspec
 
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.contract.local_topics import STATUS_TOPIC
-from flockmq_broker.topics.contract import parse
+from flockmq_broker.api.topics import parse
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

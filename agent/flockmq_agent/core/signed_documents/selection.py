@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from flockmq_agent.core.signed_documents.history import CounterFloor, OperatorKey, PastVersion
-from flockmq_broker.security.signing.model_envelope import (
+from flockmq_broker.api.security import (
     ManifestSignatureError,
     manifest_in,
     one_line,
@@ -31,8 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_agent.core.signed_documents.history import ManifestHistory
-    from flockmq_broker.security.signing.model_signature import ManifestSignature
-    from flockmq_broker.security.signing.model_trust import ModelTrust
+    from flockmq_broker.api.security import ManifestSignature, ModelTrust
 
 __all__ = [
     "Document",

@@ -14,21 +14,25 @@ import msgspec
 from flockmq_agent.core.signed_documents.history import PastVersion
 from flockmq_agent.core.signed_documents.kinds import format_key, key_of, kind_of
 from flockmq_agent.core.signed_documents.selection import read_document
-from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.security.acl.permissions import needs_signature
-from flockmq_broker.security.identity.certificates import read_revocation_list
-from flockmq_broker.security.identity.folder import AUTHORITY_FILE
-from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.security.identity.member import InvalidCertificateError
-from flockmq_broker.security.identity.pem import read_authority
-from flockmq_broker.security.identity.revocations import split_lists
-from flockmq_broker.security.identity.revoked import RevokedSerials
-from flockmq_broker.security.signing.model_envelope import ManifestSignatureError, write_envelope
-from flockmq_broker.security.signing.model_key import ModelKey
-from flockmq_broker.security.signing.model_trust import ModelTrust
-from flockmq_broker.security.trust import Trust
-from flockmq_broker.services.credentials import pem_in, system_moment
-from flockmq_broker.topics.contract import classify, parse
+from flockmq_broker.api.runtime import wall_ms
+from flockmq_broker.api.security import (
+    AUTHORITY_FILE,
+    DAY_MS,
+    InvalidCertificateError,
+    ManifestSignatureError,
+    ModelKey,
+    ModelTrust,
+    RevokedSerials,
+    Trust,
+    needs_signature,
+    pem_in,
+    read_authority,
+    read_revocation_list,
+    split_lists,
+    system_moment,
+    write_envelope,
+)
+from flockmq_broker.api.topics import classify, parse
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

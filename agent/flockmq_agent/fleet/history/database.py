@@ -28,9 +28,7 @@ from flockmq_agent.fleet.history.limits import (
     VACUUM_PAGES,
     VALUES_MAX,
 )
-from flockmq_broker.base.files.damaged_files import damaged_files, set_aside
-from flockmq_broker.base.files.disk_faults import is_damage
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.runtime import damaged_files, get_logger, is_damage, set_aside
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Container, Iterator, Mapping, Sequence

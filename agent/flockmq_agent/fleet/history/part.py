@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_agent.core.parts.base import NoteEvent, Part, ReportEvent
 from flockmq_agent.fleet.history.recent_events import EventJournal
 from flockmq_agent.world.outcomes import Outcome
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.topics import contract
+from flockmq_broker.api.runtime import get_logger
+from flockmq_broker.api.topics import contract
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.supervisor import PartContext
     from flockmq_agent.fleet.history.recent_events import JournalEvent
     from flockmq_agent.fleet.history.recorder import HistoryRecorder
-    from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["HistoryPart"]
 

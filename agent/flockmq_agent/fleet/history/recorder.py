@@ -32,9 +32,13 @@ from flockmq_agent.fleet.history.limits import (
     WAITING_MAX,
 )
 from flockmq_agent.world.values.paths import leaves, results_of
-from flockmq_broker.base.eviction import describe_common_prefix
-from flockmq_broker.base.files.disk_faults import is_damage, is_disk_fault, reason_of
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.runtime import (
+    describe_common_prefix,
+    describe_disk_error,
+    get_logger,
+    is_damage,
+    is_disk_fault,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
@@ -299,13 +303,13 @@ class HistoryRecorder:
         """Handle an error: close the file, rename it if it is damaged, and schedule a retry."""
         was_read_only = self._file is not None and self._file.is_read_only
         self._close()
-        reason = reason_of(error, self._path.parent)
+        reason = describe_disk_error(error, self._path.parent)
         is_database_damaged = isinstance(error, sqlite3.Error) and is_damage(error)
         if not was_read_only and (is_database_damaged or isinstance(error, ValueError)):
             try:
                 HistoryFile.set_aside(self._path, reason)
             except OSError as other:
-                reason = reason_of(other, self._path.parent)
+                reason = describe_disk_error(other, self._path.parent)
         elif not self._problem:
             logger.warning("the history cannot be written: %s", reason)
         self._problem, self._retry_s = reason, time.monotonic() + RETRY_S

@@ -20,10 +20,8 @@ from msgspec import Meta
 
 from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
 from flockmq_agent.contract.payloads.counted import Hourly
-from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.base.files.damaged_files import damaged_files, set_aside
-from flockmq_broker.base.files.secret_file import write_file
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.errors import SecretUnusable
+from flockmq_broker.api.runtime import damaged_files, get_logger, set_aside, write_file
 
 __all__ = ["FILE", "HourlyLedger", "HourlyResult"]
 

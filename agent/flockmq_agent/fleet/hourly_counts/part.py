@@ -29,8 +29,8 @@ from flockmq_agent.fleet.hourly_counts.increments import (
 )
 from flockmq_agent.fleet.hourly_counts.ledger import FILE, HourlyLedger
 from flockmq_agent.world.values.paths import missing_field_text, parse_path, value_at
-from flockmq_broker.mesh.limits import CLOCK_SET_MS
-from flockmq_broker.topics import topic_names
+from flockmq_broker.api.node import CLOCK_SET_MS
+from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.supervisor import PartContext
     from flockmq_agent.world.values.paths import ValuePath
-    from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["HourlyCountsPart"]
 

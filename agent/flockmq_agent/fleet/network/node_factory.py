@@ -6,17 +6,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flockmq_agent.core.config.addresses import parse_address
-from flockmq_broker.node.node import Node
-from flockmq_broker.security.signing.strength import TagStrength
-from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
-from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.services.discovery.neighbourhood import NeighbourhoodSettings
-from flockmq_broker.storage.store.commits import Durability
+from flockmq_broker.api.node import Durability, Neighbour, NeighbourhoodSettings, Node
+from flockmq_broker.api.security import Anonymous, TagStrength, Users, UsersAt
 
 if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
-    from flockmq_broker.security.trust import TlsAt
-    from flockmq_broker.storage.store.state_store import Store
+    from flockmq_broker.api.node import Store
+    from flockmq_broker.api.security import TlsAt
 
 __all__ = ["identity_from", "make_node", "neighbourhood_settings", "users_from"]
 
@@ -51,7 +47,7 @@ def identity_from(config: Config) -> TlsAt | None:
     tls = config.tls
     if tls is None:
         return None
-    from flockmq_broker.services.device_identity import load_device_identity  # noqa: PLC0415 - only with an identity
+    from flockmq_broker.api.security import load_device_identity  # noqa: PLC0415 - only with an identity
 
     folder, strength = Path(tls.identity), TagStrength(tls.tags)
     return load_device_identity(

@@ -10,17 +10,14 @@ from typing import TYPE_CHECKING, Any
 from flockmq_agent.core.parts.base import LinkChangedEvent, Part, ReportEvent
 from flockmq_agent.core.reports.builder import identity_report
 from flockmq_agent.fleet.network.node_factory import neighbourhood_settings
-from flockmq_broker.services.discovery.introduction import DEVICE_TOPIC, introduction
-from flockmq_broker.services.discovery.neighbourhood import Neighbourhood
-from flockmq_broker.services.tracing import serve_traces
+from flockmq_broker.api.node import DEVICE_TOPIC, Neighbourhood, introduction, serve_traces
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.supervisor import PartContext
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.security.signing.bundle_tags import BundleAuthenticator
-    from flockmq_broker.services.credentials import CredentialUpdater
-    from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.api.security import BundleAuthenticator, CredentialUpdater
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["NetworkPart", "remove_revoked"]
 
@@ -34,7 +31,7 @@ class NetworkPart(Part):
         self.trust = tls.trust if tls is not None else None
         self.credentials: CredentialUpdater | None = None
         if tls is not None:
-            from flockmq_broker.services.credentials import CredentialUpdater  # noqa: PLC0415 - only with an identity
+            from flockmq_broker.api.security import CredentialUpdater  # noqa: PLC0415 - only with an identity
 
             self.credentials = CredentialUpdater(context.node, tls.trust, config.site, tls.seals)
         host = config.broker.host if config.tls is None else config.tls.host

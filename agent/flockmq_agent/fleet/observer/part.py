@@ -19,12 +19,12 @@ from flockmq_agent.core.parts.base import (
     ObstaclePublishedEvent,
     Part,
 )
-from flockmq_broker.topics import contract
+from flockmq_broker.api.topics import contract
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Drills, Listeners
     from flockmq_agent.core.parts.supervisor import PartContext
-    from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["ObserverPart"]
 

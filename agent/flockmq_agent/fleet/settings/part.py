@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.supervisor import PartContext
     from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.fleet.settings.store import SettingStore
-    from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["SettingsPart"]
 

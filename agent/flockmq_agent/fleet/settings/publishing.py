@@ -23,9 +23,8 @@ from flockmq_agent.fleet.settings.setting import (
     check_name,
     encode_value,
 )
-from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.topics.contract import classify, parse
-from flockmq_broker.topics.topic_names import setting_topic
+from flockmq_broker.api.runtime import wall_ms
+from flockmq_broker.api.topics import classify, parse, setting_topic
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence

@@ -17,8 +17,7 @@ from msgspec import Meta
 from flockmq_agent.contract.errors import SettingError
 from flockmq_agent.contract.text.written_values import value_of
 from flockmq_agent.core.config.error_messages import normalised_number
-from flockmq_broker.topics.contract import COUNTER_MAX
-from flockmq_broker.topics.topic_names import Id, is_id
+from flockmq_broker.api.topics import COUNTER_MAX, Id, is_id
 
 __all__ = [
     "SETTINGS_MAX",

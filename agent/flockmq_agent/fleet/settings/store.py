@@ -32,13 +32,10 @@ from flockmq_agent.core.signed_documents.selection import (
     read_document,
 )
 from flockmq_agent.fleet.settings.setting import SETTINGS_MAX, WHEN_FULL, Setting, read_setting
-from flockmq_broker.base.errors import Refused
-from flockmq_broker.base.eviction import describe_common_prefix
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.security.signing.model_envelope import ManifestSignatureError
-from flockmq_broker.topics.contract import classify
-from flockmq_broker.topics.topic_names import setting_topic
+from flockmq_broker.api.errors import Refused
+from flockmq_broker.api.runtime import describe_common_prefix, get_logger, start_task
+from flockmq_broker.api.security import ManifestSignatureError
+from flockmq_broker.api.topics import classify, setting_topic
 
 if TYPE_CHECKING:
     import asyncio
@@ -48,7 +45,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.core.signed_documents.selection import Document
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.security.signing.model_trust import ModelTrust
+    from flockmq_broker.api.security import ModelTrust
 
 __all__ = ["SETTINGS_MAX", "KnownSetting", "SettingStore"]
 

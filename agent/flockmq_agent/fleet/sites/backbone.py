@@ -37,21 +37,20 @@ from flockmq_agent.fleet.sites.gateway.protocol import (
 from flockmq_agent.fleet.sites.gateway.rate_limit import IngressLimit
 from flockmq_agent.fleet.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
 from flockmq_agent.inference.models.publishing.site_rollout import FILES_PREFIX
-from flockmq_broker.base.errors import FlockmqError, MalformedPacket, Refused
-from flockmq_broker.base.files.os_errors import error_text
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.host_lookup import HostLookup
-from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.bridge.client.mqtt_client import Backoff, BrokerRefusedError, connect
-from flockmq_broker.bridge.connection import BridgeStatistics
-from flockmq_broker.bridge.election.claim_topics import ClaimTopics
-from flockmq_broker.mqtt import packets
-from flockmq_broker.mqtt.packet_connection import KEEP_ALIVE_S, UNSENT_HIGH_BYTES
-from flockmq_broker.mqtt.reason_texts import FAILURE
-from flockmq_broker.security.acl.permissions import needs_signature
-from flockmq_broker.security.authority.expiry import validity_of
-from flockmq_broker.topics.contract import classify, place
-from flockmq_broker.topics.topic_names import is_publishable
+from flockmq_broker.api.errors import FlockmqError, MalformedPacket, Refused
+from flockmq_broker.api.mqtt import (
+    FAILURE,
+    KEEP_ALIVE_S,
+    UNSENT_HIGH_BYTES,
+    Backoff,
+    BrokerRefusedError,
+    connect,
+    packets,
+)
+from flockmq_broker.api.node import BridgeStatistics, ClaimTopics
+from flockmq_broker.api.runtime import HostLookup, error_text, get_logger, start_task
+from flockmq_broker.api.security import needs_signature, validity_of
+from flockmq_broker.api.topics import classify, is_publishable, place
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -60,10 +59,10 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.brokers import BackboneSettings
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.bridge.client.mqtt_client import Client
-    from flockmq_broker.services.credentials import CredentialUpdater
-    from flockmq_broker.services.rpc.calls import Calls
-    from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.api.mqtt import Client
+    from flockmq_broker.api.node import Calls
+    from flockmq_broker.api.security import CredentialUpdater
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["BackboneConnection"]
 

@@ -24,8 +24,7 @@ import msgspec
 from msgspec import Meta
 from msgspec.structs import replace
 
-from flockmq_broker.topics.contract import COUNTER_MAX
-from flockmq_broker.topics.topic_names import Id, TopicError, check_topic_filter, is_id
+from flockmq_broker.api.topics import COUNTER_MAX, Id, TopicError, check_topic_filter, is_id
 
 __all__ = [
     "ALL_SUMMARIES",

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.reports.fields import BridgeStatus
-from flockmq_broker.topics.topic_names import is_of_other_site, wanted_topic
+from flockmq_broker.api.topics import is_of_other_site, wanted_topic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -11,10 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.fleet.sites.messages import PREFIX, decode_summary, summary_topic
 from flockmq_agent.world.reducer import World
-from flockmq_broker.mesh.clock import wall_ms_of
-from flockmq_broker.mesh.limits import MS
-from flockmq_broker.topics.contract import classify, parse, place
-from flockmq_broker.topics.delivered import Delivered
+from flockmq_broker.api.node import MS, wall_ms_of
+from flockmq_broker.api.topics import Delivered, classify, parse, place
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator

@@ -28,11 +28,10 @@ from flockmq_agent.fleet.sites.messages import (
     decode_summary,
     remote_site_of,
 )
-from flockmq_broker.base.errors import NotBelieved, Refused
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.node.site_filter import SITE_LEVELS, is_announcement_due
-from flockmq_broker.topics.topic_names import is_publishable, wanted_topic
+from flockmq_broker.api.errors import NotBelieved, Refused
+from flockmq_broker.api.node import SITE_LEVELS, is_announcement_due
+from flockmq_broker.api.runtime import get_logger, start_task
+from flockmq_broker.api.topics import is_publishable, wanted_topic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -40,7 +39,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.fleet.sites.messages import SiteSummary
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.services.rpc.calls import Calls, Request
+    from flockmq_broker.api.node import Calls, Request
 
 __all__ = ["READINGS_SERVICE", "SERVICE", "RemoteSites"]
 

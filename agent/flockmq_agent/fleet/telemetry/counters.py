@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.contract.limits import COUNT_MAX
 from flockmq_agent.contract.local_topics import COUNT_TOPIC
 from flockmq_agent.world.replicas import replica_name, to_count
-from flockmq_broker.base.errors import Refused
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.topics import topic_names
+from flockmq_broker.api.errors import Refused
+from flockmq_broker.api.runtime import get_logger
+from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.messages import Link
 from flockmq_agent.fleet.telemetry.link_updates import LinkState, LinkUpdates
-from flockmq_broker.topics import topic_names
+from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.local_device import LocalDevice

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from flockmq_agent.world.snapshot import Snapshot
-    from flockmq_broker.mesh.peer.peer import PeerStatistics
+    from flockmq_broker.api.node import PeerStatistics
 
 __all__ = ["FORGET_S", "LinkState", "LinkUpdates"]
 

@@ -23,12 +23,12 @@ from flockmq_agent.fleet.telemetry.removal import (
     remove_device,
 )
 from flockmq_agent.world.liveness import heartbeat_seconds
-from flockmq_broker.topics import topic_names
+from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.supervisor import PartContext
-    from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["TelemetryPart"]
 

@@ -11,8 +11,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Literal
 
 from flockmq_agent.contract.messages import Status
-from flockmq_broker.mesh.limits import INCARNATION_KNOWN_MAX
-from flockmq_broker.topics.contract import REFUTATION_BITS
+from flockmq_broker.api.node import INCARNATION_KNOWN_MAX
+from flockmq_broker.api.topics import REFUTATION_BITS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from flockmq_agent.actions.home_assistant.topics.part import home_assistant_topics
 from flockmq_agent.contract.messages import CLASSES, DEVICE_OWNED_CLASSES
-from flockmq_broker.topics import topic_names
+from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

@@ -10,20 +10,26 @@ import grpc
 
 from flockmq_agent.http.client import HttpClient, name_and_password
 from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
-from flockmq_broker.base.errors import NotAdmitted
-from flockmq_broker.base.files.secret_file import read_secret
-from flockmq_broker.security.acl.rights import Right, may
-from flockmq_broker.security.identity.certificates import verify_member
-from flockmq_broker.security.identity.folder import AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE
-from flockmq_broker.security.identity.member import InvalidCertificateError
-from flockmq_broker.security.identity.pem import read_authority, read_pem
-from flockmq_broker.server.admission.logins import ClientRefusedError
+from flockmq_broker.api.errors import NotAdmitted
+from flockmq_broker.api.runtime import read_secret
+from flockmq_broker.api.security import (
+    AUTHORITY_FILE,
+    CERTIFICATE_FILE,
+    KEY_FILE,
+    ClientRefusedError,
+    InvalidCertificateError,
+    Right,
+    may,
+    read_authority,
+    read_pem,
+    verify_member,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from flockmq_broker.node.node import Node
-    from flockmq_broker.security.trust import Trust
+    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.security import Trust
 
 __all__ = ["GrpcAccess", "MemberAccess", "ProgramAccess"]
 

@@ -16,9 +16,8 @@ from flockmq_agent.http.kserve.grpc_messages import SERVICE, message, read_messa
 from flockmq_agent.http.kserve.limits import CALLS_MAX, DIMENSIONS_MAX, MESSAGE_BYTES_MAX, STOP_S
 from flockmq_agent.http.kserve.tensors import RequestTensor, as_bytes, datatype_of
 from flockmq_agent.http.port_opener import PortOpener
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.server.transport.sockets import listen_on
+from flockmq_broker.api.node import listen_on
+from flockmq_broker.api.runtime import get_logger, start_task
 
 if TYPE_CHECKING:
     import asyncio

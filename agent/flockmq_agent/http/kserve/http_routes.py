@@ -29,8 +29,8 @@ from flockmq_agent.http.kserve.tensors import (
     datatype_of,
 )
 from flockmq_agent.inference.engine.limits import TENSORS_MAX
-from flockmq_broker.base.errors import TextFileError
-from flockmq_broker.base.files.text_file import decode_characters
+from flockmq_broker.api.errors import TextFileError
+from flockmq_broker.api.runtime import decode_characters
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from flockmq_broker.base.multipart import BODY_BYTES_MAX as CALL_BYTES_MAX
-from flockmq_broker.mqtt.limits import KIB, MIB
+from flockmq_broker.api.mqtt import KIB, MIB
+from flockmq_broker.api.runtime import BODY_BYTES_MAX as CALL_BYTES_MAX
 
 DEADLINE_S: Final = 10.0
 """Default time-out of a request; the same as for calls between devices."""

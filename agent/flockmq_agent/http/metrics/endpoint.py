@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
     from flockmq_agent.http.metrics.families import Families
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.base.values.histogram import Histogram
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.runtime import Histogram
 
 __all__ = ["MetricsCollector"]
 

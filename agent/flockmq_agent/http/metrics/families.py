@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from prometheus_client.core import Metric
 
-    from flockmq_broker.base.values.histogram import Histogram
+    from flockmq_broker.api.runtime import Histogram
 
 __all__ = ["Families", "count", "counts", "gauge", "gauges", "histograms"]
 

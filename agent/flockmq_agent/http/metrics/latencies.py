@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from flockmq_agent.http.metrics.families import histograms
-from flockmq_broker.base.values.histogram import Histogram
-from flockmq_broker.topics import topic_names
+from flockmq_broker.api.runtime import Histogram
+from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from flockmq_agent.http.metrics.families import Families
-    from flockmq_broker.node.node import Delivered, Node
+    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["LatencyHistograms"]
 

@@ -9,9 +9,8 @@ from flockmq_agent.http.metrics.families import count, counts, gauge, gauges
 
 if TYPE_CHECKING:
     from flockmq_agent.http.metrics.families import Families
-    from flockmq_broker.mesh.peer.peer import PeerStatistics
-    from flockmq_broker.node.node import NodeStatistics
-    from flockmq_broker.security.trust import Trust
+    from flockmq_broker.api.node import NodeStatistics, PeerStatistics
+    from flockmq_broker.api.security import Trust
 
 __all__ = ["identity_metrics", "node_metrics"]
 

@@ -22,14 +22,15 @@ from flockmq_agent.core.interfaces.http_routes import RouteAccess
 from flockmq_agent.http.client import client_of
 from flockmq_agent.http.page.requests import check_reader
 from flockmq_agent.sensors.images.limits import HEARD_MAX, SENT_BYTES_MAX
-from flockmq_broker.topics import contract
+from flockmq_broker.api.topics import contract
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
     from flockmq_agent.sensors.images.part import ImagesPart
-    from flockmq_broker.node.node import Delivered, Node
+    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["PictureRoutes"]
 

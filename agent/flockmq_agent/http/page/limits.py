@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from flockmq_broker.mqtt.limits import KIB, MIB
+from flockmq_broker.api.mqtt import KIB, MIB
 
 UPDATE_S: Final = 0.2
 """Interval between two updates of a page. Five updates a second look live."""

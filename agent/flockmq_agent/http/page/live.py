@@ -33,8 +33,8 @@ from flockmq_agent.http.page.limits import (
     UPDATE_S_MAX,
 )
 from flockmq_agent.world.reducer import World
-from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.api.node import wall_ms_of
+from flockmq_broker.api.runtime import start_task
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

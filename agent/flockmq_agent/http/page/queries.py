@@ -13,7 +13,7 @@ import msgspec
 
 from flockmq_agent.http.page.limits import ANSWER_S, ANSWERS_MAX, BRANCHES_MAX, ROWS_MAX
 from flockmq_agent.http.page.readings import ReadingsQuery, find_readings
-from flockmq_broker.topics.topic_names import check_topic_filter
+from flockmq_broker.api.topics import check_topic_filter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection

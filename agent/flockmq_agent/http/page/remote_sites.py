@@ -22,8 +22,8 @@ from flockmq_agent.http.page.limits import SITES_MAX
 from flockmq_agent.http.page.live import LiveFeed
 from flockmq_agent.http.page.queries import SiteQueries
 from flockmq_agent.http.page.topics import TopicTree
-from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.topics.topic_names import is_id
+from flockmq_broker.api.runtime import start_task
+from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
     from collections.abc import Callable

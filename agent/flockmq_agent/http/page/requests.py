@@ -28,8 +28,8 @@ from flockmq_agent.http.client import HttpClient, client_of
 from flockmq_agent.http.page.limits import PUBLISH_BYTES_MAX
 from flockmq_agent.http.page.queries import TopicsQuery, ValueQuery
 from flockmq_agent.http.page.readings import ReadingsQuery
-from flockmq_broker.base.errors import NotBelieved, Refused, StoreFailed
-from flockmq_broker.topics.topic_names import TopicError, check_topic_name
+from flockmq_broker.api.errors import NotBelieved, Refused, StoreFailed
+from flockmq_broker.api.topics import TopicError, check_topic_name
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from flockmq_agent.http.page.queries import SiteQueries
     from flockmq_agent.http.page.remote_sites import RemoteSitePages
     from flockmq_agent.http.page.rollbacks import RollbackRunner
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.api.node import Node
 
 __all__ = ["PageRequests", "check_reader"]
 

@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.inference.models.publishing.node_access import NodeAccess
 from flockmq_agent.inference.models.publishing.rollback import prepare_rollback
-from flockmq_broker.base.errors import FlockmqError
-from flockmq_broker.topics.topic_names import is_id
+from flockmq_broker.api.errors import FlockmqError
+from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
     from aiohttp import web
 
     from flockmq_agent.fleet.history.recent_events import EventJournal
     from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.api.node import Node
 
 __all__ = ["RollbackOutcome", "RollbackRunner"]
 

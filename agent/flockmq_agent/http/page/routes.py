@@ -28,7 +28,7 @@ from flockmq_agent.http.page.queries import SiteQueries
 from flockmq_agent.http.page.remote_sites import RemoteSitePages
 from flockmq_agent.http.page.requests import PageRequests, check_reader
 from flockmq_agent.http.page.topics import TopicTree
-from flockmq_broker.security.acl.rights import Right
+from flockmq_broker.api.security import Right
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from flockmq_agent.http.page.rollbacks import RollbackRunner
     from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.api.node import Node
 
 __all__ = ["LivePage"]
 

@@ -24,14 +24,14 @@ from flockmq_agent.http.page.limits import (
     VALUE_S,
     VALUES_BYTES_MAX,
 )
-from flockmq_broker.topics.contract import classify
-from flockmq_broker.topics.topic_names import topic_matcher
+from flockmq_broker.api.topics import classify, topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_agent.fleet.sites.remote_site import RemoteSiteView
-    from flockmq_broker.node.node import Delivered, Node
+    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["TopicTree"]
 

@@ -37,7 +37,7 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import Busy, ClientStatistics, NoModel, WorkerLost
 from flockmq_agent.inference.engine.runtimes.edgetpu import plugged_in
 from flockmq_agent.inference.engine.worker.fork_server.shared import SharedForkServer
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Mapping

@@ -53,9 +53,7 @@ from flockmq_agent.inference.engine.worker.process import WorkerProcess
 from flockmq_agent.inference.engine.worker.process_exit import KILLED, LATE
 from flockmq_agent.inference.engine.worker.protocol import Verb
 from flockmq_agent.inference.engine.worker.settings import WorkerSettings
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.completion import run_to_completion
-from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.api.runtime import get_logger, run_to_completion, start_task
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

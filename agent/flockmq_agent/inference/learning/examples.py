@@ -22,8 +22,7 @@ import numpy as np
 from msgspec import Meta
 
 from flockmq_agent.contract.limits import LABEL_CHARACTERS_MAX
-from flockmq_broker.base.files.secret_file import write_file
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.runtime import get_logger, write_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

@@ -34,10 +34,9 @@ from flockmq_agent.inference.learning.local_lessons import OwnLesson, OwnLessons
 from flockmq_agent.inference.learning.recent_inputs import SECONDS_MAX, RecentInputs
 from flockmq_agent.inference.learning.votes import MAKER, OWN, LabelVotes
 from flockmq_agent.inference.models.errors import TransferError
-from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.completion import run_to_completion
-from flockmq_broker.topics import topic_names
+from flockmq_broker.api.errors import SecretUnusable
+from flockmq_broker.api.runtime import get_logger, run_to_completion
+from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.supervisor import PartContext
     from flockmq_agent.inference.learning.learner import Learner
     from flockmq_agent.inference.learning.requests import TeachingRequests
-    from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["NO_LEARNING", "LearningPart"]
 

@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.world.snapshot import Snapshot
-    from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["ValueFields", "make"]
 

@@ -42,10 +42,8 @@ from flockmq_agent.inference.engine.tensors.outputs import named_outputs, publis
 from flockmq_agent.inference.local.forecast_errors import VersionErrors
 from flockmq_agent.inference.loop import Decision, InferenceLoop, InputAge, NamedInputAdapter
 from flockmq_agent.world.outcomes import Outcome
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.completion import run_to_completion
-from flockmq_broker.base.values.redaction import reason_of, traceback_of
-from flockmq_broker.topics import topic_names
+from flockmq_broker.api.runtime import get_logger, reason_of, run_to_completion, traceback_of
+from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence

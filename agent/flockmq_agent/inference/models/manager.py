@@ -25,13 +25,13 @@ from flockmq_agent.inference.models.rollout.follower import ModelFollower
 from flockmq_agent.inference.models.rollout.follower_context import FleetStatus, FollowerContext
 from flockmq_agent.inference.models.rollout.upload_receiver import UploadReceiver
 from flockmq_agent.inference.models.transfer.transfers import Transfers
-from flockmq_broker.security.authority.expiry import ValidityPeriod
-from flockmq_broker.security.signing.model_envelope import (
+from flockmq_broker.api.security import (
     ManifestSignatureError,
+    ValidityPeriod,
     manifest_in,
     read_envelope,
 )
-from flockmq_broker.topics import topic_names
+from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     )
     from flockmq_agent.inference.models.transfer.content_store import ContentStore
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.services.rpc.calls import Calls
+    from flockmq_broker.api.node import Calls
 
     Accepts = Callable[[str, str], ManifestValidator]
 

@@ -35,8 +35,8 @@ from flockmq_agent.inference.engine.limits import TENSORS_MAX
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.content import Content
 from flockmq_agent.inference.models.limits import DELTAS_MAX
-from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.topics.contract import COUNTER_MAX
+from flockmq_broker.api.security import DAY_MS
+from flockmq_broker.api.topics import COUNTER_MAX
 
 __all__ = [
     "EXPECTED_MAX",

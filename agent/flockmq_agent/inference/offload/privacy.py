@@ -22,10 +22,9 @@ import numpy as np
 from flockmq_agent.core.privacy_noise import noise
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
 from flockmq_agent.inference.offload.wire.tensors import PackedTensor
-from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.base.files.secret_file import write_file
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.security.identity.limits import DAY_MS
+from flockmq_broker.api.errors import SecretUnusable
+from flockmq_broker.api.runtime import get_logger, write_file
+from flockmq_broker.api.security import DAY_MS
 
 if TYPE_CHECKING:
     from collections.abc import Callable

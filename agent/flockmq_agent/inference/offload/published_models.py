@@ -5,13 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest
-from flockmq_broker.security.signing.model_envelope import (
+from flockmq_broker.api.security import (
     ManifestSignatureError,
     manifest_in,
     read_envelope,
 )
-from flockmq_broker.topics import topic_names
-from flockmq_broker.topics.contract import parse
+from flockmq_broker.api.topics import parse, topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -30,9 +30,9 @@ from flockmq_agent.inference.offload.wire.tensors import (
     join,
     split,
 )
-from flockmq_broker.base.errors import CallError, CallFailed, CallTimeout, Refused
-from flockmq_broker.mesh.limits import UNICAST_LIFETIME_MAX_MS
-from flockmq_broker.topics import topic_names
+from flockmq_broker.api.errors import CallError, CallFailed, CallTimeout, Refused
+from flockmq_broker.api.node import UNICAST_LIFETIME_MAX_MS
+from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     )
     from flockmq_agent.inference.offload.wire.messages import AnswerKind
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.services.rpc.calls import Calls, Request
+    from flockmq_broker.api.node import Calls, Request
 
 __all__ = ["InferenceJob", "JobResult", "JobRunner"]
 

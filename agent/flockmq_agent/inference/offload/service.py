@@ -49,7 +49,7 @@ from flockmq_agent.inference.offload.strategies.lowest_latency import LowestLate
 from flockmq_agent.inference.offload.strategies.staged import StagedPlan
 from flockmq_agent.inference.offload.strategies.student_first import StudentFirstPlan, margin_doubt
 from flockmq_agent.inference.offload.strategies.voting import VotingPlan
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -66,7 +66,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.offload.scheduling.remote_workers import RemoteWorker
     from flockmq_agent.inference.offload.strategies.base import OffloadPlan
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.services.rpc.calls import Calls
+    from flockmq_broker.api.node import Calls
 
 __all__ = ["OffloadManager"]
 

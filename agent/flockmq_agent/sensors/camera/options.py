@@ -11,7 +11,7 @@ from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.config.sensor_options import read_options
 from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS
 from flockmq_agent.sensors.camera.geometry.polygons import flaw_of
-from flockmq_broker.topics.topic_names import is_id
+from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

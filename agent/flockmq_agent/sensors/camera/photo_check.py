@@ -19,8 +19,8 @@ from flockmq_agent.sensors.camera.detection.letterbox import Masks
 from flockmq_agent.sensors.camera.detection.local_detector import LocalDetector
 from flockmq_agent.sensors.camera.geometry.polygons import contains_point, sides_of
 from flockmq_agent.sensors.camera.tracking.regions import foot_of
-from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.base.files.secret_file import write_file
+from flockmq_broker.api.errors import SecretUnusable
+from flockmq_broker.api.runtime import write_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

@@ -17,7 +17,7 @@ from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, Observation, Sight
 from flockmq_agent.sensors.camera.tracking.regions import Regions
 from flockmq_agent.sensors.camera.tracking.speeds import SpeedMeter
 from flockmq_agent.sensors.camera.tracking.tracker import Tracker
-from flockmq_broker.base.eviction import EvictionPolicy
+from flockmq_broker.api.runtime import EvictionPolicy
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

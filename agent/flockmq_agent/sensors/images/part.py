@@ -33,8 +33,8 @@ from flockmq_agent.sensors.images.limits import (
     SIDE_MAX,
 )
 from flockmq_agent.sensors.images.store import ImageStore
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.topics.topic_names import picture_topic
+from flockmq_broker.api.runtime import get_logger
+from flockmq_broker.api.topics import picture_topic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.text.names import as_id
 from flockmq_agent.sensors.images.limits import AGED_MAX
-from flockmq_broker.security.identity.limits import DAY_MS
+from flockmq_broker.api.security import DAY_MS
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
-from flockmq_broker.base.values.redaction import reason_of
-from flockmq_broker.server.clients.sessions.trie import Trie
+from flockmq_broker.api.node import Trie
+from flockmq_broker.api.runtime import reason_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from flockmq_broker.node.node import Node
-    from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["ClientMessages", "ClientSubscriber"]
 

@@ -36,9 +36,8 @@ from flockmq_agent.sensors.mqtt.payloads import (
     values_in,
 )
 from flockmq_agent.world.values.paths import fields_in, value_at
-from flockmq_broker.base.eviction import EvictionPolicy
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.topics.topic_names import TopicError, check_topic_filter
+from flockmq_broker.api.runtime import EvictionPolicy, get_logger
+from flockmq_broker.api.topics import TopicError, check_topic_filter
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping, Sequence

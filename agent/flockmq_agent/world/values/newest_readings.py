@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from flockmq_broker.base.values.json_text import to_builtins
+from flockmq_broker.api.runtime import to_builtins
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

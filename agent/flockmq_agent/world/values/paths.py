@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 import msgspec
 
 from flockmq_agent.contract.messages import CLASSES
-from flockmq_broker.topics.topic_names import is_id
+from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

@@ -15,7 +15,7 @@ from flockmq_broker.base.files.os_errors import why_unwritable
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["is_damage", "is_disk_fault", "reason_of"]
+__all__ = ["describe_disk_error", "is_damage", "is_disk_fault"]
 
 PROBE_BYTES: Final = 64 * 1024
 """Size of the test write. SQLite needs about as much for a transaction."""
@@ -47,7 +47,7 @@ def is_damage(error: Exception) -> bool:
     return _code(error) not in _DISK_CODES | _BUSY_CODES
 
 
-def reason_of(error: Exception, folder: Path) -> str:
+def describe_disk_error(error: Exception, folder: Path) -> str:
     """Return why a file in a folder cannot be used, such as "No space left on device"."""
     if isinstance(error, sqlite3.Error) and is_disk_fault(error):
         import tempfile  # noqa: PLC0415 - few devices need it

@@ -40,7 +40,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.base.files.damaged_files import damaged_files, set_aside
-from flockmq_broker.base.files.disk_faults import is_damage, is_disk_fault, reason_of
+from flockmq_broker.base.files.disk_faults import describe_disk_error, is_damage, is_disk_fault
 from flockmq_broker.base.files.journal import Journal, sync_directory
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.events import MeshChanges
@@ -178,7 +178,9 @@ class Store:
             except _UNREADABLE as error:
                 loaded = self._replace_damaged(error)
         except (sqlite3.Error, OSError) as error:
-            reason = f"{self._path} cannot be written: {reason_of(error, self._path.parent)}"
+            reason = (
+                f"{self._path} cannot be written: {describe_disk_error(error, self._path.parent)}"
+            )
             if is_disk_fault(error):
                 self.unusable = reason
             else:
@@ -263,7 +265,7 @@ class Store:
                 self.log.segments.load(batches)
         except OSError as error:
             raise StoreFailed(
-                f"{self.unusable}, nor read: {reason_of(error, self._path.parent)}"
+                f"{self.unusable}, nor read: {describe_disk_error(error, self._path.parent)}"
             ) from None
         restored.incarnation = unstored_incarnation(restored)
         restored.is_stored = False
@@ -304,7 +306,7 @@ class Store:
     def _set_aside_all(self, error: Exception, consequence: str) -> None:
         """Rename a damaged database and its journals."""
         self._path.touch()  # it may be missing
-        reason, folder = reason_of(error, self._path.parent), self._shown
+        reason, folder = describe_disk_error(error, self._path.parent), self._shown
         set_aside(self._path, reason, consequence, folder / FILE)
         Path(f"{self._path}-shm").unlink(missing_ok=True)
         for path in (Path(f"{self._path}-wal"), *self._journal_paths().values()):
@@ -457,7 +459,7 @@ class Store:
                     self._unfinished = self._start_journal(self._journals[-1].number + 1)
                 except OSError as error:
                     raise StoreFailed(
-                        f"{self._path.parent} takes no new journal: {reason_of(error, self._path.parent)}"
+                        f"{self._path.parent} takes no new journal: {describe_disk_error(error, self._path.parent)}"
                     ) from None
                 self._finish_journal(*self._unfinished)
             self._refused = ""
@@ -475,7 +477,7 @@ class Store:
         try:
             self._database.write(changes, sessions, oldest.number)
         except (sqlite3.Error, OverflowError) as error:
-            reason = reason_of(error, self._path.parent)
+            reason = describe_disk_error(error, self._path.parent)
             raise StoreFailed(f"{self._path} cannot be written: {reason}") from None
         self._unfinished = None
         with self._commit_lock:
@@ -505,7 +507,7 @@ class Store:
             else:
                 self.log.segments.append(log.unpassed_batches(), log.passed)
         except OSError as error:
-            reason = reason_of(error, self._path.parent)
+            reason = describe_disk_error(error, self._path.parent)
             raise StoreFailed(
                 f"the delivery log in {self._path.parent} cannot be written: {reason}"
             ) from None

@@ -159,7 +159,7 @@ asyncio.run(main(sys.argv[1] == "True"))
 def test_worker_stuck_in_the_runtime_ends_after_its_device():
     program = """
 import sys, time
-from flockmq_agent.inference.engine.worker import worker
+from flockmq_agent.inference.engine.worker import main as worker
 from flockmq_agent.core.interfaces.backend import Runtime
 from flockmq_agent.inference.engine.worker.settings import WorkerSettings
 def find(kind, edge_tpu):

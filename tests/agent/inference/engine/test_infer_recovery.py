@@ -176,7 +176,7 @@ def test_model_is_not_rejected_if_memory_runs_out_while_it_loads():
 def test_worker_that_fails_to_start_is_reported_with_its_last_output(monkeypatch, tmp_path):
     # Its early output goes to the fork server's standard error.
     sight = """
-from flockmq_agent.inference.engine.worker import worker
+from flockmq_agent.inference.engine.worker import main as worker
 def run(*_):
     raise RuntimeError('no such board')
 worker.run = run

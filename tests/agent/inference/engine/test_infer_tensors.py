@@ -19,7 +19,9 @@ from tests.agent.inference.engine import tiny_models
 from tests.agent.inference.engine.named_inputs import infer, run
 from tests.support.waiting import DEADLINE_S
 
-onnx_models = pytest.importorskip("onnx_models", reason="these models are built with onnx")
+onnx_models = pytest.importorskip(
+    "tests.agent.inference.engine.onnx_models", reason="these models are built with onnx"
+)
 pytestmark = pytest.mark.skipif(not is_installed(), reason="no ONNX Runtime")
 
 RNG = np.random.default_rng(3)

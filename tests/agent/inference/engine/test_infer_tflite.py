@@ -58,7 +58,7 @@ def test_quantised_input_saturates():
 
 def test_stages_of_the_shipped_forecaster_give_its_result():
     """Also with tflite-runtime, which cannot cut a model itself."""
-    folder = Path(flockmq_agent.__file__).parent / "data" / "models" / "forecaster-2"
+    folder = Path(flockmq_agent.__file__).parent / "apps/traffic/models" / "forecaster-2"
     names = ("forecaster", "forecaster.see", "forecaster.encode", "forecaster.forecast")
     whole, *stages = (RUNTIME.load((folder / f"{n}.tflite").read_bytes(), 1) for n in names)
     features = np.random.default_rng(1).random(whole.input.shape, np.float32)
@@ -121,6 +121,6 @@ def test_environment_has_tflite_runtime_and_numpy_1():
 
 def test_committed_models_equal_the_built_ones():
     pytest.importorskip("ai_edge_litert", reason="the builder needs LiteRT's schema classes")
-    builder = importlib.import_module("make_tiny_models")
+    builder = importlib.import_module("tests.agent.inference.engine.make_tiny_models")
     for file_name, model in builder.build_all().items():
         assert (tiny_models.FOLDER / file_name).read_bytes() == model, file_name

@@ -13,7 +13,7 @@ from flockmq_agent.core.parts.base import Part
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import PartTasks
     from flockmq_agent.core.parts.supervisor import PartContext
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.api.node import Node
 
 __all__ = ["StaleTopicCleaner", "device_id", "home_assistant_topics", "topics_below"]
 

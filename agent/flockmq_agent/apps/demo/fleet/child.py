@@ -36,10 +36,8 @@ from flockmq_agent.apps.demo.device_messages import (
 )
 from flockmq_agent.apps.demo.fleet.reporter import Reporter
 from flockmq_agent.contract.errors import AgentError
-from flockmq_broker.base.errors import FlockmqError
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.event_loop import loop_factory
-from flockmq_broker.base.runtime.garbage_collector import tune_gc
+from flockmq_broker.api.errors import FlockmqError
+from flockmq_broker.api.runtime import get_logger, loop_factory, tune_gc
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -42,7 +42,7 @@ from flockmq_agent.apps.demo.plan import (
     neighbours_of,
 )
 from flockmq_agent.apps.demo.scenario import OUTAGE_S, ScenarioAction
-from flockmq_broker.base.errors import FlockmqError
+from flockmq_broker.api.errors import FlockmqError
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -24,7 +24,7 @@ from flockmq_agent.apps.demo.device_messages import (
     read_records,
     write_command,
 )
-from flockmq_broker.base.errors import FlockmqError
+from flockmq_broker.api.errors import FlockmqError
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.security.authority.certificate_authority import Authority
-from flockmq_broker.security.identity.member import Role
+from flockmq_broker.api.runtime import wall_ms
+from flockmq_broker.api.security import Authority, Role
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -6,9 +6,8 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.inference.models.manifest import encode_manifest, manifest_from_draft
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
-from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.security.signing.model_key import ModelKey
+from flockmq_broker.api.runtime import wall_ms
+from flockmq_broker.api.security import DAY_MS, ModelKey
 
 if TYPE_CHECKING:
     from pathlib import Path

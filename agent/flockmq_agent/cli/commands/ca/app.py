@@ -14,7 +14,7 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.text.typed_values import expanded
 from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.config.paths import path_exists
-from flockmq_broker.security.identity.limits import LIFE_DAYS
+from flockmq_broker.api.security import LIFE_DAYS
 
 __all__ = ["RoleName", "ca_app"]
 
@@ -150,7 +150,7 @@ def issue(
     Copy the folder to the member's machine. To avoid copying, use `flockmq fleet invite` and `flockmq fleet enroll`.
     """
     from flockmq_agent.cli.commands.ca import authority as ca
-    from flockmq_broker.security.identity.member import Role
+    from flockmq_broker.api.security import Role
 
     hosts = [host_of("--host", each) for each in host or []]
     ca.issue(directory, name, Role(role), out, hosts, days, site)
@@ -202,7 +202,7 @@ def invite(
     from flockmq_agent.cli.commands.ca.invite import Invitee
     from flockmq_agent.cli.commands.ca.invite import invite as do_invite
     from flockmq_agent.cli.commands.ca.own_device import OWN_SITE
-    from flockmq_broker.security.identity.member import Role
+    from flockmq_broker.api.security import Role
 
     if context.parent is not None and context.parent.info_name == "ca":
         site = (

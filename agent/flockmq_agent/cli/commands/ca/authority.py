@@ -26,29 +26,34 @@ from flockmq_agent.cli.output.text import count_of, print_json, print_line
 from flockmq_agent.contract.errors import ConfigError, NoDevice
 from flockmq_agent.core.config.addresses import parse_address
 from flockmq_agent.core.config.paths import path_exists, temporary_folder
-from flockmq_broker.base.errors import AuthorityUnusable, FlockmqError
-from flockmq_broker.base.files.secret_file import write_file
-from flockmq_broker.base.runtime.host_lookup import HostLookup
-from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.security.authority.certificate_authority import Authority, IssuedCertificate
-from flockmq_broker.security.identity.folder import (
-    AUTHORITY_FILE,
-    CERTIFICATE_FILE,
-    FLEET_KEY_FILE,
-    KEY_FILE,
-    hide_from_git,
-    write_identity,
-)
-from flockmq_broker.security.identity.limits import DAY_MS, expires_soon, is_due
-from flockmq_broker.security.identity.member import InvalidCertificateError, Moment, Role
-from flockmq_broker.security.trust import Trust
-from flockmq_broker.services.credentials import pem_in, pem_payload, system_moment
-from flockmq_broker.services.discovery.introduction import (
+from flockmq_broker.api.errors import AuthorityUnusable, FlockmqError
+from flockmq_broker.api.node import (
     DEVICE_TOPIC,
     IntroductionError,
     identify_device_of_any_site,
 )
-from flockmq_broker.topics.topic_names import certificate_topic, fleet_key_topic, revocation_topic
+from flockmq_broker.api.runtime import HostLookup, wall_ms, write_file
+from flockmq_broker.api.security import (
+    AUTHORITY_FILE,
+    CERTIFICATE_FILE,
+    DAY_MS,
+    FLEET_KEY_FILE,
+    KEY_FILE,
+    Authority,
+    InvalidCertificateError,
+    IssuedCertificate,
+    Moment,
+    Role,
+    Trust,
+    expires_soon,
+    hide_from_git,
+    is_due,
+    pem_in,
+    pem_payload,
+    system_moment,
+    write_identity,
+)
+from flockmq_broker.api.topics import certificate_topic, fleet_key_topic, revocation_topic
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence

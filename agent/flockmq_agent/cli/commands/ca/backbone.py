@@ -36,21 +36,25 @@ from flockmq_agent.core.signed_documents.backbone import (
     retained_at_backbone,
     save,
 )
-from flockmq_broker.base.errors import AuthorityUnusable
-from flockmq_broker.base.files.secret_file import NewFile, write_files
-from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.security.authority.certificate_authority import Authority
-from flockmq_broker.security.identity.certificates import common_name
-from flockmq_broker.security.identity.folder import hide_from_git, write_identity
-from flockmq_broker.security.identity.limits import DAY_MS, LIFE_DAYS
-from flockmq_broker.security.identity.member import Moment, Role
-from flockmq_broker.security.trust import Trust
+from flockmq_broker.api.errors import AuthorityUnusable
+from flockmq_broker.api.runtime import NewFile, wall_ms, write_files
+from flockmq_broker.api.security import (
+    DAY_MS,
+    LIFE_DAYS,
+    Authority,
+    Moment,
+    Role,
+    Trust,
+    common_name,
+    hide_from_git,
+    write_identity,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from pathlib import Path
 
-    from flockmq_broker.security.authority.certificate_authority import IssuedCertificate
+    from flockmq_broker.api.security import IssuedCertificate
 
 __all__ = ["prepare", "publish_to_backbone"]
 

@@ -9,9 +9,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.security.acl.permissions import classes_for
-from flockmq_broker.security.acl.rights import RIGHTS, ClientKind, Right
-from flockmq_broker.security.identity.member import RESERVED_SITE_NAMES, Role
+from flockmq_broker.api.security import (
+    RESERVED_SITE_NAMES,
+    RIGHTS,
+    ClientKind,
+    Right,
+    Role,
+    classes_for,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

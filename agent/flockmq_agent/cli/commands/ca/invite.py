@@ -28,25 +28,24 @@ from flockmq_agent.cli.output.text import print_json, print_line
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.addresses import Address, AddressError, is_loopback, parse_address
 from flockmq_agent.core.config.paths import temporary_folder
-from flockmq_broker.base.errors import AuthorityUnusable, EnrolmentFailed, SecretUnusable
-from flockmq_broker.base.files.os_errors import error_text
-from flockmq_broker.base.files.secret_file import write_file
-from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.security.authority.certificate_authority import Authority
-from flockmq_broker.security.authority.enrolment import (
+from flockmq_broker.api.errors import AuthorityUnusable, EnrolmentFailed, SecretUnusable
+from flockmq_broker.api.node import listen_on, own_addresses
+from flockmq_broker.api.runtime import error_text, wall_ms, write_file
+from flockmq_broker.api.security import (
+    CERTIFICATE_FILE,
     EXCHANGE_S,
+    KEY_FILE,
     LINE_BYTES_MAX,
+    Authority,
     EnrolmentAnswer,
     EnrolmentRequest,
+    InvalidCertificateError,
     Invitation,
+    Role,
+    certificates,
     make_code,
 )
-from flockmq_broker.security.identity import certificates
-from flockmq_broker.security.identity.folder import CERTIFICATE_FILE, KEY_FILE
-from flockmq_broker.security.identity.member import InvalidCertificateError, Role
-from flockmq_broker.server.transport.sockets import listen_on
-from flockmq_broker.services.discovery.mdns import own_addresses
-from flockmq_broker.topics.topic_names import is_id
+from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -12,13 +12,10 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.paths import path_exists
-from flockmq_broker.base.errors import AuthorityUnusable
-from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.security.authority.certificate_authority import Authority
-from flockmq_broker.security.authority.registry import check_name
-from flockmq_broker.security.identity.folder import AUTHORITY_FILE, KEY_FILE
-from flockmq_broker.security.identity.member import Role
-from flockmq_broker.services.discovery.mdns import own_addresses
+from flockmq_broker.api.errors import AuthorityUnusable
+from flockmq_broker.api.node import own_addresses
+from flockmq_broker.api.runtime import wall_ms
+from flockmq_broker.api.security import AUTHORITY_FILE, KEY_FILE, Authority, Role, check_name
 
 if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config

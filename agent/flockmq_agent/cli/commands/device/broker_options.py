@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.addresses import Address, AddressError, is_loopback, parse_address
-from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.topics.topic_names import is_id
+from flockmq_broker.api.node import Neighbour
+from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -22,28 +22,29 @@ from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.config.paths import path_exists, temporary_folder
-from flockmq_broker.base.errors import EnrolmentFailed, IdentityUnusable
-from flockmq_broker.base.files.os_errors import error_text
-from flockmq_broker.security.authority.enrolment import (
+from flockmq_broker.api.errors import EnrolmentFailed, IdentityUnusable
+from flockmq_broker.api.runtime import error_text
+from flockmq_broker.api.security import (
     ENROLMENT_PORT,
     EXCHANGE_S,
+    KEY_FILE,
     LINE_BYTES_MAX,
     EnrolmentAnswer,
     EnrolmentRequest,
+    Moment,
+    Trust,
+    certificates,
     fingerprint,
     proof,
     read_code,
+    write_identity,
 )
-from flockmq_broker.security.identity import certificates
-from flockmq_broker.security.identity.folder import KEY_FILE, write_identity
-from flockmq_broker.security.identity.member import Moment
-from flockmq_broker.security.trust import Trust
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from flockmq_broker.security.authority.enrolment import EnrolmentCode
+    from flockmq_broker.api.security import EnrolmentCode
 
 __all__ = ["enroll"]
 

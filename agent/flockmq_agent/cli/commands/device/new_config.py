@@ -16,8 +16,8 @@ from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.config.paths import path_exists
-from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.base.files.secret_file import write_file
+from flockmq_broker.api.errors import SecretUnusable
+from flockmq_broker.api.runtime import write_file
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

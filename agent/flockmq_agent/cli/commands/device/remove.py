@@ -16,7 +16,7 @@ from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import count_of, print_json, print_line
 from flockmq_agent.contract.errors import ConfigError, NoDevice
 from flockmq_agent.contract.local_topics import REMOVE_TOPIC, REMOVED_TOPIC
-from flockmq_broker.topics.topic_names import is_id
+from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target

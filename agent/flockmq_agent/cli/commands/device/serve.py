@@ -26,17 +26,14 @@ from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.local_topics import NODE_TOPIC
 from flockmq_agent.core.config.paths import temporary_folder
 from flockmq_agent.core.reports.builder import node_report
-from flockmq_broker.base.errors import Refused
-from flockmq_broker.base.runtime.event_loop import loop_factory
-from flockmq_broker.base.runtime.garbage_collector import tune_gc
-from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.api.errors import Refused
+from flockmq_broker.api.runtime import loop_factory, start_task, tune_gc
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
     from pathlib import Path
 
-    from flockmq_broker.node.node import Node
-    from flockmq_broker.server.links.link import Neighbour
+    from flockmq_broker.api.node import Neighbour, Node
 
 __all__ = ["run_broker", "run_device"]
 
@@ -172,8 +169,7 @@ def run_broker(
         FlockmqError: The port or the state directory is in use.
     """
     exit_on_signals()
-    from flockmq_broker.node.node import Node
-    from flockmq_broker.storage.store.state_store import Store
+    from flockmq_broker.api.node import Node, Store
 
     set_up_logging()
     started = time.monotonic()

@@ -22,8 +22,7 @@ from flockmq_agent.cli.output.text import count_of, print_json
 from flockmq_agent.contract.text.typed_values import exists
 from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
 from flockmq_agent.inference.engine.runtimes import edgetpu, onnx, tflite
-from flockmq_broker.base.runtime.machine_code import is_compiled
-from flockmq_broker.base.runtime.wall_clock import is_synchronised
+from flockmq_broker.api.runtime import is_compiled, is_synchronised
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

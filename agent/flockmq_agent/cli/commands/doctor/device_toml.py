@@ -28,19 +28,15 @@ from flockmq_agent.core.interfaces.sensor import ChecksModel, Sensor
 from flockmq_agent.core.problems.report_problems import report_problems
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
-from flockmq_broker.base.errors import (
+from flockmq_broker.api.errors import (
     IdentityUnusable,
     PluginError,
     SecretUnusable,
     UsersUnusable,
 )
-from flockmq_broker.bridge.client.tls import foreign_context
-from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.security.identity.member import CertificateStatus
-from flockmq_broker.security.trust import Trust
-from flockmq_broker.security.users.users_file import read_users
-from flockmq_broker.services.credentials import system_moment
-from flockmq_broker.services.discovery.mdns import own_addresses
+from flockmq_broker.api.mqtt import foreign_context
+from flockmq_broker.api.node import own_addresses
+from flockmq_broker.api.security import DAY_MS, CertificateStatus, Trust, read_users, system_moment
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -209,7 +205,7 @@ def _check_users(config: Config) -> Iterator[Finding]:
 
 
 def _check_plugins(plugins: dict[str, dict[str, Any]]) -> Finding:
-    from flockmq_broker.server.admission.plugins import check_plugins  # noqa: PLC0415 - amqtt takes long to import
+    from flockmq_broker.api.security import check_plugins  # noqa: PLC0415 - amqtt takes long to import
 
     try:
         check_plugins(plugins)

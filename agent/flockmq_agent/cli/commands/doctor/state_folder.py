@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.cli.commands.doctor.finding import Finding
 from flockmq_agent.contract.text.typed_values import exists
-from flockmq_broker.base.files.damaged_files import damaged_files
+from flockmq_broker.api.runtime import damaged_files
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

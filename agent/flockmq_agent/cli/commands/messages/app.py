@@ -117,7 +117,7 @@ class RetainedChoice(StrEnum):
 
 
 def _checked_filters(topic_filters: list[str] | None) -> list[str]:
-    from flockmq_broker.topics.topic_names import TopicError, check_topic_filter
+    from flockmq_broker.api.topics import TopicError, check_topic_filter
 
     try:
         for topic_filter in topic_filters or []:
@@ -128,7 +128,7 @@ def _checked_filters(topic_filters: list[str] | None) -> list[str]:
 
 
 def _past_filters(topic_filters: list[str], since: str) -> list[str]:
-    from flockmq_broker.base.values.durations import parse_duration
+    from flockmq_broker.api.runtime import parse_duration
 
     try:
         parse_duration(since)

@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 import msgspec
 
 from flockmq_agent.contract.limits import AT_MS_MAX
-from flockmq_broker.mqtt import properties as of_mqtt
-from flockmq_broker.mqtt.limits import PROPERTIES_BYTES_MAX
-from flockmq_broker.mqtt.packets import string_field
+from flockmq_broker.api.mqtt import PROPERTIES_BYTES_MAX, string_field
+from flockmq_broker.api.mqtt import properties as of_mqtt
 
 if TYPE_CHECKING:
     import aiomqtt

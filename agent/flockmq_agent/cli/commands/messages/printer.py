@@ -21,8 +21,8 @@ from rich.text import Text
 from flockmq_agent.cli.commands.messages.message_line import line_of
 from flockmq_agent.cli.output.text import print_line, printable
 from flockmq_agent.contract.messages import PayloadInvalid, decode
-from flockmq_broker.mqtt.user_properties.timestamp import TIME_NAME
-from flockmq_broker.topics.contract import classify
+from flockmq_broker.api.mqtt import TIME_NAME
+from flockmq_broker.api.topics import classify
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -49,8 +49,8 @@ class PropertyOptions(NamedTuple):
         )
 
     def _check(self) -> None:
-        from flockmq_broker.mqtt.limits import PROPERTIES_BYTES_MAX
-        from flockmq_broker.topics.topic_names import (
+        from flockmq_broker.api.mqtt import PROPERTIES_BYTES_MAX
+        from flockmq_broker.api.topics import (
             TopicError,
             check_topic_name,
             forbidden_character,

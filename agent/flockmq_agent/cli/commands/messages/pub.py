@@ -14,10 +14,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_agent.cli.commands.messages.message_line import encoded
 from flockmq_agent.cli.connection.connect import connect
 from flockmq_agent.contract.errors import ConfigError, NotAcceptedError
-from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX
-from flockmq_broker.mqtt.packets import OversizedPublishError, decode_topic
-from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
-from flockmq_broker.topics.topic_names import TopicError, check_topic_name
+from flockmq_broker.api.mqtt import (
+    FAILURE,
+    MESSAGE_BYTES_MAX,
+    OversizedPublishError,
+    decode_topic,
+    reason_text,
+)
+from flockmq_broker.api.topics import TopicError, check_topic_name
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

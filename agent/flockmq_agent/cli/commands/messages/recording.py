@@ -21,7 +21,7 @@ import msgspec
 
 from flockmq_agent.cli.commands.messages.message_line import MessageLine
 from flockmq_agent.contract.errors import RecordingError
-from flockmq_broker.mqtt.limits import KIB, MESSAGE_BYTES_MAX
+from flockmq_broker.api.mqtt import KIB, MESSAGE_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

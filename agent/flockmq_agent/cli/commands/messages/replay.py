@@ -18,7 +18,7 @@ from flockmq_agent.cli.connection.connect import connect
 from flockmq_agent.cli.output.progress import progress
 from flockmq_agent.cli.output.text import count_of, print_line, printable
 from flockmq_agent.contract.errors import ConfigError
-from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
+from flockmq_broker.api.mqtt import FAILURE, reason_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

@@ -15,8 +15,8 @@ from flockmq_agent.cli.commands.messages.printer import OutputForm, printer
 from flockmq_agent.cli.connection.connect import connect, listen
 from flockmq_agent.cli.connection.session import CLEAN_SESSION, CommandSession
 from flockmq_agent.contract.errors import NotAcceptedError
-from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
-from flockmq_broker.topics.topic_names import topic_matcher
+from flockmq_broker.api.mqtt import FAILURE, reason_text
+from flockmq_broker.api.topics import topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -21,13 +21,14 @@ from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import print_json, print_line
 from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
 from flockmq_agent.contract.messages import PayloadInvalid, Status, decode
-from flockmq_broker.mqtt.reason_texts import FAILURE
-from flockmq_broker.node.tracing.answer import TraceAnswer  # noqa: TC001 - msgspec reads it
-from flockmq_broker.services.discovery.introduction import DEVICE_TOPIC, Introduction
-from flockmq_broker.services.tracing import TraceRequest
-from flockmq_broker.topics.contract import parse
-from flockmq_broker.topics.topic_names import call_topic
-from flockmq_broker.topics.trace_messages import CALL, SERVICE
+from flockmq_broker.api.mqtt import FAILURE
+from flockmq_broker.api.node import (
+    DEVICE_TOPIC,
+    Introduction,
+    TraceAnswer,
+    TraceRequest,
+)
+from flockmq_broker.api.topics import CALL, SERVICE, call_topic, parse
 
 if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_agent.cli.output.text import count_of, printable
-from flockmq_broker.node.tracing.answer import ReasonKind, TraceAnswer
+from flockmq_broker.api.node import ReasonKind, TraceAnswer
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

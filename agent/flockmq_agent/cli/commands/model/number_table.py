@@ -17,7 +17,7 @@ import numpy as np
 
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.text.written_values import TableNotation, is_placeholder
-from flockmq_broker.base.files.text_file import read_text
+from flockmq_broker.api.runtime import read_text
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -42,10 +42,9 @@ from flockmq_agent.inference.models.packing.builder import check_sample, kind_of
 from flockmq_agent.inference.models.packing.builder import pack as pack_files
 from flockmq_agent.inference.models.packing.deltas import add_deltas, make_deltas
 from flockmq_agent.inference.models.publishing.signing import read_signed_manifest
-from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.security.signing.model_envelope import ManifestSignatureError
-from flockmq_broker.security.signing.model_key import ModelKey
-from flockmq_broker.topics.topic_names import is_id, model_topic
+from flockmq_broker.api.runtime import wall_ms
+from flockmq_broker.api.security import ManifestSignatureError, ModelKey
+from flockmq_broker.api.topics import is_id, model_topic
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

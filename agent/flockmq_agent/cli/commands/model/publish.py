@@ -27,8 +27,8 @@ from flockmq_agent.inference.models.publishing.signing import (
 )
 from flockmq_agent.inference.models.publishing.site_rollout import publish_to_sites
 from flockmq_agent.inference.models.publishing.upload import upload
-from flockmq_broker.base.errors import IdentityUnusable
-from flockmq_broker.topics.topic_names import model_topic
+from flockmq_broker.api.errors import IdentityUnusable
+from flockmq_broker.api.topics import model_topic
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -19,10 +19,9 @@ from flockmq_agent.inference.models.manifest import InvalidManifestError, status
 from flockmq_agent.inference.models.publishing.history import find_superseded
 from flockmq_agent.inference.models.publishing.signing import read_signed_manifest
 from flockmq_agent.inference.models.rollout.acceptance import ManifestRefusedError, manifest_digest
-from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.security.signing.model_envelope import ManifestSignatureError
-from flockmq_broker.topics.contract import classify, parse
+from flockmq_broker.api.runtime import wall_ms
+from flockmq_broker.api.security import DAY_MS, ManifestSignatureError
+from flockmq_broker.api.topics import classify, parse
 
 if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target

@@ -18,12 +18,12 @@ from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
 from flockmq_agent.inference.models.content import sha256_of
 from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest
-from flockmq_broker.security.signing.model_envelope import (
+from flockmq_broker.api.security import (
     ManifestSignatureError,
     manifest_in,
     read_envelope,
 )
-from flockmq_broker.topics.contract import classify, parse
+from flockmq_broker.api.topics import classify, parse
 
 if TYPE_CHECKING:
     from flockmq_agent.cli.connection.connect import Target

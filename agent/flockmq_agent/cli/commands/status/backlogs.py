@@ -6,12 +6,12 @@ import time
 from typing import TYPE_CHECKING
 
 from flockmq_agent.cli.output.tables import escaped
-from flockmq_broker.storage.delivery_log.losses import ReaderKind
+from flockmq_broker.api.node import ReaderKind
 
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from flockmq_broker.storage.delivery_log.losses import LogStatistics, Loss, ReaderBacklog
+    from flockmq_broker.api.node import LogStatistics, Loss, ReaderBacklog
 
 __all__ = ["render_backlogs"]
 

@@ -39,7 +39,7 @@ def add(
     The password is prompted for, or read from standard input.
     """
     from flockmq_agent.cli.commands.user import users as user
-    from flockmq_broker.security.identity.member import Role
+    from flockmq_broker.api.security import Role
 
     user.add(file, name, None if role is None else Role(role))
 

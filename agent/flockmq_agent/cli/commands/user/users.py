@@ -10,10 +10,15 @@ from pathlib import Path
 from flockmq_agent.cli.connection.password import read_new_password
 from flockmq_agent.cli.output.text import count_of, print_json, print_line
 from flockmq_agent.core.config.paths import path_exists
-from flockmq_broker.base.errors import UsersUnusable
-from flockmq_broker.security.identity.member import Role
-from flockmq_broker.security.users.passwords import hash_password
-from flockmq_broker.security.users.users_file import User, change_users, check_user_name, read_users
+from flockmq_broker.api.errors import UsersUnusable
+from flockmq_broker.api.security import (
+    Role,
+    User,
+    change_users,
+    check_user_name,
+    hash_password,
+    read_users,
+)
 
 __all__ = ["add", "list_users", "remove"]
 

@@ -14,21 +14,20 @@ import msgspec
 from msgspec import Meta
 
 from flockmq_agent.core.config.tables.types import ConfigTable, Id, RemotePort
-from flockmq_broker.base.files.secret_file import (
+from flockmq_broker.api.runtime import (
     SECRET_BYTES_MAX,
+    parse_duration,
     read_passwords,
     read_private,
     read_secret,
 )
-from flockmq_broker.base.values.durations import parse_duration
-from flockmq_broker.security.identity.member import RESERVED_SITE_NAMES
-from flockmq_broker.topics.topic_names import check_topic_filter
+from flockmq_broker.api.security import RESERVED_SITE_NAMES
+from flockmq_broker.api.topics import check_topic_filter
 
 if TYPE_CHECKING:
-    from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
-    from flockmq_broker.bridge.connection import BridgeAt
-    from flockmq_broker.bridge.hubs.hub import HubAt
-    from flockmq_broker.security.trust import Trust
+    from flockmq_broker.api.mqtt import BrokerAddress
+    from flockmq_broker.api.node import BridgeAt, HubAt
+    from flockmq_broker.api.security import Trust
 
 __all__ = ["BackboneSettings", "BridgeConfig", "CrossingConfig", "HubConfig", "foreign_problem"]
 
@@ -88,7 +87,7 @@ class HubConfig(ForeignBrokerConfig, frozen=True):
         Raises:
             SecretUnusable: A file cannot be used.
         """
-        from flockmq_broker.bridge.hubs.hub import HubAt
+        from flockmq_broker.api.node import HubAt
 
         key = old_key = b""
         if self.key_file is not None:
@@ -178,7 +177,7 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
         Raises:
             SecretUnusable: A file cannot be used.
         """
-        from flockmq_broker.bridge.connection import BridgeAt, Filter
+        from flockmq_broker.api.node import BridgeAt, Filter
 
         inward, outward = (
             tuple(Filter(entry.filter, entry.qos, entry.retain, entry.keep_s) for entry in entries)
@@ -216,8 +215,7 @@ def _address(broker: HubConfig | BridgeConfig) -> BrokerAddress:
     Raises:
         SecretUnusable: A file is missing or invalid, or others may read it.
     """
-    from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
-    from flockmq_broker.bridge.client.tls import foreign_context
+    from flockmq_broker.api.mqtt import BrokerAddress, foreign_context
 
     passwords: list[bytes | None] = [None]
     tls = None

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 from msgspec import Meta
 
 from flockmq_agent.core.config.tables.types import ConfigTable, Id
-from flockmq_broker.topics.topic_names import TopicError, check_topic_name
+from flockmq_broker.api.topics import TopicError, check_topic_name
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

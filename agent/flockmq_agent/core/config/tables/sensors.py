@@ -9,7 +9,7 @@ from msgspec import Meta
 
 from flockmq_agent.contract.limits import SENSORS_MAX
 from flockmq_agent.core.config.tables.types import ConfigTable
-from flockmq_broker.base.values.durations import parse_duration
+from flockmq_broker.api.runtime import parse_duration
 
 __all__ = [
     "FACTORY_PATTERN",

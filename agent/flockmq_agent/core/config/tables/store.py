@@ -7,8 +7,8 @@ from typing import Annotated, Literal
 from msgspec import Meta
 
 from flockmq_agent.core.config.tables.types import ConfigTable
-from flockmq_broker.base.values.durations import parse_duration
-from flockmq_broker.topics.topic_names import TopicError, check_topic_filter
+from flockmq_broker.api.runtime import parse_duration
+from flockmq_broker.api.topics import TopicError, check_topic_filter
 
 __all__ = ["StoreConfig", "store_problem"]
 

@@ -13,10 +13,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.fleet.sites.gateway.outbox import ConflatingOutbox, SiteMessage
 from flockmq_agent.fleet.sites.messages import PREFIX, SubscriptionInterest, decode_interest
-from flockmq_broker.mesh.limits import MS, RETAINED_ENTRIES_MAX
-from flockmq_broker.node.site_filter import STAYS_IN_SITE
-from flockmq_broker.topics.contract import classify
-from flockmq_broker.topics.topic_names import is_id, topic_matcher
+from flockmq_broker.api.node import MS, RETAINED_ENTRIES_MAX, STAYS_IN_SITE
+from flockmq_broker.api.topics import classify, is_id, topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping

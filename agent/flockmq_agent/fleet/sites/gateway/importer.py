@@ -26,8 +26,8 @@ from flockmq_agent.fleet.sites.messages import (
     remote_site_of,
     wanted_by_topic,
 )
-from flockmq_broker.mesh.limits import MS, RETAINED_ENTRIES_MAX
-from flockmq_broker.topics.topic_names import topic_matcher
+from flockmq_broker.api.node import MS, RETAINED_ENTRIES_MAX
+from flockmq_broker.api.topics import topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping

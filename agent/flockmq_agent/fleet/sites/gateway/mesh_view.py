@@ -15,8 +15,7 @@ from flockmq_agent.fleet.sites.messages import (
     SubscriptionInterest,
     decode_interest,
 )
-from flockmq_broker.topics.contract import COUNTER_MAX
-from flockmq_broker.topics.topic_names import topic_matcher, wanted_topic
+from flockmq_broker.api.topics import COUNTER_MAX, topic_matcher, wanted_topic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

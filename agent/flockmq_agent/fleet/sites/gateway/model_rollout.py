@@ -23,9 +23,9 @@ from flockmq_agent.inference.models.publishing.node_access import NodeAccess
 from flockmq_agent.inference.models.publishing.signing import topics_of
 from flockmq_agent.inference.models.publishing.site_rollout import FILES_PREFIX
 from flockmq_agent.inference.models.publishing.upload import upload
-from flockmq_broker.base.errors import FlockmqError
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.security.signing.model_envelope import (
+from flockmq_broker.api.errors import FlockmqError
+from flockmq_broker.api.runtime import get_logger
+from flockmq_broker.api.security import (
     ManifestSignatureError,
     manifest_in,
     read_envelope,
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
     from flockmq_agent.inference.models.content import Content
     from flockmq_agent.inference.models.manifest import Manifest
-    from flockmq_broker.node.node import Node
+    from flockmq_broker.api.node import Node
 
 __all__ = ["VersionImporter"]
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from flockmq_broker.mesh.limits import MS
-from flockmq_broker.topics.contract import Priority, place
+from flockmq_broker.api.node import MS
+from flockmq_broker.api.topics import Priority, place
 
 __all__ = ["MESSAGE_OVERHEAD_BYTES", "ConflatingOutbox", "SiteMessage"]
 

@@ -44,10 +44,8 @@ from flockmq_agent.fleet.sites.messages import (
     summary_topic,
     wanted_by_topic,
 )
-from flockmq_broker.bridge.election.claims import CLAIM_MS, GatewayElection
-from flockmq_broker.mesh.limits import MS
-from flockmq_broker.topics.contract import classify
-from flockmq_broker.topics.topic_names import is_id, wanted_topic
+from flockmq_broker.api.node import CLAIM_MS, MS, GatewayElection
+from flockmq_broker.api.topics import classify, is_id, wanted_topic
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

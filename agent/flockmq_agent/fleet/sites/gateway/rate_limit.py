@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from flockmq_broker.mesh.limits import MS
+from flockmq_broker.api.node import MS
 
 __all__ = ["IngressLimit"]
 

@@ -13,9 +13,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
-from flockmq_broker.mesh.limits import MS, RETAINED_ENTRIES_MAX
-from flockmq_broker.topics.contract import Placement, Route, place
-from flockmq_broker.topics.topic_names import topic_matcher
+from flockmq_broker.api.node import MS, RETAINED_ENTRIES_MAX
+from flockmq_broker.api.topics import Placement, Route, place, topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

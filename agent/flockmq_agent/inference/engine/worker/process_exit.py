@@ -13,7 +13,7 @@ import os
 import signal
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, Self
 
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from flockmq_agent.inference.engine.limits import InferenceLimits

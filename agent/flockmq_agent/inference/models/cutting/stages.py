@@ -45,7 +45,7 @@ from flockmq_agent.inference.models.packing.builder import (
     tensor_of,
 )
 from flockmq_agent.inference.models.rollout.trial import sample_features
-from flockmq_broker.topics.topic_names import is_id
+from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -15,8 +15,7 @@ from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.core.reports.fields import ContentState, Download
 from flockmq_agent.inference.models.errors import ContentDamagedError, TransferError
 from flockmq_agent.inference.models.transfer.delta_fetcher import DeltaFetcher
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.completion import run_to_completion
+from flockmq_broker.api.runtime import get_logger, run_to_completion
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

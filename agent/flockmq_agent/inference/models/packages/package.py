@@ -25,10 +25,9 @@ from flockmq_agent.inference.models.manifest import (
     encode_manifest,
     manifest_from_draft,
 )
-from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.base.files.secret_file import NewFile, write_files
-from flockmq_broker.base.files.text_file import read_text
-from flockmq_broker.topics.contract import COUNTER_MAX
+from flockmq_broker.api.errors import SecretUnusable
+from flockmq_broker.api.runtime import NewFile, read_text, write_files
+from flockmq_broker.api.topics import COUNTER_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.inference.models.packages.package import PACKAGE_FILE, Package, read_package
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.runtime import get_logger
 
 __all__ = ["PackageFolder"]
 

@@ -20,8 +20,7 @@ from flockmq_agent.contract.messages import PayloadInvalid, Status, decode
 from flockmq_agent.contract.text.printable import printable
 from flockmq_agent.inference.models.transfer.chunks import SERVICE as CHUNKS
 from flockmq_agent.inference.models.transfer.chunks import ChunkQuery, encode_bitmap
-from flockmq_broker.topics.contract import classify, parse
-from flockmq_broker.topics.topic_names import call_topic
+from flockmq_broker.api.topics import call_topic, classify, parse
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest
 from flockmq_agent.inference.models.rollout.canaries.selection import RUNNING
-from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.base.files.secret_file import write_file
+from flockmq_broker.api.errors import SecretUnusable
+from flockmq_broker.api.runtime import write_file
 
 if TYPE_CHECKING:
     from collections.abc import Collection

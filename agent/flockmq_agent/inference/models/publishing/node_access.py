@@ -8,14 +8,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.inference.models.limits import CONNECTION_MESSAGES_MAX
-from flockmq_broker.base.errors import NotBelieved, Refused, StoreFailed
-from flockmq_broker.topics.topic_names import topic_matcher
+from flockmq_broker.api.errors import NotBelieved, Refused, StoreFailed
+from flockmq_broker.api.topics import topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
     from pathlib import Path
 
-    from flockmq_broker.node.node import Delivered, Node
+    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["NodeAccess"]
 

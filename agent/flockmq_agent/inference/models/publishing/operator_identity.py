@@ -6,19 +6,20 @@ import os
 from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq_agent.inference.models.publishing.history import FOLDER
-from flockmq_broker.base.errors import IdentityUnusable
-from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.security.identity.certificates import verify_member
-from flockmq_broker.security.identity.folder import AUTHORITY_FILE
-from flockmq_broker.security.identity.member import InvalidCertificateError
-from flockmq_broker.security.identity.pem import read_authority
-from flockmq_broker.security.signing.model_key import read_operator
+from flockmq_broker.api.errors import IdentityUnusable
+from flockmq_broker.api.runtime import wall_ms
+from flockmq_broker.api.security import (
+    AUTHORITY_FILE,
+    InvalidCertificateError,
+    read_authority,
+    read_operator,
+    verify_member,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from flockmq_broker.security.identity.member import Certificate
-    from flockmq_broker.security.trust import Trust
+    from flockmq_broker.api.security import Certificate, Trust
 
 __all__ = ["OperatorIdentity"]
 

@@ -28,11 +28,10 @@ from flockmq_agent.inference.models.manifest import (
     read_manifest,
 )
 from flockmq_agent.inference.models.publishing.history import note_states, remember
-from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.base.runtime.wall_clock import wall_ms
-from flockmq_broker.security.identity.limits import DAY_MS
-from flockmq_broker.topics.contract import classify, parse
-from flockmq_broker.topics.topic_names import model_topic
+from flockmq_broker.api.errors import SecretUnusable
+from flockmq_broker.api.runtime import wall_ms
+from flockmq_broker.api.security import DAY_MS
+from flockmq_broker.api.topics import classify, model_topic, parse
 
 if TYPE_CHECKING:
     from pathlib import Path

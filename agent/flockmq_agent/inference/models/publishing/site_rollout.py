@@ -39,8 +39,7 @@ from flockmq_agent.inference.models.publishing.signing import (
     PublishResult,
     sign_version,
 )
-from flockmq_broker.topics.contract import classify
-from flockmq_broker.topics.topic_names import model_topic
+from flockmq_broker.api.topics import classify, model_topic
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence

@@ -30,7 +30,7 @@ from flockmq_agent.inference.models.transfer.chunks import (
     encode_chunk,
     transfer_id,
 )
-from flockmq_broker.topics.topic_names import chunk_topic
+from flockmq_broker.api.topics import chunk_topic
 
 if TYPE_CHECKING:
     from flockmq_agent.core.signed_documents.access import Connection, FleetAccess

@@ -33,21 +33,20 @@ from flockmq_agent.inference.models.manifest import (
     manifest_of_stage,
     read_manifest,
 )
-from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.security.signing.model_envelope import (
+from flockmq_broker.api.errors import SecretUnusable
+from flockmq_broker.api.security import (
     ManifestSignatureError,
     manifest_in,
     read_envelope,
 )
-from flockmq_broker.topics.contract import parse
+from flockmq_broker.api.topics import parse
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from flockmq_agent.core.signed_documents.history import ManifestHistory
     from flockmq_agent.core.signed_documents.selection import Document
-    from flockmq_broker.security.identity.member import Moment
-    from flockmq_broker.security.signing.model_trust import ModelTrust
+    from flockmq_broker.api.security import ModelTrust, Moment
 
 __all__ = [
     "KINDS",

@@ -51,8 +51,7 @@ from flockmq_agent.inference.models.rollout.trial import FeatureMismatchError, V
 from flockmq_agent.inference.models.rollout.trial_runner import TrialRunner
 from flockmq_agent.inference.models.rollout.version_fetcher import VersionFetcher
 from flockmq_agent.inference.models.rollout.version_switcher import VersionSwitcher
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.api.runtime import get_logger, start_task
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator, Mapping

@@ -16,7 +16,7 @@ import msgspec
 from flockmq_agent.contract.limits import REASON_CHARACTERS_MAX
 from flockmq_agent.contract.messages import ModelStatus
 from flockmq_agent.inference.models.rollout.canaries.selection import RUNNING
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

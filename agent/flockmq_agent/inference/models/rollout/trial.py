@@ -24,7 +24,7 @@ from flockmq_agent.core.interfaces.backend import (
 from flockmq_agent.inference.engine.results import WorkerLost
 from flockmq_agent.inference.engine.worker.process_exit import KILLED, LATE
 from flockmq_agent.inference.models.rollout.health import too_slow
-from flockmq_broker.base.runtime.completion import run_to_completion
+from flockmq_broker.api.runtime import run_to_completion
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine

@@ -30,8 +30,8 @@ from flockmq_agent.inference.models.rollout.trial import (
     accelerator_check,
     run_trial,
 )
-from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.base.runtime.completion import run_to_completion
+from flockmq_broker.api.errors import SecretUnusable
+from flockmq_broker.api.runtime import run_to_completion
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping

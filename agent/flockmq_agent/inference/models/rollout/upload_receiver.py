@@ -24,9 +24,7 @@ from flockmq_agent.inference.models.content import sha256_of
 from flockmq_agent.inference.models.errors import TransferError
 from flockmq_agent.inference.models.limits import OFFER_IDLE_S
 from flockmq_agent.inference.models.rollout.acceptance import ManifestRefusedError
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.completion import run_while_progressing
-from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.api.runtime import get_logger, run_while_progressing, start_task
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -35,7 +33,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.manifest import Delta, Manifest
     from flockmq_agent.inference.models.packages.library import ModelLibrary
     from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
-    from flockmq_broker.services.rpc.calls import Calls, Request
+    from flockmq_broker.api.node import Calls, Request
 
 __all__ = ["SERVICE", "OfferReply", "UploadReceiver"]
 

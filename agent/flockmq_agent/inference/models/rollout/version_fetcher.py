@@ -18,8 +18,7 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.errors import RetryLaterError, TransferError
 from flockmq_agent.inference.models.limits import COMPILED_STALE_S
 from flockmq_agent.inference.models.packages.library import FETCH_RETRY_S
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.completion import run_while_progressing
+from flockmq_broker.api.runtime import get_logger, run_while_progressing
 
 if TYPE_CHECKING:
     from flockmq_agent.inference.engine.failover_client import FailoverClient

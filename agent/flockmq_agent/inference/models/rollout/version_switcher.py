@@ -21,7 +21,7 @@ from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.rollout.health import HealthVerdict, VersionHealth
 from flockmq_agent.inference.models.rollout.trial import INFERENCES, inference_ns
-from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.api.runtime import start_task
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping

@@ -34,11 +34,8 @@ from flockmq_agent.inference.models.errors import (
 )
 from flockmq_agent.inference.models.limits import MODEL_BYTES_MAX, STORE_BYTES_MAX
 from flockmq_agent.inference.models.transfer.partial_file import PartialFile
-from flockmq_broker.base.errors import SecretUnusable
-from flockmq_broker.base.files.disk_faults import is_disk_fault
-from flockmq_broker.base.files.journal import sync_directory
-from flockmq_broker.base.files.secret_file import write_file
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.errors import SecretUnusable
+from flockmq_broker.api.runtime import get_logger, is_disk_fault, sync_directory, write_file
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -15,8 +15,7 @@ from flockmq_agent.inference.models.content import sha256_of
 from flockmq_agent.inference.models.errors import DeltaRefusedError, TransferError
 from flockmq_agent.inference.models.limits import STALE_S
 from flockmq_agent.inference.models.transfer.delta import apply_delta
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.completion import run_to_completion, run_while_progressing
+from flockmq_broker.api.runtime import get_logger, run_to_completion, run_while_progressing
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -46,11 +46,9 @@ from flockmq_agent.inference.models.transfer.chunks import (
     transfer_id,
 )
 from flockmq_agent.inference.models.transfer.pull import ChunkScheduler
-from flockmq_broker.base.errors import CallFailed, CallTimeout, Refused, Unreachable
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.completion import run_to_completion
-from flockmq_broker.topics.contract import parse
-from flockmq_broker.topics.topic_names import chunk_topic
+from flockmq_broker.api.errors import CallFailed, CallTimeout, Refused, Unreachable
+from flockmq_broker.api.runtime import get_logger, run_to_completion
+from flockmq_broker.api.topics import chunk_topic, parse
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable
@@ -60,8 +58,8 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.transfer.content_store import ContentStore
     from flockmq_agent.inference.models.transfer.partial_file import PartialFile
     from flockmq_agent.inference.models.transfer.pull import ChunkRequest, PullStatistics
-    from flockmq_broker.node.node import Delivered, Node
-    from flockmq_broker.services.rpc.calls import Calls, Request
+    from flockmq_broker.api.node import Calls, Node, Request
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["FetchProgress", "Transfers"]
 

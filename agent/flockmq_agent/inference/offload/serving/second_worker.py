@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.core.interfaces.backend import InferenceError, LoadTimeoutError
 from flockmq_agent.inference.engine.failover_client import ModelFile
 from flockmq_agent.inference.models.errors import TransferError
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable

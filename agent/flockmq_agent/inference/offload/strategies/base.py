@@ -14,7 +14,7 @@ from flockmq_agent.inference.offload.limits import MARGIN_MS
 from flockmq_agent.inference.offload.runner import InferenceJob
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
 from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine

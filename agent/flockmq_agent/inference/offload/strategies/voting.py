@@ -14,7 +14,7 @@ import numpy as np
 
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError
 from flockmq_agent.inference.offload.strategies.base import OffloadPlan, answer_with_fallback
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -25,8 +25,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Protocol, TypeAlia
 import numpy as np
 import numpy.typing as npt
 
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.api.runtime import get_logger, start_task
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -21,8 +21,8 @@ from flockmq_agent.sensors.camera.detection.label_notations import (
     labels_of,
 )
 from flockmq_agent.sensors.camera.geometry.overlaps import KEPT_MAX, overlaps
-from flockmq_broker.base.errors import TextFileError
-from flockmq_broker.base.files.text_file import read_text
+from flockmq_broker.api.errors import TextFileError
+from flockmq_broker.api.runtime import read_text
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping

@@ -19,7 +19,7 @@ from flockmq_agent.sensors.camera.detection.formats import (
     ImageFit,
 )
 from flockmq_agent.sensors.camera.detection.letterbox import place, unpad_boxes
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -22,7 +22,7 @@ from flockmq_agent.sensors.camera.detection.formats import JOINED, Format
 from flockmq_agent.sensors.camera.detection.label_notations import Labels
 from flockmq_agent.sensors.camera.detection.local_detector import Detector
 from flockmq_agent.sensors.camera.detection.model import ClassSelection, DetectionModel
-from flockmq_broker.base.runtime.tasks import log_failure
+from flockmq_broker.api.runtime import log_failure
 
 if TYPE_CHECKING:
     from collections.abc import Callable

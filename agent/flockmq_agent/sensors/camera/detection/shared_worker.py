@@ -14,7 +14,7 @@ from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
 from flockmq_agent.inference.models.limits import LOCAL_MODEL_BYTES_MAX
 from flockmq_agent.sensors.camera.detection.model_files import read_files
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable

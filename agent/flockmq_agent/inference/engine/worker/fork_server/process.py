@@ -26,7 +26,7 @@ from flockmq_agent.inference.engine.worker import protocol as wire
 from flockmq_agent.inference.engine.worker.fork_server.bootstrap import take_early_fork_server
 from flockmq_agent.inference.engine.worker.process_exit import StderrTail, wait_or_kill
 from flockmq_agent.inference.engine.worker.protocol import Verb, WorkerMessage
-from flockmq_broker.base.logs import get_logger
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -1,0 +1,39 @@
+"""MQTT packets and properties, and the client for third-party brokers."""
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.api import lazy_exports
+
+if TYPE_CHECKING:
+    from flockmq_broker.bridge.client.mqtt_client import (
+        Backoff,
+        BrokerAddress,
+        BrokerRefusedError,
+        Client,
+        connect,
+    )
+    from flockmq_broker.bridge.client.tls import explain, foreign_context
+    from flockmq_broker.mqtt import client_packets, packets, properties
+    from flockmq_broker.mqtt.broker_packets import read_connack, read_disconnect, read_puback
+    from flockmq_broker.mqtt.client_packets import REFUSED_UNAVAILABLE
+    from flockmq_broker.mqtt.limits import (
+        CLIENT_ID_BYTES_MAX,
+        KIB,
+        MESSAGE_BYTES_MAX,
+        MIB,
+        PROPERTIES_BYTES_MAX,
+    )
+    from flockmq_broker.mqtt.packet_connection import (
+        KEEP_ALIVE_S,
+        UNSENT_HIGH_BYTES,
+        PacketConnection,
+    )
+    from flockmq_broker.mqtt.packets import OversizedPublishError, decode_topic, string_field
+    from flockmq_broker.mqtt.properties import take_block
+    from flockmq_broker.mqtt.reason_codes import SUCCESS
+    from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
+    from flockmq_broker.mqtt.topic_filters import first_level
+    from flockmq_broker.mqtt.user_properties.alert import AlertMark, read_mark
+    from flockmq_broker.mqtt.user_properties.timestamp import TIME_NAME
+else:
+    __getattr__ = lazy_exports(__file__)

@@ -1,0 +1,70 @@
+"""The node, with its storage, links, bridges and services, their statistics and their limits."""
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.api import lazy_exports
+
+if TYPE_CHECKING:
+    from flockmq_broker.bridge.connection import BridgeAt, BridgeStatistics, Filter
+    from flockmq_broker.bridge.election.claim_topics import ClaimTopics
+    from flockmq_broker.bridge.election.claims import CLAIM_MS, GatewayElection
+    from flockmq_broker.bridge.hubs.hub import HubAt
+    from flockmq_broker.mesh.clock import LOGICAL_BITS, wall_ms_of
+    from flockmq_broker.mesh.limits import (
+        CACHED_CHARACTERS_MAX,
+        CLOCK_SET_MS,
+        INCARNATION_KNOWN_MAX,
+        MS,
+        RETAINED_ENTRIES_MAX,
+        UNICAST_LIFETIME_MAX_MS,
+    )
+    from flockmq_broker.mesh.peer.peer import PeerStatistics
+    from flockmq_broker.mesh.retained.retained_map import Version
+    from flockmq_broker.mesh.wire.bundle import START
+    from flockmq_broker.mesh.wire.expiry import with_expiry
+    from flockmq_broker.node import node
+    from flockmq_broker.node.node import Node, NodeStatistics, RetainedStatistics
+    from flockmq_broker.node.site_filter import SITE_LEVELS, STAYS_IN_SITE, is_announcement_due
+    from flockmq_broker.node.statistics import NodeProgress
+    from flockmq_broker.node.tracing.answer import ReasonKind, TraceAnswer
+    from flockmq_broker.server.clients.sessions.trie import LINKS, Trie
+    from flockmq_broker.server.clients.shared_subscriptions.program_member import (
+        CompletionCallback,
+        ProgramMember,
+    )
+    from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
+    from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
+    from flockmq_broker.server.clients.wills.will import HeldWill
+    from flockmq_broker.server.limits import LINK_AHEAD_BYTES
+    from flockmq_broker.server.links.link import Neighbour
+    from flockmq_broker.server.links.manager import LINKS_MAX
+    from flockmq_broker.server.links.padding import KBIT_S_MAX, KBIT_S_MIN, ConstantRatePacer
+    from flockmq_broker.server.links.topology import FAR_MAX, NEAR_MAX, TopologyKind
+    from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX
+    from flockmq_broker.server.transport.deadlines import Deadline
+    from flockmq_broker.server.transport.sockets import listen_on
+    from flockmq_broker.services.discovery.introduction import (
+        DEVICE_TOPIC,
+        Introduction,
+        IntroductionError,
+        identify_device_of_any_site,
+        introduction,
+    )
+    from flockmq_broker.services.discovery.mdns import own_addresses
+    from flockmq_broker.services.discovery.neighbourhood import Neighbourhood, NeighbourhoodSettings
+    from flockmq_broker.services.kept_readings import ReadingsLog
+    from flockmq_broker.services.rpc import calls
+    from flockmq_broker.services.rpc.calls import Calls, Handler, Request
+    from flockmq_broker.services.tracing import TraceRequest, serve_traces
+    from flockmq_broker.storage.delivery_log.losses import (
+        LogStatistics,
+        Loss,
+        LossCause,
+        ReaderBacklog,
+        ReaderKind,
+    )
+    from flockmq_broker.storage.store import background_sync
+    from flockmq_broker.storage.store.commits import Durability
+    from flockmq_broker.storage.store.state_store import Store
+else:
+    __getattr__ = lazy_exports(__file__)

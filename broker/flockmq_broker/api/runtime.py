@@ -1,0 +1,47 @@
+"""Utilities that the agent shares with the broker: logging, tasks, clocks, files, durations and eviction."""
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.api import lazy_exports
+
+if TYPE_CHECKING:
+    from flockmq_broker.base.eviction import EvictionPolicy, describe_common_prefix
+    from flockmq_broker.base.files.damaged_files import damaged_files, set_aside
+    from flockmq_broker.base.files.disk_faults import describe_disk_error, is_damage, is_disk_fault
+    from flockmq_broker.base.files.journal import sync_directory
+    from flockmq_broker.base.files.os_errors import error_text
+    from flockmq_broker.base.files.secret_file import (
+        SECRET_BYTES_MAX,
+        NewFile,
+        passwords_in,
+        read_passwords,
+        read_private,
+        read_secret,
+        write_file,
+        write_files,
+    )
+    from flockmq_broker.base.files.state_file import StateFile
+    from flockmq_broker.base.files.text_file import decode_characters, decode_text, read_text
+    from flockmq_broker.base.logs import get_logger
+    from flockmq_broker.base.multipart import BODY_BYTES_MAX
+    from flockmq_broker.base.runtime.completion import run_to_completion, run_while_progressing
+    from flockmq_broker.base.runtime.event_loop import loop_factory
+    from flockmq_broker.base.runtime.garbage_collector import tune_gc
+    from flockmq_broker.base.runtime.host_lookup import HostLookup
+    from flockmq_broker.base.runtime.machine_code import is_compiled
+    from flockmq_broker.base.runtime.startable import Startable, warn_not_started
+    from flockmq_broker.base.runtime.tasks import log_failure, start_task
+    from flockmq_broker.base.runtime.wall_clock import is_synchronised, wall_ms
+    from flockmq_broker.base.values.durations import parse_duration
+    from flockmq_broker.base.values.histogram import Histogram
+    from flockmq_broker.base.values.json_text import to_builtins, write_json
+    from flockmq_broker.base.values.payload import Payload, json_value, payload_bytes
+    from flockmq_broker.base.values.redaction import (
+        hide_secrets,
+        reason_of,
+        traceback_of,
+        without_secrets,
+    )
+    from flockmq_broker.base.values.seconds import timeout_ms
+else:
+    __getattr__ = lazy_exports(__file__)

@@ -1,0 +1,51 @@
+"""The topic contract, topic names, and delivered messages."""
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.api import lazy_exports
+
+if TYPE_CHECKING:
+    from flockmq_broker.topics import contract, topic_names
+    from flockmq_broker.topics.contract import (
+        CALL_DEADLINE_MS,
+        COUNTER_MAX,
+        INCARNATION_MAX,
+        READING_MS,
+        REFUTATION_BITS,
+        TABLE,
+        TTL_MS_MAX,
+        Placement,
+        Priority,
+        Route,
+        classify,
+        parse,
+        place,
+    )
+    from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.topics.topic_names import (
+        Id,
+        TopicError,
+        call_topic,
+        certificate_topic,
+        check_topic_filter,
+        check_topic_name,
+        chunk_topic,
+        fleet_key_topic,
+        forbidden_character,
+        is_id,
+        is_of_other_site,
+        is_publishable,
+        model_topic,
+        obstacle_topic,
+        outdone_topic,
+        picture_topic,
+        resources_topic,
+        revocation_topic,
+        sensor_topic,
+        setting_topic,
+        topic_matcher,
+        wanted_topic,
+    )
+    from flockmq_broker.topics.trace_messages import CALL, SERVICE
+else:
+    __getattr__ = lazy_exports(__file__)
