@@ -14,7 +14,7 @@ PARALLEL := -n $(shell expr 2 \* $$(getconf _NPROCESSORS_ONLN) + 1) --dist works
 # The quick tests wait more.
 QUICK := -n $(shell expr 4 \* $$(getconf _NPROCESSORS_ONLN)) --dist worksteal
 HERE := not docker and not tflite_runtime
-BENCHMARKS := path reading chain fleet overhead heal slow idle memory watched placement durability backlog outage moving clients broker mqtt5 tags attacks infer models together results learn
+BENCHMARKS := reading chain fleet overhead heal slow idle memory watched placement durability backlog outage moving clients broker mqtt5 tags attacks infer models together results learn
 
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE

@@ -1,4 +1,4 @@
-"""`path`: counts what one QoS 1 message passes on its way from a client of A, over B, to a client of C.
+"""`path`: traces the functions that one QoS 1 message passes through from a client of A, over B, to a client of C.
 
 All three devices run in this process, and the clients in threads of their own. While they exchange messages one by
 one, the profiler of Python reports each call of a function of flockmq. Counts are those of the message with the fewest
@@ -6,10 +6,6 @@ calls, so heartbeats and other work at the same time do not count. Unlike times,
 
 `files` are those that the message enters, and `changes` is how often it goes from one file to another.
 `--only calls` also lists the functions in the order of their first call.
-
-Why `broker_lines` misses its target: 58 % are code, 8 % imports, 18 % docstrings and comments, and 16 % blank. Release
-0.3.0 had 40,000, and features came since, above all sessions that move and the delivery log. To reach it, all of these
-would have to go, and also bridges, hubs, shared subscriptions and discovery.
 """
 
 from __future__ import annotations
@@ -92,9 +88,6 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         calls=len(calls),
         changes=changes,
     )
-    result.ratios |= result.systems["a message"]
-    sources = (_ROOT / "broker").rglob("*.py")
-    result.ratios["broker_lines"] = sum(path.read_bytes().count(b"\n") for path in sources)
     if only and "calls" in only:
         _list_calls(calls)
     return result

@@ -1,10 +1,10 @@
-"""`reading`: counts what a reading passes on its way from a user's own sensor to the model of another device.
+"""`reading`: traces the functions that a reading passes through from a user's sensor to another device's model.
 
 Both devices run in this process. From the moment at which the sensor yields a reading until the other device's features
 have given the model its input, the profiler of Python reports each call of a function in `agent/`. Counts are those of
 the reading with the fewest calls, so heartbeats do not count. `--only calls` also lists the functions in order.
 
-Also measures the processor time to decode such a reading, and to apply it to a world: the least of many rounds.
+Also measures the CPU time to decode such a reading, and to apply it to a world: the least of many rounds.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         calls=calls.total(),
         **_times(2 if quick else ROUNDS),
     )
-    result.ratios |= result.systems["a reading"]
+    result.ratios["decode_us"] = result.systems["a reading"]["decode_us"]
     for code, number in calls.items() if only and "calls" in only else ():
         name = Path(code.co_filename).relative_to(_AGENT)
         sys.stdout.write(f"{number:4} {name}:{code.co_firstlineno} {code.co_qualname}\n")

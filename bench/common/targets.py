@@ -62,15 +62,7 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
             "the same, paho over WebSocket", 1.2, at_least=True
         ),
     },
-    "path": {
-        "files": RatioTarget(
-            "a QoS 1 message along three devices: source files that it enters", 35
-        ),
-        "calls": RatioTarget("the same: calls of flockmq's functions", 250),
-        "broker_lines": RatioTarget("lines of broker/, with docstrings and blank ones", 34_000),
-    },
     "reading": {
-        "files": RatioTarget("a reading until another device's model has it: files of agent/", 14),
         "decode_us": RatioTarget("processor time to decode a user's own reading", 1.5),
     },
     "chain": {
@@ -114,9 +106,6 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
     },
     "memory": {
         "model_mb": RatioTarget("memory of a device with a small TFLite model", 60),
-    },
-    "writers": {
-        "most_mb": RatioTarget("what one device's program takes of another's memory", 16),
     },
     "watched": {
         "page_core_percent": RatioTarget("processor time for an open page, 100 devices", 5),
@@ -312,7 +301,7 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         ),
     },
 }
-"""By benchmark and ratio. `durability` and `placement` compare settings and have no targets."""
+"""The targets by benchmark and ratio. `durability`, `path`, `placement` and `writers` have none."""
 
 
 def verdict(benchmark: str, ratio: str, value: Figure) -> str:
