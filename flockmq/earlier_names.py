@@ -95,7 +95,7 @@ _SPLIT: Final = {
     "agent.config": ("flockmq_agent.core.config.device_config",),
     "agent.sensors.sensor": (
         "flockmq_agent.core.interfaces.sensor",
-        "flockmq_agent.sensors.capabilities.offloading",
+        "flockmq_agent.sensors.capabilities",
     ),
     "agent.world": ("flockmq_agent.world.reducer",),
     "broker.bridge": ("flockmq_broker.bridge.connection",),

@@ -20,8 +20,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import Config, load
 from flockmq_agent.core.interfaces.images import images_of
+from flockmq_agent.core.parts.context import PartContext
 from flockmq_agent.core.parts.local_device import LocalDevice
-from flockmq_agent.core.parts.supervisor import PartContext, PartSupervisor
+from flockmq_agent.core.parts.supervisor import PartSupervisor
 from flockmq_agent.core.program_api.arguments import check_text
 from flockmq_agent.fleet.network.node_factory import (
     identity_from,

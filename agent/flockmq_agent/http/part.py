@@ -17,7 +17,7 @@ from flockmq_agent.http.sites import SiteRoutes
 
 if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
-    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.fleet.history.part import HistoryPart
     from flockmq_agent.fleet.sites.part import SitesPart
     from flockmq_agent.fleet.status.part import StatusPart

@@ -13,12 +13,12 @@ import msgspec
 from flockmq_agent.contract.errors import ModelMissing
 from flockmq_agent.contract.limits import RUNTIME_CHARACTERS_MAX
 from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
-from flockmq_agent.core.parts.base import (
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import (
     BatchEvent,
     NoteEvent,
     ObservationEvent,
     OffersChangedEvent,
-    Part,
 )
 from flockmq_agent.core.reports.process_usage import rss_mb
 from flockmq_agent.core.signed_documents.device_documents import DeviceDocuments
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.models import LearnConfig
     from flockmq_agent.core.interfaces.sensor import Observation
     from flockmq_agent.core.parts.base import CurrentValues, Listeners, PartTasks
-    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.learning.learner import Learner
     from flockmq_agent.inference.offload.service import OffloadManager

@@ -21,9 +21,9 @@ from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX, SENSOR_STATE_
 from flockmq_agent.contract.messages import Obstacle, PayloadInvalid, decode
 from flockmq_agent.contract.payloads.alert import Alert
 from flockmq_agent.core.interfaces.sensor import UNNAMED, WORKING_STATES
-from flockmq_agent.core.parts.base import Part, SilentReadingsEvent
-from flockmq_agent.sensors.capabilities.offloading import AsksOthers
-from flockmq_agent.sensors.capabilities.sparse_fields import DynamicFieldSensor
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import SilentReadingsEvent
+from flockmq_agent.sensors.capabilities import AsksOthers, DynamicFieldSensor
 from flockmq_agent.sensors.expected_readings import RegularReadings
 from flockmq_agent.sensors.mqtt.client_messages import ClientMessages, ClientSubscriber
 from flockmq_agent.sensors.publisher import PublishingSensor
@@ -33,7 +33,7 @@ from flockmq_broker.api.topics import contract
 if TYPE_CHECKING:
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.parts.base import Listeners, PartTasks
-    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.parts.context import PartContext
     from flockmq_broker.api.topics import Delivered
 
 __all__ = ["SensorsPart"]

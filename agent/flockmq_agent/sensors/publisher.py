@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_agent.contract.messages import PayloadInvalid, encode, encode_reading
 from flockmq_agent.contract.text.names import ID_CHARACTERS_MAX, shortened
 from flockmq_agent.core.interfaces.sensor import SENSOR_NAME
-from flockmq_agent.core.parts.base import CountEvent, ObservationEvent, ObstaclePublishedEvent
+from flockmq_agent.core.parts.events import CountEvent, ObservationEvent, ObstaclePublishedEvent
 from flockmq_agent.fleet.telemetry.counters import OBSTACLES_COUNT
 from flockmq_agent.sensors.obstacle_events import ObstacleTracker
 from flockmq_agent.sensors.runner import SensorRunner
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.messages import Obstacle
     from flockmq_agent.core.interfaces.sensor import Observation
+    from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.core.parts.local_device import LocalDevice
-    from flockmq_agent.core.parts.supervisor import PartContext
 
 __all__ = ["ObservationPublisher", "PublishingSensor"]
 

@@ -8,7 +8,8 @@ import pytest
 from flockmq import ConfigError, Device, Observer
 from flockmq_agent.contract.messages import Hourly
 from flockmq_agent.core.parts import supervisor
-from flockmq_agent.core.parts.base import BatchEvent, LinkChangedEvent, NoteEvent, Part
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import BatchEvent, LinkChangedEvent, NoteEvent
 from flockmq_agent.core.parts.supervisor import PartSupervisor
 from flockmq_agent.device import PARTS
 from flockmq_agent.world.reducer import World

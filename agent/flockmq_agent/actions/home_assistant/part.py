@@ -23,10 +23,11 @@ import orjson
 
 from flockmq.version import version
 from flockmq_agent.actions.home_assistant.entities import DeviceEntities
-from flockmq_agent.actions.home_assistant.topics.part import device_id, topics_below
+from flockmq_agent.actions.home_assistant.topics.names import device_id, topics_below
 from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.core.interfaces.sensor import UNNAMED, WORKING_STATES, silent_sensors
-from flockmq_agent.core.parts.base import Part, SilentReadingsEvent
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import SilentReadingsEvent
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.topics import topic_names
 
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.config.device_config import HttpConfig
     from flockmq_agent.core.parts.base import Listeners, PartTasks
-    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.parts.context import PartContext
 
 __all__ = ["HomeAssistantPart"]
 

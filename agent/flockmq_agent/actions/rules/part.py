@@ -15,7 +15,8 @@ from flockmq_agent.actions.rules.engine import RuleAction, RuleEngine
 from flockmq_agent.actions.rules.rule import Rule
 from flockmq_agent.actions.rules.state_file import RuleStateFile
 from flockmq_agent.contract.messages import Alert, PayloadInvalid, encode
-from flockmq_agent.core.parts.base import BatchEvent, Part
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import BatchEvent
 from flockmq_agent.core.reports.fields import RuleStatus
 from flockmq_agent.world.values.paths import entries, missing_field_text
 from flockmq_broker.api.errors import Refused
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.config.tables.rules import RuleConfig
     from flockmq_agent.core.parts.base import Listeners, PartTasks
-    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.parts.context import PartContext
 
 __all__ = ["RulesPart"]
 

@@ -1,1 +1,1 @@
-"""The part framework: the base class, the events between parts, and their supervisor."""
+"""The part framework: the base class of parts, their context, the events between them, and their supervisor."""

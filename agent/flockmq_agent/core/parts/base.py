@@ -1,45 +1,23 @@
-"""`Part`, the interface of a device's features, and the events that parts send to each other.
+"""`Part`, the interface of a device's features.
 
 A part is a class in a folder of its own, with a row in `PARTS` of `flockmq_agent/device.py`. Its constructor receives
-the device's `PartContext`, and it overrides the methods that it needs. All methods are called on the device's event
-loop. `supervisor.py` describes what happens if a part fails.
+the device's `PartContext` (`context.py`), and it overrides the methods that it needs. All methods are called on the
+device's event loop. Parts send each other the events of `events.py`. `supervisor.py` describes what happens if a part
+fails.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-import msgspec
-
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
-    from flockmq_agent.core.interfaces.sensor import Observation
     from flockmq_agent.core.problems.finding import ProblemFinding
-    from flockmq_agent.world.outcomes import Outcome
-    from flockmq_broker.api.topics import Delivered
 
-__all__ = [
-    "BatchEvent",
-    "CountEvent",
-    "CurrentValues",
-    "DecisionEvent",
-    "Drills",
-    "ForecastScoredEvent",
-    "LinkChangedEvent",
-    "Listeners",
-    "ModelActiveEvent",
-    "NoteEvent",
-    "ObservationEvent",
-    "ObstaclePublishedEvent",
-    "OffersChangedEvent",
-    "Part",
-    "PartTasks",
-    "ReportEvent",
-    "SilentReadingsEvent",
-]
+__all__ = ["CurrentValues", "Drills", "Listeners", "Part", "PartTasks"]
 
 Listeners: TypeAlias = "Mapping[Any, Callable[..., None]]"
 PartTasks: TypeAlias = "Mapping[str, Callable[[], Awaitable[None]]]"
@@ -102,86 +80,3 @@ class Part:
         Each function receives the name of the targeted device or model.
         """
         return {}
-
-
-class PartEvent(msgspec.Struct, frozen=True):
-    """Base class of the events between parts. A named tuple would take three times the memory for each event type."""
-
-
-class BatchEvent(PartEvent, frozen=True):
-    """A batch of messages has been applied to the world."""
-
-    messages: Sequence[Delivered]
-    outcomes: Sequence[Outcome]
-
-
-class LinkChangedEvent(PartEvent, frozen=True):
-    """A link to a neighbour has gone up or down."""
-
-    peer: str
-    up: bool
-
-
-class ObservationEvent(PartEvent, frozen=True):
-    """A sensor of this device has produced an observation."""
-
-    observation: Observation
-
-
-class SilentReadingsEvent(PartEvent, frozen=True):
-    """Lists the readings that this device's sensors have stopped producing. Emitted periodically."""
-
-    readings: Sequence[str]
-
-
-class CountEvent(PartEvent, frozen=True):
-    """A sensor of this device adds to the fleet's counters, or has seen new obstacles."""
-
-    counts: Sequence[tuple[str, int]]
-
-
-class ObstaclePublishedEvent(PartEvent, frozen=True):
-    """An obstacle event of this device has been stored."""
-
-    key: str
-    """origin/id/version/state."""
-    published_ns: int
-
-
-class DecisionEvent(PartEvent, frozen=True):
-    """The device's own model has produced a result."""
-
-    latency_ns: int
-    """Time from the capture of the reading to the result."""
-
-
-class ForecastScoredEvent(PartEvent, frozen=True):
-    """A forecast was compared with the actual outcome. The errors are sums over `values` values."""
-
-    error: float
-    persistence_error: float
-    values: int
-
-
-class ModelActiveEvent(PartEvent, frozen=True):
-    """A model version has started to run on this device."""
-
-    name: str
-    version: str
-    sha256: str
-
-
-class OffersChangedEvent(PartEvent, frozen=True):
-    """The models that this device serves to others have changed, so `Resources` must be published at once."""
-
-
-class NoteEvent(PartEvent, frozen=True):
-    """A line of text for the event list on the status page."""
-
-    text: str
-
-
-class ReportEvent(PartEvent, frozen=True):
-    """The device has published its status report, which happens every second."""
-
-    report: Mapping[str, Any]

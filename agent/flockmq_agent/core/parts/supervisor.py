@@ -13,9 +13,9 @@ import time
 from collections import defaultdict
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_agent.core.parts.base import BatchEvent
+from flockmq_agent.core.parts.events import BatchEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_broker.api.runtime import get_logger, reason_of, traceback_of
 from flockmq_broker.api.topics import READING_MS, TABLE, classify
@@ -25,18 +25,12 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from flockmq_agent.contract.messages import Resources
-    from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
-    from flockmq_agent.core.interfaces.observer import Observer
-    from flockmq_agent.core.interfaces.sensor import Sensor
     from flockmq_agent.core.parts.base import Drills, Part
-    from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.world.reducer import World
-    from flockmq_broker.api.node import Calls, Node
-    from flockmq_broker.api.security import TlsAt
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["PartContext", "PartSupervisor"]
+__all__ = ["PartSupervisor"]
 
 logger = get_logger(__name__)
 
@@ -47,23 +41,6 @@ PAUSE_S_MAX: Final = 60.0
 one part's failures. An estimate."""
 TASKS_S: Final = 5.0
 """How long `stop` waits for cancelled tasks. They normally end at once, unless a sensor has a bare `except`."""
-
-
-class PartContext(NamedTuple):
-    """The services passed to each part's constructor."""
-
-    config: Config
-    node: Node
-    world: World
-    here: LocalDevice
-    calls: Calls
-    tls: TlsAt | None
-    """The device's identity, if it has one."""
-    sensors: Mapping[str, Sensor]
-    """The device's sensors by name. An unnamed sensor has the empty name."""
-    observer: Observer | None
-    parts: PartSupervisor
-    """Gives access to the parts created earlier, and dispatches events."""
 
 
 @dataclass(slots=True)

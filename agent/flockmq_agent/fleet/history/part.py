@@ -9,7 +9,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_agent.core.parts.base import NoteEvent, Part, ReportEvent
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import NoteEvent, ReportEvent
 from flockmq_agent.fleet.history.recent_events import EventJournal
 from flockmq_agent.world.outcomes import Outcome
 from flockmq_broker.api.runtime import get_logger
@@ -17,7 +18,7 @@ from flockmq_broker.api.topics import contract
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks
-    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.fleet.history.recent_events import JournalEvent
     from flockmq_agent.fleet.history.recorder import HistoryRecorder
     from flockmq_broker.api.topics import Delivered

@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_agent.contract.messages import PayloadInvalid, read_fields
 from flockmq_agent.contract.payloads.counted import Hourly
 from flockmq_agent.core.interfaces.sensor import UNNAMED, WORKING_STATES
-from flockmq_agent.core.parts.base import CountEvent, Part
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.core.privacy_noise import noise
 from flockmq_agent.core.reports.fields import HourlyStatus
 from flockmq_agent.fleet.hourly_counts.increments import (
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
     from flockmq_agent.core.parts.base import Listeners, PartTasks
-    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.world.values.paths import ValuePath
     from flockmq_broker.api.topics import Delivered
 

@@ -7,14 +7,15 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any
 
-from flockmq_agent.core.parts.base import LinkChangedEvent, Part, ReportEvent
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import LinkChangedEvent, ReportEvent
 from flockmq_agent.core.reports.builder import identity_report
 from flockmq_agent.fleet.network.node_factory import neighbourhood_settings
 from flockmq_broker.api.node import DEVICE_TOPIC, Neighbourhood, introduction, serve_traces
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks
-    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.security import BundleAuthenticator, CredentialUpdater
     from flockmq_broker.api.topics import Delivered

@@ -11,19 +11,19 @@ from typing import TYPE_CHECKING
 from msgspec.structs import astuple
 
 from flockmq_agent.contract.messages import Obstacle, PayloadInvalid, decode
-from flockmq_agent.core.parts.base import (
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import (
     DecisionEvent,
     ForecastScoredEvent,
     LinkChangedEvent,
     ModelActiveEvent,
     ObstaclePublishedEvent,
-    Part,
 )
 from flockmq_broker.api.topics import contract
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Drills, Listeners
-    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.parts.context import PartContext
     from flockmq_broker.api.topics import Delivered
 
 __all__ = ["ObserverPart"]

@@ -8,12 +8,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
-from flockmq_agent.core.parts.base import NoteEvent, Part
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import NoteEvent
 from flockmq_agent.core.signed_documents.kinds import SETTING
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import CurrentValues, Listeners
-    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.fleet.settings.store import SettingStore
     from flockmq_broker.api.topics import Delivered

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from flockmq_agent.core.parts.base import CurrentValues, Listeners, PartTasks
-    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.fleet.network.part import NetworkPart
     from flockmq_agent.fleet.sites.backbone import BackboneConnection
     from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage

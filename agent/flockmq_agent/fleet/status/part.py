@@ -11,14 +11,15 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flockmq_agent.contract.local_topics import STATUS_TOPIC
-from flockmq_agent.core.parts.base import Part, ReportEvent
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import ReportEvent
 from flockmq_agent.core.problems.device_problems import DeviceProblems, free_share
 from flockmq_agent.core.reports.builder import device_report
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.parts.base import PartTasks
-    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.parts.context import PartContext
 
 __all__ = ["StatusPart"]
 

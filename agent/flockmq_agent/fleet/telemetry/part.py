@@ -12,7 +12,8 @@ from flockmq.version import version
 from flockmq_agent.contract.limits import RELEASE_CHARACTERS_MAX
 from flockmq_agent.contract.local_topics import COUNT_TOPIC, REMOVE_TOPIC, REMOVED_TOPIC
 from flockmq_agent.contract.messages import Heartbeat, Resources
-from flockmq_agent.core.parts.base import CountEvent, LinkChangedEvent, OffersChangedEvent, Part
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import CountEvent, LinkChangedEvent, OffersChangedEvent
 from flockmq_agent.core.reports.process_usage import CpuMeter, rss_mb, temperature_c
 from flockmq_agent.fleet.telemetry.counters import FleetCounters
 from flockmq_agent.fleet.telemetry.link_topics import LinkTopics
@@ -27,7 +28,7 @@ from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks
-    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.parts.context import PartContext
     from flockmq_broker.api.topics import Delivered
 
 __all__ = ["TelemetryPart"]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any
 
-from flockmq_agent.actions.home_assistant.topics.part import home_assistant_topics
+from flockmq_agent.actions.home_assistant.topics.names import home_assistant_topics
 from flockmq_agent.contract.messages import CLASSES, DEVICE_OWNED_CLASSES
 from flockmq_broker.api.topics import topic_names
 

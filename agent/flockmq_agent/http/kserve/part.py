@@ -18,7 +18,7 @@ from flockmq_agent.http.kserve.service import OpenInference
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
-    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.core.reports.fields import HttpStatus
     from flockmq_agent.http.kserve.grpc_server import GrpcServer
 

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
     from flockmq_agent.core.parts.base import CurrentValues, Listeners
-    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.inference.learning.learner import Learner
     from flockmq_agent.inference.learning.requests import TeachingRequests
     from flockmq_broker.api.topics import Delivered

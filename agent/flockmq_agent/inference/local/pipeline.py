@@ -30,7 +30,7 @@ from flockmq_agent.core.interfaces.features import (
     UsesOtherSites,
 )
 from flockmq_agent.core.interfaces.sensor import Observation
-from flockmq_agent.core.parts.base import DecisionEvent, ForecastScoredEvent
+from flockmq_agent.core.parts.events import DecisionEvent, ForecastScoredEvent
 from flockmq_agent.core.reports.fields import ModelState, WorkerStatus
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits, LoopLimits
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.models import LearnConfig, ModelConfig
     from flockmq_agent.core.config.tables.offload import AskConfig
     from flockmq_agent.core.interfaces.backend import FloatArray, TensorInfo
-    from flockmq_agent.core.parts.base import BatchEvent
+    from flockmq_agent.core.parts.events import BatchEvent
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.learning.learner import Learner

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_agent.contract.payloads.problem import NOTE
-from flockmq_agent.core.parts.base import ModelActiveEvent
+from flockmq_agent.core.parts.events import ModelActiveEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.inference.models.content import sha256_of
 from flockmq_agent.inference.models.manifest import InvalidManifestError, read_manifest, status_name

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.images import SensorImages
     from flockmq_agent.core.parts.base import PartTasks
-    from flockmq_agent.core.parts.supervisor import PartContext
+    from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.sensors.images.store import StoredImage
 
 __all__ = ["ImagesPart"]

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from flockmq_agent.core.config.tables.hourly import HourlyConfig
-from flockmq_agent.core.parts.base import CountEvent
+from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.core.privacy_noise import noise
 from flockmq_agent.fleet.hourly_counts import ledger
 from flockmq_agent.fleet.hourly_counts import part as hourly_counts

@@ -6,7 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq_agent.contract.messages import Resources
-from flockmq_agent.core.parts.supervisor import PartContext, PartSupervisor
+from flockmq_agent.core.parts.context import PartContext
+from flockmq_agent.core.parts.supervisor import PartSupervisor
 from flockmq_agent.fleet.telemetry.part import TelemetryPart
 from flockmq_agent.world.reducer import World
 from flockmq_agent.world.snapshot import Heard

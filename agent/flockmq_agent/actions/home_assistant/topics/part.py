@@ -1,4 +1,4 @@
-"""A device's Home Assistant topics, and the part that deletes topics left over from an earlier configuration."""
+"""The part that deletes Home Assistant topics left over from an earlier configuration."""
 
 # ruff: noqa: D102 - `Part` describes them
 
@@ -8,14 +8,14 @@ import asyncio
 from itertools import compress
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.actions.home_assistant.topics.names import home_assistant_topics, topics_below
 from flockmq_agent.core.parts.base import Part
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import PartTasks
-    from flockmq_agent.core.parts.supervisor import PartContext
-    from flockmq_broker.api.node import Node
+    from flockmq_agent.core.parts.context import PartContext
 
-__all__ = ["StaleTopicCleaner", "device_id", "home_assistant_topics", "topics_below"]
+__all__ = ["StaleTopicCleaner"]
 
 AGAIN_S: Final = 1.0
 """Interval between retries. Joining the mesh takes a second."""
@@ -51,21 +51,3 @@ class StaleTopicCleaner(Part):
             await asyncio.sleep(AGAIN_S)
             while node.joining:  # noqa: ASYNC110 - only the mesh knows
                 await asyncio.sleep(AGAIN_S)
-
-
-def home_assistant_topics(node: Node, site: str, device: str) -> list[str]:
-    """Return a device's retained Home Assistant topics under any prefix, with the discovery topic first."""
-    ends = topics_below("", site, device)
-    values = node.retained_entries("#")
-    return sorted(topic for topic, payload, _ in values if payload and topic.endswith(ends))
-
-
-def topics_below(prefix: str, site: str, device: str) -> tuple[str, str, str, str]:
-    """Return the topics of the discovery payload, the obstacles, the rules and the silent readings."""
-    start = f"{prefix}/device/{device_id(site, device)}"
-    return f"{start}/config", f"{start}/obstacles", f"{start}/rules", f"{start}/silent"
-
-
-def device_id(site: str, device: str) -> str:
-    """Return the device's id in Home Assistant, which is unique because flockmq ids contain no underscore."""
-    return f"flockmq_{site}_{device}"

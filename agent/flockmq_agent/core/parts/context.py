@@ -1,0 +1,36 @@
+"""`PartContext`: what a device gives to each of its parts."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from flockmq_agent.core.config.device_config import Config
+    from flockmq_agent.core.interfaces.observer import Observer
+    from flockmq_agent.core.interfaces.sensor import Sensor
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.core.parts.supervisor import PartSupervisor
+    from flockmq_agent.world.reducer import World
+    from flockmq_broker.api.node import Calls, Node
+    from flockmq_broker.api.security import TlsAt
+
+__all__ = ["PartContext"]
+
+
+class PartContext(NamedTuple):
+    """The services passed to each part's constructor."""
+
+    config: Config
+    node: Node
+    world: World
+    here: LocalDevice
+    calls: Calls
+    tls: TlsAt | None
+    """The device's identity, if it has one."""
+    sensors: Mapping[str, Sensor]
+    """The device's sensors by name. An unnamed sensor has the empty name."""
+    observer: Observer | None
+    parts: PartSupervisor
+    """Gives access to the parts created earlier, and dispatches events."""

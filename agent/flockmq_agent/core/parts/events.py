@@ -1,0 +1,112 @@
+"""The events that a device's parts send to each other. A part subscribes to them in `Part.listens`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from flockmq_agent.core.interfaces.sensor import Observation
+    from flockmq_agent.world.outcomes import Outcome
+    from flockmq_broker.api.topics import Delivered
+
+__all__ = [
+    "BatchEvent",
+    "CountEvent",
+    "DecisionEvent",
+    "ForecastScoredEvent",
+    "LinkChangedEvent",
+    "ModelActiveEvent",
+    "NoteEvent",
+    "ObservationEvent",
+    "ObstaclePublishedEvent",
+    "OffersChangedEvent",
+    "ReportEvent",
+    "SilentReadingsEvent",
+]
+
+
+class PartEvent(msgspec.Struct, frozen=True):
+    """Base class of the events between parts. A named tuple would take three times the memory for each event type."""
+
+
+class BatchEvent(PartEvent, frozen=True):
+    """A batch of messages has been applied to the world."""
+
+    messages: Sequence[Delivered]
+    outcomes: Sequence[Outcome]
+
+
+class LinkChangedEvent(PartEvent, frozen=True):
+    """A link to a neighbour has gone up or down."""
+
+    peer: str
+    up: bool
+
+
+class ObservationEvent(PartEvent, frozen=True):
+    """A sensor of this device has produced an observation."""
+
+    observation: Observation
+
+
+class SilentReadingsEvent(PartEvent, frozen=True):
+    """Lists the readings that this device's sensors have stopped producing. Emitted periodically."""
+
+    readings: Sequence[str]
+
+
+class CountEvent(PartEvent, frozen=True):
+    """A sensor of this device adds to the fleet's counters, or has seen new obstacles."""
+
+    counts: Sequence[tuple[str, int]]
+
+
+class ObstaclePublishedEvent(PartEvent, frozen=True):
+    """An obstacle event of this device has been stored."""
+
+    key: str
+    """origin/id/version/state."""
+    published_ns: int
+
+
+class DecisionEvent(PartEvent, frozen=True):
+    """The device's own model has produced a result."""
+
+    latency_ns: int
+    """Time from the capture of the reading to the result."""
+
+
+class ForecastScoredEvent(PartEvent, frozen=True):
+    """A forecast was compared with the actual outcome. The errors are sums over `values` values."""
+
+    error: float
+    persistence_error: float
+    values: int
+
+
+class ModelActiveEvent(PartEvent, frozen=True):
+    """A model version has started to run on this device."""
+
+    name: str
+    version: str
+    sha256: str
+
+
+class OffersChangedEvent(PartEvent, frozen=True):
+    """The models that this device serves to others have changed, so `Resources` must be published at once."""
+
+
+class NoteEvent(PartEvent, frozen=True):
+    """A line of text for the event list on the status page."""
+
+    text: str
+
+
+class ReportEvent(PartEvent, frozen=True):
+    """The device has published its status report, which happens every second."""
+
+    report: Mapping[str, Any]

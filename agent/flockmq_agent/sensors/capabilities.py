@@ -1,0 +1,26 @@
+"""Optional protocols that a sensor implements to get more from its device."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
+
+if TYPE_CHECKING:
+    from flockmq_agent.inference.offload.fleet_models import SharedModels
+
+__all__ = ["AsksOthers", "DynamicFieldSensor"]
+
+
+@runtime_checkable
+class AsksOthers(Protocol):
+    """A sensor that uses the fleet's shared models. Optional."""
+
+    def use(self, models: SharedModels) -> None:
+        """Receive the shared models' client. Called once before `observations`, if device.toml has [ask] or [share]."""
+
+
+@runtime_checkable
+class DynamicFieldSensor(Protocol):
+    """A sensor whose readings lack some fields after a restart, so that alerts on them would never end. Optional."""
+
+    def keep_field(self, reading: str, field: str) -> None:
+        """Report a field from now on, if it may belong to this sensor. Called for each active alert about a number."""

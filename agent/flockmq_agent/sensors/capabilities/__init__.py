@@ -1,1 +1,0 @@
-"""Optional protocols that a sensor implements to get more from its device."""
