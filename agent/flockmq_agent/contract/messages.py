@@ -40,7 +40,7 @@ from flockmq_agent.contract.payloads.base import (
     is_deeper,
 )
 from flockmq_agent.contract.payloads.counted import Count, Hourly
-from flockmq_agent.contract.payloads.junction import JunctionReading
+from flockmq_agent.contract.payloads.junction import JUNCTION_FIELDS, JunctionReading
 from flockmq_agent.contract.payloads.lesson import Lesson
 from flockmq_agent.contract.payloads.resources import Offer, Resources
 from flockmq_agent.contract.text.long_numbers import may_have_long_number, read_json
@@ -78,6 +78,7 @@ __all__ = [
     "Status",
     "TaskSet",
     "decode",
+    "decode_reading",
     "encode",
     "encode_reading",
     "read_fields",
@@ -282,7 +283,7 @@ class Link(Payload, frozen=True):
 
 
 class SensorReading(Payload, frozen=True):
-    """A sensor's reading: any JSON object. An object with all fields of `JunctionReading` is decoded as that type."""
+    """A sensor's reading: any JSON object."""
 
     values: Mapping[str, Any]
 
@@ -351,12 +352,14 @@ _UNBOUNDED_INTEGER_CLASSES: Final = frozenset({"inference", "alert"})
 _DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789", b"0" * 9)
 """Maps every digit to 0, which finds long numbers faster than a regular expression."""
 _NAMES: Final = {row.payload: name for name, row in CLASSES.items()}
-_JUNCTION_FIELDS: Final = frozenset(JunctionReading.__struct_fields__)
 _READERS: Final = {name: msgspec.json.Decoder(row.payload).decode for name, row in CLASSES.items()}
 
 
 def decode(class_name: str, payload: bytes) -> Payload:
     """Decode and validate a payload.
+
+    A reading is returned as a `SensorReading`, or as a `JunctionReading` if it has all fields of one. `decode_reading`
+    returns every reading in the same form.
 
     Args:
         class_name: The topic class, `broker.topics.TopicClass.name`.
@@ -371,7 +374,7 @@ def decode(class_name: str, payload: bytes) -> Payload:
     if len(payload) > bytes_max:
         raise PayloadInvalid(f"{class_name}: {len(payload)} bytes; send at most {bytes_max}")
     if class_name == "sensor":
-        values = read_fields(payload, _JUNCTION_FIELDS)
+        values = read_fields(payload, JUNCTION_FIELDS)
         if values is not None:
             return SensorReading(MappingProxyType(values))
     try:
@@ -407,6 +410,23 @@ def decode(class_name: str, payload: bytes) -> Payload:
         except TypeError:
             raise PayloadInvalid(f"{class_name}: a number has over 64 bits; send text") from None
     return message
+
+
+def decode_reading(payload: bytes) -> SensorReading:
+    """Decode and validate a sensor's reading, and return it with all its fields.
+
+    Raises:
+        PayloadInvalid: The payload is not a valid reading.
+    """
+    message = decode("sensor", payload)
+    if isinstance(message, SensorReading):
+        return message
+    # A typed reading is valid even if its further fields are unreadable. They are then left out.
+    try:
+        values = read_fields(payload)
+    except PayloadInvalid:
+        values = None
+    return SensorReading(MappingProxyType(values or msgspec.to_builtins(message)))
 
 
 def _read_whole_numbers(class_name: str, payload: bytes) -> Payload:

@@ -13,6 +13,7 @@ import orjson
 
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
 from flockmq_agent.contract.messages import encode
+from flockmq_agent.world.earlier_views import report_entry
 from flockmq_broker.api.topics import obstacle_topic, topic_matcher
 
 if TYPE_CHECKING:
@@ -67,12 +68,8 @@ def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
             device.setdefault(kind, {})[about] = _with_age(value, now_ns)
     for (name, about), reading in world.all_readings.items():
         device = devices.setdefault(name, {"alive": False})
-        fields, age_ms = dict(reading.message), _age_ms(reading, now_ns)
-        if (name, about) in world.readings:
-            device.setdefault("readings", {})[about] = {**fields, "age_ms": age_ms}
-        else:
-            shown = {"values": fields, "age_ms": age_ms}
-            device.setdefault("measurements", {})[about] = shown
+        section, entry = report_entry(reading.message, _age_ms(reading, now_ns))
+        device.setdefault(section, {})[about] = entry
     for (name, model), running in world.model_status.items():
         device = devices.setdefault(name, {"alive": False})
         device.setdefault("models", {})[model] = msgspec.to_builtins(running)

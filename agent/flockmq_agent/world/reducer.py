@@ -30,7 +30,6 @@ from flockmq_agent.contract.messages import (
     Count,
     Heartbeat,
     Inference,
-    JunctionReading,
     Link,
     Model,
     ModelStatus,
@@ -43,16 +42,18 @@ from flockmq_agent.contract.messages import (
     Status,
     TaskSet,
     decode,
+    decode_reading,
 )
 from flockmq_agent.world.crdt.counters import PnCounter
 from flockmq_agent.world.crdt.maps import JoinMap, NewestMap
 from flockmq_agent.world.crdt.orset import OrSet
 from flockmq_agent.world.crdt.registers import Register
+from flockmq_agent.world.earlier_views import JunctionReadings, OtherReadings
 from flockmq_agent.world.liveness import Liveness
 from flockmq_agent.world.outcomes import Applied, Invalid, Outcome, Statistics
 from flockmq_agent.world.replicas import counter_of, prune_context, task_set_of
 from flockmq_agent.world.snapshot import Heard, Seen, Snapshot
-from flockmq_agent.world.view import ReadingViews, View
+from flockmq_agent.world.view import ReadingView, View
 from flockmq_agent.world.writer_quotas import CLASS_QUOTAS, ClassQuota, WriterQuotas
 from flockmq_broker.api.node import CACHED_CHARACTERS_MAX, LOGICAL_BITS
 from flockmq_broker.api.topics import TABLE, classify, parse, sensor_topic
@@ -121,12 +122,12 @@ class World:
         self._outcomes: dict[str, dict[Outcome, int]] = {}
         self._routes: dict[str, _TopicRoute] = {}
         self._last_invalid: dict[str, Invalid] = {}
-        self._readings = ReadingViews()
+        self._readings = ReadingView()
         self._views: dict[str, View[Any, Any]] = {
             name: View() for name, row in CLASSES.items() if row.field
         }
         """The view of each topic class."""
-        self._views["sensor"] = self._readings.everything
+        self._views["sensor"] = self._readings.newest
         self._seen = self._views["obstacle"]
         self.settings: View[str, Any] = View()
         """The fleet-wide settings. The device writes them here after checking their signatures."""
@@ -171,14 +172,11 @@ class World:
         if classify(topic).name != "sensor":
             return
         try:
-            value = decode("sensor", payload)
+            reading = decode_reading(payload)
         except PayloadInvalid:
             return
-        assert isinstance(value, JunctionReading | SensorReading), (
-            "decode() returns these for sensors"
-        )
         device = f"{ids['site']}/{ids['device']}"
-        self._readings.put((device, ids["name"]), value, payload, now_ns, 0)
+        self._readings.put((device, ids["name"]), Heard(reading.values, now_ns, 0))
         if self._writers.hold(topic, device, "sensor", CLASS_QUOTAS["sensor"].cost(payload)):
             for excess in self._writers.excess(device, "sensor", lambda _: (0, 0)):
                 self._writers.release((excess,))
@@ -204,7 +202,7 @@ class World:
 
     def reading(self, device: str, name: str) -> Heard[Mapping[str, Any]] | None:
         """Return the newest reading of a sensor; None if there is none. Cheaper than a snapshot after each message."""
-        return self._readings.everything.get((device, name))
+        return self._readings.newest.get((device, name))
 
     def result(self, device: str, model: str) -> Heard[Inference] | None:
         """Return the newest result of a model; None if there is none."""
@@ -256,14 +254,15 @@ class World:
 
     def snapshot(self) -> Snapshot:
         """Return a snapshot of the world. Only the views that changed since the last call are copied."""
+        readings = self._readings.newest.frozen()
         return Snapshot(
             site=self.site,
             device=self.device,
             newest_ns=self._newest_ns,
             patience_factor=self.liveness.factor,
             peers=self.liveness.peers.frozen(),
-            readings=self._readings.junctions.frozen(),
-            measurements=self._readings.others.frozen(),
+            readings=JunctionReadings(readings),
+            measurements=OtherReadings(readings),
             settings=self.settings.frozen(),
             **{CLASSES[name].field: view.frozen() for name, view in self._views.items()},
         )
@@ -391,10 +390,8 @@ class World:
                 self._join_count(ids, counter_of(ids["device"], value))
             case TaskSet():
                 self._join_tasks(ids, task_set_of(value))
-            case JunctionReading() | SensorReading():
-                evicted = self._readings.put(
-                    route.key, value, message.payload, now_ns, message.clock
-                )
+            case SensorReading():
+                evicted = self._readings.put(route.key, Heard(value.values, now_ns, message.clock))
                 # Also drop the evicted register. Otherwise one-off names, such as those of passing phones, would use up
                 # the memory quota and evict other readings.
                 if evicted is not None:
@@ -473,7 +470,7 @@ def _decode_checked(name: str, ids: dict[str, str], payload: bytes) -> Payload |
     """Decode a payload; None for the deletion of a retained topic."""
     if not payload and name in _DELETABLE:
         return None
-    value = decode(name, payload)
+    value = decode_reading(payload) if name == "sensor" else decode(name, payload)
     named = value.manifest if isinstance(value, SignedModel) else value
     if isinstance(named, Model | ModelStatus | Inference) and named.name != ids["name"]:
         raise PayloadInvalid(f"{name}: name is {named.name}, but {ids['name']} in its topic")

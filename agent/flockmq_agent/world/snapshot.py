@@ -82,9 +82,9 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     alerts: Mapping[tuple[str, str, str], Heard[Alert]] = {}
     """By (rule, device, name): the newest alert about each value."""
     readings: Mapping[tuple[str, str], Heard[JunctionReading]]
-    """The subset of `all_readings` that comes from the recorded road junctions and from cameras."""
+    """For programs of earlier releases: the subset of `all_readings` that has the fields of a road junction."""
     measurements: Mapping[tuple[str, str], Heard[Mapping[str, Any]]] = {}
-    """The subset of `all_readings` that is not in `readings`."""
+    """For programs of earlier releases: the subset of `all_readings` that is not in `readings`."""
     lessons: Mapping[tuple[str, str], Lesson] = {}
     """By (device, model): the labels that people have taught that device."""
 

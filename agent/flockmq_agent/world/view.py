@@ -8,18 +8,10 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any, Generic, NamedTuple, TypeVar
 
-import msgspec
-
 from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
-from flockmq_agent.contract.messages import (
-    JunctionReading,
-    PayloadInvalid,
-    SensorReading,
-    read_fields,
-)
 from flockmq_broker.api.runtime import EvictionPolicy, describe_common_prefix
 
-__all__ = ["Heard", "ReadingViews", "View"]
+__all__ = ["Heard", "ReadingView", "View"]
 
 KeyT = TypeVar("KeyT")
 ValueT = TypeVar("ValueT")
@@ -69,53 +61,28 @@ class View(Generic[KeyT, ValueT]):
         return self._frozen
 
 
-class ReadingViews:
-    """The newest reading of each sensor: one view of all readings, and separate views of junctions and the rest.
+class ReadingView:
+    """The newest reading of each sensor.
 
     Each device has at most `READINGS_PER_DEVICE_MAX` reading names. A further name evicts an unused name of the same
     device (`flockmq_broker/base/eviction.py`).
     """
 
     def __init__(self) -> None:
-        self.everything: View[Key, Heard[Mapping[str, Any]]] = View()
-        self.junctions: View[Key, Heard[JunctionReading]] = View()
-        self.others: View[Key, Heard[Mapping[str, Any]]] = View()
+        self.newest: View[Key, Heard[Mapping[str, Any]]] = View()
         self._names: dict[str, EvictionPolicy] = {}
         """By device: the names of its readings."""
 
-    def put(
-        self,
-        key: Key,
-        reading: JunctionReading | SensorReading,
-        payload: bytes,
-        now_ns: int,
-        clock: int,
-    ) -> str | None:
-        """Store a reading, and return the name of the reading that was evicted for it; None if none was.
-
-        Args:
-            key: The reading's device and name.
-            reading: The decoded reading.
-            payload: The raw payload, which may have fields that a `JunctionReading` lacks.
-            now_ns: The time of arrival.
-            clock: The writer's hybrid logical clock.
-        """
+    def put(self, key: Key, reading: Heard[Mapping[str, Any]]) -> str | None:
+        """Store a reading, and return the name of the reading that was evicted for it; None if none was."""
         device, name = key
         names = self._names.get(device)
         if names is None:
             names = self._names[device] = EvictionPolicy(READINGS_PER_DEVICE_MAX)
-        evicted = names.use(name, now_ns)
+        evicted = names.use(name, reading.heard_ns)
         if evicted is not None:
-            self._hide((device, evicted))
-        if isinstance(reading, SensorReading):
-            heard = Heard(reading.values, now_ns, clock)
-            self.junctions.set(key, None)
-            self.others.set(key, heard)
-            self.everything.set(key, heard)
-        else:
-            self.others.set(key, None)
-            self.junctions.set(key, Heard(reading, now_ns, clock))
-            self.everything.set(key, Heard(_all_fields(reading, payload), now_ns, clock))
+            self.newest.set((device, evicted), None)
+        self.newest.set(key, reading)
         return evicted
 
     def remove(self, key: Key) -> None:
@@ -126,27 +93,14 @@ class ReadingViews:
             names.remove(name)
             if not names:
                 del self._names[device]
-        self._hide(key)
+        self.newest.set(key, None)
 
     def remove_device(self, device: str) -> None:
         """Remove all readings of a device."""
         for name in self._names.pop(device, ()):
-            self._hide((device, name))
+            self.newest.set((device, name), None)
 
     def crowd(self, device: str) -> str:
         """Describe the common prefix of a device's reading names if they fill its quota; empty otherwise."""
         names = self._names.get(device, ())
         return describe_common_prefix(names) if len(names) >= READINGS_PER_DEVICE_MAX else ""
-
-    def _hide(self, key: Key) -> None:
-        for view in (self.everything, self.junctions, self.others):
-            view.set(key, None)
-
-
-def _all_fields(reading: JunctionReading, payload: bytes) -> Mapping[str, Any]:
-    """Return all fields of a junction's reading, including extra ones unless they are invalid or nested too deeply."""
-    try:
-        values = read_fields(payload)
-    except PayloadInvalid:
-        values = None
-    return MappingProxyType(values or msgspec.to_builtins(reading))

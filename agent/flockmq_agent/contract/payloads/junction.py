@@ -1,13 +1,19 @@
-"""The payload of a road junction's sensor."""
+"""The reading of a road junction, which is the only reading whose fields the topic contract defines.
 
-from collections.abc import Sequence
-from typing import Annotated, Final, TypeAlias
+Devices of every release reject a reading that has all these fields with invalid values (topics.md), so the type belongs
+to the contract. The application that uses it is `apps/traffic`.
+"""
 
+from collections.abc import Mapping
+from typing import Annotated, Any, Final, TypeAlias
+
+import msgspec
 from msgspec import Meta
 
 from flockmq_agent.contract.payloads.base import AtMs, Payload, SensorSecond
+from flockmq_agent.contract.text.typed_values import whole_numbers
 
-__all__ = ["APPROACHES", "JunctionReading", "reading_of_counts"]
+__all__ = ["APPROACHES", "JUNCTION_FIELDS", "JunctionReading", "as_junction", "is_junction"]
 
 APPROACHES: Final = 4
 """Roads that lead into a junction."""
@@ -34,19 +40,20 @@ class JunctionReading(Payload, frozen=True):
     """Wall time of the writer, milliseconds since 1970."""
 
 
-def reading_of_counts(
-    tick_s: float,
-    standing: Sequence[int],
-    in_view: Sequence[int],
-    at_ms: int,
-    speed_mps: Sequence[float] = (),
-) -> JunctionReading:
-    """Return the reading of a camera that counts per approach, without a signal phase."""
-    return JunctionReading(
-        tick_s=tick_s,
-        phase=0,
-        standing=tuple(standing),
-        vehicles=tuple(in_view),
-        speed_mps=tuple(speed_mps),
-        at_ms=at_ms,
-    )
+JUNCTION_FIELDS: Final = frozenset(JunctionReading.__struct_fields__)
+
+
+def is_junction(fields: Mapping[str, Any]) -> bool:
+    """Return whether a reading has all fields of a `JunctionReading`."""
+    return fields.keys() >= JUNCTION_FIELDS
+
+
+def as_junction(fields: Mapping[str, Any]) -> JunctionReading | None:
+    """Return a valid reading, such as one from the world, as a `JunctionReading`; None if it is another kind."""
+    if not is_junction(fields):
+        return None
+    known = {name: fields[name] for name in JUNCTION_FIELDS}
+    try:
+        return msgspec.convert(known, JunctionReading)
+    except msgspec.ValidationError:  # a user's program may write the integer 4 as 4.0
+        return msgspec.convert(whole_numbers(known), JunctionReading)

@@ -92,7 +92,6 @@ class FleetView:
             "running": ViewSection(_running),
             "decisions": ViewSection(_decision),
             "readings": ViewSection(_reading),
-            "measurements": ViewSection(_reading),
         }
 
     @property
@@ -118,8 +117,7 @@ class FleetView:
             "models": world.models,
             "running": world.model_status,
             "decisions": world.inferences,
-            "readings": world.readings,
-            "measurements": world.measurements,
+            "readings": world.all_readings,
         }
         for name, source in sources.items():
             changes[name] = self._sections[name].update(source)

@@ -2,8 +2,7 @@
 
 Detections become tracked objects with an id (`tracking/tracker.py`), and these become sightings with a direction, a
 distance (`tracking/lens.py`) and zones (`tracking/regions.py`). One reading counts the objects of each kind, in total
-and in each zone, and the crossings of each line since the start. A second reading counts per approach, as the sensors
-of road junctions do.
+and in each zone, and the crossings of each line since the start. `junction_reading.py` may add a second reading.
 """
 
 from __future__ import annotations
@@ -12,18 +11,16 @@ import time
 from collections import Counter
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_agent.contract.payloads.junction import APPROACHES, reading_of_counts
 from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, Observation, Sighting
+from flockmq_agent.sensors.camera.junction_reading import ApproachCounter
 from flockmq_agent.sensors.camera.tracking.regions import Regions
-from flockmq_agent.sensors.camera.tracking.speeds import SpeedMeter
 from flockmq_agent.sensors.camera.tracking.tracker import Tracker
 from flockmq_broker.api.runtime import EvictionPolicy
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from flockmq_agent.contract.payloads.junction import JunctionReading
-    from flockmq_agent.sensors.camera.detection.detections import Box, Detection
+    from flockmq_agent.sensors.camera.detection.detections import Detection
     from flockmq_agent.sensors.camera.options import Options
     from flockmq_agent.sensors.camera.tracking.lens import Lens
     from flockmq_agent.sensors.camera.tracking.tracker import Track
@@ -32,8 +29,6 @@ __all__ = ["Scene"]
 
 OBJECTS_NAME: Final = "objects"
 """The name of the reading that counts kinds, for an unnamed camera."""
-APPROACHES_NAME: Final = "approaches"
-"""The name of the reading that counts per approach, for a named camera."""
 KINDS_MAX: Final = 100
 """Maximum kinds that a reading counts; COCO has 80. With more classes, kinds that are no longer seen are evicted."""
 
@@ -51,14 +46,13 @@ class Scene:
             options.overlap_min, options.frames_min, options.gone_ms * 1_000_000
         )
         self._regions = Regions(options.zones, options.lines)
-        self._speeds = SpeedMeter()
+        self._approaches = ApproachCounter()
         self._crossed: Counter[tuple[str, int]] = Counter()
         """The number of crossings since the start, by (line, direction)."""
         self._wanted: tuple[str, ...] = ()
         """Kinds that readings always count."""
         self._kinds: EvictionPolicy = EvictionPolicy(KINDS_MAX)
         """The kinds that readings count, including kinds that were seen earlier."""
-        self._began_ns = time.monotonic_ns()
         self._frames = 0
         self.objects: list[Track] = []
         """The confirmed objects in sight."""
@@ -91,19 +85,14 @@ class Scene:
             )
             for track in tracks
         )
-        speeds: tuple[float, ...] = ()
-        if lens.strips == APPROACHES:  # as the shipped forecaster needs them
-            speeds = self._speeds.see(self._tracker.tracks, lens, aspect)
+        self._approaches.track(self._tracker.tracks, lens, aspect)
         self._frames += 1
         if detections and self._counts_kinds and self._frames < self._options.frames_min:
             return []
         readings: dict[str, Any] = {}
         if self._counts_kinds:
             readings[SENSOR_NAME if self.name else OBJECTS_NAME] = self._count(tracks, captured_ns)
-        if not self.name or speeds:
-            readings[APPROACHES_NAME if self.name else SENSOR_NAME] = self._junction(
-                lens, detections, tracks, captured_ns, speeds
-            )
+        readings |= self._approaches.readings(self.name, detections, tracks, lens, captured_ns)
         observations = [
             Observation(captured_ns, reading, name=name) for name, reading in readings.items()
         ]
@@ -143,29 +132,3 @@ class Scene:
         kind = field.split(".", 2)[-1] if field.startswith("zones.") else field
         if reading == (self.name or OBJECTS_NAME) and kind and not kind.startswith("lines."):
             self._kinds.use(kind, time.monotonic_ns())
-
-    def _junction(
-        self,
-        lens: Lens,
-        detections: Iterable[Detection],
-        tracks: Iterable[Track],
-        captured_ns: int,
-        speeds: Sequence[float],
-    ) -> JunctionReading:
-        """Return the reading of a road junction."""
-        return reading_of_counts(
-            max(0.0, (captured_ns - self._began_ns) / 1e9),
-            standing=_counted(
-                lens, (track.box for track in tracks if track.id not in self._speeds.moving)
-            ),
-            in_view=_counted(lens, (detection.box for detection in detections)),
-            speed_mps=speeds,
-            at_ms=time.time_ns() // 1_000_000,
-        )
-
-
-def _counted(lens: Lens, boxes: Iterable[Box]) -> tuple[int, ...]:
-    counts = [0] * lens.strips
-    for box in boxes:
-        counts[lens.strip(box)] += 1
-    return tuple(counts)

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from flockmq_agent.contract.messages import encode
-from flockmq_agent.contract.payloads.junction import reading_of_counts
+from flockmq_agent.contract.payloads.junction import JunctionReading
 from flockmq_agent.core.config.device_config import (
     BrokerConfig,
     Config,
@@ -80,7 +80,9 @@ def test_model_uses_a_junction_of_another_site(tmp_path):
     network = tmp_path / "network.json"
     network.write_text(json.dumps({"junctions": [{"id": "s-1", "approaches": approaches}]}))
     model = ModelConfig(options={"network": str(network)})
-    reading = reading_of_counts(7.0, standing=(1, 2, 3, 4), in_view=(5, 5, 5, 5), at_ms=1)
+    reading = JunctionReading(
+        7.0, 0, standing=(1, 2, 3, 4), vehicles=(5, 5, 5, 5), speed_mps=(), at_ms=1
+    )
 
     async def story():
         async with (

@@ -7,10 +7,10 @@ from flockmq_agent.apps.traffic.features import INPUT_SHAPE
 from flockmq_agent.apps.traffic.forecast import make
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.sensors.camera.detection.detections import Detection
+from flockmq_agent.sensors.camera.junction_reading import FREE_MPS
 from flockmq_agent.sensors.camera.options import Options
 from flockmq_agent.sensors.camera.scene import Scene
 from flockmq_agent.sensors.camera.tracking.lens import Lens
-from flockmq_agent.sensors.camera.tracking.speeds import FREE_MPS
 from flockmq_agent.world.reducer import World
 
 FRAME_NS = 200_000_000

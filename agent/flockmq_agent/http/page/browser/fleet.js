@@ -2,7 +2,7 @@
 
 import { count, moment } from "./dom.js";
 
-const SECTIONS = ["states", "since", "resources", "links", "obstacles", "models", "running", "decisions", "readings", "measurements"];
+const SECTIONS = ["states", "since", "resources", "links", "obstacles", "models", "running", "decisions", "readings"];
 const EVENTS_MAX = 300;
 const SECONDS_MAX = 300;
 
@@ -120,7 +120,7 @@ export class Fleet {
       device.models.push({ name, state, version, running, reason, errors }));
     each(this.decisions, (device, name, ms) => (device.decision = Math.max(device.decision ?? 0, ms)));
     each(this.obstacles, (device) => device.obstacles++);
-    for (const section of [this.readings, this.measurements]) each(section, (device) => (device.senses = true));
+    each(this.readings, (device) => (device.senses = true));
     for (const [a, b, state] of this.pairs()) {
       if (state !== "up") continue;
       for (const name of [a, b]) if (found.has(name)) found.get(name).links++;
