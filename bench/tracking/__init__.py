@@ -1,0 +1,1 @@
+"""Scores trackers against recordings with known truth."""
