@@ -1,1 +1,12 @@
-"""Road junctions: their readings, recorded traffic as a sensor, and the features of the traffic forecaster."""
+"""The traffic scenario: road junctions that forecast their queues. The demo runs it.
+
+`sensor.py` replays the traces in `recordings/`. `features.py` and `forecast.py` build the input of the forecasters in
+`models/`. `summary.py` shortens a junction's reading for the command line.
+
+Earlier releases tie the scenario to four modules outside this folder:
+
+- `contract/payloads/junction.py`: the reading's fields, which every device validates.
+- `world/earlier_views.py`: `Snapshot.readings`, the junctions' readings as typed messages.
+- `sensors/camera/junction_reading.py`: a camera's reading in the same format.
+- `core/config/default_application.py`: the defaults of device.toml.
+"""

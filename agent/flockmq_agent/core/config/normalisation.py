@@ -20,6 +20,7 @@ from flockmq_agent.contract.text.typed_values import (
     find_nan,
     whole_numbers,
 )
+from flockmq_agent.core.config import default_application
 from flockmq_agent.core.config.addresses import AddressError, asks_for_tls, parse_address
 from flockmq_agent.core.config.short_forms import expand_short_form
 
@@ -37,16 +38,15 @@ _PATHS: Final = frozenset(
 )
 """Keys with the path of a file or folder, besides those that end in `_file`."""
 _PATH_OPTIONS: Final = {
-    "flockmq_agent.apps.traffic.sensor:make": ("directory",),
+    **default_application.PATH_OPTIONS,
     "flockmq_agent.sensors.camera.sensor:make": ("source", "model", "edge_tpu_model", "labels"),
-    "flockmq_agent.apps.traffic.forecast:make": ("network",),
 }
 """The options of each factory that are paths of files or folders."""
 _NOT_A_PATH: Final = re.compile(r".*://|picamera(:|$)|\s*\d{1,3}\s*$")
 """Matches camera sources that are not paths: a URL, a Raspberry Pi camera module, or a camera number."""
 _DEFAULTS: Final = {
-    "sensor": ("factory", "flockmq_agent.apps.traffic.sensor:make"),
-    "model": ("features", "flockmq_agent.apps.traffic.forecast:make"),
+    "sensor": ("factory", default_application.SENSOR_FACTORY),
+    "model": ("features", default_application.FEATURES_FACTORY),
 }
 """By table: the key that names its factory, and the default factory."""
 

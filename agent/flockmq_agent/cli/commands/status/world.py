@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from rich.table import Table
 
+from flockmq_agent.apps.traffic.summary import summarise_junction
 from flockmq_agent.cli.commands.status.world_fields import WorldView
 from flockmq_agent.cli.connection.connect import WAIT_S, decoded, first_payload
 from flockmq_agent.cli.output.tables import console_for_tables, escaped
 from flockmq_agent.cli.output.text import hour_text, print_line
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
-from flockmq_agent.contract.payloads.junction import JunctionReading
 from flockmq_agent.core.interfaces.sensor import silent_sensors
 
 if TYPE_CHECKING:
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
 __all__ = ["WorldView", "read_world", "render", "world"]
 
-JUNCTION_FIELDS: Final = frozenset({*JunctionReading.__struct_fields__, "age_ms"})
 VALUES_CHARACTERS_MAX: Final = 200
 """Maximum characters shown of a reading or result; `--json` shows everything."""
 
@@ -115,20 +114,14 @@ def _render_values(view: WorldView, console: Console) -> None:
     for name, device in view.devices.items():
         for about, reading in device.measurements.items():
             add(readings, about, name, reading.age_ms, reading.values)
-        for about, junction_reading in device.readings.items():
-            add(readings, about, name, _age_ms(junction_reading), _shown(junction_reading))
+        for about, entry in device.readings.items():
+            add(readings, about, name, _age_ms(entry), summarise_junction(entry))
         for model, result in device.inferences.items():
             values = result.outputs if len(result.outputs) > 1 else result.forecast
             add(results, f"{model} {result.version}", name, result.age_ms, values)
     for table in (readings, results):
         if table.row_count:
             console.print(table)
-
-
-def _shown(reading: dict[str, Any]) -> dict[str, Any]:
-    """Return the fields of a junction's reading that are shown: its vehicle counts, and any custom fields."""
-    own = {key: value for key, value in reading.items() if key not in JUNCTION_FIELDS}
-    return {"vehicles": reading.get("vehicles"), "standing": reading.get("standing"), **own}
 
 
 def _age_ms(reading: dict[str, Any]) -> float:

@@ -6,6 +6,7 @@ import msgspec
 from msgspec import Meta
 
 from flockmq_agent.contract.limits import DEADLINE_MS, STATE_AGE_MAX_MS
+from flockmq_agent.core.config import default_application
 from flockmq_agent.core.config.tables.sensors import Factory
 from flockmq_agent.core.config.tables.types import ConfigTable, Id
 
@@ -17,9 +18,9 @@ EDGE_TPU_PATTERN: Final = r"^(auto|off|usb(:\d+)?|pci(:\d+)?|:\d+)\Z"
 class ModelConfig(ConfigTable, frozen=True):
     """`[model]`: the model that this device runs."""
 
-    name: Id = "forecaster"
+    name: Id = default_application.MODEL_NAME
     """The model whose versions this device tracks, on `flock/v1/{site}/model/{name}`."""
-    features: Factory = "flockmq_agent.apps.traffic.forecast:make"
+    features: Factory = default_application.FEATURES_FACTORY
     """Factory of the model's input features, as `module:callable`; see flockmq_agent/core/interfaces/features.py."""
     directory: str | None = None
     """Folder with the packages that `flockmq model pack` has written; default: the models that ship with flockmq."""

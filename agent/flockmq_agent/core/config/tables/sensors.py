@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from flockmq_agent.contract.limits import SENSORS_MAX
+from flockmq_agent.core.config import default_application
 from flockmq_agent.core.config.tables.types import ConfigTable
 from flockmq_broker.api.runtime import parse_duration
 
@@ -32,7 +33,7 @@ Factory: TypeAlias = Annotated[str, Meta(pattern=FACTORY_PATTERN)]
 class SensorConfig(ConfigTable, frozen=True):
     """`[sensor]`, or one `[[sensor]]`: a source of observations."""
 
-    factory: Factory = "flockmq_agent.apps.traffic.sensor:make"
+    factory: Factory = default_application.SENSOR_FACTORY
     """The sensor's factory, as `module:callable`; see flockmq_agent/core/interfaces/sensor.py."""
     options: dict[str, Any] = msgspec.field(default_factory=dict)
     """Passed to the factory."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from flockmq_agent.contract.errors import ModelMissing
+from flockmq_agent.core.config import default_application
 from flockmq_agent.inference.models.packages.package import PACKAGE_FILE, Package, read_package
 from flockmq_broker.api.runtime import get_logger
 
@@ -28,9 +29,7 @@ class PackageFolder:
     """
 
     def __init__(self, directory: str | None = None) -> None:
-        self._directory = (
-            Path(directory) if directory else Path(__file__).parents[3] / "apps/traffic/models"
-        )
+        self._directory = Path(directory) if directory else default_application.MODELS_FOLDER
         self.packages: list[Package] = []
         self.problems: list[str] = []
         """The reasons why packages are ignored."""
