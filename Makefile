@@ -13,6 +13,8 @@ FUZZ_SECONDS ?= 300
 PARALLEL := -n $(shell expr 2 \* $$(getconf _NPROCESSORS_ONLN) + 1) --dist worksteal
 # The quick tests wait more.
 QUICK := -n $(shell expr 4 \* $$(getconf _NPROCESSORS_ONLN)) --dist worksteal
+# Lints the page's JavaScript. npx fetches it once, into its own cache.
+BIOME := npx --yes --prefer-offline @biomejs/biome@2.6.11
 HERE := not docker and not tflite_runtime
 BENCHMARKS := reading chain fleet overhead heal slow idle memory watched placement durability backlog outage moving clients broker mqtt5 tags attacks infer models together results learn
 
@@ -82,6 +84,8 @@ check: develop
 	$(BIN)/ruff format --check .
 	$(BIN)/lint-imports --no-logo
 	$(BIN)/mypy
+	@if $(BIOME) --version >/dev/null 2>&1; then $(BIOME) lint --error-on-warnings; \
+	else echo "not linted: the page's JavaScript, for which Biome needs npx (Debian: npm) and its registry"; fi
 
 # Lint and types run beside the tests, and are printed after them. The first time, one process compiles the tests, or each
 # worker would.

@@ -1,6 +1,6 @@
 // The MQTT clients of the device that serves this page.
 
-import { count, h, show, sign, whole, write } from "./dom.js";
+import { count, h, show, sign, whole, write, writeAll } from "./dom.js";
 import { Polled } from "./polled.js";
 
 const EVERY_MS = 5000;
@@ -24,7 +24,7 @@ export class Clients extends Polled {
         row.cells[0].replaceChildren(sign(client.is_connected ? "up" : "unheard", state), client.name);
       }
       const texts = [client.who || "a program on this device", listed(client.publishes), listed(client.subscribes), client.waiting ? whole(client.waiting) : ""];
-      texts.forEach((text, at) => write(row.cells[at + 1], text));
+      writeAll(row.cells, texts, 1);
     });
   }
 }

@@ -36,20 +36,26 @@ export function write(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
+/** Write `texts` into consecutive `elements`, beginning with the one at index `first`. */
+export function writeAll(elements, texts, first = 0) {
+  for (const [at, text] of texts.entries()) write(elements[first + at], text);
+}
+
 /**
  * Render `items` as the children of `parent`, reusing existing elements by key.
  *
  * `make(item)` returns a new element, and `update(element, item)` fills it.
  */
 export function show(parent, items, key, make, update) {
-  const known = (parent.known ??= new Map());
+  parent.known ??= new Map();
+  const { known } = parent;
   const wanted = new Set();
   let next = parent.firstElementChild;
   for (const item of items) {
     const name = key(item);
     wanted.add(name);
-    let element = known.get(name);
-    if (!element) known.set(name, (element = make(item)));
+    if (!known.has(name)) known.set(name, make(item));
+    const element = known.get(name);
     update?.(element, item);
     if (element === next) next = next.nextElementSibling;
     else parent.insertBefore(element, next);

@@ -43,7 +43,8 @@ export function follow({ onEnter, onFrame, onState }) {
   async function open() {
     clearTimeout(timer);
     if (document.hidden || socket) return;
-    const mine = (socket = {});
+    const mine = {}; // stands in for the socket until it exists
+    socket = mine;
     try {
       const reader = await ask("enter");
       if (socket !== mine) return;
@@ -75,6 +76,12 @@ export function follow({ onEnter, onFrame, onState }) {
     timer = setTimeout(open, RETRY_MS[Math.min(attempts++, RETRY_MS.length - 1)]);
   }
 
+  function pause() {
+    if (!document.hidden) return;
+    close();
+    onState("wait", "Paused");
+  }
+
   function close() {
     clearInterval(checking);
     const old = socket;
@@ -92,7 +99,7 @@ export function follow({ onEnter, onFrame, onState }) {
   document.addEventListener("visibilitychange", () => {
     clearTimeout(timer);
     if (!document.hidden) open();
-    else timer = setTimeout(() => document.hidden && (close(), onState("wait", "Paused")), 10_000);
+    else timer = setTimeout(pause, 10_000);
   });
   addEventListener("online", open);
   addEventListener("pageshow", open);

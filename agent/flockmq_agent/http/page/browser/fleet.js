@@ -93,7 +93,8 @@ export class Fleet {
       else if (silent) link[2] = "down";
       else if (link[2] === "down" && Date.now() - (this.broken.get(key) ?? 0) > BROKEN_MS) found.delete(key);
     }
-    return (this.links_ = [...found.values()]);
+    this.links_ = [...found.values()];
+    return this.links_;
   }
 
   /** Whether the fleet has only one device, so that there is no mesh to show. */
@@ -118,7 +119,7 @@ export class Fleet {
     };
     each(this.running, (device, name, [state, version, running, reason, errors]) =>
       device.models.push({ name, state, version, running, reason, errors }));
-    each(this.decisions, (device, name, ms) => (device.decision = Math.max(device.decision ?? 0, ms)));
+    each(this.decisions, (device, _name, ms) => (device.decision = Math.max(device.decision ?? 0, ms)));
     each(this.obstacles, (device) => device.obstacles++);
     each(this.readings, (device) => (device.senses = true));
     for (const [a, b, state] of this.pairs()) {

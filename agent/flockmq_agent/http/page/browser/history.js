@@ -1,6 +1,6 @@
 // Charts of values over time: the mean as a line, and around it the range from minimum to maximum.
 
-import { h, moment, rounded, write } from "./dom.js";
+import { h, moment, rounded, write, writeAll } from "./dom.js";
 import { ask } from "./feed.js";
 
 const SVG = "http://www.w3.org/2000/svg";
@@ -92,7 +92,7 @@ export class History {
 
   async load(minutes) {
     this.minutes = minutes;
-    SPANS.forEach(([each], at) => this.buttons[at].setAttribute("aria-pressed", each === minutes));
+    for (const [at, [each]] of SPANS.entries()) this.buttons[at].setAttribute("aria-pressed", each === minutes);
     try {
       const found = await ask("history", { paths: [this.path], minutes, points: POINTS });
       if (this.minutes !== minutes) return;
@@ -104,7 +104,7 @@ export class History {
     this.chart.replaceChildren(draw(this.points, minutes));
     const [low, high] = this.points.length ? range(this.points) : [0, 0];
     const marks = !this.points.length ? ["", "", ""] : low === high ? ["", this.text(low), ""] : [high, (low + high) / 2, low].map((mark) => this.text(mark));
-    marks.forEach((text, at) => write(this.scale[at], text));
+    writeAll(this.scale, marks);
     const now = Date.now();
     write(this.ends[0], moment(now - reach(this.points, minutes) * 60_000));
     write(this.ends[1], moment(now));

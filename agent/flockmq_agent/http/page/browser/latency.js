@@ -1,7 +1,7 @@
 // Draws the latencies of the last minutes.
 
 import { Surface, nice } from "./canvas.js";
-import { duration, h, write } from "./dom.js";
+import { duration, h, write, writeAll } from "./dom.js";
 
 const SPANS = [[15, [10, 5]], [30, [20, 10]], [60, [45, 30, 15]], [120, [90, 60, 30]], [300, [240, 180, 120, 60]]]; // time spans in seconds, each with its labelled ticks
 const LINES = [
@@ -49,7 +49,7 @@ export class Latency {
   /** Write the current values, or those of the second under the pointer, into the legend. */
   describe() {
     const second = this.chosen() ?? this.seconds.at(-1);
-    LINES.forEach(({ at }, line) => write(this.values[line], duration(second?.[at])));
+    writeAll(this.values, LINES.map(({ at }) => duration(second?.[at])));
   }
 
   chosen() {

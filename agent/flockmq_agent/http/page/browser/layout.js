@@ -14,7 +14,7 @@ export function arrange(devices, links) {
   const index = new Map(order.map((name, at) => [name, at]));
   const edges = links.map(([a, b]) => [index.get(a), index.get(b)]).filter(([a, b]) => a != null && b != null);
   // Tie disconnected groups to the largest one, or repulsion would push them into a corner.
-  others.forEach(([first], at) => edges.push([index.get(first), Math.floor((at * largest.length) / others.length)]));
+  for (const [at, [first]] of others.entries()) edges.push([index.get(first), Math.floor((at * largest.length) / others.length)]);
   const x = order.map((_, at) => Math.cos(((at + 0.25) / total) * 2 * Math.PI));
   const y = order.map((_, at) => Math.sin(((at + 0.25) / total) * 2 * Math.PI));
   const ideal = 1.6 / Math.sqrt(total);

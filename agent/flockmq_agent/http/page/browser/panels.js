@@ -1,6 +1,6 @@
 // The text panels: devices, models and events.
 
-import { count, duration, h, moment, show, sign, whole, write } from "./dom.js";
+import { count, duration, h, moment, show, sign, whole, write, writeAll } from "./dom.js";
 import { STATES } from "./fleet.js";
 
 const ROWS_MAX = 250;
@@ -50,7 +50,7 @@ export class Devices {
         isUp && device.mb ? `${whole(device.mb)} MB` : "",
         isUp ? String(device.links) : "",
       ];
-      values.forEach((value, at) => write(row.cells[at + 1], value));
+      writeAll(row.cells, values, 1);
       row.classList.toggle("silent", isUp && Boolean(device.silent));
     });
   }

@@ -1,6 +1,6 @@
 // Panel of the sites on the backbone, from their gateways' summaries; each links to its page. Hidden with only one site.
 
-import { count, h, moment, show, sign, write } from "./dom.js";
+import { count, h, moment, show, sign, write, writeAll } from "./dom.js";
 import { Polled } from "./polled.js";
 
 const EVERY_MS = 10_000; // the interval at which a site publishes its summary
@@ -27,7 +27,7 @@ export class Sites extends Polled {
         const address = site.name === this.own ? "./" : `?${new URLSearchParams({ site: site.name })}`;
         row.cells[0].replaceChildren(sign(site.away ? "lost" : "up", words), h("a", { href: address, text: site.name }));
       }
-      [words, `${devices.up ?? 0} of ${all} up`, running.join(", "), [...missing.map((device) => `${device} is lost`), ...problems].join("; ")].forEach((text, at) => write(row.cells[at + 1], text));
+      writeAll(row.cells, [words, `${devices.up ?? 0} of ${all} up`, running.join(", "), [...missing.map((device) => `${device} is lost`), ...problems].join("; ")], 1);
     });
   }
 }
