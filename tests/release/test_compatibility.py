@@ -4,9 +4,10 @@
 
 - `names.txt`: names for programs, with the parameters of what programs call. `=`: may be left out, `*`: by name only.
 - `options.txt`: arguments and options of each command.
-- `device.toml`: every key; of 0.3.0 those that are new.
+- `device.toml`: every key; from 0.3.0 on, those that are new.
 - `folders.tar.gz`, of 0.1.0 and 0.3.0: a fleet's authority, a device and an operator of it, and the device's state
-  after `kill -9`. That of 0.1.0 also has users and a packed model.
+  after `kill -9`. That of 0.1.0 also has users and a packed model. That of 0.4.0 is only a state, with a rule's
+  values; `tests/data/delivery-log` and `tests/data/moving` have its other new formats.
 
 The wire format has tests of its own, in `tests/broker/mesh/test_golden.py`.
 """
@@ -21,6 +22,7 @@ import pytest
 import typer.main
 
 from bench.common.archives import unpack
+from flockmq_agent.actions.rules.state_file import RuleStateFile
 from flockmq_agent.cli.program import program
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.signed_documents.history import ManifestHistory
@@ -40,7 +42,7 @@ RELEASE = DATA / "release-0.1.0"
 MADE_MS = 1_797_765_900_000
 """When the folders of the release were made: December 2026, in Unix time."""
 
-each_release = pytest.mark.parametrize("release", ["0.1.0", "0.2.0", "0.3.0"])
+each_release = pytest.mark.parametrize("release", ["0.1.0", "0.2.0", "0.3.0", "0.4.0"])
 
 
 def lines(release, name):
@@ -93,7 +95,7 @@ def test_names_and_parameters_of_the_release_still_work(release):
             inspect.getattr_static(owner, name.rpartition(".")[2])
         )
         if called and not takes(here, parameters.split(), method=method):
-            broken.append(f"{line}: now takes {inspect.signature(here)} now")
+            broken.append(f"{line}: now takes {inspect.signature(here)}")
     assert not broken, "\n".join(broken)
 
 
@@ -151,6 +153,21 @@ def test_device_toml_of_release_0_3_0_has_the_same_meaning():
         "sensor/+/door/lines.entry.in", True, 0.5, 20,
     )  # fmt: skip
     assert (config.history.days, config.learn.share) == (30, True)
+
+
+def test_device_toml_of_release_0_4_0_has_the_same_meaning():
+    config = load(DATA / "release-0.4.0" / "device.toml")
+    house, door, _ = config.sensor
+    (bridge,), (rule,) = config.bridge, config.rule
+    store = config.store
+    assert (store.keep, store.keep_topics, store.log_mb) == ("24h", ("home/#",), 500)
+    assert config.discovery.mqtt_name == "lot"
+    assert (bridge.outward[0].retain, bridge.outward[0].keep) == (True, "7d")
+    assert (house.keep, house.options["readings"][0]["field"]) == ("7d", "ppm")
+    assert (door.options["source"], door.options["format"]) == (0, "yolox")
+    assert config.model.options["inputs"]["X"][0] == "sensor/pump/motor/rms"
+    assert rule.publish[0].retain
+    assert rule.ca_file == str(DATA / "release-0.4.0" / "home-ca.pem")
 
 
 # Folders.
@@ -231,3 +248,17 @@ def test_state_of_release_0_3_0_is_restored(tmp_path):
     assert [message.payload[-4:] for message in session.messages] == [b"llon", b"open", b"xxxx"]
     with closing(HistoryFile.open(state / "history.sqlite", 24, 1 << 20)) as history:
         assert "sensor/lot-1/junction/phase" in history.paths
+
+
+def test_state_of_release_0_4_0_is_restored(tmp_path):
+    unpack((DATA / "release-0.4.0" / "folders.tar.gz").read_bytes(), tmp_path)
+    state = tmp_path / "state-lot-1"
+    with closing(Store(state)) as store:
+        restored = store.boot()
+        (session,) = store.sessions
+    assert restored.retained["home/fan/set"].payload == b"ON"
+    assert [message.payload for message in session.messages] == [b"open", b"ON", b"shut"]
+    (value,), _ = RuleStateFile(state).recall(0)
+    assert (value.rule, value.name, value.value, value.holds) == (
+        "gas", "house-hall-gas", 12_000, True,
+    )  # fmt: skip
