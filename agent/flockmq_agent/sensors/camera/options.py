@@ -59,13 +59,15 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     kinds: tuple[str, ...] = ()
     """Names of the objects that are obstacles; empty: all that the model knows."""
     score_min: Part = 0.5
-    """Minimum score of a detection."""
+    """Minimum score of a detection that counts. Somewhat lower ones only help an object to keep its id."""
     overlap_min: Annotated[float, Meta(gt=0, le=1)] = 0.3
     """Minimum overlap (IoU) of an object with its next detection, as in SORT."""
     frames_min: Annotated[int, Meta(ge=1, le=100)] = 3
     """Consecutive frames with a detection before an object is reported, as in SORT."""
     gone_ms: Annotated[int, Meta(ge=0, le=600_000)] = 2_000
     """Time without a detection until an object is gone."""
+    lost_ms: Annotated[int, Meta(ge=0, le=600_000)] = 300
+    """Time without a detection until an object no longer counts in readings: one missed frame at five a second."""
     frames_per_s: Annotated[float, Meta(gt=0, le=240)] = 5.0
     """Maximum frames per second that the model processes."""
     deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 1_000

@@ -43,7 +43,11 @@ class Scene:
     def __init__(self, options: Options) -> None:
         self._options = options
         self._tracker = Tracker(
-            options.overlap_min, options.frames_min, options.gone_ms * 1_000_000
+            options.overlap_min,
+            options.frames_min,
+            options.gone_ms * 1_000_000,
+            lost_ns=options.lost_ms * 1_000_000,
+            score_min=options.score_min,
         )
         self._regions = Regions(options.zones, options.lines)
         self._approaches = ApproachCounter()
@@ -55,7 +59,7 @@ class Scene:
         """The kinds that readings count, including kinds that were seen earlier."""
         self._frames = 0
         self.objects: list[Track] = []
-        """The confirmed objects in sight."""
+        """The confirmed objects, including lost ones: these stay obstacles until they are gone, but do not count."""
         self.name = ""
         """The name of the sensor in device.toml; empty if it has none."""
 
@@ -67,7 +71,7 @@ class Scene:
         The first frames yield none if they have detections, since objects cannot be confirmed yet.
 
         Args:
-            detections: The model's detections, the best first.
+            detections: The model's detections, the best first. Those below `score_min` only continue tracks.
             lens: The camera's geometry.
             captured_ns: When the frame was captured.
             aspect: Aspect ratio (width / height) of the camera's frames.
@@ -87,12 +91,14 @@ class Scene:
         )
         self._approaches.track(self._tracker.tracks, lens, aspect)
         self._frames += 1
-        if detections and self._counts_kinds and self._frames < self._options.frames_min:
+        strong = [each for each in detections if each.score >= self._options.score_min]
+        if strong and self._counts_kinds and self._frames < self._options.frames_min:
             return []
+        counted = [track for track in tracks if not track.lost]
         readings: dict[str, Any] = {}
         if self._counts_kinds:
-            readings[SENSOR_NAME if self.name else OBJECTS_NAME] = self._count(tracks, captured_ns)
-        readings |= self._approaches.readings(self.name, detections, tracks, lens, captured_ns)
+            readings[SENSOR_NAME if self.name else OBJECTS_NAME] = self._count(counted, captured_ns)
+        readings |= self._approaches.readings(self.name, strong, counted, lens, captured_ns)
         observations = [
             Observation(captured_ns, reading, name=name) for name, reading in readings.items()
         ]

@@ -32,6 +32,7 @@ from flockmq_agent.sensors.camera.detection.remote_detector import SharedDetecto
 from flockmq_agent.sensors.camera.options import Options, read_camera_options
 from flockmq_agent.sensors.camera.scene import Scene
 from flockmq_agent.sensors.camera.tracking.lens import Lens
+from flockmq_agent.sensors.camera.tracking.tracker import WEAK_SHARE
 from flockmq_agent.sensors.images.limits import SIDE_MAX
 
 if TYPE_CHECKING:
@@ -237,7 +238,7 @@ class CameraSensor:
             decision.outputs,
             decision.model.input.shape,
             frame,
-            options.score_min,
+            WEAK_SHARE * options.score_min,
         )
         lens = Lens(options.view_deg, model.heights_m, options.approaches)
         self._scene.want(model.kinds)

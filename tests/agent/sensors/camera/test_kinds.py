@@ -20,9 +20,7 @@ MINUTE = 60_000_000_000
 
 
 def test_kinds_that_are_seen_again_and_wanted_ones_stay():
-    options = SimpleNamespace(
-        overlap_min=0.3, frames_min=1, gone_ms=100, zones={}, lines={}, format="yolo"
-    )
+    options = Options(source=0, model="m", format="yolo")
     scene = Scene(options)
     scene.want(["person"])
     for minute in range(2 * KINDS_MAX):
@@ -45,6 +43,23 @@ def readings(detections, frames):
 def test_camera_that_starts_does_not_say_that_nobody_is_there():
     assert readings([Detection("person", 0.9, (0.1, 0.1, 0.9, 0.4))], 3) == [{"person": 1}]
     assert readings([], 1) == [{"person": 0}]
+
+
+def test_weak_detections_are_not_counted():
+    assert readings([Detection("person", 0.4, (0.1, 0.1, 0.9, 0.4))], 4) == [{"person": 0}] * 4
+
+
+@pytest.mark.parametrize(("lost_ms", "people"), [(300, 1), (2_000, 2)])
+def test_lost_object_stays_an_obstacle_but_does_not_count(lost_ms, people):
+    whole = ((0, 0), (1, 0), (1, 1), (0, 1))
+    options = Options(source=0, model="m", zones={"all": whole}, lost_ms=lost_ms)
+    scene, lens = Scene(options), Lens(40.0, {}, options.approaches)
+    scene.name = "door"
+    for frame, left in enumerate([0.1] * 3 + [0.7] * 3):
+        person = Detection("person", 0.9, (0.1, left, 0.9, left + 0.2))
+        seen = scene.see([person], lens, frame * 200_000_000, 1.0)
+    assert seen[0].reading == {"person": people, "zones": {"all": {"person": people}}}
+    assert [sighting.id for sighting in seen[0].sightings] == ["seen-1", "seen-2"]
 
 
 def test_crowd_is_counted_whole():

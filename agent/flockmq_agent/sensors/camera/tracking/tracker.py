@@ -1,44 +1,63 @@
-"""Multi-object tracker: follows objects from frame to frame, so that a standing object keeps one id.
+"""Multi-object tracker: follows objects from frame to frame, so that each keeps one id. This module does no I/O.
 
-Detections and tracks are matched greedily by overlap (IoU), and not below `overlap_min`. A track is tried both at its
-last position and at the position that its motion predicts. At five frames a second, a person who begins to walk
-overlaps too little with either, so a second pass matches the rest by kind, with boxes enlarged by REACH.
+Each track predicts its box (`motion.py`). A detection can continue a track if it overlaps the predicted box or the last
+one by `overlap_min`; boxes of one kind are enlarged by REACH for that. Of these pairs, the most likely set is chosen
+for all objects at once.
 
-A track keeps the kind of its first detection. It is confirmed after `frames_min` consecutive frames, which filters out
-false detections, and is dropped once it has not been seen for `gone_ns`, so that it may be occluded for a moment. Ids
-count upwards and are not reused. This module does no I/O.
+A detection below `score_min` is weak. It can only continue a confirmed track that found no other detection, which
+keeps the id and the motion of an object that is partly hidden.
+
+A track is confirmed after `frames_min` consecutive frames, which filters out false detections. Once it has had no
+strong detection for `lost_ns`, it is lost: it should not be counted, but can be found again. After `gone_ns` it is
+dropped. Its kind is a vote of its recent detections. Ids count upwards and are not reused.
 
 The camera must be fixed. An object whose motion changes by more than its own width between two frames gets a new id.
-Objects beyond TRACKS_MAX are not tracked.
+Appearance is not used, so objects that meet may swap their ids. Objects beyond TRACKS_MAX are not tracked.
 
-Sources: SORT (Bewley et al. 2016), with a simpler motion model; larger boxes as in C-BIoU (Yang et al. 2023).
+Sources: SORT (Bewley et al. 2016); weak detections as in ByteTrack (Zhang et al. 2022); larger boxes as in C-BIoU (Yang
+et al. 2023).
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
 from flockmq_agent.sensors.camera.geometry.overlaps import KEPT_MAX, overlaps
+from flockmq_agent.sensors.camera.tracking.motion import BoxMotion
+from flockmq_agent.sensors.tracking.assignment import assign
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     import numpy.typing as npt
 
     from flockmq_agent.sensors.camera.detection.detections import Box, Detection
 
-__all__ = ["TRACKS_MAX", "Track", "Tracker"]
+__all__ = ["TRACKS_MAX", "WEAK_SHARE", "Track", "Tracker"]
 
 TRACKS_MAX: Final = 2 * KEPT_MAX
 """Enough for all detections of two frames that have nothing in common."""
 REACH: Final = 0.4
 """Margin added to each side of a box, as a fraction of its size. Boxes up to their own width apart then match, but the
 boxes of cars parked side by side do not."""
-NEWEST_SHARE: Final = 0.5
-"""Weight of the newest motion in the moving average: boxes jitter, but people also turn. An estimate."""
+WEAK_SHARE: Final = 0.6
+"""The least score of a weak detection, as a fraction of `score_min`. Lower scores are mostly false, and their many
+boxes take time to decode. An estimate."""
+WEAK_OVERLAP_MIN: Final = 0.5
+"""Minimum overlap of a weak detection with the predicted box, as in ByteTrack."""
+UNMATCHED_COST: Final = 30.0
+"""The cost of a detection that continues no track: that of a box which is five to six deviations off."""
+DOUBT_COST: Final = 4.0
+"""Added for a track that is unconfirmed, and for one of another kind: as much as two deviations. An estimate."""
+VOTE_DECAY: Final = 0.9
+"""What remains of a vote for a kind at each further detection, so that about the last ten decide."""
+VOTE_MIN: Final = 0.01
+"""Smaller votes are forgotten, which limits the kinds that a track remembers."""
+MAJORITY: Final = 2.0
+"""A kind takes over with so many times the votes, so that a van does not flicker between car and truck."""
 
 
 @dataclass(slots=True)
@@ -48,38 +67,45 @@ class Track:
     id: str
     kind: str
     box: Box
-    """The object's last bounding box."""
+    """The box of the last detection."""
     seen_ns: int
     """When the object was last detected."""
     frames: int = 1
-    """Consecutive frames with a detection; counted only until the track is confirmed."""
+    """Consecutive frames with a detection."""
+    score: float = 1.0
+    """The score of the last detection."""
     confirmed: bool = False
     """Whether the track has been detected in enough consecutive frames to be reported."""
     missed: bool = False
     """Whether the last frame had no detection of it. An unconfirmed track survives one such frame."""
-    motion: tuple[float, float] | None = None
-    """Velocity (down, right) per nanosecond; None until the second detection."""
+    lost: bool = False
+    """Whether its last strong detection is too old for it to be counted."""
+    strong_ns: int = field(init=False)
+    """When the object last had a strong detection."""
+    motion: BoxMotion = field(init=False)
+    _votes: dict[str, float] = field(init=False)
 
-    def move(self, box: Box, now_ns: int) -> None:
-        """Record a new position, and update the velocity."""
-        passed_ns = now_ns - self.seen_ns
-        if passed_ns > 0:
-            moved = [
-                (box[side] + box[side + 2] - self.box[side] - self.box[side + 2]) / 2 / passed_ns
-                for side in (0, 1)
-            ]
-            before = self.motion or moved
-            down, right = (
-                old + NEWEST_SHARE * (new - old) for old, new in zip(before, moved, strict=True)
-            )
-            self.motion = (down, right)
-        self.box, self.seen_ns = box, now_ns
+    def __post_init__(self) -> None:
+        """Start from the first detection."""
+        self.strong_ns = self.seen_ns
+        self.motion = BoxMotion(self.box, self.seen_ns)
+        self._votes = {self.kind: self.score}
 
-    def expected(self, now_ns: int) -> Box:
-        """Return the box that the velocity predicts for `now_ns`."""
-        down, right = (speed * (now_ns - self.seen_ns) for speed in self.motion or (0.0, 0.0))
-        top, left, bottom, far = self.box
-        return top + down, left + right, bottom + down, far + right
+    @property
+    def velocity(self) -> tuple[float, float]:
+        """The velocity of the box's centre to the right and downwards, in fractions of the image per second."""
+        return self.motion.velocity
+
+    def follow(self, detection: Detection, now_ns: int) -> None:
+        """Continue the track with a detection."""
+        self.box, self.score, self.seen_ns = detection.box, detection.score, now_ns
+        self.frames = 1 if self.missed else self.frames + 1
+        self.motion.update(detection.box)
+        votes = {kind: VOTE_DECAY * vote for kind, vote in self._votes.items() if vote >= VOTE_MIN}
+        votes[detection.kind] = votes.get(detection.kind, 0.0) + detection.score
+        if votes[detection.kind] > MAJORITY * votes.get(self.kind, 0.0):
+            self.kind = detection.kind
+        self._votes = votes
 
 
 class Tracker:
@@ -88,73 +114,101 @@ class Tracker:
     Args:
         overlap_min: Minimum intersection over union of a track and its next detection.
         frames_min: Consecutive frames until a track is confirmed.
-        gone_ns: Time without a detection until a track is dropped.
+        gone_ns: Time without a strong detection until a track is dropped.
+        lost_ns: Time without a strong detection until a track is lost.
+        score_min: Minimum score of a strong detection.
     """
 
-    def __init__(self, overlap_min: float, frames_min: int, gone_ns: int) -> None:
+    def __init__(
+        self,
+        overlap_min: float,
+        frames_min: int,
+        gone_ns: int,
+        *,
+        lost_ns: int = 0,
+        score_min: float = 0.0,
+    ) -> None:
         self._overlap_min = overlap_min
         self._frames_min = frames_min
         self._gone_ns = gone_ns
+        self._lost_ns = lost_ns
+        self._score_min = score_min
         self.tracks: list[Track] = []
         """All tracks, including unconfirmed ones."""
         self._last_id = 0
 
     def see(self, detections: Sequence[Detection], now_ns: int) -> list[Track]:
-        """Process the detections of a frame, the best first, and return the confirmed tracks."""
-        known, matched = self.tracks, self._matches(detections, now_ns)
-        for number, detection in enumerate(detections):
-            track_index = matched.get(number)
-            if track_index is None:
-                self._add_track(detection, now_ns)
+        """Process the detections of a frame, the best first, and return the confirmed tracks, including lost ones."""
+        for track in self.tracks:
+            track.motion.predict(now_ns)
+        strong = [each for each in detections if each.score >= self._score_min]
+        matched = _match(strong, self.tracks, self._near)
+        for number, detection in enumerate(strong):
+            if number in matched:
+                matched[number].follow(detection, now_ns)
+                matched[number].strong_ns = now_ns
             else:
-                track = known[track_index]
-                track.move(detection.box, now_ns)
-                if not track.confirmed:
-                    track.frames = 1 if track.missed else track.frames + 1
+                self._add_track(detection, now_ns)
+
+        weak = [each for each in detections if each.score < self._score_min]
+        waiting = [t for t in self.tracks if t.confirmed and not t.missed and t.seen_ns != now_ns]
+        for number, track in _match(weak, waiting, _as_predicted).items():
+            track.follow(weak[number], now_ns)
+
         self.tracks = [track for track in self.tracks if self._stays(track, now_ns)]
         for track in self.tracks:
             track.missed = track.seen_ns != now_ns
+            track.lost = now_ns - track.strong_ns > self._lost_ns
             track.confirmed = track.confirmed or track.frames >= self._frames_min
         return [track for track in self.tracks if track.confirmed]
 
-    def _matches(self, detections: Sequence[Detection], now_ns: int) -> dict[int, int]:
-        """Return, by index of a detection, the index of its track."""
-        boxes = np.array([detection.box for detection in detections]).reshape(-1, 4)
-        last = np.array([track.box for track in self.tracks]).reshape(-1, 4)
-        expected = np.array([track.expected(now_ns) for track in self.tracks]).reshape(-1, 4)
-        matched: dict[int, int] = {}
-        self._pair(np.maximum(overlaps(boxes, last), overlaps(boxes, expected)), matched)
-        if len(matched) < min(len(boxes), len(last)):
-            shared = np.maximum(
-                overlaps(_larger(boxes), _larger(last)), overlaps(_larger(boxes), _larger(expected))
-            )
-            kinds = np.array([track.kind for track in self.tracks])
-            shared[np.array([detection.kind for detection in detections])[:, None] != kinds] = 0
-            self._pair(shared, matched)
-        return matched
-
-    def _pair(self, shared: npt.NDArray[np.float64], matched: dict[int, int]) -> None:
-        """Match detections (rows) with tracks (columns) that are not matched yet, by their overlap."""
-        pairs = np.argwhere(shared >= self._overlap_min)
-        taken = set(matched.values())
-        for number, track_index in pairs[
-            np.argsort(-shared[tuple(pairs.T)], kind="stable")
-        ].tolist():
-            if number not in matched and track_index not in taken:
-                matched[number] = track_index
-                taken.add(track_index)
+    def _near(
+        self, detections: Sequence[Detection], tracks: Sequence[Track]
+    ) -> npt.NDArray[np.bool_]:
+        """Return which strong detections (rows) can continue which tracks (columns)."""
+        boxes = np.array([detection.box for detection in detections])
+        kinds = np.array([detection.kind for detection in detections])
+        same_kind = kinds[:, None] == np.array([track.kind for track in tracks])
+        near: npt.NDArray[np.bool_] = np.zeros(same_kind.shape, np.bool_)
+        for places in np.array([[t.box for t in tracks], [t.motion.box for t in tracks]]):
+            near |= overlaps(boxes, places) >= self._overlap_min
+            near |= same_kind & (overlaps(_larger(boxes), _larger(places)) >= self._overlap_min)
+        return near
 
     def _add_track(self, detection: Detection, now_ns: int) -> None:
         if len(self.tracks) < TRACKS_MAX:
             self._last_id += 1
-            self.tracks.append(
-                Track(f"seen-{self._last_id}", detection.kind, detection.box, now_ns)
-            )
+            kind, score, box = detection
+            self.tracks.append(Track(f"seen-{self._last_id}", kind, box, now_ns, score=score))
 
     def _stays(self, track: Track, now_ns: int) -> bool:
         if track.confirmed:
-            return now_ns - track.seen_ns <= self._gone_ns
+            return now_ns - track.strong_ns <= self._gone_ns
         return track.seen_ns == now_ns or not track.missed
+
+
+def _match(
+    detections: Sequence[Detection],
+    tracks: Sequence[Track],
+    gate: Callable[[Sequence[Detection], Sequence[Track]], npt.NDArray[np.bool_]],
+) -> dict[int, Track]:
+    """Return the most likely of the pairs that `gate` allows, as the track for the index of each detection."""
+    if not detections or not tracks:
+        return {}
+    options: list[list[tuple[float, int]]] = [[] for _ in detections]
+    for row, column in np.argwhere(gate(detections, tracks)).tolist():
+        detection, track = detections[row], tracks[column]
+        doubts = (not track.confirmed) + (track.kind != detection.kind)
+        options[row].append((track.motion.cost(detection.box) + DOUBT_COST * doubts, column))
+    return {row: tracks[column] for row, column in assign(options, UNMATCHED_COST).items()}
+
+
+def _as_predicted(
+    detections: Sequence[Detection], tracks: Sequence[Track]
+) -> npt.NDArray[np.bool_]:
+    """Return which weak detections (rows) can continue which tracks (columns)."""
+    shared = overlaps([each.box for each in detections], [track.motion.box for track in tracks])
+    return shared >= WEAK_OVERLAP_MIN
 
 
 def _larger(boxes: npt.NDArray[np.float64]) -> npt.NDArray[np.float64]:
