@@ -3,18 +3,21 @@
 Cameras of releases up to 0.4.0 publish this reading, and the shipped forecaster (`apps/traffic`) takes it as input. A
 camera publishes it if it has no name, or if it has exactly the four approaches of a junction.
 
-Direction and distance from the camera give a position in metres (`tracking/lens.py`). Speed is measured against the
-position of half a second to a second earlier, since the boxes of standing objects jitter.
+Direction and distance from the camera give a position in metres (`tracking/lens.py`). The distance follows from the
+box's height, whose jitter looks like metres of motion. A Kalman filter therefore estimates the speed, and trusts the
+distance far less than the direction.
 """
 
 from __future__ import annotations
 
 import math
 import time
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.payloads.junction import APPROACHES, JunctionReading
 from flockmq_agent.core.interfaces.sensor import SENSOR_NAME
+from flockmq_agent.sensors.camera.tracking.motion import SIZE_ERROR
+from flockmq_agent.sensors.tracking.kalman import ConstantVelocityFilter
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -22,6 +25,7 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.detection.detections import Box, Detection
     from flockmq_agent.sensors.camera.tracking.lens import Lens
     from flockmq_agent.sensors.camera.tracking.tracker import Track
+    from flockmq_agent.sensors.tracking.kalman import Covariance
 
 __all__ = ["FREE_MPS", "ApproachCounter"]
 
@@ -32,7 +36,14 @@ FREE_MPS: Final = 13.9
 data."""
 STANDING_MPS: Final = 1.0
 """Speed below which a vehicle counts as standing, given a camera's accuracy. An estimate."""
-GAP_NS: Final = 500_000_000
+MEASURED_NS: Final = 500_000_000
+"""How long an object is followed before it has a speed."""
+FIRST_MPS: Final = 7.0
+"""Standard deviation of a new object's velocity: half the free-flow speed."""
+CHANGE_MPS: Final = 1.5
+"""Standard deviation of the change of velocity within a second, as in town traffic. An estimate."""
+BEARING_ERROR: Final = 0.01
+"""Standard deviation of an object's direction in radians: a few pixels of a model's input."""
 
 
 class ApproachCounter:
@@ -86,20 +97,40 @@ def _count_per_strip(lens: Lens, boxes: Iterable[Box]) -> tuple[int, ...]:
     return tuple(counts)
 
 
-class _Position(NamedTuple):
-    """An object's position at one time."""
+class _Motion:
+    """An object's motion in metres, from its position to the right of the camera and ahead of it."""
 
-    at_ns: int
-    right_m: float
-    ahead_m: float
+    def __init__(self, right_m: float, ahead_m: float, now_ns: int) -> None:
+        error = _error_of(right_m, ahead_m)
+        self._filter = ConstantVelocityFilter(right_m, ahead_m, error, 0.0, 0.0, FIRST_MPS**2)
+        self._first_ns = self._last_ns = now_ns
+
+    @property
+    def speed_mps(self) -> float | None:
+        """The speed; None until the object has been followed for MEASURED_NS."""
+        is_known = self._last_ns - self._first_ns >= MEASURED_NS
+        return math.hypot(self._filter.vx, self._filter.vy) if is_known else None
+
+    def move(self, right_m: float, ahead_m: float, now_ns: int) -> None:
+        """Add a position, unless it is already known."""
+        if now_ns > self._last_ns:
+            self._filter.predict((now_ns - self._last_ns) / 1e9, CHANGE_MPS**2)
+            self._filter.update(right_m, ahead_m, _error_of(right_m, ahead_m))
+            self._last_ns = now_ns
+
+
+def _error_of(x: float, y: float) -> Covariance:
+    """Return the error of a position: an ellipse along the line of sight."""
+    along, across = SIZE_ERROR**2, BEARING_ERROR**2
+    return along * x * x + across * y * y, (along - across) * x * y, along * y * y + across * x * x
 
 
 class _SpeedMeter:
     """Measures the mean speed on each approach."""
 
     def __init__(self) -> None:
-        self._positions: dict[str, tuple[_Position, _Position]] = {}
-        """By track id: two earlier positions, at least GAP_NS apart."""
+        self._motions: dict[tuple[str, str], _Motion] = {}
+        """By track id and kind, since another kind has another height and therefore another distance."""
         self.moving: set[str] = set()
         """The ids of the tracks that were moving in the last frame."""
 
@@ -111,22 +142,18 @@ class _SpeedMeter:
             lens: The camera's geometry.
             aspect: Aspect ratio (width / height) of the camera's frames.
         """
-        positions: dict[str, tuple[_Position, _Position]] = {}
+        earlier, self._motions = self._motions, {}
         speeds: dict[int, list[float]] = {}
         self.moving.clear()
         for track in tracks:
-            now = _Position(track.seen_ns, *lens.place_m(track.kind, track.box, aspect))
-            before, later = self._positions.get(track.id, (now, now))
-            if now.at_ns - later.at_ns >= GAP_NS:
-                before, later = later, now
-            positions[track.id] = before, later
-            if now.at_ns - before.at_ns >= GAP_NS:
-                distance_m = math.hypot(now.right_m - before.right_m, now.ahead_m - before.ahead_m)
-                speed = distance_m * 1e9 / (now.at_ns - before.at_ns)
+            key, place = (track.id, track.kind), lens.place_m(track.kind, track.box, aspect)
+            motion = self._motions[key] = earlier.get(key) or _Motion(*place, track.seen_ns)
+            motion.move(*place, track.seen_ns)
+            speed = motion.speed_mps
+            if speed is not None and not track.lost:
                 speeds.setdefault(lens.strip(track.box), []).append(speed)
                 if speed >= STANDING_MPS:
                     self.moving.add(track.id)
-        self._positions = positions
         return tuple(
             sum(measured) / len(measured) if (measured := speeds.get(strip)) else FREE_MPS
             for strip in range(lens.strips)

@@ -51,6 +51,13 @@ def test_trembling_car_stands():
     assert {each.standing for each in seen} == {(1, 0, 0, 0)}
 
 
+def test_height_that_jitters_is_not_taken_for_speed():
+    """The car is 20 m away, so a twentieth of its height is a metre."""
+    random = np.random.default_rng(1)
+    seen = readings([(0.4, random.normal(0.1, 0.005)) for _ in range(100)])[10:]
+    assert np.mean([each.speed_mps[1] for each in seen]) < 0.6
+
+
 def test_camera_with_four_approaches_feeds_the_forecaster():
     features = make("crossing", {"junction": "j-1-1"})
     world = World("town", "crossing").snapshot()
