@@ -1,4 +1,4 @@
-"""`python -m bench NAME [--json] [--quick]`: run a benchmark and show its figures.
+"""`python -m bench NAME [--json] [--quick] [--data FOLDER]`: run a benchmark and show its figures.
 
 The exit status is 1 if the benchmark found a problem and 2 if it could not run. Ctrl-C ends every process it started.
 """
@@ -11,7 +11,8 @@ import importlib
 import json
 import signal
 import sys
-from typing import Final
+from pathlib import Path
+from typing import Any, Final
 
 from rich.console import Console
 
@@ -50,9 +51,11 @@ NAMES: Final = (
     "steady",
     "sites",
 )
+REPLAYS: Final = ("tracker",)
+"""The benchmarks that replay recordings, which are not part of the project."""
 
 
-async def _run(name: str, *, quick: bool, only: list[str] | None) -> BenchResult:
+async def _run(name: str, options: dict[str, Any]) -> BenchResult:
     """Run a benchmark; the first signal cancels it, so that it ends its processes in bounded time."""
     task, loop = asyncio.current_task(), asyncio.get_running_loop()
     assert task is not None
@@ -66,14 +69,14 @@ async def _run(name: str, *, quick: bool, only: list[str] | None) -> BenchResult
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stop)
     benchmark = importlib.import_module(f"bench.benchmarks.{name}")
-    result: BenchResult = await benchmark.run(quick=quick, only=only)
+    result: BenchResult = await benchmark.run(**options)
     return result
 
 
 def main() -> int:
     """Run the benchmark named on the command line; return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
-    parser.add_argument("name", choices=NAMES)
+    parser.add_argument("name", choices=NAMES + REPLAYS)
     parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
     parser.add_argument(
         "--quick",
@@ -81,10 +84,16 @@ def main() -> int:
         help="only check that it works; the figures mean nothing",
     )
     parser.add_argument("--only", action="append", help="measure only this system; may be repeated")
+    parser.add_argument("--data", type=Path, metavar="FOLDER", help="the recordings to replay")
     arguments = parser.parse_args()
+    options = {"quick": arguments.quick, "only": arguments.only}
+    if arguments.name in REPLAYS:
+        options["data"] = arguments.data or parser.error(f"{arguments.name} needs --data FOLDER")
+    elif arguments.data:
+        parser.error(f"--data is only for {', '.join(REPLAYS)}")
     try:
         with asyncio.Runner(loop_factory=loop_factory()) as runner:  # as devices run
-            result = runner.run(_run(arguments.name, quick=arguments.quick, only=arguments.only))
+            result = runner.run(_run(arguments.name, options))
     except BenchFailed as error:
         sys.stderr.write(f"{arguments.name}: {error}\n")
         return 2
