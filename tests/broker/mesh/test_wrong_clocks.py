@@ -8,10 +8,16 @@ from random import Random
 
 import pytest
 
+from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.limits import MS, UNICAST_RESEND_FIRST_MS
 from flockmq_broker.mesh.state_machine import Mesh
+from flockmq_broker.mesh.wire import frame
+from flockmq_broker.mesh.wire.control import Hello, encode_control
+from flockmq_broker.mesh.wire.packing import unpack
 from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.storage.store.state_store import Store
 from sim.network import WALL_MS, Network
+from tests.broker.mesh.unicast import receive_records
 from tests.broker.security.identity.fleet import Fleet
 
 S_MS, HOUR_MS, DAY_MS = 1_000, 3_600_000, 86_400_000
@@ -223,6 +229,33 @@ def test_event_published_before_synchronisation_has_not_expired(fleet, tags, res
     network.heal()
     network.run(3_000)
     assert take_new(network) == {b"event", LARGE, b"later"}
+
+
+@pytest.mark.parametrize("kind", [frame.UNICAST, frame.PACKED], ids=["plain", "packed"])
+def test_unicast_is_resent_with_the_corrected_stamp(kind):
+    mesh = Mesh("a", Random(1), now_ns=0, wall_ms=S_MS)
+    mesh.link_up("r", 0)
+    hello = Hello(frame.PROTOCOL, "r", 1, 0, 1, heard=True, unpacks=kind == frame.PACKED)
+    receive_records(mesh, "r", encode_control(hello))
+
+    def sent_stamp_ms(now_ns):
+        mesh.take_changes()
+        frames = mesh.frames_to_send("r", 1 << 20, now_ns)
+        (body,) = [
+            body for data in frames for each, body in frame.decode_frame(data) if each == kind
+        ]
+        body = unpack(body)[1] if kind == frame.PACKED else body
+        header, *_ = frame.decode_bundle(body, frame.UNICAST)
+        return wall_ms_of(header.clock)
+
+    payload = b'{"kind":"car","state":"present"}'
+    mesh.publish("flock/v1/town/obstacle/a/car", payload, 0, qos=1, lifetime_ms=10_000, to="r")
+    mesh.finish_bundles(0)
+    assert sent_stamp_ms(0) < WALL_MS
+    mesh.set_wall_clock(WALL_MS, 0, synchronised=True)
+    resend_ns = UNICAST_RESEND_FIRST_MS * MS
+    mesh.handle_timer(resend_ns)
+    assert sent_stamp_ms(resend_ns) == WALL_MS
 
 
 def test_corrected_stamp_of_a_stored_bundle_survives_a_restart(tmp_path):

@@ -43,7 +43,7 @@ def restamp(state: MeshState, behind_ms: int, now_ns: int) -> None:
         header = stored.header
         if header.lifetime_ms and stored.body and first <= header.clock <= last:
             header = header._replace(clock=header.clock + correction)
-            stored.header, stored.head = with_tag(header, stored.body, state.authenticator)
+            stored.replace_header(*with_tag(header, stored.body, state.authenticator))
             if not header.to:
                 state.log.replace_header(stored)
                 state.changes.own.append(

@@ -86,6 +86,11 @@ class EncodedBundle:
         left_ns = self.expires_ns - now_ns
         return -(-left_ns // MS) if left_ns > 0 else 0
 
+    def replace_header(self, header: Header, head: bytes) -> None:
+        """Replace the header and its encoding, and discard the packed form, which contains the old header."""
+        self.header, self.head = header, head
+        self._is_packed = False
+
     def packed(self) -> tuple[bytes, bytes] | None:
         """Return header and body for a PACKED record, if the body `is_packable`; None if it is sent as it is."""
         if not self._is_packed:

@@ -181,7 +181,9 @@ class Invitation:
             return "the code has expired; create a new one"
         if not self.tries_left:
             return "there were too many attempts with a wrong code; create a new one"
-        if not hmac.compare_digest(proof(self.code, question.request), question.proof):
+        # Compare bytes, since `compare_digest` raises TypeError for text that is not ASCII.
+        expected = proof(self.code, question.request).encode()
+        if not hmac.compare_digest(expected, question.proof.encode()):
             self.tries_left -= 1
             return "the code is wrong"
         if self._accepted_request not in {"", question.request}:

@@ -95,6 +95,12 @@ def test_number_of_wrong_codes_is_limited():
     assert "too many attempts" in invitation.check(question(), 1)
 
 
+def test_proof_that_is_not_ascii_is_refused_and_counted():
+    invitation = Invitation(CODE, until_s=10)
+    assert invitation.check(EnrolmentRequest("one", "é" * 64), 1) == "the code is wrong"
+    assert invitation.tries_left == TRIES_MAX - 1
+
+
 def test_codes_are_random():
     codes = {make_code(b"a certificate") for _ in range(100)}
     assert len(codes) == 100
