@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import count
+from random import Random
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.topics.topic_names import topic_matcher
@@ -42,7 +43,7 @@ class SitesFaultRun:
     """
 
     def __init__(self, seed: int) -> None:
-        self.clock = Clock(seed)
+        self.clock = Clock(Random(seed))
         self.broker = Backbone(self.clock, self.clock.random.choice(DELAYS_MS))
         self.violations: list[str] = []
         self.log: list[str] = []

@@ -6,10 +6,8 @@ the broker is noticed after SILENT_MS, as with the pings of a real connection.
 
 from __future__ import annotations
 
-import heapq
+import operator
 from functools import partial
-from itertools import count
-from random import Random
 from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
@@ -29,9 +27,11 @@ from flockmq_agent.fleet.sites.gateway.state_cache import LastValueCache
 from flockmq_agent.fleet.sites.messages import SiteSummary, SubscriptionInterest
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.topics.topic_names import topic_matcher
+from sim.virtual_time import VirtualTime
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+    from random import Random
 
 __all__ = ["BROKER_MS", "Backbone", "Clock", "SimulatedGateway", "Site", "Timing", "version_of"]
 
@@ -41,6 +41,8 @@ MESH_MS: Final = 20
 TICK_MS: Final = 100
 SILENT_MS: Final = 7_000
 DIAL_MS_MAX: Final = 3_000
+EVENTS_MAX: Final = 1_000_000
+"""Events in a virtual second that show an endless exchange. A gateway ticks only ten times a second."""
 PACKET_BYTES: Final = 100
 """Headers of MQTT, TLS, TCP and IP for a message that is sent alone, without its topic."""
 
@@ -61,34 +63,39 @@ class Timing(Protocol):
 
 
 class Clock:
-    """A virtual clock with a queue of scheduled actions."""
+    """`Timing` on the simulator's virtual time.
 
-    def __init__(self, seed: int) -> None:
-        self.now_ns = 1_000_000 * MS
-        self.random = Random(seed)
-        self._events: list[tuple[int, int, Callable[[], None]]] = []
-        self._serial = count()
+    Args:
+        random: The source of randomness.
+        time: The virtual time of a simulated mesh, if the sites run beside one.
+    """
+
+    def __init__(self, random: Random, time: VirtualTime | None = None) -> None:
+        self.random = random
+        self._time = time or VirtualTime(EVENTS_MAX)
+
+    @property
+    def now_ns(self) -> int:
+        """The current virtual time."""
+        return self._time.now_ns
 
     def after(self, ms: float, action: Callable[[], None]) -> None:
         """Schedule an action after `ms` virtual milliseconds."""
-        due_ns = self.now_ns + int(ms * MS)
-        heapq.heappush(self._events, (due_ns, next(self._serial), action))
+        self._time.after(ms, operator.call, action)
 
     def run_until(self, condition: Callable[[], bool], limit_ms: int) -> float | None:
         """Advance time until `condition` holds. Return the elapsed milliseconds, or None after `limit_ms`."""
         start_ns = self.now_ns
         while not condition():
-            due_ns, _, action = heapq.heappop(self._events)
-            if due_ns > start_ns + limit_ms * MS:
-                heapq.heappush(self._events, (due_ns, next(self._serial), action))
+            next_ns = self._time.next_ns
+            if next_ns is None or next_ns > start_ns + limit_ms * MS:
                 return None
-            self.now_ns = due_ns
-            action()
+            self._time.run_until(next_ns)
         return (self.now_ns - start_ns) / MS
 
     def run(self, ms: int) -> None:
         """Advance virtual time by `ms` milliseconds."""
-        self.run_until(lambda: False, ms)
+        self._time.run(ms)
 
 
 class Backbone:

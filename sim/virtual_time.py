@@ -68,6 +68,11 @@ class VirtualTime:
             action(argument)
         self.now_ns = end_ns
 
+    @property
+    def next_ns(self) -> int | None:
+        """When the next action is due; None if none is scheduled."""
+        return self._heap[0][0] if self._heap else None
+
     def note(self, text: str) -> None:
         """Add a text to the timeline."""
         self.note_bytes(text.encode())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from random import Random
 from typing import Final
 
 from bench.city.junction import reading_at
@@ -19,7 +20,7 @@ START_MS: Final = 5_000
 
 def sent_bytes(askers: int, seconds: int) -> int:
     """Return what a site of 36 junctions sends in this time, from its start, while others want all its readings."""
-    clock = Clock(1)
+    clock = Clock(Random(1))
     broker = Backbone(clock)
     asked = Site(clock, "asked")
     gateways = [SimulatedGateway(asked, name, broker) for name in ("a-1", "a-2")]

@@ -13,13 +13,14 @@ import msgspec
 
 from bench.city.junction import Junction, publish, reading_at
 from bench.city.layout import Layout, links_between, reading_topic
-from bench.city.mesh_site import BYTES_S_MAX, MeshMember, NetworkTime, serve
+from bench.city.mesh_site import BYTES_S_MAX, MeshMember, serve
 from bench.city.network import CityNetwork
 from flockmq_agent.fleet.sites.messages import SubscriptionInterest
 from flockmq_agent.fleet.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.topics.topic_names import wanted_topic
-from sim.sites import Backbone, SimulatedGateway, Site
+from sim.randomness import stream
+from sim.sites import Backbone, Clock, SimulatedGateway, Site
 from sim.watcher import Watcher
 
 if TYPE_CHECKING:
@@ -93,7 +94,8 @@ class City(Watcher):
 
     def _join(self) -> None:
         """Add the gateways of all sites, and the devices that are not simulated."""
-        time = NetworkTime(self.network)
+        # Gateways have random numbers of their own, so that the devices behave the same without them.
+        time = Clock(stream(self.network.seed, "gateways"), self.network)
         broker = Backbone(time)
         for name in self._layout.sites:
             site = Site(time, name)

@@ -22,7 +22,6 @@ from flockmq_broker.mesh.wire.frame import DIRECT, encode_link_message
 from flockmq_broker.services.rpc.direct import encode_message
 from flockmq_broker.topics.contract import parse
 from flockmq_broker.topics.topic_names import call_topic, reply_topic, topic_matcher, wanted_topic
-from sim.randomness import stream
 from sim.sites import SimulatedGateway
 
 if TYPE_CHECKING:
@@ -32,32 +31,12 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import DeliveryEvent
     from sim.sites import Backbone, Site
 
-__all__ = ["BYTES_S_MAX", "MeshMember", "NetworkTime", "serve"]
+__all__ = ["BYTES_S_MAX", "MeshMember", "serve"]
 
 BYTES_S_MAX: Final = 1e6 / 8
 """`mbit_s` of a gateway by default."""
 HEAD: Final = 5
 """Bytes before the body in a call that has one part."""
-
-
-class NetworkTime:
-    """The network's time for brokers and gateways.
-
-    They have random numbers of their own, so that the devices do the same without them.
-    """
-
-    def __init__(self, network: CityNetwork) -> None:
-        self._network = network
-        self.random = stream(network.seed, "gateways")
-
-    @property
-    def now_ns(self) -> int:
-        """The time."""
-        return self._network.now_ns
-
-    def after(self, ms: float, action: Callable[[], None]) -> None:
-        """Call something later."""
-        self._network.after(ms, lambda _: action())
 
 
 class MeshMember(SimulatedGateway):

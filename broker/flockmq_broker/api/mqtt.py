@@ -6,11 +6,12 @@ from flockmq_broker.api import lazy_exports
 
 if TYPE_CHECKING:
     from flockmq_broker.bridge.client.mqtt_client import (
-        Backoff,
+        STABLE_S_MIN,
         BrokerAddress,
         BrokerRefusedError,
         Client,
         connect,
+        reconnect_forever,
     )
     from flockmq_broker.bridge.client.tls import explain, foreign_context
     from flockmq_broker.mqtt import client_packets, packets, properties
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mqtt.properties import take_block
     from flockmq_broker.mqtt.reason_codes import SUCCESS
     from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
-    from flockmq_broker.mqtt.topic_filters import first_level
+    from flockmq_broker.mqtt.topic_filters import first_level, levels_overlap
     from flockmq_broker.mqtt.user_properties.alert import AlertMark, read_mark
     from flockmq_broker.mqtt.user_properties.timestamp import TIME_NAME
 else:

@@ -1,4 +1,4 @@
-"""Utilities that the agent shares with the broker: logging, tasks, clocks, files, durations and eviction."""
+"""Utilities that the agent shares with the broker: logs, tasks, clocks, files, durations, rate limits, eviction."""
 
 from typing import TYPE_CHECKING
 
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from flockmq_broker.base.runtime.startable import Startable, warn_not_started
     from flockmq_broker.base.runtime.tasks import log_failure, start_task
     from flockmq_broker.base.runtime.wall_clock import is_synchronised, wall_ms
+    from flockmq_broker.base.token_bucket import TokenBucket
     from flockmq_broker.base.values.durations import parse_duration
     from flockmq_broker.base.values.histogram import Histogram
     from flockmq_broker.base.values.json_text import to_builtins, write_json

@@ -1,31 +1,67 @@
-"""Per-address rate limiting with token buckets, for example for new connections or wrong passwords.
+"""Rate limiting with token buckets, which allow a burst and then a steady rate.
 
-Each address has a token bucket, which allows a burst and then a steady rate. The table of addresses is bounded; an
-evicted address starts again with a full bucket.
+The caller passes the time in, so this module does no I/O and also runs on virtual time.
 """
+
+__all__ = ["TokenBucket", "TokenBuckets"]
+
+
+class TokenBucket:
+    """A token bucket that starts full.
+
+    Args:
+        capacity: The maximum number of tokens, which is the largest burst.
+        per_s: Tokens added per second.
+    """
+
+    __slots__ = ("_capacity", "_filled_s", "_per_s", "tokens")
+
+    def __init__(self, capacity: float, per_s: float) -> None:
+        self._capacity = capacity
+        self._per_s = per_s
+        self._filled_s = 0.0
+        self.tokens = capacity
+        """The tokens available at the last refill, less those spent since. Negative while the bucket is in debt."""
+
+    def refill(self, now_s: float) -> None:
+        """Add the tokens for the time since the last refill."""
+        self.add(max(0.0, now_s - self._filled_s) * self._per_s)
+        self._filled_s = now_s
+
+    def add(self, tokens: float) -> None:
+        """Add tokens, up to the capacity."""
+        self.tokens = min(self._capacity, self.tokens + tokens)
+
+    def spend(self, tokens: float) -> None:
+        """Remove tokens. Spending more than the bucket holds leaves a debt, which later refills repay."""
+        self.tokens -= tokens
 
 
 class TokenBuckets:
-    """One token bucket per address, with LRU eviction."""
+    """One token bucket per address, for example for new connections or wrong passwords.
+
+    The table of addresses is bounded by LRU eviction; an evicted address starts again with a full bucket.
+    """
 
     def __init__(self, burst: int, per_s: float, addresses_max: int) -> None:
-        self._burst = float(burst)
+        self._burst = burst
         self._per_s = per_s
         self._addresses_max = addresses_max
-        self._buckets: dict[str, tuple[float, float]] = {}  # tokens, and the time of that count
+        self._buckets: dict[str, TokenBucket] = {}
 
     def take(self, address: str, now_s: float) -> bool:
         """Take a token, if the address has one."""
-        tokens, then_s = self._buckets.pop(address, (self._burst, now_s))
-        tokens = min(self._burst, tokens + (now_s - then_s) * self._per_s)
-        allowed = tokens >= 1
-        self._buckets[address] = (tokens - allowed, now_s)
+        bucket = self._buckets.pop(address, None) or TokenBucket(self._burst, self._per_s)
+        self._buckets[address] = bucket
         if len(self._buckets) > self._addresses_max:
             del self._buckets[next(iter(self._buckets))]
-        return allowed
+        bucket.refill(now_s)
+        if bucket.tokens < 1:
+            return False
+        bucket.spend(1)
+        return True
 
     def refund(self, address: str) -> None:
         """Give back a token that was taken for a harmless action."""
         if address in self._buckets:
-            tokens, then_s = self._buckets[address]
-            self._buckets[address] = (min(self._burst, tokens + 1), then_s)
+            self._buckets[address].add(1)

@@ -40,7 +40,7 @@ from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.bridge.client.mqtt_client import Backoff
+from flockmq_broker.bridge.client.mqtt_client import reconnect_forever
 from flockmq_broker.bridge.dialler import BridgeDialler, MqttVersion, end_session
 from flockmq_broker.bridge.election.claim_topics import ClaimTopics
 from flockmq_broker.bridge.election.claims import CLAIM_MS, GatewayElection
@@ -78,8 +78,6 @@ logger = get_logger(__name__)
 
 ROLE_S: Final = 0.1
 """Interval at which the device checks whether it is active. A takeover may be delayed by this much."""
-LASTING_S_MIN: Final = 5.0
-"""A connection that ends sooner counts as a failure."""
 STORE_S: Final = 1.0
 """Interval for storing the topics of unsent retained values. A power cut may lose more recent changes."""
 STORE_SENT_S: Final = 600.0
@@ -286,22 +284,19 @@ class Bridge:
     # Connection.
 
     async def _connect_forever(self) -> None:
-        backoff = Backoff(self._random)
-        loop = asyncio.get_running_loop()
         await asyncio.sleep(self._claims.listen_s)
-        while True:
-            started_s = loop.time()
-            try:
-                client = await self._connect_session()
-                self._on_connected(client)
-                await client.closed
-                self._log_failure(client.failure)
-            except (OSError, ValueError, OverflowError) as error:
-                self._dialler.on_failure(error)
-                self._log_failure(error_text(error))
-            if loop.time() - started_s >= LASTING_S_MIN:
-                backoff.reset()
-            await asyncio.sleep(backoff.next_s())
+        await reconnect_forever(self._run_connection, self._random)
+
+    async def _run_connection(self) -> None:
+        """Connect, and return when the attempt has failed or the connection has closed."""
+        try:
+            client = await self._connect_session()
+            self._on_connected(client)
+            await client.closed
+            self._log_failure(client.failure)
+        except (OSError, ValueError, OverflowError) as error:
+            self._dialler.on_failure(error)
+            self._log_failure(error_text(error))
 
     async def _connect_session(self) -> Client:
         """Connect with this device's persistent session, clearing it first if another device may have been active.

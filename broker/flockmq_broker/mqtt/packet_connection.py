@@ -1,8 +1,8 @@
 """A connection that this device has dialled to a broker: receives whole MQTT packets, and sends bytes.
 
-`links/link.py` and `client/mqtt_client.py` decide what is sent. This is not built on paho, as aiomqtt is, because
-links, hubs and bridges need what a client library hides: when a PUBACK is sent, the protocol level of CONNECT, how many
-bytes the kernel has not accepted, and one write for many messages.
+The subclasses decide what is sent: links, the bridges' `Client` and the commands' `DeviceClient`. This is not built on
+paho, as aiomqtt is, because links, hubs and bridges need what a client library hides: when a PUBACK is sent, the
+protocol level of CONNECT, how many bytes the kernel has not accepted, and one write for many messages.
 
 On failure: anything that is not MQTT closes the connection, and `ready` has the reason.
 """

@@ -1,5 +1,6 @@
 """Validation of topics and topic filters. Source: MQTT 3.1.1, section 4.7."""
 
+from collections.abc import Sequence
 from itertools import zip_longest
 from typing import Final
 
@@ -34,11 +35,17 @@ def is_valid_filter(topic_filter: str) -> bool:
 
 def overlap(one: str, other: str) -> bool:
     """Return whether a topic can match both filters."""
-    for left, right in zip_longest(one.split("/"), other.split("/")):
-        if "#" in {left, right}:
-            return True
-        if None in {left, right} or (left != right and "+" not in {left, right}):
-            return False
+    return levels_overlap(one.split("/"), other.split("/"))
+
+
+def levels_overlap(one: Sequence[str], other: Sequence[str]) -> bool:
+    """Return whether a topic can match both filters, which are already split into levels."""
+    for left, right in zip_longest(one, other):
+        if left != right:
+            if "#" in {left, right}:  # `a/#` matches `a`, too
+                return True
+            if None in {left, right} or "+" not in {left, right}:
+                return False
     return True
 
 

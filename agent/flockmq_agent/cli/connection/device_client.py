@@ -1,7 +1,12 @@
 """A lightweight MQTT client for the commands that query a device or publish.
 
-It is imported in a tenth of the time of aiomqtt, and returns the reason code with which a broker refuses a message.
-Paho hides that code at QoS 2 (PUBREC). Commands that print a stream of messages use aiomqtt (`listening_client.py`).
+This client exists beside aiomqtt for two reasons. Importing it takes 4 ms instead of 27 ms (measured on a server), and
+commands that scripts call in a loop pay that on every start. It also returns the reason code with which a broker
+refuses a message, which paho hides at QoS 2 (PUBREC). Commands that print a stream of messages use aiomqtt
+(`listening_client.py`).
+
+The framing and the packet codecs are the broker's (`PacketConnection`). The bridges' `Client` adds nothing that a
+command needs: it leaves packet ids and acknowledgements to its caller, and drops a broker after a few silent seconds.
 """
 
 from __future__ import annotations
@@ -129,7 +134,7 @@ class DeviceClient(PacketConnection):
         """Connect.
 
         Raises:
-            ConnectionEnded: The broker cannot be reached, or refuses the client.
+            ConnectionEndedError: The broker cannot be reached, or refuses the client.
         """
         context = None if self._tls is None else self._tls.context
         try:

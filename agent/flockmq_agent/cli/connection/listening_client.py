@@ -1,4 +1,8 @@
-"""The aiomqtt-based client of commands that print or save messages, for high volume and persistent sessions."""
+"""The aiomqtt-based client of commands that print or save a stream of messages.
+
+These commands run for a long time, so the import of aiomqtt does not matter. They need what paho implements and
+`DeviceClient` leaves out: persistent sessions, subscription options, receiving at QoS 2, and MQTT 5 properties.
+"""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from rich.text import Text
 
-from flockmq_agent.cli.output.text import count_of, printable
+from flockmq_agent.cli.output.text import count_of, duration, printable
 from flockmq_agent.contract.payloads.problem import NOTE
 
 if TYPE_CHECKING:
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.problem import Problem
 
-__all__ = ["duration", "headline", "health_verdict", "in_full", "in_one_line"]
+__all__ = ["headline", "health_verdict", "in_full", "in_one_line"]
 
 
 def health_verdict(problems: Sequence[Problem]) -> Text:
@@ -48,11 +48,3 @@ def in_one_line(problem: Problem) -> Text:
     text = headline(problem)
     about = "; ".join(filter(None, (problem.why, problem.do)))
     return text.append(f": {printable(about)}" if about else "", "default")
-
-
-def duration(seconds: float) -> str:
-    """Format a duration in the largest suitable unit, such as `5 min`."""
-    for unit, length_s in (("days", 86_400), ("h", 3_600), ("min", 60)):
-        if seconds >= 2 * length_s:
-            return f"{seconds / length_s:.0f} {unit}"
-    return f"{seconds:.0f} s"

@@ -9,7 +9,15 @@ import msgspec
 
 from flockmq_agent.contract.text.printable import printable
 
-__all__ = ["count_of", "hour_text", "print_json", "print_line", "print_result", "printable"]
+__all__ = [
+    "count_of",
+    "duration",
+    "hour_text",
+    "print_json",
+    "print_line",
+    "print_result",
+    "printable",
+]
 
 
 def print_line(text: str) -> None:
@@ -41,6 +49,14 @@ def print_result(command: Callable[[], object], *, as_json: bool) -> None:
 def count_of(number: int, noun: str) -> str:
     """Return a number with its noun: "1 device", "2 devices"."""
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
+
+
+def duration(seconds: float) -> str:
+    """Format a duration in the largest suitable unit, such as `5 min`."""
+    for unit, length_s in (("days", 86_400), ("h", 3_600), ("min", 60)):
+        if seconds >= 2 * length_s:
+            return f"{seconds / length_s:.0f} {unit}"
+    return f"{seconds:.0f} s"
 
 
 def hour_text(from_ms: int) -> str:

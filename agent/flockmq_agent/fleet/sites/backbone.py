@@ -41,11 +41,12 @@ from flockmq_broker.api.errors import FlockmqError, MalformedPacket, Refused
 from flockmq_broker.api.mqtt import (
     FAILURE,
     KEEP_ALIVE_S,
+    STABLE_S_MIN,
     UNSENT_HIGH_BYTES,
-    Backoff,
     BrokerRefusedError,
     connect,
     packets,
+    reconnect_forever,
 )
 from flockmq_broker.api.node import BridgeStatistics, ClaimTopics
 from flockmq_broker.api.runtime import HostLookup, error_text, get_logger, start_task
@@ -73,9 +74,6 @@ TICK_S: Final = 0.1
 READINGS_MS: Final = 1_000
 """Deadline for delivering a remote site's readings through the mesh. Most sensors have a newer reading by then. The
 value is an estimate, not measured."""
-STABLE_S_MIN: Final = 5.0
-"""Minimum lifetime of a stable connection. A shorter connection counts as a failure, and does not reset the back-off.
-"""
 SUSPECT_S: Final = 10.0
 """How long the broker is suspected of refusing this device after a short-lived connection. Longer than the back-off and
 the next connection together."""
@@ -144,7 +142,7 @@ class BackboneConnection:
         """Keep the connection and the gateway running until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._tick_forever(), name=f"{self._node.device} gateway")
-            await self._connect_forever()
+            await reconnect_forever(self._run_connection, self._random)
 
     def leave(self) -> None:
         """Let another gateway take over, and disconnect. Call it before the node stops."""
@@ -211,25 +209,21 @@ class BackboneConnection:
 
     # Connection.
 
-    async def _connect_forever(self) -> None:
-        backoff = Backoff(self._random)
+    async def _run_connection(self) -> None:
+        """Connect, and return when the attempt has failed or the connection has closed."""
         loop = asyncio.get_running_loop()
-        while True:
-            started_s = loop.time()
-            try:
-                client = await self._connect()
-                await client.closed
-                self._log_failure(client.failure)
-                was_refused = True
-            except (OSError, ValueError, OverflowError) as error:
-                self._address = self._address.after(error)
-                self._log_failure(error_text(error))
-                was_refused = isinstance(error, BrokerRefusedError)
-            if loop.time() - started_s >= STABLE_S_MIN:
-                backoff.reset()
-            elif was_refused:
-                self._suspect_until_s = loop.time() + SUSPECT_S
-            await asyncio.sleep(backoff.next_s())
+        started_s = loop.time()
+        try:
+            client = await self._connect()
+            await client.closed
+            self._log_failure(client.failure)
+            was_refused = True
+        except (OSError, ValueError, OverflowError) as error:
+            self._address = self._address.after(error)
+            self._log_failure(error_text(error))
+            was_refused = isinstance(error, BrokerRefusedError)
+        if was_refused and loop.time() - started_s < STABLE_S_MIN:
+            self._suspect_until_s = loop.time() + SUSPECT_S
 
     async def _connect(self) -> Client:
         address = self._address

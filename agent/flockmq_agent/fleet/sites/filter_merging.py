@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from flockmq_broker.api.mqtt import levels_overlap
+
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
@@ -19,23 +21,11 @@ def merge_overlapping(filters: Iterable[str]) -> set[str]:
     merged: set[tuple[str, ...]] = set()
     for each in filters:
         joined = tuple(each.split("/"))
-        while other := next((known for known in merged if _overlap(known, joined)), None):
+        while other := next((known for known in merged if levels_overlap(known, joined)), None):
             merged.remove(other)
             joined = _merge(other, joined)
         merged.add(joined)
     return {"/".join(levels) for levels in merged}
-
-
-def _overlap(first: tuple[str, ...], second: tuple[str, ...]) -> bool:
-    """Return whether a topic may match both filters, given by their levels."""
-    for a, b in zip(first, second, strict=False):
-        if a != b:
-            if "#" in {a, b}:
-                return True
-            if "+" not in {a, b}:
-                return False
-    rest = first[len(second) :] or second[len(first) :]
-    return rest in {(), ("#",)}  # `a/#` matches `a`, too
 
 
 def _merge(first: tuple[str, ...], second: tuple[str, ...]) -> tuple[str, ...]:

@@ -12,6 +12,7 @@ from google.protobuf.message import DecodeError
 
 from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_agent.http.kserve.limits import FIELDS_MAX, PLAIN_BYTES_MAX
+from flockmq_agent.inference.engine.runtimes.protobuf import read_varint
 
 __all__ = ["SERVICE", "message", "read_message"]
 
@@ -165,10 +166,10 @@ def _check_size(data: bytes) -> None:
     """
     at = plain_bytes = fields = 0
     while at < len(data):
-        tag, begin = _read_varint(data, at)
+        tag, begin = read_varint(data, at)
         if tag & 7 != 2:  # wire type 2 is length-delimited: strings, bytes and messages
             raise ValueError(tag)
-        length, begin = _read_varint(data, begin)
+        length, begin = read_varint(data, begin)
         if tag >> 3 != _RAW_INPUTS:
             plain_bytes += length
         fields += 1
@@ -176,14 +177,3 @@ def _check_size(data: bytes) -> None:
             most = f"{FIELDS_MAX} fields, and {PLAIN_BYTES_MAX} bytes besides raw_input_contents"
             raise InferenceRefusedError(InferenceErrorCode.INVALID, f"a request has at most {most}")
         at = begin + length
-
-
-def _read_varint(data: bytes, at: int) -> tuple[int, int]:
-    """Decode a varint of at most ten bytes. Return its value and the offset after it."""
-    value = 0
-    for index in range(10):
-        byte = data[at + index]
-        value |= (byte & 127) << 7 * index
-        if byte < 128:
-            return value, at + index + 1
-    raise ValueError("a number of more than ten bytes")

@@ -55,6 +55,8 @@ logger = get_logger(__name__)
 
 M = TypeVar("M")
 
+START_RETRY_S: Final = 30.0
+"""Delay before retrying a worker that failed to start. Missing memory or a missing runtime may become available."""
 TPU_RETRY_S: Final = 10.0
 """Polling interval for a missing accelerator, and back-off after it has failed. The value is an estimate."""
 OPEN_BACKOFF_S: Final = 30.0
@@ -179,6 +181,20 @@ class FailoverClient:
             raise
         if self._edge_tpu is not None:
             self._supervision = asyncio.create_task(self._supervise_tpu(self._edge_tpu))
+
+    async def start_with_retries(self, consequence: str) -> None:
+        """Call `start` every START_RETRY_S until it succeeds. Log each new error, after the text `consequence`."""
+        logged = ""
+        while True:
+            try:
+                await self.start()
+            except (InferenceError, OSError) as error:
+                if str(error) != logged:
+                    logger.error("%s: %s", consequence, error)
+                logged = str(error)
+                await asyncio.sleep(START_RETRY_S)
+            else:
+                return
 
     async def stop(self) -> None:
         """Stop all workers and wait until they have ended."""

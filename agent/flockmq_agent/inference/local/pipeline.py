@@ -16,7 +16,6 @@ import numpy as np
 
 from flockmq_agent.contract.messages import Inference
 from flockmq_agent.core.config.factories import call_factory
-from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.core.interfaces.features import (
     INSTEAD,
     Features,
@@ -66,8 +65,6 @@ __all__ = ["OwnModel"]
 
 logger = get_logger(__name__)
 
-START_RETRY_S: Final = 30.0
-"""Delay before retrying a worker that failed to start. Missing memory or a missing runtime may become available."""
 NEEDS_NAMES: Final = "the model takes text, so the features need inputs() instead of fill()"
 LOGGED_MAX: Final = 8
 """Maximum number of distinct feature errors that are logged. An error that quotes a value differs for each reading. An
@@ -212,16 +209,7 @@ class OwnModel:
 
     async def run(self) -> None:
         """Track the fleet's current version of the model and make forecasts, until cancelled."""
-        problem = ""
-        while True:
-            try:
-                await self._client.start()
-                break
-            except (InferenceError, OSError) as error:
-                if str(error) != problem:
-                    logger.error("%s: no inference for now: %s", self._device, error)
-                problem = str(error)
-                await asyncio.sleep(START_RETRY_S)
+        await self._client.start_with_retries(f"{self._device}: no inference for now")
         self._ended = ""
         try:
             async with asyncio.TaskGroup() as parts:

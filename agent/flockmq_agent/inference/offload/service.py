@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.core.interfaces.features import KnowsDoubt
 from flockmq_agent.core.reports.fields import (
     OffloadedModelStatus,
@@ -76,8 +75,6 @@ NICE: Final = 5
 """Niceness of workers that serve other devices. Under contention they get a third of the CPU time of a local worker."""
 ACCELERATORS: Final = {"Edge TPU": "edgetpu", "GPU": GPU}
 """Maps each accelerator's name to a substring of the names of the runtimes that use it."""
-START_RETRY_S: Final = 30.0
-"""Delay before retrying a worker that failed to start. Missing memory or a missing runtime may become available."""
 
 
 class OffloadManager:
@@ -300,13 +297,7 @@ class OffloadManager:
 
     async def _run(self, client: FailoverClient, run: Callable[[], Awaitable[None]]) -> None:
         """Start a worker, retrying until it starts, and then run the task that tracks its versions."""
-        while True:
-            try:
-                await client.start()
-                break
-            except (InferenceError, OSError) as error:
-                logger.error("%s shares no inference for now: %s", self._device, error)
-                await asyncio.sleep(START_RETRY_S)
+        await client.start_with_retries(f"{self._device} shares no inference for now")
         try:
             await run()
         except Exception:

@@ -1,4 +1,9 @@
-"""An MQTT client for third-party brokers, which hubs and bridges use. CONNECT decides whether it uses MQTT 3.1.1 or 5.
+"""The MQTT 3.1.1 and 5 client with which hubs, bridges and gateways stay connected to third-party brokers.
+
+This client only keeps the connection alive, and passes every other packet to a `Handler`. Its users number, acknowledge
+and resend messages themselves, since a bridge may acknowledge only what is stored, and its session outlives the
+process. Clients that do this for their callers, such as aiomqtt and the commands' `DeviceClient`, therefore do not fit.
+The framing is shared with `DeviceClient` and the links (`mqtt/packet_connection.py`).
 
 Assumes: a broker answers CONNECT within CONNECT_TIMEOUT_S, and pings within SILENCE_S, unless it is still receiving
 what was sent before them. On failure: a broker that does not, or that sends anything but MQTT, is disconnected.
@@ -12,7 +17,7 @@ import struct
 import termios
 from collections import deque
 from ssl import SSLError
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol
 
 from flockmq_broker.base.errors import MalformedPacket
 from flockmq_broker.base.runtime.quickack import acknowledge_now, descriptor_of
@@ -33,13 +38,21 @@ from flockmq_broker.mqtt.reason_codes import (
 from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
     from random import Random
     from ssl import SSLContext
 
     from flockmq_broker.base.runtime.host_lookup import HostLookup
 
-__all__ = ["Backoff", "BrokerAddress", "BrokerRefusedError", "Client", "Handler", "connect"]
+__all__ = [
+    "STABLE_S_MIN",
+    "BrokerAddress",
+    "BrokerRefusedError",
+    "Client",
+    "Handler",
+    "connect",
+    "reconnect_forever",
+]
 
 CONNECT_TIMEOUT_S: Final = 5.0
 """Timeout from dialling to CONNACK. Third-party brokers are often far away, behind a mobile network. The value is an
@@ -57,6 +70,8 @@ laptop."""
 BACKOFF_S_MIN: Final = 0.1
 BACKOFF_S_MAX: Final = 3.0
 """Maximum back-off. A broker that returns is found within this time; an absent one costs one SYN per interval."""
+STABLE_S_MIN: Final = 5.0
+"""Minimum lifetime of a stable connection. A shorter one counts as a failure, and does not reset the back-off."""
 TLS_ALERT: Final = b"\x15\x03"
 """The bytes with which a TLS port answers plain MQTT, if it answers at all."""
 MQTT5_START: Final = b"\x00\x04MQTT\x05"
@@ -348,7 +363,7 @@ async def connect(
         handler: Handles the packets.
 
     Raises:
-        BrokerRefuses: It answered with a return code other than 0.
+        BrokerRefusedError: It answered with a return code other than 0.
         OSError: It cannot be reached, or closes the connection.
         TimeoutError: It did not answer within CONNECT_TIMEOUT_S.
     """
@@ -368,21 +383,20 @@ async def connect(
     return client
 
 
-class Backoff:
-    """Calculates the pauses between attempts by decorrelated jitter, so that a fleet does not reconnect all at once.
+async def reconnect_forever(attempt: Callable[[], Awaitable[None]], random: Random) -> NoReturn:
+    """Repeat `attempt`, which connects and returns when the connection has failed or closed, until cancelled.
+
+    The pauses between attempts grow from BACKOFF_S_MIN to BACKOFF_S_MAX by decorrelated jitter, so that a fleet does
+    not reconnect all at once. They start over after an attempt that lasted STABLE_S_MIN.
 
     Source: M. Brooker, "Exponential Backoff And Jitter", 2015.
     """
-
-    def __init__(self, random: Random) -> None:
-        self._random = random
-        self._last_s = BACKOFF_S_MIN
-
-    def next_s(self) -> float:
-        """Return the seconds until the next attempt, BACKOFF_S_MIN to BACKOFF_S_MAX."""
-        self._last_s = min(BACKOFF_S_MAX, self._random.uniform(BACKOFF_S_MIN, self._last_s * 3))
-        return self._last_s
-
-    def reset(self) -> None:
-        """Start again with the shortest pause, after a connection that lasted."""
-        self._last_s = BACKOFF_S_MIN
+    loop = asyncio.get_running_loop()
+    pause_s = BACKOFF_S_MIN
+    while True:
+        started_s = loop.time()
+        await attempt()
+        if loop.time() - started_s >= STABLE_S_MIN:
+            pause_s = BACKOFF_S_MIN
+        pause_s = min(BACKOFF_S_MAX, random.uniform(BACKOFF_S_MIN, pause_s * 3))
+        await asyncio.sleep(pause_s)

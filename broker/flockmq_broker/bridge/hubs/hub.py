@@ -25,7 +25,7 @@ from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.host_lookup import HostLookup
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.bridge.client.mqtt_client import Backoff, Client, connect
+from flockmq_broker.bridge.client.mqtt_client import Client, connect, reconnect_forever
 from flockmq_broker.bridge.hubs.packet_sizes import HubSizes
 from flockmq_broker.bridge.hubs.peers import HubPeers
 from flockmq_broker.bridge.hubs.session import (
@@ -60,8 +60,6 @@ CHOOSE_AGAIN_S: Final = 1.0
 ANNOUNCE_S: Final = 10.0
 """Interval of announcements. With fifty devices, each receives fifty bytes from each: 250 bytes a second. A device
 announces itself as soon as it connects, so no link waits for this."""
-LASTING_S_MIN: Final = 5.0
-"""A connection that ends sooner counts as a failure."""
 UNSENT_BYTES_MAX: Final = 512 * 1024
 """Limit of the send buffer for a hub that does not read; beyond it, everything is dropped. The mesh stops sending
 frames at a quarter of this limit, so that OFFER and BYE still fit."""
@@ -177,30 +175,27 @@ class Hub:
 
     async def run(self) -> None:
         """Stay connected until cancelled."""
-        backoff = Backoff(self._random)
-        loop = asyncio.get_running_loop()
-        while True:
-            started_s = loop.time()
-            connect_packet = packets.encode_connect(
-                f"flockmq-{self._device}",
-                KEEP_ALIVE_S,
-                username=self._address.username,
-                password=self._address.password,
-            )
-            try:
-                client = await connect(self._lookup, self._at.address.tls, connect_packet, self)
-                self._on_connected(client)
-                await self._announce_until_closed(client)
-                self._log_failure(client.failure)
-            except (OSError, ValueError, OverflowError) as error:
-                self._address = self._address.after(error)
-                self._log_failure(error_text(error))
-            except asyncio.CancelledError:
-                self._disconnect()
-                raise
-            if loop.time() - started_s >= LASTING_S_MIN:
-                backoff.reset()
-            await asyncio.sleep(backoff.next_s())
+        await reconnect_forever(self._run_connection, self._random)
+
+    async def _run_connection(self) -> None:
+        """Connect, and return when the attempt has failed or the connection has closed."""
+        connect_packet = packets.encode_connect(
+            f"flockmq-{self._device}",
+            KEEP_ALIVE_S,
+            username=self._address.username,
+            password=self._address.password,
+        )
+        try:
+            client = await connect(self._lookup, self._at.address.tls, connect_packet, self)
+            self._on_connected(client)
+            await self._announce_until_closed(client)
+            self._log_failure(client.failure)
+        except (OSError, ValueError, OverflowError) as error:
+            self._address = self._address.after(error)
+            self._log_failure(error_text(error))
+        except asyncio.CancelledError:
+            self._disconnect()
+            raise
 
     def link_lost(self, peer: str) -> None:
         """Offer a session to a peer to which the last link was lost."""

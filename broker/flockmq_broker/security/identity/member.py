@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
 __all__ = [
+    "CLOCK_SKEW_MS",
     "RESERVED_SITE_NAMES",
     "Certificate",
     "CertificateStatus",
@@ -47,8 +48,8 @@ __all__ = [
 ]
 
 _PREFIX: Final = "spiffe://"
-_SKEW_MS: Final = 300_000
-"""Maximum difference between two synchronised clocks."""
+CLOCK_SKEW_MS: Final = 300_000
+"""Maximum difference between two synchronised clocks, such as those of an operator and the authority."""
 
 
 class Role(StrEnum):
@@ -230,7 +231,7 @@ def certificate_status(
     """
     if certificate.serial in revoked:
         return CertificateStatus.REVOKED
-    if moment.synchronised and moment.now_ms + _SKEW_MS < certificate.not_before_ms:
+    if moment.synchronised and moment.now_ms + CLOCK_SKEW_MS < certificate.not_before_ms:
         return CertificateStatus.EARLY
     if moment.now_ms <= certificate.not_after_ms:
         return CertificateStatus.GOOD

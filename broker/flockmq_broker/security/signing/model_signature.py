@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from msgspec import Meta
 
 from flockmq_broker.security.identity.certificates import SIGNATURE, verify_member
-from flockmq_broker.security.identity.member import InvalidCertificateError, Role
+from flockmq_broker.security.identity.member import CLOCK_SKEW_MS, InvalidCertificateError, Role
 from flockmq_broker.security.signing.model_envelope import (
     KeyStatement,
     ManifestSignatureError,
@@ -39,9 +39,6 @@ if TYPE_CHECKING:
     from flockmq_broker.security.identity.certificates import PublicKey
 
 __all__ = ["ManifestSignature", "signed_key", "signed_manifest", "verify_manifest"]
-
-_SKEW_MS: Final = 300_000
-"""How far an operator's clock may be behind the authority's clock."""
 
 _AtMs: TypeAlias = Annotated[int, Meta(ge=0, le=2**47 - 1)]
 
@@ -127,7 +124,7 @@ def verify_manifest(
         raise ManifestSignatureError(
             "another model's", f"it is for {head.name} of site {head.site}"
         )
-    begins_ms, ends_ms = certificate.not_before_ms - _SKEW_MS, certificate.not_after_ms
+    begins_ms, ends_ms = certificate.not_before_ms - CLOCK_SKEW_MS, certificate.not_after_ms
     if not begins_ms <= head.made_ms <= ends_ms:
         raise ManifestSignatureError(
             "certificate expired",

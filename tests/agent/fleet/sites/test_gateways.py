@@ -2,6 +2,7 @@
 
 import itertools
 from functools import partial
+from random import Random
 
 import pytest
 
@@ -19,7 +20,7 @@ LIMITS_MS = {"stop": 1_000, "kill": 5_000, "cut_off": 10_000, "replace": 10_000}
 
 def sites(seed):
     """Two sites with two gateways each, and a device in the south that wants to know the north."""
-    clock = Clock(seed)
+    clock = Clock(Random(seed))
     broker = Backbone(clock)
     north, south = Site(clock, "north"), Site(clock, "south")
     for site in (north, south):

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.cli.output.text import count_of, printable
+from flockmq_agent.cli.output.text import count_of, duration, printable
 from flockmq_broker.api.node import ReasonKind, TraceAnswer
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ def lines_of(topic: str, results: list[DeviceTraceResult], now_ms: int) -> Itera
         yield "no device remembers a message on this topic"
     else:
         ago_s = max(0, now_ms - last.at_ms) / 1000
-        yield f"the last message was published on {last.origin}, {_ago(ago_s)} ago"
+        yield f"the last message was published on {last.origin}, {duration(ago_s)} ago"
     reason_counts = Counter(
         reason.text for each in answers for reason in each.reasons if not reason.client
     )
@@ -106,10 +106,3 @@ def _device_lines(result: DeviceTraceResult, common: list[str]) -> list[str]:
             if reason.text not in common
         ),
     ]
-
-
-def _ago(seconds: float) -> str:
-    for unit, length in (("day", 86_400), ("hour", 3_600), ("minute", 60)):
-        if seconds >= 2 * length:
-            return count_of(int(seconds / length), unit)
-    return f"{seconds:.0f} s"

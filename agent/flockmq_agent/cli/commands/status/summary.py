@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Final
 from rich.table import Table
 
 from flockmq_agent.cli.commands.status.backlogs import render_backlogs
-from flockmq_agent.cli.output.problem_text import duration, health_verdict, in_full
+from flockmq_agent.cli.output.problem_text import health_verdict, in_full
 from flockmq_agent.cli.output.tables import escaped
-from flockmq_agent.cli.output.text import count_of, hour_text
+from flockmq_agent.cli.output.text import count_of, duration, hour_text
 from flockmq_agent.core.problems.report_problems import report_problems
 
 if TYPE_CHECKING:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_agent.fleet.sites.gateway.outbox import ConflatingOutbox, SiteMessage
 from flockmq_agent.fleet.sites.messages import PREFIX, SubscriptionInterest, decode_interest
 from flockmq_broker.api.node import MS, RETAINED_ENTRIES_MAX, STAYS_IN_SITE
+from flockmq_broker.api.runtime import TokenBucket
 from flockmq_broker.api.topics import classify, is_id, topic_matcher
 
 if TYPE_CHECKING:
@@ -60,9 +61,7 @@ class SiteExporter:
         """Number of malformed subscription interests received."""
         self._prefix = f"{PREFIX}{site}/"
         self._current = current
-        self._bytes_s_max = bytes_s_max
-        self._token_bytes = bytes_s_max
-        self._filled_ns = 0
+        self._bucket = TokenBucket(bytes_s_max, bytes_s_max)
         self._subscribers: dict[str, _RemoteSubscriber] = {}
         self._filter_counts: Counter[str] = Counter()
         """Number of subscribers for each filter."""
@@ -152,9 +151,7 @@ class SiteExporter:
 
     def take(self, now_ns: int, capacity_bytes: float) -> list[SiteMessage]:
         """Return what to publish at the backbone now."""
-        passed_s = max(0, now_ns - self._filled_ns) / 1e9
-        self._filled_ns = now_ns
-        self._token_bytes = min(self._bytes_s_max, self._token_bytes + passed_s * self._bytes_s_max)
+        self._bucket.refill(now_ns / 1e9)
         if self._pending_state and now_ns >= self._state_ns:
             self._state_ns = now_ns + STATE_PAUSE_MS * MS
             pending, self._pending_state = self._pending_state, {}
@@ -164,8 +161,8 @@ class SiteExporter:
                     self.on_message(topic, payload, now_ns, clock)
         if not self._outbox:
             return []
-        messages = self._outbox.take(now_ns, min(self._token_bytes, capacity_bytes))
-        self._token_bytes -= sum(message.size_bytes for message in messages)
+        messages = self._outbox.take(now_ns, min(self._bucket.tokens, capacity_bytes))
+        self._bucket.spend(sum(message.size_bytes for message in messages))
         return messages
 
     def expire(self, now_ns: int) -> None:

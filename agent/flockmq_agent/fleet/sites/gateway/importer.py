@@ -27,6 +27,7 @@ from flockmq_agent.fleet.sites.messages import (
     wanted_by_topic,
 )
 from flockmq_broker.api.node import MS, RETAINED_ENTRIES_MAX
+from flockmq_broker.api.runtime import TokenBucket
 from flockmq_broker.api.topics import topic_matcher
 
 if TYPE_CHECKING:
@@ -93,8 +94,7 @@ class SiteImporter:
         """The interest last published to each remote site."""
         self._repeat_ns = 0
         self._cache = LastValueCache()
-        self._token_bytes = float(DELIVERY_BYTES_S)
-        self._filled_ns = 0
+        self._bucket = TokenBucket(DELIVERY_BYTES_S, DELIVERY_BYTES_S)
         self._receivers: dict[str, list[_LocalSubscriber]] = {}
         """Cache of the matching devices for each topic; cleared when the interests change."""
 
@@ -212,15 +212,14 @@ class SiteImporter:
     def take(self, now_ns: int) -> list[DeviceDelivery]:
         """Return the deliveries to start now, within the rate limit (a token bucket)."""
         deliveries = []
-        filled = self._token_bytes + (now_ns - self._filled_ns) / 1e9 * DELIVERY_BYTES_S
-        self._token_bytes, self._filled_ns = min(DELIVERY_BYTES_S, filled), now_ns
+        self._bucket.refill(now_ns / 1e9)
         for name, device in list(self._devices.items()):
             if device.is_busy or not device.outbox or now_ns < device.not_before_ns:
                 continue
-            messages = device.outbox.take(now_ns, min(DELIVERY_BYTES_MAX, self._token_bytes))
+            messages = device.outbox.take(now_ns, min(DELIVERY_BYTES_MAX, self._bucket.tokens))
             if messages:
                 device.is_busy = True
-                self._token_bytes -= sum(message.size_bytes for message in messages)
+                self._bucket.spend(sum(message.size_bytes for message in messages))
                 self._devices[name] = self._devices.pop(name)  # round robin: move to the back
                 deliveries.append(DeviceDelivery(name, messages))
         return deliveries

@@ -1,4 +1,4 @@
-"""Minimal protobuf reader and writer for single fields of ONNX files. This module does no I/O."""
+"""Minimal protobuf reader and writer for single fields of ONNX files and gRPC requests. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -43,8 +43,13 @@ def fields_of(data: memoryview) -> Iterator[Field]:
         yield Field(tag >> 3, data[start:at], value)
 
 
-def read_varint(data: memoryview, at: int) -> tuple[int, int]:
-    """Decode a varint. Return its value and the offset after it."""
+def read_varint(data: bytes | memoryview, at: int) -> tuple[int, int]:
+    """Decode a varint. Return its value and the offset after it.
+
+    Raises:
+        IndexError: The data ends inside the varint.
+        ValueError: The varint has more than ten bytes.
+    """
     value = shift = 0
     while True:
         byte = data[at]

@@ -3,6 +3,9 @@
 An empty bucket allows no request until it has tokens for BURST_CHUNKS, so a rate-limited fetch sends few queries, each
 for several chunks. The bucket is small, so a busy device that requests late does not catch up. A device that is much
 too late backs off after the next burst, for a multiple of the delay. The time is passed in as `now_ns`.
+
+This is not the broker's `TokenBucket`, because a fetch sleeps until `next_ns` and must then find exactly BURST_CHUNKS.
+That takes integer arithmetic: with fractional tokens, rounding would leave the burst one chunk short.
 """
 
 from __future__ import annotations

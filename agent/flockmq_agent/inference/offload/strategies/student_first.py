@@ -49,7 +49,7 @@ class UncertaintySampler:
         self._recent: deque[float] = deque()
         self._sorted: list[float] = []
         self._tokens = 1.0
-        """Token bucket that limits the selections: each answer adds `share`, and each selection costs 1."""
+        """Limits the selections by answers, not by time: each answer adds `share`, and each selection costs 1."""
 
     def picks(self, doubt: float) -> bool:
         """Record an answer's uncertainty, and return whether the answer is selected."""
