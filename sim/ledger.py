@@ -45,7 +45,7 @@ class PublishedMessage:
     acknowledged: bool = False
     forgotten: bool = False
     """Whether the origin has lost the stored message, with its disk or in a power cut."""
-    places: list[tuple[int, Position]] = field(default_factory=list)
+    positions: list[tuple[int, Position]] = field(default_factory=list)
     """The (lane, position) pairs under which its origin stored it. There are more after its incarnation was raised."""
 
     def expired(self, now_ns: int) -> bool:
@@ -110,7 +110,7 @@ class Ledger(Watcher):
                 self._deletions.setdefault((device, topic, entry.clock), held)
         for own in changes.own:
             rows = decode_body(decode_header(own.head), own.body)
-            places = [(own.lane, own.position)]
+            positions = [(own.lane, own.position)]
             if rows[0].topic == PIECES_TOPIC:
                 piece, begun = read_piece(rows[0].payload), self._begun
                 if not piece.place:
@@ -121,12 +121,12 @@ class Ledger(Watcher):
                 if len(stored) < piece.total or piece.place + 1 < piece.total:
                     continue
                 rows = [join([each for each, _ in stored])]
-                places = [(own.lane, position) for _, position in stored]
+                positions = [(own.lane, position) for _, position in stored]
             for row in rows:
                 message = self.find(device, row)
                 if message is not None:
                     message.acknowledged = True
-                    message.places += places
+                    message.positions += positions
                     self._unsynced.setdefault(device, []).append(message)
 
     def checkpointed(self, device: str) -> None:

@@ -108,7 +108,7 @@ class SitesFaultRun:
         device = f"{site.name}-4"
         self._note(f"{device} wants of {other}: {chosen}")
         part = self._parts.get(site.name, site)
-        owner = part if device in part.wishes else site
+        owner = part if device in part.interests else site
         owner.want(device, *(f"flock/v1/{other}/{each}" for each in chosen))
         self._newest = {key: each for key, each in self._newest.items() if key[0] != device}
 
@@ -186,7 +186,7 @@ class SitesFaultRun:
 
     def _compare(self) -> None:
         for site in self.sites.values():
-            for device, wanted in site.wishes.items():
+            for device, wanted in site.interests.items():
                 matchers = [topic_matcher(each) for each in wanted.filters]
                 right = {
                     topic: payload

@@ -196,7 +196,7 @@ class Site:
         """The write time of each retained value."""
         self.obstacles: dict[str, bytes] = {}
         """The newest event of each obstacle by topic, including obstacles that have disappeared."""
-        self.wishes: dict[str, SubscriptionInterest] = {}
+        self.interests: dict[str, SubscriptionInterest] = {}
         self.received: dict[str, dict[str, bytes]] = {}
         """By device: the values that it has received from remote sites."""
         self.latest: dict[str, LastValueCache] = {}
@@ -211,13 +211,13 @@ class Site:
     def split(self, *devices: str) -> Site:
         """Partition the site, and return the side that holds `devices`."""
         part = Site(self.clock, self.name)
-        self.away, part.away = set(devices), {*self.members, *self.wishes} - set(devices)
+        self.away, part.away = set(devices), {*self.members, *self.interests} - set(devices)
         part.state, part.received, part.hears = dict(self.state), self.received, self.hears
         part.clocks, part.latest = dict(self.clocks), self.latest
         part.obstacles = dict(self.obstacles)
         for name in devices:
-            if name in self.wishes:
-                part.wishes[name] = self.wishes.pop(name)
+            if name in self.interests:
+                part.interests[name] = self.interests.pop(name)
             if name in self.members:
                 part.members[name] = self.members.pop(name)
                 part.members[name].site = part
@@ -228,7 +228,7 @@ class Site:
         for member in part.members.values():
             member.site = self
         self.members.update(part.members)
-        self.wishes.update(part.wishes)
+        self.interests.update(part.interests)
         for topic, clock in part.clocks.items():
             if clock > self.clocks.get(topic, 0):
                 self.state[topic], self.clocks[topic] = part.state[topic], clock
@@ -255,8 +255,8 @@ class Site:
 
     def want(self, device: str, *filters: str) -> None:
         """Replace a device's subscription interests, and drop its received state that no longer matches."""
-        before = self.wishes.get(device, SubscriptionInterest((), "0"))
-        self.wishes[device] = SubscriptionInterest(filters, f"{int(before.since) + 1}")
+        before = self.interests.get(device, SubscriptionInterest((), "0"))
+        self.interests[device] = SubscriptionInterest(filters, f"{int(before.since) + 1}")
         if device in self.latest:
             self.latest[device].keep_only(list(filters))
             matchers = [topic_matcher(each) for each in filters]
@@ -316,7 +316,7 @@ class SimulatedGateway:
 
     def wanted(self) -> dict[str, SubscriptionInterest]:
         """See `SiteView`."""
-        return self.site.wishes
+        return self.site.interests
 
     def summary(self) -> SiteSummary:
         """See `SiteView`."""

@@ -17,7 +17,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
 import flockmq_broker.node.node as node_module
-from bench.attackers.script_runner import ProcessorLimit
+from bench.attackers.script_runner import CpuLimit
 from bench.common.node_role import NodeRole
 from bench.common.obstacle_updates import FORGED, SITE, updates
 from flockmq_broker.base.runtime.wall_clock import wall_ms
@@ -72,7 +72,7 @@ class DishonestDevice(NodeRole):
 
     async def attack(self, *, seconds: float) -> dict[str, Any]:
         """Attack; return the number of attempts and the share of a core that was used."""
-        limit = ProcessorLimit()
+        limit = CpuLimit()
         ends_s = time.monotonic() + seconds
         attempts = 0
         while (left_s := ends_s - time.monotonic()) > 0:

@@ -29,7 +29,7 @@ __all__ = [
     "READ",
     "SHARE",
     "WRITE",
-    "ProcessorLimit",
+    "CpuLimit",
     "Script",
     "ScriptRunner",
     "Wait",
@@ -61,7 +61,7 @@ WRITE: Final = selectors.EVENT_WRITE
 Script = Generator[Wait, None, None]
 
 
-class ProcessorLimit:
+class CpuLimit:
     """Keeps this process within SHARE of a core."""
 
     def __init__(self) -> None:
@@ -99,7 +99,7 @@ class ScriptRunner:
         self._running = 0
         self.attempts = 0
         self.errors: Counter[str] = Counter()
-        self.limit = ProcessorLimit()
+        self.limit = CpuLimit()
 
     def run(self, seconds: float) -> float:
         """Run for this long, then close everything. Return the share of a core that was used."""

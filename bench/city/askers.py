@@ -32,7 +32,7 @@ def sent_bytes(askers: int, seconds: int) -> int:
         SimulatedGateway(site, f"b-{number}", broker)
         wanted = SubscriptionInterest(("flock/v1/asked/sensor/#", "flock/v1/asked/status/#"), "1")
         wait_ms = clock.random.uniform(0, START_MS)
-        clock.after(wait_ms, partial(site.wishes.__setitem__, "screen", wanted))
+        clock.after(wait_ms, partial(site.interests.__setitem__, "screen", wanted))
     clock.run(1_000 * seconds)
     return sum(each.sent_bytes for each in gateways)
 

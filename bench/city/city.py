@@ -126,7 +126,7 @@ class City(Watcher):
                 message = (topic, msgspec.json.encode(wanted))
                 self.network.after(JOINED_MS, self._publish, (device, message))
             else:
-                site.wishes[device] = wanted
+                site.interests[device] = wanted
                 at_ms = site.clock.random.uniform(0, 1_000)
                 self.network.after(at_ms, partial(self._tell, site, device, number), 0)
 

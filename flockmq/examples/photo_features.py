@@ -45,7 +45,7 @@ class PhotoFeatures:
         """Overwrite all of the model's input, just before the model runs."""
         photo = cv2.imread(str(self._path))
         if photo is None:
-            raise ValueError(f"{self._path} is no picture that OpenCV reads")
+            raise ValueError(f"{self._path} is not an image that OpenCV can read")
         height, width = into.shape[2:]
         small = cv2.resize(photo, (width, height), interpolation=cv2.INTER_AREA)
         colours = (cv2.cvtColor(small, cv2.COLOR_BGR2RGB) - np.array(MEAN)) / DEVIATION

@@ -97,9 +97,9 @@ class _End:
             self.hang_up()
             asyncio.get_running_loop().call_soon(self._links.link_detached, self._peer, self)
 
-    def use_constant_rate(self, rhythm: ConstantRatePacer) -> bool:
+    def use_constant_rate(self, pacer: ConstantRatePacer) -> bool:
         """Return False: these links never use constant-rate padding."""
-        del rhythm
+        del pacer
         return False
 
     def hang_up(self) -> None:

@@ -184,7 +184,7 @@ class LossChecker(Checker):
         mesh = self._network.devices[name].mesh
         if mesh is None or message.at_ns > self._delivery.received[name].born_ns + NEWCOMER_NS:
             return False
-        lane, position = message.places[-1]
+        lane, position = message.positions[-1]
         return mesh._state.log.floors.get((message.origin, lane), (0, 0)) >= position
 
     def _skipped_by_new_incarnation(self, name: str, message: PublishedMessage) -> bool:
@@ -192,7 +192,7 @@ class LossChecker(Checker):
         mesh = self._network.devices[name].mesh
         if mesh is None:
             return False
-        lane, (incarnation, _) = message.places[-1]
+        lane, (incarnation, _) = message.positions[-1]
         stream = mesh._state.kept.get((message.origin, lane))
         return stream is not None and stream.position[0] > incarnation
 
@@ -201,7 +201,7 @@ class LossChecker(Checker):
         gaps = self._gaps.get(name, {})
         return any(
             _covers(gap, message)
-            for lane, _ in message.places
+            for lane, _ in message.positions
             for gap in gaps.get((message.origin, lane), [])
         )
 
@@ -231,19 +231,20 @@ class LossChecker(Checker):
             ):
                 continue
             log = mesh._state.log
-            stream = (message.origin, message.places[-1][0])
+            stream = (message.origin, message.positions[-1][0])
             floor = log.floors.get(stream, (0, 0))
-            if not log.evicted or any(place > floor for _, place in message.places):
+            if not log.evicted or any(place > floor for _, place in message.positions):
                 return name
         return None
 
 
 def _covers(gap: Gap, message: PublishedMessage) -> bool:
     return gap.origin == message.origin and any(
-        lane == gap.lane and gap.after < position <= gap.upto for lane, position in message.places
+        lane == gap.lane and gap.after < position <= gap.upto
+        for lane, position in message.positions
     )
 
 
 def _described(message: PublishedMessage) -> str:
     at_ms = message.at_ns // 1_000_000
-    return f"{message.serial} of {message.origin} (at {at_ms} ms, {message.places})"
+    return f"{message.serial} of {message.origin} (at {at_ms} ms, {message.positions})"

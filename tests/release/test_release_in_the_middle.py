@@ -147,7 +147,7 @@ def test_release_skips_the_padding_of_steady_links(release, tmp_path):
     async def story(old):
         client, lost = Client(old.port), []
         a, b = [await start(name, tmp_path) for name in "ab"]
-        a.links.rhythm = ConstantRatePacer(200)
+        a.links.pacer = ConstantRatePacer(200)
         received = Listener(b)
         for node in (a, b):
             node.watch_links(lambda peer, up: up or lost.append(peer))

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.http.health import HealthCheck
 from flockmq_agent.http.metrics.endpoint import MetricsCollector
-from flockmq_agent.http.page.images import PictureRoutes
+from flockmq_agent.http.page.images import ImageRoutes
 from flockmq_agent.http.page.routes import LivePage
 from flockmq_agent.http.server import HttpServer
 from flockmq_agent.http.sites import SiteRoutes
@@ -52,9 +52,7 @@ class HttpPart(Part):
             health.add_to,
             MetricsCollector(node, world, reports.collect, health.collect).add_to,
             self.page.add_to,
-            PictureRoutes(
-                node, config.site, context.parts.get("pictures"), config.http.names
-            ).add_to,
+            ImageRoutes(node, config.site, context.parts.get("pictures"), config.http.names).add_to,
             SiteRoutes(sites.summaries, context.here.now_ms).add_to,
             context.parts.routes,
         ]

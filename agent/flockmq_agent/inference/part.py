@@ -65,7 +65,7 @@ class InferencePart(Part):
         self._config = config = context.config
         self._here = here = context.here
         self._tls = tls = context.tls
-        self._tell = emit = context.parts.emit
+        self._emit = emit = context.parts.emit
         world = context.world
         self._trust = tls.seals.models if tls is not None and tls.seals is not None else None
         self._documents = DeviceDocuments(
@@ -164,7 +164,7 @@ class InferencePart(Part):
             await asyncio.sleep(OFFERS_S)
             if (offered := self.shared_inference.offered()) != before:
                 before = offered
-                self._tell(OffersChangedEvent())
+                self._emit(OffersChangedEvent())
 
     def observe(self, observation: Observation) -> None:
         """Pass an observation to the device's own model."""

@@ -41,13 +41,13 @@ class EvictionPolicy:
     """The keys of a bounded table, with the eviction policy above.
 
     Args:
-        places: The maximum number of keys.
+        capacity: The maximum number of keys.
     """
 
     __slots__ = ("_capacity", "_heap", "_usage")
 
-    def __init__(self, places: int) -> None:
-        self._capacity = places
+    def __init__(self, capacity: int) -> None:
+        self._capacity = capacity
         self._usage: dict[str, tuple[int, int]] = {}
         """Times of first and last use, by key."""
         self._heap: list[tuple[int, str]] = []

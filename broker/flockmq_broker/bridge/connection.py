@@ -238,7 +238,9 @@ class Bridge:
 
     async def _call_source(self, device: str, request: bytes) -> bytes:
         if (call := self._owner.callers.get(self._at.site)) is None:
-            raise Unreachable(device, SERVICE, f"{self._device} makes no calls at {self._at.site}")
+            raise Unreachable(
+                device, SERVICE, f"{self._device} cannot make calls in site {self._at.site}"
+            )
         answer = await call(device, SERVICE, request, timeout=CALL_S, binary=True, repeatable=True)
         return bytes(answer)
 
@@ -275,7 +277,7 @@ class Bridge:
         """Return why messages on a topic do not reach the foreign broker; empty if they do."""
         if self._filters.outward_qos(topic) is None:
             if self._filters.enters(topic):
-                return "messages on this topic only come from there: no filter in `out` matches"
+                return "this topic is bridged only inwards: no filter in `out` matches"
             return "no filter in `in` or `out` matches"
         if self._client is None:
             return f"it is not connected: {self._last_failure}"
@@ -497,7 +499,7 @@ class Bridge:
         """A warning if another gateway has different filters. Both then keep claiming, so both can report it."""
         for device, claim in self._claims.others(time.monotonic_ns()).items():
             if claim.filters is not None and claim.filters != self._filters.both:
-                return f"{device} has other filters for this bridge, so messages may be late or lost; give all the same"
+                return f"{device} has other filters for this bridge, so messages may be late or lost; make them equal"
         return ""
 
     def _on_sent(self, topic: str, payload: bytes) -> None:

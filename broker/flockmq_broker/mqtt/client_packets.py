@@ -16,7 +16,7 @@ from flockmq_broker.mqtt.limits import CLIENT_ID_BYTES_MAX, PROPERTIES_BYTES_MAX
 from flockmq_broker.mqtt.packets import OversizedPublishError, decode_topic
 from flockmq_broker.mqtt.properties import Value, parse_will_properties
 from flockmq_broker.mqtt.reason_codes import PROTOCOL_ERROR, SUCCESS
-from flockmq_broker.mqtt.topic_filters import is_well_formed, unfit_topic
+from flockmq_broker.mqtt.topic_filters import is_well_formed, topic_problem
 from flockmq_broker.topics.topic_names import forbidden_character
 
 ACCEPTED: Final = 0
@@ -168,7 +168,7 @@ class Connect(NamedTuple):
     password: bytes | None = None
     bridge: bool = False
     mqtt31: bool = False
-    unfit_will: str = ""  # why its will was dropped
+    will_problem: str = ""  # why its will was dropped
     options: ConnectOptions | None = None  # of MQTT 5; None for an older version
 
 
@@ -195,20 +195,20 @@ def parse_connect(body: bytes) -> Connect:
     keep_alive_s = reader.number(2)
     options = _read_connect_options(reader) if mqtt5 else None
     client_id = reader.text()
-    will, unfit_will = None, ""
+    will, will_problem = None, ""
     if flags & 0x04:
         passed_on, delay_s = b"", 0
         if mqtt5:
             passed_on, delay_s = parse_will_properties(reader.property_block())
         try:
             topic = decode_topic(reader.field())
-            unfit_will = unfit_topic(topic)
+            will_problem = topic_problem(topic)
         except OversizedPublishError as error:
-            topic, unfit_will = "", str(error)
+            topic, will_problem = "", str(error)
         if len(passed_on) > PROPERTIES_BYTES_MAX:
-            unfit_will = f"{topic!r} with properties of {len(passed_on)} bytes, over the limit"
+            will_problem = f"{topic!r} with properties of {len(passed_on)} bytes, over the limit"
         payload = reader.field()
-        if not unfit_will:
+        if not will_problem:
             qos, retained = flags >> 3 & 3, bool(flags & 0x20)
             will = Will(topic, payload, qos, retained, passed_on, delay_s)
     username = reader.text() if flags & 0x80 else None
@@ -231,7 +231,7 @@ def parse_connect(body: bytes) -> Connect:
         password,
         bridge=bool(level & _BRIDGE),
         mqtt31=protocol == b"MQIsdp",
-        unfit_will=unfit_will,
+        will_problem=will_problem,
         options=options,
     )
 

@@ -359,8 +359,8 @@ def read_publish(
             topic_data = resolve(topic_data, alias)
     try:
         topic = decode_topic(topic_data)
-    except OversizedPublishError as unfit:
-        raise OversizedPublishError(str(unfit), packet_id) from None
+    except OversizedPublishError as oversized:
+        raise OversizedPublishError(str(oversized), packet_id) from None
     if size > PROPERTIES_BYTES_MAX:
         raise OversizedPublishError(_long_properties(size), packet_id, topic)
     if len(body) - end > MESSAGE_BYTES_MAX:

@@ -49,11 +49,11 @@ def levels_overlap(one: Sequence[str], other: Sequence[str]) -> bool:
     return True
 
 
-def unfit_topic(topic: str) -> str:
+def topic_problem(topic: str) -> str:
     """Return why a topic must not reach clients, if it has a control character; otherwise an empty string."""
-    unfit = forbidden_character(topic)
+    character = forbidden_character(topic)
     shown = repr(topic[:_SHOWN_CHARACTERS])
-    return f"a topic with the control character {unfit}: {shown}" if unfit else ""
+    return f"a topic with the control character {character}: {shown}" if character else ""
 
 
 def first_level(topic: str) -> str:

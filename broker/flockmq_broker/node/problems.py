@@ -69,7 +69,7 @@ class NodeProblems:
         """Report a duplicate node id: another device uses this device's name."""
         source = f" (reported by {event.peer})" if event.peer else ""
         if event.must_leave:
-            text = f"another device called {self._device} is there already{source}, so this one gets no links"
+            text = f"another device called {self._device} is already in the mesh{source}, so this one gets no links"
             text = f"{text}; {RENAME.format('this one')}"
         else:
             text = f"another device called {self._device} asks for links{source}, and gets none while this one is up"
@@ -90,7 +90,7 @@ class NodeProblems:
         now_s = time.monotonic()
         if now_s >= self._log_s + LOG_S:
             logger.warning(
-                "%s: the retained table is full, values that reached only present subscribers: %d, the last on %s; "
+                "%s: the retained table is full, values that reached only current subscribers: %d, the last on %s; "
                 "delete topics that are no longer needed by publishing an empty retained message",
                 self._device,
                 self.not_retained_count - self._logged,

@@ -2,7 +2,7 @@
 
 Programs may publish on any topic, for example on `flock/v1/north/...` at the site `south`. While a mesh has a gateway,
 only the gateway may supply messages of other sites, so such local publishes are delivered on no device
-(`EmbeddedBroker.keep_to`).
+(`EmbeddedBroker.set_site_filter`).
 
 A gateway announces its role in its retained subscription interests, on `flock/v1/{site}/wanted/{device}`, and repeats
 the announcement twice a day. An announcement is valid for a day. A mesh whose gateways were removed for good can thus
@@ -144,14 +144,14 @@ class SiteFilter:
         before = self._broker.site
         if own == before:
             return
-        self._broker.keep_to("")
+        self._broker.set_site_filter("")
         for topic, entry in self._values.beginning_with(_PREFIX):
             if not starts and entry.payload and is_of_other_site(topic, own or before):
                 # Clients may already have this value: retract it, or resend it when the filter is lifted.
                 payload = b"" if own else entry.payload
                 self._broker.route(topic, payload, entry.qos)
                 self.show(topic, payload, entry.qos)
-        self._broker.keep_to(own)
+        self._broker.set_site_filter(own)
         self._flush()
 
 

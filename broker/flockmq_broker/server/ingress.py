@@ -52,7 +52,7 @@ class Pipe(Protocol):
     def close(self) -> None:
         """Close the connection; `LinkIngress.link_detached` follows. Idempotent."""
 
-    def use_constant_rate(self, rhythm: ConstantRatePacer) -> bool:
+    def use_constant_rate(self, pacer: ConstantRatePacer) -> bool:
         """Switch to constant-rate padding. Return False if that is impossible, as on a link through a hub."""
 
 

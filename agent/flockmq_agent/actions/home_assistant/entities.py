@@ -31,7 +31,7 @@ _EVENT: Final = (
 it starts."""
 
 
-FULL_LOOK_NS: Final = 60_000_000_000
+FULL_SCAN_INTERVAL_NS: Final = 60_000_000_000
 """Interval between scans for new values while all slots are taken, because each change is published and stored."""
 FORMER_MAX: Final = 64
 """Maximum number of deletion markers for entities of evicted values. The markers are repeated because Home Assistant
@@ -90,7 +90,7 @@ class DeviceEntities:
         if len(self._values) >= VALUES_MAX:
             if now_ns < self._next_scan_ns:
                 return has_changed
-            self._next_scan_ns = now_ns + FULL_LOOK_NS
+            self._next_scan_ns = now_ns + FULL_SCAN_INTERVAL_NS
         others: dict[str, tuple[MeasuredValue, int]] = {}
         for value, heard_ns in values_of(world, self._device):
             if value.key in self._values or len(self._values) < VALUES_MAX:

@@ -37,7 +37,7 @@ __all__ = ["RulesPart"]
 
 logger = get_logger(__name__)
 
-LOOK_S: Final = 0.2
+POLL_S: Final = 0.2
 """Interval between rule evaluations. If a value changes several times in an interval, only the newest is used."""
 
 
@@ -97,11 +97,11 @@ class RulesPart(Part):
     async def _evaluate_periodically(self) -> None:
         while True:
             self._evaluate()
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def _save_periodically(self) -> None:
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             if self._state_file.is_due(has_changed=self._engine.has_changed):
                 await self._save()
 

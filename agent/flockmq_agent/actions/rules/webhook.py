@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Webhook"]
 
-LOOK_S: Final = 0.2
+POLL_S: Final = 0.2
 """Interval between polls for new alerts."""
 ANSWER_S: Final = 10.0
 """Timeout of one call. The value is an estimate, not measured."""
@@ -85,7 +85,7 @@ class Webhook:
                     else:
                         next_s = time.monotonic() + pause_s
                         pause_s = min(2 * pause_s, RETRY_S_MAX)
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
 
     def _note_new_alerts(self) -> bool:
         """Record since when each alert has been waiting. Return whether any alert is new."""

@@ -59,8 +59,8 @@ def fleet_problems(world: Snapshot, now_ns: int, *, without: str = "") -> Iterat
         hot_c = about.message.temperature_c
         if hot_c is not None and hot_c > HOT_C and states.get(device) == "up":
             yield ProblemFinding(
-                "heat", "the processor is too hot, and slows down", f"it has {hot_c:.0f} °C",
-                "give it a heat sink or some air", NOTE, device, after_s=60.0,
+                "heat", "the CPU is too hot, and slows down", f"it has {hot_c:.0f} °C",
+                "add a heat sink or a fan", NOTE, device, after_s=60.0,
             )  # fmt: skip
     for (device, name), status in world.model_status.items():
         if status.state in _MODEL_PROBLEMS and states.get(device) != "stopped":
@@ -101,7 +101,7 @@ def _alert(alert: Alert, for_s: float) -> ProblemFinding:
     webhook = {"waiting": "its webhook does not answer yet", "done": "its webhook was called"}
     done = [alert.done, webhook.get(alert.webhook, "")]
     return ProblemFinding(
-        "alert", what, f"the rule on {alert.by}: {', '.join(filter(None, done)) or 'nobody was told'}",
-        "look there; the alert ends by itself",
+        "alert", what, f"the rule on {alert.by}: {', '.join(filter(None, done)) or 'no action was taken'}",
+        "check the cause; the alert clears when its condition ends",
         device=alert.device, about=f"{alert.rule}/{alert.name}", for_s=for_s,
     )  # fmt: skip

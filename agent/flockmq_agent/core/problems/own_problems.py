@@ -36,7 +36,7 @@ The value is an estimate, not measured."""
 DISK_FREE_MIN: Final = 0.03
 """Minimum free fraction of the disk. The 5 % that some systems reserve for root are not counted as free."""
 
-_LOG: Final = "its log has the whole story"
+_LOG: Final = "see the device's log for details"
 _FIX_DISK: Final = "free some space or replace the disk; `flockmq doctor` names the folder"
 _STEADY: Final = "raise steady_kbit_s in device.toml"
 MIB: Final = 1024 * 1024
@@ -70,7 +70,7 @@ def own_problems(
         if rule.problem:
             yield ProblemFinding(
                 "rule", f"rule {name} may not work", rule.problem,
-                "correct it in device.toml, or what it watches", NOTE, about=name, after_s=30.0,
+                "correct the rule in device.toml, or the reading that it watches", NOTE, about=name, after_s=30.0,
             )  # fmt: skip
     yield from full_tables(report)
     yield from _events(report)
@@ -86,7 +86,7 @@ def _disk(report: DeviceReport) -> Iterator[ProblemFinding]:
     elif report.disk_free is not None and report.disk_free < DISK_FREE_MIN:
         yield ProblemFinding(
             "storage", "the disk is nearly full", f"{report.disk_free:.1%} of it is free",
-            "delete what nobody needs, before messages are no longer stored", NOTE,
+            "free some space before messages can no longer be stored", NOTE,
         )  # fmt: skip
     if report.damaged_files:
         yield ProblemFinding(
@@ -96,7 +96,7 @@ def _disk(report: DeviceReport) -> Iterator[ProblemFinding]:
     if report.history is not None and report.history.problem:
         yield ProblemFinding(
             "history", "the history cannot be written", report.history.problem,
-            "free some space; what is not written in an hour is lost",
+            "free some space; values that cannot be written within an hour are lost",
         )  # fmt: skip
 
 
@@ -112,7 +112,7 @@ def _links(
         yield ProblemFinding(
             "alone", "no link to any other device",
             "; ".join(f"{name}: {why}" for name, why in report.dial_failures.items()),
-            "check this device's network, and whether the others run", FAILING, after_s=ALONE_S,
+            "check this device's network, and whether the other devices are running", FAILING, after_s=ALONE_S,
         )  # fmt: skip
     for name, failure in report.dial_failures.items():
         if name not in linked:
@@ -186,7 +186,7 @@ def _servers(report: DeviceReport) -> Iterator[ProblemFinding]:
     if report.http is not None and report.http.problem:
         yield ProblemFinding(
             "http", "the page and metrics cannot be reached", report.http.problem,
-            "set another port under [http], or end the program that has it", NOTE,
+            "set another port under [http], or stop the program that uses the port", NOTE,
         )  # fmt: skip
 
 
@@ -204,7 +204,7 @@ def _sensor(name: str, sensor: SensorState) -> Iterator[ProblemFinding]:
         )  # fmt: skip
     elif sensor.state != "delivering" and sensor.quiet_s:
         yield ProblemFinding(
-            "sensor", f"{name} is silent since the start", sensor.last_problem or f"it is {sensor.state}",
+            "sensor", f"{name} has been silent since the start", sensor.last_problem or f"it is {sensor.state}",
             "check that it runs, and its settings in device.toml", about=name, for_s=sensor.quiet_s,
         )  # fmt: skip
 
@@ -219,12 +219,12 @@ def _models(report: DeviceReport) -> Iterator[ProblemFinding]:
     elif report.worker.problem:
         yield ProblemFinding(
             "model", f"model {report.follows} gives no results", report.worker.problem,
-            "correct [model] in device.toml, or what it reads", NOTE, about="results", after_s=60.0,
+            "correct [model] in device.toml, or the readings that the model needs", NOTE, about="results", after_s=60.0,
         )  # fmt: skip
     if report.worker.ended:
         yield ProblemFinding(
             "model", "inference has ended because of a bug", report.worker.ended,
-            "report the traceback in its log; restart the device if it stays so", about="worker",
+            "report the traceback in its log; restart the device if the problem persists", about="worker",
         )  # fmt: skip
     if report.hourly is not None and report.hourly.problem:
         yield ProblemFinding(
@@ -244,19 +244,19 @@ def full_tables(report: DeviceReport) -> Iterator[ProblemFinding]:
     for table, crowd in report.crowds.items():
         if crowd:
             yield ProblemFinding(
-                "table", f"all places for {table} are taken", crowd,
-                "let it use fewer names; those that are used no more make room", NOTE, about=table,
+                "table", f"the table of {table} is full", crowd,
+                "make the publisher use fewer names; unused entries are evicted", NOTE, about=table,
             )  # fmt: skip
     if report.history is not None and report.history.left_out:
         yield ProblemFinding(
-            "table", f"the history has no place for {report.history.left_out} values",
-            report.history.crowd, "let it send fewer; values that were silent for a day make room",
+            "table", f"the history is full, so {report.history.left_out} values are not recorded",
+            report.history.crowd, "publish fewer distinct values; a value is evicted after a day of silence",
             NOTE, about="history",
         )  # fmt: skip
     for what, count in report.left_out.items():
         yield ProblemFinding(
             "table", f"{what} takes too much memory", f"{count} values left out, the oldest first",
-            "let that device publish on fewer topics, or less on each", NOTE, about=what, times=count,
+            "make that device publish on fewer topics, or smaller payloads", NOTE, about=what, times=count,
         )  # fmt: skip
     yield from _retained(report)
 
@@ -283,16 +283,16 @@ def _retained(report: DeviceReport) -> Iterator[ProblemFinding]:
     if retained.gave_way:
         yield ProblemFinding(
             "gave_way", "retained values were deleted",
-            f"{retained.gave_way}, as two parts of the fleet connected that had too many together",
+            f"{retained.gave_way}, since two parts of the fleet reconnected and together exceeded the limit",
             _DELETE, BAD, times=retained.gave_way,
         )  # fmt: skip
 
 
 _EVENTS: Final = (
     ("lost_for_good", "last_loss", "messages lost permanently",
-     "keep more devices running, or links shorter interrupted"),
+     "keep more devices running, or restore interrupted links sooner"),
     ("clients_forbidden", "last_forbidden", "publishes to topics the client may not write",
-     "let it use topics of its own, or give it another role"),
+     "make the client use topics of its own, or give it another role"),
     ("clients_unfit", "last_unfit", "publishes dropped as they cannot be delivered",
      "shorten the payload or topic"),
     ("clients_dropped_offline", "last_dropped", "messages dropped for disconnected clients",
@@ -301,13 +301,13 @@ _EVENTS: Final = (
      "connect some of them to another device"),
     ("clients_slow_consumers", "last_slow_client", "MQTT clients disconnected as too slow",
      "let them read faster, or subscribe to fewer topics"),
-    ("clients_shared_ids", "last_shared_id", "clients with one client id throw each other out",
+    ("clients_shared_ids", "last_shared_id", "clients with the same client id disconnect each other",
      "give each a client id of its own"),
     ("clients_logins_refused", "last_login_refused", "logins refused",
      "correct the name or password there; `flockmq user add` sets a new one"),
-    ("steady_exceeded", "", "too long for steady links, so messages can be seen from outside", _STEADY),
+    ("steady_exceeded", "", "messages too long for steady links were sent at once, visibly to observers", _STEADY),
     ("streams_refused", "", "messages of new devices refused: the mesh has had too many device names",
-     "it takes new ones after all devices were started with empty state folders"),
+     "to accept new names, restart all devices with empty state folders"),
 )  # fmt: skip
 """For each kind of event: its counter in the report, the field that describes the last one, the text, and advice."""
 
@@ -338,9 +338,9 @@ def _events(report: DeviceReport) -> Iterator[ProblemFinding]:
     if losses := [each for each in report.delivery_log.lost if each.kind == ReaderKind.BRIDGE]:
         loss = losses[0]
         yield ProblemFinding(
-            "bridge_lost", "messages dropped that waited for a bridge",
+            "bridge_lost", "messages dropped from a bridge's backlog",
             f"{loss.messages} for {loss.name}, as {loss.cause}",
-            _loss_advice(report, loss.name, "raise its keep, or log_mb in [store]"), NOTE,
+            _loss_advice(report, loss.name, "raise the bridge's keep, or log_mb in [store]"), NOTE,
             times=sum(each.messages for each in losses),
         )  # fmt: skip
     refusals = (

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 __all__ = ["HourlyCountsPart"]
 
 HOUR_MS: Final = 3_600_000
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 """Interval for checking whether the hour has changed."""
 SAVE_S: Final = 60.0
 """Interval for saving the current hour's counts, so a killed device loses at most the last minute. Each save writes a
@@ -97,14 +97,14 @@ class HourlyCountsPart(Part):
         """Publish the result of each hour until cancelled."""
         ledger, save_at = self._ledger, 0.0
         while True:
-            self._look()
+            self._poll()
             now = time.monotonic()
             is_urgent = ledger.has_results and not ledger.problem
             if ledger.has_changed and (is_urgent or now >= save_at):
                 await ledger.save()
                 save_at = now + (RETRY_S if ledger.problem else SAVE_S)
             self._publish()
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def stop(self) -> None:
         """Save the counts, so that counting resumes after a restart."""
@@ -123,7 +123,7 @@ class HourlyCountsPart(Part):
             values=dict(self._problems),
         )
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Update which sensors are silent, and advance the ledger to the current hour."""
         resources = self._world.snapshot().resources.get(self._here.device)
         states = {} if resources is None else resources.message.sensors

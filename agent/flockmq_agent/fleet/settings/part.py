@@ -36,7 +36,7 @@ class SettingsPart(Part):
 
     def listens(self) -> Listeners:
         settings = dict.fromkeys(("setting", "device-setting"), self._on_setting)
-        return {**settings, "outdone": self._on_outdone}
+        return {**settings, "outdone": self._on_superseded}
 
     async def start(self) -> None:
         """Restore the stored settings, and apply those that the mesh currently retains."""
@@ -71,7 +71,7 @@ class SettingsPart(Part):
         if payload or self._settings is not None:
             self._loaded().take(topic, payload)
 
-    def _on_outdone(self, message: Delivered, _: object) -> None:
+    def _on_superseded(self, message: Delivered, _: object) -> None:
         """Handle a setting that was superseded by another operator's concurrent change."""
         if self._settings is not None:
             self._settings.take(message.topic, message.payload)

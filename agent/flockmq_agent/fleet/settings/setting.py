@@ -34,7 +34,7 @@ SETTINGS_MAX: Final = 1_000
 disk. An unset setting keeps its slot, because its counter is needed to reject earlier values. The value is an estimate,
 not measured."""
 WHEN_FULL: Final = (
-    "use a name that `flockmq setting show` lists, as one that is null keeps its place; a setting may be a JSON object "
+    "use a name that `flockmq setting show` lists, since null settings count too; a setting may be a JSON object "
     "with many values"
 )
 VALUE_BYTES_MAX: Final = 16 * 1024
@@ -163,7 +163,7 @@ def _read_strictly(text: str, *, is_typed: bool = False) -> Any:
     """
 
     def refuse(word: str) -> NoReturn:
-        raise ValueError(f"{word} is no number in JSON")
+        raise ValueError(f"{word} is not a number in JSON")
 
     def finite(digits: str) -> float:
         number = float(digits)

@@ -134,7 +134,7 @@ class SettingStore:
         """Return problems for settings withdrawn because their operator is revoked, and for a full table."""
         found = self._documents.problems()
         if len(self._current) >= SETTINGS_MAX:
-            what = "all places for settings are taken"
+            what = "the table of settings is full"
             found.append(
                 ProblemFinding(
                     "table",

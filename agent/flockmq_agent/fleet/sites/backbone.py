@@ -292,7 +292,7 @@ class BackboneConnection:
         """Close the connection if this device has stalled, as its messages are stale. Return True if closed."""
         is_behind = self._gateway.is_behind(time.monotonic_ns())
         if is_behind:
-            client.close("this device did not run for some seconds")
+            client.close("this device was stalled for several seconds")
         return is_behind
 
     def _on_publish(self, flags: int, body: bytes, now_ns: int) -> None:

@@ -4,9 +4,9 @@ Topics below `flock/v1/`:
 
     {site}/summary              the site's `SiteSummary`, retained
     {site}/part                 the summary of one partition of a split site, for the gateway that publishes `summary`
-    {site}/wanted-by/{asker}/{gateway}
-                                the `SubscriptionInterest` of the remote site `asker` in `site`, retained; while
-                                `asker` is split, the gateway of each partition publishes its own interest
+    {site}/wanted-by/{subscriber}/{gateway}
+                                the `SubscriptionInterest` of the remote site `subscriber` in `site`, retained; while
+                                `subscriber` is split, the gateway of each partition publishes its own interest
     {site}/...                  the site's messages, exported while a remote site subscribes to them
 
 Retained values carry the clock that orders them in their mesh as the first field of their JSON: `{"clock_": 123, ...`.
@@ -179,9 +179,9 @@ def summary_topic(site: str) -> str:
     return _below(site, "summary")
 
 
-def wanted_by_topic(site: str, asker: str, gateway: str) -> str:
-    """Return the topic on which a gateway of the site `asker` publishes its interest in `site`."""
-    return _below(site, "wanted-by", asker, gateway)
+def wanted_by_topic(site: str, subscriber: str, gateway: str) -> str:
+    """Return the topic on which a gateway of the site `subscriber` publishes its interest in `site`."""
+    return _below(site, "wanted-by", subscriber, gateway)
 
 
 def remote_site_of(topic_filter: str, own: str) -> str | None:

@@ -79,7 +79,9 @@ class FleetCounters:
         total = int(parsed) if parsed is not None and parsed == parsed // 1 else -1
         known = self._world.snapshot().counts.keys() | self._pending.keys()
         if not 0 <= total <= COUNT_MAX:
-            logger.warning("%s: %r is no total; publish a number such as 12", topic, payload[:80])
+            logger.warning(
+                "%s: %r is not a total; publish a number such as 12", topic, payload[:80]
+            )
         elif name not in known:
             logger.warning(
                 "%s: nothing is counted as %r; known are: %s", topic, name, ", ".join(sorted(known))

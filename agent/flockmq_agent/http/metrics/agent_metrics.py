@@ -42,7 +42,7 @@ def world_metrics(world: World) -> Families:
     lag_s = own.loop_lag_ms / 1000 if own is not None else None
     yield gauge("event_loop_lag_seconds", "How late the event loop's last timer was", lag_s)
     celsius = own.temperature_c if own is not None else None
-    yield gauge("temperature_celsius", "The processor's temperature", celsius)
+    yield gauge("temperature_celsius", "The CPU's temperature", celsius)
 
 
 def report_metrics(report: Mapping[str, Any]) -> Families:

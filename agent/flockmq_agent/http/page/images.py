@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Node
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["PictureRoutes"]
+__all__ = ["ImageRoutes"]
 
 FORWARDED: Final = ("Forwarded", "X-Forwarded-For", "X-Real-IP", "Via")
 """Headers that reverse proxies add."""
@@ -44,7 +44,7 @@ class _ReceivedImage(NamedTuple):
     heard_ns: int
 
 
-class PictureRoutes:
+class ImageRoutes:
     """The routes that serve images on one device.
 
     Args:

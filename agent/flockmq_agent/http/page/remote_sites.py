@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 __all__ = ["RemoteSitePage", "RemoteSitePages"]
 
-LOOK_S: Final = 1.0
+POLL_S: Final = 1.0
 """Interval between checks for new events, the same as for a device's own page."""
 
 
@@ -71,7 +71,7 @@ class RemoteSitePage:
     async def _poll_forever(self) -> None:
         while True:
             self._poll(time.monotonic_ns())
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     def _poll(self, now_ns: int) -> None:
         """Update the journal of the remote site, as the site's own devices do for theirs."""

@@ -424,7 +424,7 @@ class FailoverClient:
             # Most devices have no Edge TPU, so warn only where one is expected.
             expected = self._always or self._tpu is not None
             level = logging.WARNING if expected else logging.DEBUG
-            logger.log(level, "inference runs on the processor; Edge TPU: %s", reason)
+            logger.log(level, "inference runs on the CPU; Edge TPU: %s", reason)
         else:
             logger.info("inference runs on the Edge TPU")
 
@@ -440,7 +440,7 @@ def _shape_difference(compiled: ModelInfo, info: ModelInfo) -> str:
 
 
 async def _load(client: InferenceClient, files: Mapping[Kind, ModelFile]) -> ModelInfo:
-    rejected = ModelRejected("the version has no file for a processor")
+    rejected = ModelRejected("the version has no file for the CPU")
     for kind in (Kind.TFLITE, Kind.ONNX):
         if kind in files:
             try:

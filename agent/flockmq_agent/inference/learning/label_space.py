@@ -143,7 +143,7 @@ class LabelSpace:
         try:
             file = msgspec.msgpack.decode(data, type=_File)
         except (ValueError, RecursionError) as error:
-            raise LabelFileError(f"it is no file of labels: {error}") from None
+            raise LabelFileError(f"it is not a label file: {error}") from None
         if file.format != FORMAT:
             raise LabelFileError(
                 f"its format is {file.format}, and this release reads {FORMAT}; update flockmq"
@@ -239,5 +239,5 @@ def _array(data: bytes) -> Vector:
         raise LabelFileError("an array is cut off")
     values = np.frombuffer(data, "<f4").astype(np.float32)
     if not np.isfinite(values).all():
-        raise LabelFileError("a value is no finite number")
+        raise LabelFileError("a value is not a finite number")
     return values

@@ -310,7 +310,7 @@ class Learner:
             self._problem = f"the labels of version {manifest.version}: {error}"
             await asyncio.sleep(POLL_S)  # back off before the next attempt
             return
-        self._problem = f"version {manifest.version} looks at the examples first"
+        self._problem = f"version {manifest.version} is still processing the examples"
         seen: dict[StoredLesson, OwnLesson] = {}
         while True:
             for stored in [each for each in self._stored if each not in seen]:

@@ -248,7 +248,7 @@ def _read_parts(name: str, parts: list[Any], device: str, values_max: int) -> li
     known = all(isinstance(part, str | dict) for part in parts)
     if not parts or not known:
         raise ConfigError(
-            f'{setting} is no list of paths; write {name} = ["sensor/DEVICE/NAME/FIELD"], '
+            f'{setting} is not a list of paths; write {name} = ["sensor/DEVICE/NAME/FIELD"], '
             f"or {name} = {{ value = 21.5 }}"
         )
     return [

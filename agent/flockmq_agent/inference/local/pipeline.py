@@ -89,7 +89,7 @@ class OwnModel:
         config: `[model]` of device.toml.
         world: The device's world, for the features.
         models: Provides the model's versions.
-        tell: Emits events to other parts.
+        emit: Emits events to other parts.
 
     Raises:
         AgentError: The configured features or models cannot be used.
@@ -101,14 +101,14 @@ class OwnModel:
         config: ModelConfig,
         world: World,
         models: DeviceModels,
-        tell: Callable[[object], None],
+        emit: Callable[[object], None],
     ) -> None:
         self._here = here
         self._device = device = here.device
         self._library = models.library
         self._name = config.name
         self._world = world
-        self._tell = tell
+        self._emit = emit
         self._features: Features = call_factory(
             config.features, device, config.options, Features, INSTEAD
         )
@@ -284,7 +284,7 @@ class OwnModel:
         if outcome is not None:
             judged = self._judge.came(_second(observation), outcome)
             if judged is not None:
-                self._tell(ForecastScoredEvent(*judged))
+                self._emit(ForecastScoredEvent(*judged))
             if self._errors is not None:
                 self._errors.came(_second(observation), outcome)
         if self._client.in_use is not None:
@@ -443,7 +443,7 @@ class OwnModel:
         tick_s = _second(observation)
         if outcome is not None:
             self._add_forecast(decision, outcome)
-        self._tell(DecisionEvent(decision.latency_ns))
+        self._emit(DecisionEvent(decision.latency_ns))
         label = self.learner.recognise(decision) if self.learner is not None else ""
         version = self.follower.version_of(decision.model.sha256)
         if version is None:

@@ -105,7 +105,7 @@ class DeviceModels:
         packages: The folder of model packages.
         documents: The manifests that the device has accepted.
         accepts: Returns the validator for the manifests of a model, or of one of its stages.
-        tell: Emits an event to the other parts.
+        emit: Emits an event to the other parts.
     """
 
     def __init__(
@@ -117,13 +117,13 @@ class DeviceModels:
         packages: PackageFolder,
         documents: DeviceDocuments,
         accepts: Accepts,
-        tell: Callable[[object], None],
+        emit: Callable[[object], None],
     ) -> None:
         self._here = here
         self._world = world
         self._documents = documents
         self._accepts = accepts
-        self._tell = tell
+        self._emit = emit
         transfers = Transfers(here.node, calls, store, here.site, self._holders)
         self.library = ModelLibrary(packages, store, transfers)
         self._uploads = UploadReceiver(calls, here.device, self.library, self._check)
@@ -260,5 +260,5 @@ class DeviceModels:
         )
         is_published = self._here.publish(topic, status)
         if status.state in RUNNING:
-            self._tell(ModelActiveEvent(status.name, status.version, status.sha256))
+            self._emit(ModelActiveEvent(status.name, status.version, status.sha256))
         return not is_published

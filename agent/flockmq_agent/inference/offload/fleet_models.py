@@ -84,7 +84,7 @@ class SharedModels:
             with np.errstate(over="ignore"):
                 numbers = given.astype(np.float32)
         except (TypeError, ValueError, OverflowError) as error:
-            raise NoAnswer(f"the input for {name} is no array of numbers: {error}") from None
+            raise NoAnswer(f"the input for {name} is not an array of numbers: {error}") from None
         if given.shape != form.shape:
             raise NoAnswer(f"{name} takes a tensor of shape {form.shape}, not {given.shape}")
         if form.dtype != "float32" and given.dtype == form.dtype:

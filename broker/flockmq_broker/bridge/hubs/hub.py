@@ -119,7 +119,7 @@ class HubPipe:
         if self._session is not None:
             self._hub.close_session(self._session)
 
-    def use_constant_rate(self, rhythm: ConstantRatePacer) -> bool:  # noqa: ARG002 - as in `Pipe`
+    def use_constant_rate(self, pacer: ConstantRatePacer) -> bool:  # noqa: ARG002 - as in `Pipe`
         """Decline constant-rate padding by returning False: the hub sees the frames anyway."""
         return False
 

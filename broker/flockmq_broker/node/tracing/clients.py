@@ -101,7 +101,9 @@ def _obstacle(session: Session, field: bytes, qos: int, payload: bytes) -> Trace
         return TraceReason(ReasonKind.TOO_LONG, text, name)
     if not qos:
         return TraceReason(
-            ReasonKind.AWAY, "is away, and nothing waits for it, since it asks for QoS 0", name
+            ReasonKind.AWAY,
+            "is away, and nothing is queued for it, since it subscribes at QoS 0",
+            name,
         )
     if session.reader is not None:
         return TraceReason(
@@ -146,12 +148,12 @@ def _losses(
         )
     client = counters.last_dropped_offline
     if sessions.get(client) in reached:
-        text = "has lost the oldest messages that waited for it, since there was no more room"
+        text = "has lost its oldest queued messages, since its queue was full"
         yield TraceReason(ReasonKind.FULL, text, client)
     client = counters.last_shared_id
     session = sessions.get(client)
     if client and (session is None or session in reached):
-        text = "has the same client id as another one, so they throw each other out"
+        text = "has the same client id as another client, so they disconnect each other"
         yield TraceReason(ReasonKind.SAME_ID, text, client)
 
 

@@ -24,7 +24,7 @@ def near_miss(topic_filter: str, topic: str) -> str:
     """
     if topic_matcher(topic_filter)(topic):  # so the topic must belong to another site
         names_site = topic_filter.split("/")[:SITE_LEVELS] == topic.split("/")[:SITE_LEVELS]
-        return "" if names_site else "in place of the site, a wildcard means the own one"
+        return "" if names_site else "a wildcard at the site level matches only this site"
     if topic[:1] == "$":
         return "wildcards match no topic that begins with $" * (topic_filter[:1] in _WILDCARDS)
     if _differing_levels(topic_filter, topic) > 1:
@@ -32,13 +32,13 @@ def near_miss(topic_filter: str, topic: str) -> str:
     if topic_matcher(topic_filter.casefold())(topic.casefold()):
         return "upper and lower case differ"
     if topic_matcher(_trimmed(topic_filter))(_trimmed(topic)):
-        return "a / or a space is too many or missing"
+        return "a / or a space is missing or superfluous"
     if "*" in topic_filter and topic_matcher(_with_wildcards(topic_filter))(topic):
         return "the wildcards are + for one level and # for all below, not *"
     if topic_filter[-1] != "#" and topic_matcher(f"{topic_filter}/#")(topic):
-        return f"{topic_filter}/# matches what is below, too"
+        return f"{topic_filter}/# would also match the subtopics"
     if topic_filter.rpartition("/")[0] == topic:
-        return "it asks only for what is below"
+        return "it matches only subtopics"
     return "a typing error?" if _is_similar(topic_filter, topic) else ""
 
 

@@ -115,12 +115,14 @@ def _by_topic(
     if site and is_of_other_site(topic, site):
         other = topic.split("/")[2]
         if kind.name in STAYS_IN_SITE:
-            text = f"the topic is of the site {other} and stays there, so nobody here gets it"
+            text = (
+                f"the topic belongs to the site {other} and never leaves it, so nobody here gets it"
+            )
         else:
-            text = f"the topic is of the site {other}: {' or '.join(sorted(gateways))} gets it for clients that ask"
+            text = f"the topic belongs to the site {other}; {' or '.join(sorted(gateways))} imports it for subscribers"
         yield TraceReason(ReasonKind.SITE, text)
     elif gateways and kind.name == _PROGRAMS:
-        text = "other sites get no topics of programs, except by a [[bridge]] with `in` and `out`"
+        text = "topics of programs reach other sites only through a [[bridge]] with `in` and `out`"
         yield TraceReason(ReasonKind.SITE, text)
     if right_for(topic, device) is None:
         names = parse(topic)
@@ -170,9 +172,7 @@ def _by_value(
         and last.retained
         and (last.rank, last.clock, last.origin) < value.version
     ):
-        text = (
-            f"the last message, of {last.origin}, was dropped: the value of {value.origin} is newer"
-        )
+        text = f"the last message, from {last.origin}, was dropped: the value from {value.origin} is newer"
         yield TraceReason(ReasonKind.OLDER, text)
 
 

@@ -195,9 +195,9 @@ class EmbeddedBroker:
         """The only site whose topics are delivered from the mesh; empty for all. Other sites' topics need `named`."""
         return self._router.trie.site
 
-    def keep_to(self, site: str) -> None:
+    def set_site_filter(self, site: str) -> None:
         """Set the site filter: hide the mesh's messages on other sites' topics from clients and programs."""
-        self._router.trie.keep_to(site)
+        self._router.trie.set_site_filter(site)
 
     def filters_below(self, *levels: str) -> Iterator[str]:
         """Yield the filters of all clients that begin with these levels."""

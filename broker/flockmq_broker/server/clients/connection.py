@@ -260,7 +260,9 @@ class Connection(ByteStream):
         if self._is_closed:
             return
         if not has_session:
-            self._connections.count_refused(f"client {self.name}: its session is still on its way")
+            self._connections.count_refused(
+                f"client {self.name}: its session is still being migrated"
+            )
             self._refuse(REFUSED_UNAVAILABLE)
             return
         if client.holder is not None and not is_link:
@@ -385,8 +387,8 @@ class Connection(ByteStream):
     def _take_will(self, session: Session, client_id: str, connect: Connect) -> None:
         """Register the client's will. A will that cannot be published is dropped, and the client is served anyway."""
         will = connect.will
-        if connect.unfit_will:
-            self._router.publisher.count_unfit(session, f"a will on {connect.unfit_will}")
+        if connect.will_problem:
+            self._router.publisher.count_invalid(session, f"a will on {connect.will_problem}")
         elif will is not None and self._router.publisher.may_publish(
             session, will.topic, will.properties
         ):
@@ -416,8 +418,8 @@ class Connection(ByteStream):
             topic, payload, packet_id, properties = packets.read_publish(
                 flags, body, self._resolve_alias
             )
-        except packets.OversizedPublishError as unfit:
-            self._drop_unfit(session, packets.PUBLISH, flags, body, unfit)
+        except packets.OversizedPublishError as invalid:
+            self._drop_invalid(session, packets.PUBLISH, flags, body, invalid)
             return
         qos = flags >> 1 & 3
         if qos == 2 and self._is_duplicate(session, packet_id):
@@ -429,7 +431,7 @@ class Connection(ByteStream):
             )
         except TooLong as error:
             too_long = packets.OversizedPublishError(str(error), packet_id, topic)
-            self._drop_unfit(session, packets.PUBLISH, flags, body, too_long)
+            self._drop_invalid(session, packets.PUBLISH, flags, body, too_long)
             return
         except Refused:
             if qos:
@@ -479,43 +481,43 @@ class Connection(ByteStream):
                 flags, head, self._resolve_alias, skipped=True
             )
         except packets.OversizedPublishError as error:
-            unfit = error
+            invalid = error
         else:
             reason = f"a message over {MESSAGE_BYTES_MAX} bytes on {topic!r}"
-            unfit = packets.OversizedPublishError(reason, packet_id, topic)
-        self._drop_unfit(session, packets.OVERSIZED, flags, head, unfit)
+            invalid = packets.OversizedPublishError(reason, packet_id, topic)
+        self._drop_invalid(session, packets.OVERSIZED, flags, head, invalid)
 
-    def _drop_unfit(
+    def _drop_invalid(
         self,
         session: Session,
         kind: int,
         flags: int,
         body: bytes,
-        unfit: packets.OversizedPublishError,
+        invalid: packets.OversizedPublishError,
     ) -> None:
         """Drop a publish that cannot be forwarded. It is acknowledged, or the client would resend it for ever.
 
         The retained value that it would have replaced is deleted, since that value is outdated.
         """
         qos, code = flags >> 1 & 3, QUOTA_EXCEEDED
-        if qos == 2 and self._is_duplicate(session, unfit.packet_id):
+        if qos == 2 and self._is_duplicate(session, invalid.packet_id):
             code = SUCCESS  # a duplicate: its packet id stays in use until PUBREL
         else:
             ingress = self._router.ingress
-            if flags & packets.FLAG_RETAIN and any(ingress.retained_matching(unfit.topic)):
+            if flags & packets.FLAG_RETAIN and any(ingress.retained_matching(invalid.topic)):
                 publish = self._router.publisher.publish
                 try:
-                    publish(session, unfit.topic, b"", min(qos, 1), retained=True)
+                    publish(session, invalid.topic, b"", min(qos, 1), retained=True)
                 except Refused:
                     self._retry_later(kind, flags, body)
                     return
                 except AccessUndecidedError:
-                    self._ask_plugins(session, unfit.topic, kind, flags, body)
+                    self._ask_plugins(session, invalid.topic, kind, flags, body)
                     return
                 self._refusals = 0
-            self._router.publisher.count_unfit(session, str(unfit))
+            self._router.publisher.count_invalid(session, str(invalid))
         if qos:
-            self._acknowledge(session, qos, unfit.packet_id, code)
+            self._acknowledge(session, qos, invalid.packet_id, code)
 
     def _retry_later(self, kind: int, flags: int, body: bytes) -> None:
         """Pause reading, and retry a refused publish until the node accepts it or `refused_stall_s` has passed."""
@@ -677,10 +679,10 @@ class Connection(ByteStream):
         self._links.link_attached(peer, self._pipe)
         self._published = True
 
-    def use_constant_rate(self, rhythm: ConstantRatePacer, topic_field: bytes) -> None:
+    def use_constant_rate(self, pacer: ConstantRatePacer, topic_field: bytes) -> None:
         """Switch this connection to constant-rate padding, with the padding sent on this topic."""
         assert self._transport is not None, "the link is open"
-        self._transport = rhythm.steady(self._transport, topic_field, self.resume_writing)
+        self._transport = pacer.steady(self._transport, topic_field, self.resume_writing)
 
     def _unsubscribe(self, session: Session, body: bytes) -> Iterator[None]:
         packet_id = packets.parse_packet_id(body[:2])

@@ -124,11 +124,11 @@ class DialledPipe(PacketConnection):
         """Close the connection."""
         self.abort()
 
-    def use_constant_rate(self, rhythm: ConstantRatePacer) -> bool:
+    def use_constant_rate(self, pacer: ConstantRatePacer) -> bool:
         """Switch to constant-rate padding. Always returns True."""
         assert self._transport is not None, "the link is open"
-        self.ahead_bytes = rhythm.beat_bytes
-        self._transport = rhythm.steady(self._transport, self._topic_field, self.resume_writing)
+        self.ahead_bytes = pacer.beat_bytes
+        self._transport = pacer.steady(self._transport, self._topic_field, self.resume_writing)
         return True
 
     def introduce(self) -> None:
@@ -253,7 +253,7 @@ class Carrier(Protocol):
     def close(self, reason: str) -> None:
         """Close once everything written is sent."""
 
-    def use_constant_rate(self, rhythm: ConstantRatePacer, topic_field: bytes) -> None:
+    def use_constant_rate(self, pacer: ConstantRatePacer, topic_field: bytes) -> None:
         """Switch to constant-rate padding, with the padding sent on this topic."""
 
     @property
@@ -315,8 +315,8 @@ class AcceptedLinkPipe:
         """Close the connection."""
         self._carrier.close("the link was closed from this side")
 
-    def use_constant_rate(self, rhythm: ConstantRatePacer) -> bool:
+    def use_constant_rate(self, pacer: ConstantRatePacer) -> bool:
         """Switch to constant-rate padding. Always returns True."""
-        self.ahead_bytes = rhythm.beat_bytes
-        self._carrier.use_constant_rate(rhythm, self._field)
+        self.ahead_bytes = pacer.beat_bytes
+        self._carrier.use_constant_rate(pacer, self._field)
         return True

@@ -99,7 +99,7 @@ class Links:
     ) -> None:
         self._trust = tls.trust if tls is not None else None
         steady_kbit_s = tls.steady_kbit_s if tls is not None else None
-        self.rhythm = ConstantRatePacer(steady_kbit_s) if steady_kbit_s is not None else None
+        self.pacer = ConstantRatePacer(steady_kbit_s) if steady_kbit_s is not None else None
         """The constant-rate schedule of new links; None if links write whenever there is data."""
         self._padded: set[str] = set()
         """The neighbours whose end of the link uses constant-rate padding."""
@@ -166,7 +166,7 @@ class Links:
         return (
             link is not None
             and link.dialled_by is not None
-            and self.rhythm is None
+            and self.pacer is None
             and not link.pipe.unsent_bytes
             and self._mesh.accepts_direct(peer)
             and peer not in self._silenced
@@ -174,7 +174,7 @@ class Links:
 
     def is_steady(self, peer: str) -> bool:
         """Return whether either end of a link uses constant-rate padding, which distorts its round-trip time."""
-        return self.rhythm is not None or peer in self._padded
+        return self.pacer is not None or peer in self._padded
 
     def send_direct(self, peer: str, message: bytes) -> bool:
         """Send a message past the mesh to a neighbour for which `is_direct` is true. Return False if it is too long.
@@ -376,8 +376,8 @@ class Links:
         how = "through a hub" if new.dialled_by is None else f"dialled by {new.dialled_by}"
         logger.log(self._log_level(), "%s: link to %s is up, %s", self._device, peer, how)
         steady_bytes = 0
-        if self.rhythm is not None and new.pipe.use_constant_rate(self.rhythm):
-            steady_bytes = self.rhythm.frame_bytes
+        if self.pacer is not None and new.pipe.use_constant_rate(self.pacer):
+            steady_bytes = self.pacer.frame_bytes
         self._mesh.link_up(peer, time.monotonic_ns(), steady_bytes)
         self._notify(peer, up=True)
 

@@ -81,7 +81,7 @@ class SessionMigration:
         self.directory = SessionDirectory(host)
         self.holder = SessionOwner(host, self._channel, self.directory, self._reported)
         self.replica_holder = ReplicaHolder(host, self._channel, self.directory)
-        self._lender = TransferSource(host, self.holder, self.replica_holder)
+        self._transfer_source = TransferSource(host, self.holder, self.replica_holder)
         self._arriving: dict[str, asyncio.Task[None]] = {}
         """The running fetches, by session name."""
         self._failed: WeakSet[asyncio.Task[None]] = WeakSet()
@@ -193,13 +193,15 @@ class SessionMigration:
                 raise MigrationError("a session of the report has moved here")
             return self.replica_holder.on_report(sender, request)
         if isinstance(request, ProbeRequest):
-            return self._lender.has(request.line) if request.line else self.accepts_replicas
+            return (
+                self._transfer_source.has(request.line) if request.line else self.accepts_replicas
+            )
         if isinstance(request, FilterOffer):
             accept_offer(self._host, self.holder.lineages.get(request.line), request)
             return None
         if isinstance(request, OpenRequest):
-            return await self._lender.open(sender, request)
-        return await self._lender.continue_transfer(sender, request)
+            return await self._transfer_source.open(sender, request)
+        return await self._transfer_source.continue_transfer(sender, request)
 
     def _reported(self) -> list[OwnedSession]:
         """Return the sessions to include in progress reports.
@@ -305,7 +307,7 @@ class SessionMigration:
             self._host.log.close(fetched.reader)
 
     async def _promote_replica(self, request: OpenRequest, epoch: int) -> None:
-        if (replica := await self._lender.replica_for(request)) is None:
+        if (replica := await self._transfer_source.replica_for(request)) is None:
             return
         await replica.drop_done()
         reader, limits = replica.reader, self._host.router.limits

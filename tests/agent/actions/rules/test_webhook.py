@@ -22,7 +22,7 @@ SYSTEM = foreign_context(None, None, None)
 def quick(monkeypatch):
     monkeypatch.setattr("flockmq_agent.actions.rules.webhook.RETRY_S_MIN", 0.001)
     monkeypatch.setattr("flockmq_agent.actions.rules.webhook.RETRY_S_MAX", 0.01)
-    monkeypatch.setattr("flockmq_agent.actions.rules.webhook.LOOK_S", 0.001)
+    monkeypatch.setattr("flockmq_agent.actions.rules.webhook.POLL_S", 0.001)
 
 
 def alert(number, state, name="air"):

@@ -15,7 +15,7 @@ def test_who_fills_a_table_is_named():
     )
     readings, programs = full_tables(report)
     assert (readings.what, readings.why) == (
-        "all places for readings are taken",
+        "the table of readings is full",
         "most begin with ble-",
     )
     assert "19,000 of 20,000 topics" in programs.why

@@ -107,7 +107,7 @@ STAGED = [
         {"sensors": {"door": {"state": "failed", "last_problem": "lens is dirty"}}},
     ),
     Staged(
-        "a: till is silent since the start", "it is starting", "check that it runs",
+        "a: till has been silent since the start", "it is starting", "check that it runs",
         {"sensors": {"till": {"state": "starting", "quiet_s": 90}}},
     ),
     Staged(
@@ -115,7 +115,7 @@ STAGED = [
         {"silent_readings": {"boards-cellar": {"for_s": 90, "usual_s": 10}}},
     ),
     Staged("a: nothing can be stored", "No space left", "free some space", {"store_problem": "No space left"}),
-    Staged("a: the disk is nearly full", "1.0% of it is free", "delete what nobody needs", {"disk_free": 0.01}),
+    Staged("a: the disk is nearly full", "1.0% of it is free", "free some space", {"disk_free": 0.01}),
     Staged(
         "the certificate of device b expires in 5 days", "", "run `flockmq",
         {"identity": {"expiring": ["the certificate of device b expires in 5 days: run `flockmq fleet renew b`"]}},
@@ -132,7 +132,7 @@ STAGED = [
         {"name_problem": "another device called a; give it a name of its own"},
     ),
     Staged(
-        "a: all places for readings are taken", "most begin with ble-", "fewer names",
+        "a: the table of readings is full", "most begin with ble-", "fewer names",
         {"crowds": {"readings": "most begin with ble-"}},
     ),
     Staged(
@@ -140,7 +140,7 @@ STAGED = [
         {"retained": {"not_retained": 3, "last_not_retained": "home/x"}},
     ),
     Staged("b: pump version 2 is failed", "it needs 4 inputs", "publish a corrected version", heard=(failed_model(),)),
-    Staged("b: the processor is too hot", "it has 85 °C", "heat sink", heard=(resources("b", temperature_c=85.0),)),
+    Staged("b: the CPU is too hot", "it has 85 °C", "heat sink", heard=(resources("b", temperature_c=85.0),)),
     Staged(
         "a: the bridge plant is away", "refused", "check that the broker",
         {"bridges": [{"name": "plant", "state": "away", "last_failure": "refused"}]},
@@ -162,7 +162,7 @@ STAGED = [
         {"counters": {"clients_logins_refused": 4}, "last_login_refused": "anna"},
     ),
     Staged(
-        "a: clients with one client id throw each other out", "esp", "client id of its own",
+        "a: clients with the same client id disconnect each other", "esp", "client id of its own",
         {"counters": {"clients_shared_ids": 2}, "last_shared_id": "esp"},
     ),
     Staged(

@@ -62,6 +62,6 @@ class Here:
 
     def look(self):
         """Do what the device does each second, and write everything."""
-        self.counts._look()
+        self.counts._poll()
         asyncio.run(self.counts._ledger.save())
         self.counts._publish()

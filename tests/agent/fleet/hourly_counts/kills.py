@@ -80,7 +80,7 @@ def run_device(random):
 
     with (
         mock.patch.object(hourly_counts, "HOUR_MS", HOUR_MS),
-        mock.patch.object(hourly_counts, "LOOK_S", 0.002),
+        mock.patch.object(hourly_counts, "POLL_S", 0.002),
         mock.patch.object(ledger, "write_file", write_slowly),
         mock.patch.object(ledger, "ROWS_MAX", 10_000),  # each start skips hours
         mock.patch.object(LocalDevice, "publish", noted),

@@ -46,7 +46,7 @@ def test_any_json_is_a_value(text, value):
         ),
         ("83120E45", """83120E45 may be an id; write '"83120E45"' for text, or 8.312e+49"""),
         ('{"card": 8312E046}', "8312E046 may be an id"),
-        ("NaN", "NaN is no number in JSON"),
+        ("NaN", "NaN is not a number in JSON"),
         ("[-Infinity]", "-Infinity is no number"),
         ("1e999", "1e999 is no number"),
         ('"\\ud800"', "the value is not JSON"),

@@ -201,7 +201,7 @@ def test_setting_beyond_the_limit_is_refused_and_the_full_table_named(tmp_path, 
             await change(a, "speed-2", "2")
             await until(lambda: a.setting("speed-2") == 2, "the change of a known one")
             (problem,) = a._parts.get("settings").problems()
-            assert problem.what == "all places for settings are taken"
+            assert problem.what == "the table of settings is full"
             assert problem.why == "most begin with speed-"
 
     run(story())

@@ -28,7 +28,7 @@ def sites(seed):
             SimulatedGateway(site, f"{site.name}-{name}", broker)
     for number in range(5):
         north.write(f"flock/v1/north/status/n-{number}", b"up")
-    south.wishes["s-3"] = SubscriptionInterest((FILTER,), "1")
+    south.interests["s-3"] = SubscriptionInterest((FILTER,), "1")
     return clock, broker, north, south
 
 
@@ -63,7 +63,7 @@ def test_asking_site_has_the_right_state_again_soon_after_a_fault(seed, fault):
 @pytest.mark.parametrize("seed", range(100))
 def test_both_parts_of_a_split_site_get_what_they_want(seed):
     clock, broker, north, south = sites(seed)
-    south.wishes["s-4"] = SubscriptionInterest((COUNTS,), "1")
+    south.interests["s-4"] = SubscriptionInterest((COUNTS,), "1")
     versions = itertools.count()
 
     def right_after_changes(limit_ms):
@@ -91,8 +91,8 @@ def test_both_parts_of_a_split_site_get_what_they_want(seed):
     south.join(part)
     assert right_after_changes(LIMITS_MS["kill"]) is not None
     clock.run(2_000)  # until the one with the larger id has heard the other one
-    wishes = [topic for topic in broker.retained if "/wanted-by/" in topic]
-    assert wishes == ["flock/v1/north/wanted-by/south/south-a"]
+    interests = [topic for topic in broker.retained if "/wanted-by/" in topic]
+    assert interests == ["flock/v1/north/wanted-by/south/south-a"]
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -105,7 +105,7 @@ def test_others_know_the_right_state_soon_after_a_split(seed):
     for number in range(5):
         side = part if number > 2 else north
         side.write(f"flock/v1/north/status/n-{number}", b"new")
-    south.wishes["s-5"] = SubscriptionInterest(
+    south.interests["s-5"] = SubscriptionInterest(
         ("flock/v1/north/status/+",), "1"
     )  # so both parts tell everything
     clock.run(clock.random.randrange(3_000, 10_000))
@@ -142,15 +142,15 @@ def test_others_get_the_newest_value_of_each_part_of_a_split_site(seed):
     for step in range(4):
         for number in range(5):
             clock.after(clock.random.uniform(0, 5_000), partial(write, number))
-        south.wishes[f"s-{5 + step}"] = SubscriptionInterest(("flock/v1/north/status/+",), "1")
+        south.interests[f"s-{5 + step}"] = SubscriptionInterest(("flock/v1/north/status/+",), "1")
         if step == 2:
             active(south).stop()
         clock.run(10_000)
-        assert all(south.received[device] == newest for device in south.wishes)
+        assert all(south.received[device] == newest for device in south.interests)
     north.join(part)
     clock.run(LIMITS_MS["kill"])
     assert north.state == newest
-    assert all(south.received[device] == newest for device in south.wishes)
+    assert all(south.received[device] == newest for device in south.interests)
 
 
 @pytest.mark.parametrize("successor", ["south-a", "south-b"])
@@ -160,7 +160,7 @@ def test_wishes_of_a_gateway_that_died_expire(successor):
     for name in list(south.members):
         south.members.pop(name).kill()
     assert broker.retained["flock/v1/north/wanted-by/south/south-a"]
-    south.wishes.clear()
+    south.interests.clear()
     SimulatedGateway(south, successor, broker)
     clock.run(10_000 if successor == "south-a" else INTEREST_LIFETIME_MS + 10_000)
     assert [topic for topic in broker.retained if "/wanted-by/" in topic] == []
@@ -226,7 +226,7 @@ def test_part_of_a_split_mesh_with_the_smaller_id_writes_the_summary():
 @pytest.mark.slow
 def test_site_that_nobody_asks_about_sends_little():
     clock, broker, _, south = sites(1)
-    south.wishes.clear()
+    south.interests.clear()
     clock.run(60_000)
     broker.received_bytes = 0
     clock.run(3_600_000)
@@ -236,9 +236,9 @@ def test_site_that_nobody_asks_about_sends_little():
 def test_wishes_of_many_devices_are_sent_once():
     clock, broker, north, south = sites(1)
     for number in range(4, 14):
-        south.wishes[f"s-{number}"] = SubscriptionInterest((FILTER,), "1")
+        south.interests[f"s-{number}"] = SubscriptionInterest((FILTER,), "1")
     clock.run(10_000)
-    assert all(south.received[device] == north.state for device in south.wishes)
+    assert all(south.received[device] == north.state for device in south.interests)
     before = broker.received_bytes
     north.write("flock/v1/north/status/n-0", b"x" * 10_000)
     clock.run(1_000)
@@ -269,11 +269,11 @@ def test_change_while_a_gateway_takes_over_is_told():
 def test_site_gets_everything_that_its_devices_want():
     """More filters than one site may have of another."""
     clock, _, north, south = sites(1)
-    south.wishes.clear()
+    south.interests.clear()
     for number in range(100):
         topic = f"flock/v1/north/status/m-{number}"
         north.write(topic, b"up")
-        south.wishes[f"m-{number}"] = SubscriptionInterest((topic,), "1")
+        south.interests[f"m-{number}"] = SubscriptionInterest((topic,), "1")
     clock.run(10_000)
     assert len([device for device, got in south.received.items() if got]) == 100
 

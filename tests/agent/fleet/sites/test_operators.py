@@ -118,7 +118,7 @@ def test_setting_that_a_full_site_would_refuse_is_not_published(operators, monke
         asyncio.run(publish_setting_to_sites(access, SettingChange(name, value), [site]))
 
     change("limit", "null", "north")
-    with pytest.raises(SettingError, match=r"site north has 1 settings .* null keeps its place"):
+    with pytest.raises(SettingError, match=r"site north has 1 settings .* null settings count too"):
         change("speed", "5", "all")
     assert not any(topic.endswith("/speed") for topic in broker.retained)
     change("limit", "5", "all")

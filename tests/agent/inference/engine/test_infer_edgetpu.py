@@ -209,7 +209,7 @@ def test_version_without_a_compiled_model_runs_on_the_processor(tpu, monkeypatch
 def test_version_with_only_a_compiled_model_is_rejected(tpu):
     async def scenario():
         async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
-            with pytest.raises(ModelRejected, match="no file for a processor"):
+            with pytest.raises(ModelRejected, match="no file for the CPU"):
                 await take(client, {Kind.EDGETPU: file(COMPILED)})
 
     asyncio.run(scenario())

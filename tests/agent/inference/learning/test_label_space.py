@@ -135,16 +135,16 @@ def changed(**fields):
 
 NAN = np.full(2, np.nan, "<f4").tobytes()
 WRONG = {
-    "no file of labels": b"",
-    "no file of labels: .*": b"\x93\x01",
-    "no file of labels: Expected": msgspec.msgpack.encode({"labels": 1}),
+    "not a label file": b"",
+    "not a label file: .*": b"\x93\x01",
+    "not a label file: Expected": msgspec.msgpack.encode({"labels": 1}),
     "its format is 2": changed(format=2),
     "does not fit its offset": changed(matrix=bytes(12)),
     "does not fit its offset$": changed(offset=b""),
     "its matrix does not fit": changed(offset=bytes(4), matrix=bytes(4 * VALUES_MAX + 4)),
     "a label does not fit its matrix": changed(means={"drill": bytes(4)}),
     "an array is cut off": changed(offset=bytes(7)),
-    "no finite number": changed(means={"drill": NAN}),
+    "not a finite number": changed(means={"drill": NAN}),
     "length <= 32": changed(means={"x" * 33: bytes(8)}),
     f"length <= {MAKER_LABELS_MAX}": changed(means={str(at): bytes(8) for at in range(1_501)}),
 }

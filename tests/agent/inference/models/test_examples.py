@@ -109,7 +109,9 @@ def test_pictures_are_examples(here, call, onnx, high):
             cv2.imwrite(str(here / "examples" / name / f"{number}.{ending}"), picture)
     assert pack(call, "colours.onnx", "--high", high)["drill"]["recognised"] == 1
     (here / "examples" / "saw" / "x.png").write_bytes(b"none")
-    assert_one_line(call("model", "pack", "colours.onnx", *PACK), "x.png is no picture that OpenCV")
+    assert_one_line(
+        call("model", "pack", "colours.onnx", *PACK), "x.png is not an image that OpenCV"
+    )
 
 
 def save(name, values):
@@ -135,7 +137,7 @@ WRONG = {
     "drill/x.csv: line 1 has '83120E45', which is no number": write("x.csv", "83120E45,2,3,4"),
     "drill/x.csv: it has no numbers": write("x.csv", "a,b,c,d"),
     "drill/x.csv: line 2 has 3 numbers, and others 4": write("x.csv", "1,2,3,4\n1,2,3"),
-    "drill/x.png: the model takes .* which is no picture": write("x.png", "none"),
+    "drill/x.png: the model takes .* which is not an image": write("x.png", "none"),
     "the folder examples/saw is empty": lambda folder: (folder / "saw" / "x.npy").unlink(),
     "folders examples/Saw and saw are one label": lambda folder: shutil.copytree(folder / "saw", folder / "Saw"),
     "the label has 33 characters; 32 are possible": lambda folder: (folder / ("a" * 33)).mkdir(),

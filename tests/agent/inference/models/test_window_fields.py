@@ -211,7 +211,7 @@ def test_true_and_false_may_have_names(monkeypatch):
         ({}, "it is empty; write { value = "),
         ({"value": [1]}, r"value is \[1\]; write a number or a text"),
         ({"value": 1}, "inputs has only fixed values, so the model would never run; add a path"),
-        (5, "x is no list of paths; write x = .* or x = { value = 21.5 }"),
+        (5, "x is not a list of paths; write x = .* or x = { value = 21.5 }"),
     ],
 )
 def test_wrong_settings_are_explained(x, reason):

@@ -81,7 +81,7 @@ def test_every_device_is_asked_or_explained(tmp_path):
         r"b +[\d.]+ ms  panel gets it",
         "c +was stopped",
         "off +is lost: .*refused",
-        "old +passes messages on, but does not know trace",
+        "old +relays messages, but does not support trace",
     ):
         assert re.search(line, text, re.IGNORECASE), text
 

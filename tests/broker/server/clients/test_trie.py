@@ -101,10 +101,10 @@ def test_topics_of_other_sites_can_be_left_to_the_gateway():
     for topic_filter in ("#", "flock/v1/+/x", "flock/v1/north/#", "flock/v1/south/#"):
         trie.add(topic_filter, topic_filter, 0)
     assert len(trie.match("flock/v1/north/x")[0]) == 3
-    trie.keep_to("south")
+    trie.set_site_filter("south")
     assert trie.match("flock/v1/north/x")[0] == ()
     assert [name for name, *_ in trie.match("flock/v1/north/x", 3)[0]] == ["flock/v1/north/#"]
     assert len(trie.match("flock/v1/south/x")[0]) == 3
     assert len(trie.match("flock/v1/North/x")[0]) == 2, "no site can have this name"
-    trie.keep_to("")
+    trie.set_site_filter("")
     assert len(trie.match("flock/v1/north/x")[0]) == 3

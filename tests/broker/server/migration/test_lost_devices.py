@@ -205,7 +205,7 @@ async def test_clean_start_does_not_wait_for_a_session_that_is_on_its_way(site):
     await site.boot("ab")
     client = await site.subscribed("a")
     await client.leave()
-    site["a"]._moving._lender.continue_transfer = lambda *_: asyncio.Event().wait()
+    site["a"]._moving._transfer_source.continue_transfer = lambda *_: asyncio.Event().wait()
     with pytest.raises(Refusal, match="3"):
         await client.connect("b")
     began_s = time.monotonic()

@@ -130,7 +130,7 @@ async def test_status_names_who_waits_and_who_has_lost_messages(tmp_path):
     lost = f"lost to bridge hub: 2 messages from {time} to {time}, as the log was full"
     assert re.search(lost, out.getvalue())
     (problem,) = own_problems(report, {})
-    assert (problem.what, problem.times) == ("messages dropped that waited for a bridge", 2)
+    assert (problem.what, problem.times) == ("messages dropped from a bridge's backlog", 2)
 
 
 @pytest.mark.parametrize(

@@ -122,7 +122,7 @@ def _edge_tpu() -> Finding:
         return Finding("warn", f"Edge TPU: {where}, but {problem}", advice)
     if where:
         return Finding("ok", f"Edge TPU: {where}, with libedgetpu")
-    return Finding("ok", "no Edge TPU; models run on the processor")
+    return Finding("ok", "no Edge TPU; models run on the CPU")
 
 
 def _clock() -> Finding:

@@ -82,24 +82,24 @@ class Recording:
                 if not line.endswith(b"\n"):
                     self.cut_off = True
                     return
-                raise self._unusable(f"line {self._number} is not a message: {error}") from None
+                raise self._error(f"line {self._number} is not a message: {error}") from None
             yield message
 
     def _check_header(self, line: bytes) -> None:
         if not line:
-            raise self._unusable("it is empty")
+            raise self._error("it is empty")
         if line.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
-            raise self._unusable("it is UTF-16 text; save it as UTF-8")
+            raise self._error("it is UTF-16 text; save it as UTF-8")
         try:
             header = _read_header(line.removeprefix(BOM_UTF8))
         except (ValueError, RecursionError):
             header = RecordingHeader("", 0)
         if header.format != FORMAT:
-            raise self._unusable(
+            raise self._error(
                 "its first line is not that of a file made by `flockmq messages record`"
             )
         if header.version > VERSION:
-            raise self._unusable(f"it has version {header.version} of the format; update flockmq")
+            raise self._error(f"it has version {header.version} of the format; update flockmq")
 
     def _read_line(self) -> bytes:
         self._number += 1
@@ -109,14 +109,14 @@ class Recording:
             self.cut_off = True
             return b""
         except (gzip.BadGzipFile, zlib.error):
-            raise self._unusable(f"its compressed data is damaged at line {self._number}") from None
+            raise self._error(f"its compressed data is damaged at line {self._number}") from None
         except OSError as error:
-            raise self._unusable(error.strerror or str(error)) from None
+            raise self._error(error.strerror or str(error)) from None
         if len(line) == LINE_BYTES_MAX:
-            raise self._unusable(f"line {self._number} is too long for a message")
+            raise self._error(f"line {self._number} is too long for a message")
         return line
 
-    def _unusable(self, why: str) -> RecordingError:
+    def _error(self, why: str) -> RecordingError:
         return RecordingError(f"the recording {self._path} cannot be read: {why}")
 
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 __all__ = ["find_examples", "read_examples"]
 
-PICTURES: Final = frozenset({".jpg", ".jpeg", ".png"})
+IMAGES: Final = frozenset({".jpg", ".jpeg", ".png"})
 ARRAYS: Final = frozenset({".npy", ".npz"})
 
 
@@ -53,7 +53,7 @@ def find_examples(folder: Path) -> dict[str, list[Path]]:
             )
         examples[name] = _listed(each)
         for file in examples[name]:
-            if file.suffix.lower() not in ARRAYS | PICTURES | {".csv"}:
+            if file.suffix.lower() not in ARRAYS | IMAGES | {".csv"}:
                 raise ModelUnusable(f"{file} is no example; use .npy, .npz, .csv, .jpg or .png")
         if not examples[name]:
             raise ModelUnusable(f"the folder {each} is empty; put examples into it, or remove it")
@@ -123,8 +123,8 @@ def _read(path: Path, inputs: Sequence[TensorInfo], low: float, high: float) -> 
     if len(inputs) > 1:
         names = ", ".join(each.name for each in inputs)
         raise ModelUnusable(f"the model has several inputs; save them as .npz with {names}")
-    if suffix in PICTURES:
-        return {first.name: _read_picture(path, first, low, high)}
+    if suffix in IMAGES:
+        return {first.name: _read_image(path, first, low, high)}
     return {first.name: read_number_table(path) if suffix == ".csv" else _load(path)}
 
 
@@ -152,13 +152,13 @@ def _read_archive(path: Path, inputs: Sequence[TensorInfo]) -> Mapping[str, Arra
     return arrays
 
 
-def _read_picture(path: Path, tensor: TensorInfo, low: float, high: float) -> Array:
+def _read_image(path: Path, tensor: TensorInfo, low: float, high: float) -> Array:
     """Read an image, and convert it to the model's input layout and range. Raises SensorError, ModelUnusable."""
     shape = tensor.shape[-3:]
     colours_first = len(shape) == 3 and shape[0] == 3 and shape[2] != 3
     if len(shape) != 3 or not (colours_first or shape[2] == 3) or set(tensor.open) - {0}:
         raise ModelUnusable(
-            f"the model takes {tensor.shape}, which is no picture of a fixed size; save its inputs as .npy"
+            f"the model takes {tensor.shape}, which is not an image of a fixed size; save its inputs as .npy"
         )
     try:
         from flockmq_agent.sensors.camera import photo_check  # noqa: PLC0415 - OpenCV is optional

@@ -81,5 +81,5 @@ def library_problem(library: str = LIBRARY) -> str:
         reason = first_line(problem)
         if reason.startswith(library) and "No such file" in reason:
             return f"{library} is not installed; install libedgetpu"
-        return f"{library} cannot be loaded ({reason}); install what it needs, or a version for this processor"
+        return f"{library} cannot be loaded ({reason}); install what it needs, or a version for this CPU"
     return ""

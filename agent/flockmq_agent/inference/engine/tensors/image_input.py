@@ -53,19 +53,19 @@ class PixelConverter:
             integers = np.empty(256, tensor.dtype)
             self._table = quantise(every, tensor, np.empty_like(every), integers).tobytes()
 
-    def convert(self, picture: npt.NDArray[np.uint8]) -> InputArray:
+    def convert(self, image: npt.NDArray[np.uint8]) -> InputArray:
         """Convert uint8 pixels of the input's shape. The next call may overwrite the result."""
         if self._tensor.dtype == "uint8" and not self._table:
-            return picture  # an unquantised uint8 input needs no conversion
+            return image  # an unquantised uint8 input needs no conversion
         if not self._table:
-            if picture.shape != self._values.shape:
-                self._values = np.empty(picture.shape, np.float32)
-            return self._normalise(picture, self._values).astype(self._tensor.dtype, copy=False)
-        integers = np.frombuffer(picture.tobytes().translate(self._table), self._tensor.dtype)
-        return integers.reshape(picture.shape)
+            if image.shape != self._values.shape:
+                self._values = np.empty(image.shape, np.float32)
+            return self._normalise(image, self._values).astype(self._tensor.dtype, copy=False)
+        integers = np.frombuffer(image.tobytes().translate(self._table), self._tensor.dtype)
+        return integers.reshape(image.shape)
 
-    def _normalise(self, picture: npt.NDArray[np.uint8], into: FloatArray) -> FloatArray:
-        np.subtract(picture, self._mean, out=into, dtype=np.float32)
+    def _normalise(self, image: npt.NDArray[np.uint8], into: FloatArray) -> FloatArray:
+        np.subtract(image, self._mean, out=into, dtype=np.float32)
         into /= self._deviation
         return into
 
@@ -99,7 +99,7 @@ class ImageBackend(Backend):
 
     def run(self, arrays: Sequence[Array]) -> list[Array]:
         """Run one inference; see Backend.run."""
-        picture, *others = arrays
-        results = self._backend.run([self._convert(picture), *others])
+        image, *others = arrays
+        results = self._backend.run([self._convert(image), *others])
         self.outputs = self._backend.outputs
         return results

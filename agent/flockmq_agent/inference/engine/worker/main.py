@@ -1,4 +1,4 @@
-"""The worker process: runs one model on inputs in shared memory. The fork server (template.py) starts it.
+"""The worker process: runs one model on inputs in shared memory. The fork server (`fork_server/`) starts it.
 
 Models run in a separate process because a corrupt model crashes some runtimes, libedgetpu aborts on USB errors, and an
 inference beside busy Python code waits for the interpreter lock (5 ms instead of 0.4 ms, measured).

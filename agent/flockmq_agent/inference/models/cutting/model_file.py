@@ -86,7 +86,7 @@ class CuttableFile(ABC):
         return [key for key in self.graph.cuts if not self.activations[key].problem]
 
     def cuts(self) -> list[Cut]:
-        """Describe the places where the file can be cut, in the order in which they run."""
+        """Describe the points where the file can be cut, in the order in which they run."""
         found = []
         whole = self.graph.work(self.graph.between(self.source, self.results)) or 1.0
         for key in self.possible():
@@ -122,7 +122,7 @@ class CuttableFile(ABC):
         key = keys.get(
             name, keys.get(name.partition(";")[0])
         )  # TFLite joins the names of fused operators
-        listed = f"`flockmq model cuts {self.what}` lists the places"
+        listed = f"`flockmq model cuts {self.what}` lists the possible cuts"
         if key is None:
             if other := self.locate(name):
                 raise ModelUnusable(f"{self.what} cannot be cut at {name}: {other}; {listed}")

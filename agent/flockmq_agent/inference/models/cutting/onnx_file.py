@@ -155,8 +155,8 @@ class OnnxFile(CuttableFile):
         shape = _shape(self._values.get(node.output[0])) if node.output else ()
         channel = 1 if node.op_type.endswith("Conv") else -1
         channels = shape[channel] if len(shape) > 1 else 1
-        places = math.prod(shape) / channels if channels else 0.0
-        return Operator(inputs, tuple(filter(None, node.output)), places * weights)
+        positions = math.prod(shape) / channels if channels else 0.0
+        return Operator(inputs, tuple(filter(None, node.output)), positions * weights)
 
     def _activation(self, name: str) -> Activation:
         value = self._values.get(name)

@@ -1,4 +1,4 @@
-"""Cuts an ONNX file at the same places as a TFLite file of the same model, matching tensors by value.
+"""Cuts an ONNX file at the same points as a TFLite file of the same model, matching tensors by value.
 
 Tensor names differ between the formats, and so does the order of dimensions. A stage of the ONNX file transposes its
 images to the TFLite order, so devices can pass tensors between stages of either format.

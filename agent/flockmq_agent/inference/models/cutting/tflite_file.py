@@ -81,17 +81,17 @@ class TfliteFile(CuttableFile):
         for operator in operators:
             used.update(*map(_indices, (operator.inputs, operator.outputs, operator.intermediates)))
         kept = sorted(used)
-        places: dict[TensorKey, int] = {old: new for new, old in enumerate(kept)} | {-1: -1}
+        new_indices: dict[TensorKey, int] = {old: new for new, old in enumerate(kept)} | {-1: -1}
 
         part = copy.copy(self._main)
         part.tensors = [copy.copy(self._main.tensors[index]) for index in kept]
-        part.inputs, part.outputs = [places[taken]], [places[index] for index in given]
-        part.operators = [_moved(operator, places) for operator in operators]
+        part.inputs, part.outputs = [new_indices[taken]], [new_indices[index] for index in given]
+        part.operators = [_moved(operator, new_indices) for operator in operators]
         part.debugMetadataIndex = -1
         inner = self._inner if any(map(_refers_to_graph, operators)) else []
         model = copy.copy(self._model)
         model.subgraphs = [part, *map(_copied, inner)]
-        model.signatureDefs = self._signatures(taken, given, places)
+        model.signatureDefs = self._signatures(taken, given, new_indices)
         model.metadataBuffer = None
         model.metadata = [
             copy.copy(each) for each in self._model.metadata or [] if each.name in METADATA
@@ -109,9 +109,9 @@ class TfliteFile(CuttableFile):
         # State tensors carry over between inferences, so all operators that use one must be in the same stage.
         state = [index for index in inputs if tensors[index].isVariable]
         shape = tensors[outputs[0]].shape
-        places = math.prod(map(int, shape[:-1])) if shape is not None else 1
+        positions = math.prod(map(int, shape[:-1])) if shape is not None else 1
         weights = sum(self._weights(index) for index in inputs)
-        return Operator(tuple(inputs), (*outputs, *state), float(places * weights))
+        return Operator(tuple(inputs), (*outputs, *state), float(positions * weights))
 
     def _weights(self, index: int) -> int:
         """Return the number of a tensor's values if it is constant, or else 0."""
@@ -149,7 +149,7 @@ class TfliteFile(CuttableFile):
         return Activation(name, shape, dtype, problem=problem)
 
     def _signatures(
-        self, taken: TensorKey, given: tuple[TensorKey, ...], places: dict[TensorKey, int]
+        self, taken: TensorKey, given: tuple[TensorKey, ...], new_indices: dict[TensorKey, int]
     ) -> list[Any]:
         """Return the signature of a stage, if the model has one. Tensors at a cut appear under their own names."""
         whole = next(
@@ -164,7 +164,7 @@ class TfliteFile(CuttableFile):
             for key in keys:
                 entry = self._schema.TensorMapT()
                 entry.name = names.get(int(key), self.activations[key].name)
-                entry.tensorIndex = places[int(key)]
+                entry.tensorIndex = new_indices[int(key)]
                 held.append(entry)
         return [part]
 
@@ -192,13 +192,13 @@ def _quantisation(tensor: Any) -> tuple[list[float], list[int]]:
     return list(map(float, found.scale)), list(map(int, found.zeroPoint))
 
 
-def _moved(operator: Any, places: dict[TensorKey, int]) -> Any:
+def _moved(operator: Any, new_indices: dict[TensorKey, int]) -> Any:
     """Return a copy of an operator with its tensor indices remapped."""
     moved = copy.copy(operator)
     for field in ("inputs", "outputs", "intermediates"):
         indices = getattr(operator, field)
         if indices is not None:
-            setattr(moved, field, [places[int(index)] for index in indices])
+            setattr(moved, field, [new_indices[int(index)] for index in indices])
     moved.debugMetadataIndex = -1
     return moved
 

@@ -162,7 +162,7 @@ def _show_sizes(backend: Backend, what: str) -> None:
             raise
         if len(unclear.shape) == IMAGE_DIMENSIONS:
             raise ModelUnusable(
-                f"{what} leaves open how large the pictures of {unclear.name} are; add --size 224 224, the width and "
+                f"{what} leaves open how large the images of {unclear.name} are; add --size 224 224, the width and "
                 "height of its training"
             ) from None
         raise ModelUnusable(

@@ -8,7 +8,7 @@ codes.
 from flockmq_broker.base.errors import NotBelieved
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mqtt.reason_codes import NOT_AUTHORIZED, SUCCESS, TOPIC_NAME_INVALID
-from flockmq_broker.mqtt.topic_filters import first_level, unfit_topic
+from flockmq_broker.mqtt.topic_filters import first_level, topic_problem
 from flockmq_broker.mqtt.user_properties.alert import read_mark
 from flockmq_broker.security.acl.permissions import client_may_publish
 from flockmq_broker.security.acl.rights import Right, may
@@ -84,7 +84,7 @@ class ClientPublisher:
         ):
             deletes = retained and not payload
             if not self.may_publish(session, topic, properties, deletes=deletes):
-                return TOPIC_NAME_INVALID if unfit_topic(topic) else NOT_AUTHORIZED
+                return TOPIC_NAME_INVALID if topic_problem(topic) else NOT_AUTHORIZED
         self._publishing = session if session is not None and session.skips_own else None
         try:
             clock = self._ingress.client_publish(
@@ -99,10 +99,10 @@ class ClientPublisher:
             self._publishing = None
         return SUCCESS
 
-    def count_unfit(self, session: Session | None, unfit: str) -> None:
+    def count_invalid(self, session: Session | None, problem: str) -> None:
         """Count a publish that cannot be forwarded, and log it unless the reason repeats the last one."""
         self._counters.unfit += 1
-        reason = f"{unfit}, by {_publisher(session)}"
+        reason = f"{problem}, by {_publisher(session)}"
         if reason != self._counters.last_unfit:
             logger.warning("dropping a publish: %s", reason)
         self._counters.last_unfit = reason
@@ -129,10 +129,10 @@ class ClientPublisher:
         ):
             self._counters.ignored += 1
             return False
-        unfit = unfit_topic(topic)
+        problem = topic_problem(topic)
         # A retained value that an older device accepted on an invalid topic can still be deleted.
-        if unfit and not (deletes and any(self._ingress.retained_matching(topic))):
-            self.count_unfit(session, unfit)
+        if problem and not (deletes and any(self._ingress.retained_matching(topic))):
+            self.count_invalid(session, problem)
             return False
         marked = bool(properties) and read_mark(properties) is not None
         for who in (None,) if session is None else session.client.identities(self._device):
@@ -144,7 +144,7 @@ class ClientPublisher:
                 why = ": its property `alert` says that a rule has sent it" if allowed else ""
                 self._count_forbidden(session, topic, why)
                 return False
-        return session is None or self._is_writable(session, topic, remember=not unfit)
+        return session is None or self._is_writable(session, topic, remember=not problem)
 
     def _has(self, who: Identity | None, right: Right) -> bool:
         return may(who, right, self._device, secured=self._secured)

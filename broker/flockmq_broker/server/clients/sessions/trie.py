@@ -83,7 +83,7 @@ class Trie(Generic[T]):
                 yield name
             waiting += [(f"{name}/{level}", child) for level, child in node.children.items()]
 
-    def keep_to(self, site: str) -> None:
+    def set_site_filter(self, site: str) -> None:
         """Set the site filter: other sites' topics then match only with `named`. An empty name removes the filter."""
         if site != self.site:
             self.site = site

@@ -99,7 +99,7 @@ class SessionReplica:
         return self.reader.waiting + len(self._recent)
 
     @property
-    def needs_checkpoint(self) -> bool:
+    def crowded(self) -> bool:
         """Whether messages have arrived since the last checkpoint."""
         return self._count > self._checkpointed
 

@@ -278,13 +278,10 @@ class ReplicaHolder:
             await asyncio.sleep(TICK_S)
             self.note_gaps()
             self.expire()
-            if (
-                any(replica.needs_checkpoint for replica in self.replicas.values())
-                and self._host.settle()
-            ):
+            if any(replica.crowded for replica in self.replicas.values()) and self._host.settle():
                 vector = self._host.vector()
                 for replica in self.replicas.values():
-                    if replica.needs_checkpoint:
+                    if replica.crowded:
                         replica.checkpoint(vector)
             for replica in list(self.replicas.values()):
                 if not replica.is_closed:

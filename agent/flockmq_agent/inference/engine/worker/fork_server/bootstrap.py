@@ -42,7 +42,7 @@ def start_early_fork_server(config: Path) -> None:
     """Fork the fork server if device.toml has a model. Otherwise the first request for a worker starts it."""
     if not _has_model(config):
         return
-    import numpy as np  # noqa: F401, PLC0415 - shared with the template
+    import numpy as np  # noqa: F401, PLC0415 - shared with the fork server
 
     if (
         len([*THREADS.iterdir()]) > 1
