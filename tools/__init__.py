@@ -1,1 +1,1 @@
-"""What makes the things that ship: the traffic trace and the forecasters. Not installed."""
+"""Development tools, such as those that build the traffic trace and the forecasters. They are not installed."""

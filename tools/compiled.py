@@ -1,12 +1,12 @@
-"""Compiles what every message passes through to machine code, with mypyc: a build hook of the wheel.
+"""A build hook of the wheel that compiles the message path to machine code with mypyc.
 
-Compiled are the mesh's core and the way of a message through broker and turn, where a device spends its time. They are
-typed to the last line for mypy anyway, and stay what is read, run and tested by default; nothing is written twice. Left
-out is what msgspec reads the annotations of, since compiled classes have none.
+The hook compiles the mesh's core and the modules of the broker and the turn that every message passes, where a device
+spends its time. These modules are fully typed for mypy anyway, and their Python source remains what is read, run and
+tested by default. Modules whose annotations msgspec reads are left out, since compiled classes have none.
 
-Runs where HATCH_BUILD_HOOK_ENABLE_CUSTOM=true is set, as `make wheels` does. Needs a C compiler, Python's headers and
-memory: 0.6 GB for mypyc, and 0.25 GB for each compiler that runs beside it (measured). If the compiler fails, its
-messages are shown and no wheel is built.
+The hook runs if HATCH_BUILD_HOOK_ENABLE_CUSTOM=true is set, as by `make wheels`. It needs a C compiler, Python's
+headers and memory: 0.6 GB for mypyc, and 0.25 GB for each compiler that runs beside it (measured). If the compiler
+fails, its messages are shown and no wheel is built.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class CompiledHook(BuildHookInterface[Any]):
     """Puts the compiled modules into the wheel, beside their sources."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Compile before the wheel is written; an editable one runs its sources."""
+        """Compile before the wheel is written. An editable install runs its sources instead."""
         if version == "editable":
             return
         self._built = tempfile.TemporaryDirectory()
@@ -66,7 +66,7 @@ class CompiledHook(BuildHookInterface[Any]):
         build_data["infer_tag"] = True
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
-        """Let go of them once it is."""
+        """Delete the compiled modules once the wheel is written."""
         del build_data, artifact_path  # hatchling passes them to every hook
         if version != "editable":
             self._built.cleanup()
@@ -82,13 +82,13 @@ def _modules(root: Path) -> list[str]:
 
 
 def _compile(modules: list[str], into: Path) -> None:
-    """Compile modules, given by their paths from here, to extension modules that lie alike below `into`."""
+    """Compile modules, given by relative paths, to extension modules in the same layout below `into`."""
     with tempfile.TemporaryDirectory() as scratch:
-        # Types were checked before, with everything installed; here most of what is imported is missing.
+        # The types were checked before, with all dependencies installed; most of them are missing here.
         checker = ["--config-file=", "--ignore-missing-imports", "--follow-imports=silent"]
         extensions = mypycify(
             [*checker, f"--cache-dir={scratch}", *modules],
-            opt_level=os.environ.get("MYPYC_OPT_LEVEL", "2"),  # as mypy's own wheels name it
+            opt_level=os.environ.get("MYPYC_OPT_LEVEL", "2"),  # as in mypy's own wheel build
             debug_level="0",
             separate=[
                 (modules[start : start + GROUP], f"flockmq_broker.compiled{start // GROUP}")

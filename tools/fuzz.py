@@ -1,9 +1,9 @@
-"""`make fuzz`: coverage-guided bytes into the codec and into `mesh.receive`, for as long as libFuzzer is told.
+"""`make fuzz`: coverage-guided fuzzing of the codec and of `mesh.receive`, with libFuzzer's options.
 
-Each input is a row of (time step, kind, length, body): records are put into sound frames, so that the fuzzer need not
-guess checksums; kind 255 stands for a raw frame. An exception, or a mesh that asks for a turn at the same moment again
-and again, is a finding; libFuzzer prints it and keeps the input in the working directory. The golden frames are the
-first inputs. Needs atheris, which has wheels for few platforms.
+Each input is a sequence of (time step, kind, length, body). Records are put into valid frames, so that the fuzzer need
+not guess checksums; kind 255 stands for a raw frame. A finding is an exception, or a mesh that requests turns endlessly
+at the same moment; libFuzzer prints it and keeps the input in the working directory. The golden frames are the seed
+corpus. The tool needs atheris, which has wheels for few platforms.
 """
 
 import json
@@ -27,7 +27,7 @@ HELLO = frame.encode_frame([encode_control(Hello(1, "b", 1, 0, 1, True))])
 
 
 def turn(mesh: Mesh, now_ns: int) -> None:
-    """What a driver does, until the mesh asks for no more at this moment."""
+    """Run turns as a driver does, until the mesh requests no more at this moment."""
     for _ in range(ROUNDS_MAX):
         mesh.finish_bundles(now_ns)
         mesh.take_changes()
@@ -40,7 +40,7 @@ def turn(mesh: Mesh, now_ns: int) -> None:
 
 
 def one_input(data: bytes) -> None:
-    """Play one story."""
+    """Feed one fuzzer input to a new mesh."""
     mesh = Mesh("a", Random(1), now_ns=NOW_NS, wall_ms=1_700_000_000_000)
     mesh.publish("t", b"x", NOW_NS, qos=1, retained=True)
     mesh.link_up("b", NOW_NS)
@@ -62,7 +62,7 @@ def one_input(data: bytes) -> None:
 
 
 def seeds(corpus: Path) -> None:
-    """Write the golden records as first inputs."""
+    """Write the golden records as the seed corpus."""
     corpus.mkdir(parents=True, exist_ok=True)
     for path in GOLDEN.glob("*.json"):
         story = b""

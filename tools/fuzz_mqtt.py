@@ -30,7 +30,7 @@ from flockmq_broker.storage.store.state_store import Store
 
 PACKETS: Final = 100_000
 ROUND: Final = 1_000
-"""Packets between two looks at the good client."""
+"""Packets between two checks of the good client."""
 SERVED_S: Final = 10.0
 GROWTH_BYTES_MAX: Final = 64 * 1024 * 1024
 
@@ -103,8 +103,8 @@ def malformed(random: Random, valid: list[bytes]) -> bytes:
 
 
 async def attack(port: int, random: Random, count: int) -> None:
-    """Send so many from one connection, or until the broker has enough."""
-    # A loopback address each, so that the limit of connections per address is not what is tested.
+    """Send `count` malformed packets on one connection, and wait until the broker closes it."""
+    # Each connection has its own loopback address, so that the per-address connection limit does not apply.
     address = f"127.{random.randrange(1, 255)}.{random.randrange(255)}.{random.randrange(1, 255)}"
     reader, writer = await asyncio.open_connection("127.0.0.1", port, local_addr=(address, 0))
     try:
@@ -165,19 +165,19 @@ class Good:
                 self._parser.feed(data)
 
     async def close(self) -> None:
-        """Leave."""
+        """Close the connection."""
         self._writer.transport.abort()
         with contextlib.suppress(ConnectionError):
             await self._writer.wait_closed()
 
 
 def resident_bytes() -> int:
-    """Memory of this process."""
+    """Return the resident memory of this process."""
     return int(Path("/proc/self/statm").read_text().split()[1]) * 4096
 
 
 async def fuzz(count: int, seed: int) -> None:
-    """Send everything; fails at the first finding."""
+    """Send `count` packets, and fail at the first finding."""
     defects: list[dict[str, Any]] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: defects.append(context))
     with tempfile.TemporaryDirectory() as state:
@@ -213,7 +213,7 @@ async def _send(port: int, good: Good, defects: list[dict[str, Any]], count: int
 
 
 def main() -> None:
-    """Run with what the command line says."""
+    """Run with the packet count and seed of the command line."""
     logging.disable(logging.CRITICAL)
     count = int(sys.argv[1]) if len(sys.argv) > 1 else PACKETS
     asyncio.run(fuzz(count, int(sys.argv[2]) if len(sys.argv) > 2 else 1))

@@ -1,16 +1,16 @@
-"""Measures what a message costs two linked nodes while nobody is behind.
+"""Measures the cost of one message for two linked nodes while no reader has a backlog.
 
-Each node has a process of its own. One publishes 100 bytes at QoS 1. A persistent session at the other reads them. Or
-a bridge sends them to a Mosquitto with a subscriber, and one or both of the nodes are its gateways.
+Each node has its own process. One publishes 100 bytes at QoS 1. Either a persistent session at the other node reads
+them, or a bridge sends them to a Mosquitto with a subscriber, with one or both nodes as its gateways.
 
-- Up to 500 a second, each in a turn of its own: bytes written to files, bytes of the pages that this has changed,
-  bytes between the nodes, and processor time, all with the last checkpoint; and the median time until one arrives.
-- The same, but each is synced before the next, as on a device by default; with what the disk gets, but for the
-  last checkpoint.
-- A flood, with at most WINDOW on their way: messages a second, and processor time.
+- Up to 500 messages a second, each in its own turn: bytes written to files, bytes of the dirtied pages, bytes between
+  the nodes, and CPU time, all including the last checkpoint; and the median latency.
+- The same, but each message is synced before the next, as on a device by default. This adds the bytes that reach the
+  disk, without the last checkpoint.
+- A flood, with at most WINDOW messages in flight: messages a second, and CPU time.
 
-`python tools/message_cost.py CHECKOUT...` compares checkouts from release 0.3.0 on. Their nodes run at the same time,
-and take turns at publishing, so a machine that changes its speed changes it for all.
+`python tools/message_cost.py CHECKOUT...` compares checkouts from release 0.3.0 on. Their nodes run at the same time
+and take turns at publishing, so a change in the machine's speed affects all alike.
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ if TYPE_CHECKING:
 
 ROUNDS: Final = 20
 COUNT: Final = 150
-"""In each round, as is FLOOD_COUNT."""
+"""Messages in each round; a flood has FLOOD_COUNT."""
 PAUSE_S: Final = 0.002
 FLOOD_COUNT: Final = 10_000
 WINDOW: Final = 500
-"""Mosquitto drops what exceeds 1,000 for its subscriber."""
+"""Maximum messages in flight in a flood. Mosquitto drops messages beyond 1,000 for one subscriber."""
 WAIT_S: Final = 60.0
 OTHER: Final = "b"
 """The node that does not publish."""
@@ -57,7 +57,7 @@ OTHER: Final = "b"
 class _Case(NamedTuple):
     publisher: str
     gateways: str
-    """The one with the smallest name is active."""
+    """The nodes that have the bridge; the one with the smallest name is active."""
     durability: Durability = Durability.PROCESS
 
 
@@ -71,11 +71,11 @@ CASES: Final = {
 
 
 class _Spent(NamedTuple):
-    """What processes have used. Asyncio's sockets are not counted as files."""
+    """The resources that a process has used. Writes to asyncio's sockets are not counted as file writes."""
 
     written_bytes: float
     pages_bytes: float
-    processor_s: float
+    cpu_s: float
 
     @staticmethod
     def so_far() -> _Spent:
@@ -110,7 +110,7 @@ class _Subscriber:
 
 
 def _disk_bytes() -> int:
-    """Return what the disk with the temporary files has got from all programs; 0 if they are on none."""
+    """Return the bytes that all programs have written to the temporary files' disk; 0 if there is no disk."""
     device = Path(tempfile.gettempdir()).stat().st_dev
     counts = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
     return int(counts.read_text().split()[6]) * 512 if counts.exists() else 0
@@ -126,7 +126,7 @@ def _message(noise: Random, number: int) -> tuple[str, str]:
 
 @contextmanager
 def _mosquitto() -> Iterator[int]:
-    """Yield its port."""
+    """Run a Mosquitto, and yield its port."""
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     with tempfile.NamedTemporaryFile("w") as settings:
@@ -152,7 +152,7 @@ async def _node(name: str, case: _Case, hub_port: int) -> AsyncIterator[Node]:
 
 
 def _run_other(case: _Case, hub_port: int, parent: Connection) -> None:
-    """Send the node's port, and then what it has spent between two signs of the parent."""
+    """Run the other node. Send its port, then the resources that it used between the parent's two signals."""
 
     async def run() -> None:
         async with _node(OTHER, case, hub_port) as node:
@@ -169,7 +169,7 @@ def _run_other(case: _Case, hub_port: int, parent: Connection) -> None:
 async def _site(
     case: _Case, hub_port: int, spent: list[_Spent]
 ) -> AsyncIterator[tuple[Node, _Subscriber]]:
-    """Start both nodes. Yields the one that publishes, and the subscriber. Then fills in what each has `spent`."""
+    """Start both nodes, and yield the publishing node and the subscriber. Finally, add their usage to `spent`."""
     pipe, its_end = multiprocessing.Pipe()
     other = multiprocessing.get_context("spawn").Process(
         target=_run_other, args=(case, hub_port, its_end), daemon=True
@@ -181,7 +181,8 @@ async def _site(
         await asyncio.sleep(1)
         subscriber = _Subscriber()
         await subscriber.start(hub_port if case.gateways else other_port)
-        await asyncio.sleep(7 if case.gateways else 1)  # one is active then, and the other silent
+        # By then one gateway is active, and the other on standby.
+        await asyncio.sleep(7 if case.gateways else 1)
         pipe.send("begin")
         before = _Spent.so_far()
         yield node, subscriber
@@ -192,7 +193,7 @@ async def _site(
 
 
 async def _rounds() -> AsyncIterator[int]:
-    """Yield the number of each round when it is this checkout's turn, and end when all have had their last."""
+    """Yield each round's number when it is this checkout's turn. End when all checkouts have finished."""
     for number in range(ROUNDS + 1):
         sys.stdout.write("\n")
         sys.stdout.flush()
@@ -247,8 +248,8 @@ async def _flood(case: _Case, hub_port: int) -> dict[str, float]:
     count = ROUNDS * FLOOD_COUNT
     return {
         "flood: messages a second": count / taken_s,
-        "flood: processor time, us": sum(each.processor_s for each in spent) / count * 1e6,
-        "flood: of the busier node": max(each.processor_s for each in spent) / count * 1e6,
+        "flood: processor time, us": sum(each.cpu_s for each in spent) / count * 1e6,
+        "flood: of the busier node": max(each.cpu_s for each in spent) / count * 1e6,
     }
 
 
@@ -261,7 +262,7 @@ MEASURES: Final = {"one by one": _one_by_one, "synced": _synced, "flood": _flood
 
 
 def _compare(checkouts: list[str], case: str, measure: str) -> Iterator[str]:
-    """Yield a line for each figure: its value for each checkout, and the last one over the first."""
+    """Yield a line for each figure: its value for each checkout, and the ratio of the last to the first."""
     command = [sys.executable, "-P", __file__, "--measure", measure, "--case", case]
     with ExitStack() as stack:
         pipes = []

@@ -172,7 +172,7 @@ def _fields(owner: type) -> str:
 
 
 def _entry(name: str, methods: tuple[str, ...]) -> list[str]:
-    """Return a class with its fields, or else as it is called, and with its methods; or a function."""
+    """Return the entry of a function, or of a class with its fields or signature, and its methods."""
     member = attrgetter(name)(flockmq)
     found = [f"### {name}"]
     if not callable(member) or get_origin(member):

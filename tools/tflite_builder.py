@@ -1,4 +1,4 @@
-"""Puts `.tflite` files together from the schema classes of `ai-edge-litert`, without TensorFlow."""
+"""Builds `.tflite` files from the schema classes of `ai-edge-litert`, without TensorFlow."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The hostile clients and devices of `attacks`, each in its own process and limited in processor time."""
+"""The hostile clients and devices of `attacks`, each in its own process and limited in CPU time."""

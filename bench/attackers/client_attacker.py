@@ -1,4 +1,4 @@
-"""The attacker that opens connections as a client; `dishonest_device.py` has the one with a link."""
+"""Runs attacks through client connections. Attacks over a mesh link are in `dishonest_device.py`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The attacks by clients: what each connection does.
+"""The scripts of the attacks through client connections, one for each attack.
 
-Each attack has one simple script. Scripts that need an identity use that of a member: `screen` is a viewer, `e` a
-device. If a connection is accepted that should not be, the benchmark reports it.
+Scripts that need an identity use that of a fleet member: `screen` is a viewer, and `e` a device. The benchmark reports
+any connection that is wrongly accepted.
 """
 
 from __future__ import annotations
@@ -46,13 +46,13 @@ __all__ = [
 
 KEEP_ALIVE_S: Final = 60
 HELD_S: Final = 60.0
-"""Longer than any window."""
+"""How long a connection is held open: longer than any measurement window."""
 BLOCK: Final = 66
-"""Loopback addresses 127.66.0.x."""
+"""The second byte of the attacker's loopback addresses, 127.66.0.x."""
 
 
 class AttackTarget(NamedTuple):
-    """The attacked device, and what the attacker has."""
+    """The ports of the attacked device, and the identities that the attacker holds."""
 
     link_port: int
     """Port for TLS."""

@@ -2,7 +2,7 @@
 
 It does what an honest device does not: publishes under another device's name, publishes a model version, uses a clock
 that is years ahead, and as a relay replays, alters and forges what others published. It is the project's own node; what
-the node refuses to send is handed directly to the link. Its processor time is limited as in `script_runner.py`.
+the node refuses to send is handed directly to the link. Its CPU time is limited as in `script_runner.py`.
 
 Expects a link to the attacked device. If the link is closed because of what was sent, it comes up again like any other.
 """

@@ -1,6 +1,6 @@
 """Runs many connections of one attacker, each following a script, within a share of a core.
 
-After each step of a script the process sleeps until its processor time, including the kernel's on its behalf, is within
+After each step of a script the process sleeps until its CPU time, including the kernel's on its behalf, is within
 SHARE of the time since the window began. So each attacker has a fifth of a core, however cheap or expensive one attempt
 is.
 
@@ -39,7 +39,7 @@ __all__ = [
 ]
 
 SHARE: Final = 0.2
-"""Share of a core."""
+"""The fraction of a CPU core that one attacker may use."""
 _IDLE_S: Final = 0.002
 """Longest wait between two checks for ready sockets."""
 _ADDRESSES: Final = 250
@@ -48,7 +48,7 @@ _BIND_NO_PORT: Final = 24
 
 
 class Wait(NamedTuple):
-    """What a script waits for."""
+    """The socket event or delay that a script waits for."""
 
     sock: socket.socket | None
     events: int

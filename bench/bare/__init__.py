@@ -1,1 +1,1 @@
-"""Programs with as little Python as possible, which show what flockmq could reach at best."""
+"""Minimal Python programs that give an upper bound for flockmq's performance."""

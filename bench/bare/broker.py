@@ -1,9 +1,11 @@
-"""A broker in as little Python as possible that does for a message what a device promises, and nothing else.
+"""A minimal Python broker that gives a message the same guarantees as a device does, and does nothing else.
 
-It finds the subscribers of the topic, numbers what each gets, and keeps it until it is acknowledged. Between brokers it
-numbers and checks messages, so that none is passed on twice, and each broker stores them before its clients get them.
-The first one syncs its file before it acknowledges. There are no wildcards, permissions, sessions, limits or repairs.
-Expects the load of `bench.benchmarks.clients`.
+The broker finds a topic's subscribers, assigns packet ids, and keeps each message until it is acknowledged. Between
+brokers, frames are numbered and checksummed, so that none is forwarded twice, and each broker stores them before its
+clients get them. The first broker syncs its file before it acknowledges. There are no wildcards, permissions, sessions,
+limits or repairs.
+
+It supports only the load of `bench.benchmarks.clients`.
 """
 
 from __future__ import annotations
@@ -29,11 +31,11 @@ from flockmq_broker.mqtt import packets
 __all__ = ["BareBroker"]
 
 POLL_S: Final = 0.02
-"""For how long a broker polls after a message: through the pauses of the load, but not while others are measured."""
+"""How long a broker busy-polls after a message: across the load's pauses, but not while other systems are measured."""
 
 
 class _Broker:
-    """What the connections of one broker share."""
+    """The state that the connections of one broker share."""
 
     def __init__(self, file: str) -> None:
         self.file = SyncedFile(file, Variant())
@@ -44,7 +46,7 @@ class _Broker:
         self._polls_until_s = 0.0
 
     def publish(self, messages: list[tuple[str, bytes, int]], encoded: bytes) -> None:
-        """Publish messages of a client, whose packets are `encoded`. Like those of a device, they are stored last."""
+        """Publish a client's messages, whose packets are `encoded`. As on a device, they are stored last."""
         self._deliver(messages)
         self._frames += 1
         self._pass_on(encode_frame(self._frames, encoded))
@@ -71,7 +73,7 @@ class _Broker:
             self._polls_until_s = time.monotonic() + POLL_S
 
     def _poll(self) -> None:
-        """Keep the event loop from sleeping. Programs that want the processor get it."""
+        """Keep the event loop from sleeping, but yield the CPU to other programs."""
         if time.monotonic() < self._polls_until_s:
             os.sched_yield()
             asyncio.get_running_loop().call_soon(self._poll)
@@ -159,7 +161,7 @@ class _Client(asyncio.Protocol):
 
 
 def _body(data: bytes, at: int) -> tuple[int, int]:
-    """Return where the body of the packet at `at` begins and ends; beyond the data if unknown yet."""
+    """Return the start and end of the body of the packet at `at`; past the data if its header is incomplete."""
     length, shift = 0, 0
     for index in range(at + 1, len(data)):
         length |= (data[index] & 127) << shift
@@ -170,7 +172,7 @@ def _body(data: bytes, at: int) -> tuple[int, int]:
 
 
 def _message(data: bytes, at: int, begins: int, ends: int) -> tuple[tuple[str, bytes, int], bytes]:
-    """Return topic, payload and QoS of a PUBLISH, and its number."""
+    """Return the topic, payload and QoS of a PUBLISH, and its packet id."""
     behind = begins + 2 + int.from_bytes(data[begins : begins + 2], "big")
     topic, qos = data[begins + 2 : behind].decode(), data[at] >> 1 & 3
     if "+" in topic or "#" in topic or "\0" in topic:
@@ -187,7 +189,7 @@ class _WebSocket(asyncio.Protocol):
         self._protocol = ServerProtocol(subprotocols=[Subprotocol("mqtt")])
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep the transport below."""
+        """Keep the underlying TCP transport."""
         self._transport = cast("asyncio.Transport", transport)
         self._client.connection_made(cast("asyncio.Transport", self))
 
@@ -237,5 +239,5 @@ class BareBroker(BenchRole):
         return [server.sockets[0].getsockname()[1] for server in self._servers]
 
     async def choose(self, *, variant: str) -> None:
-        """Work as one of VARIANTS from now on."""
+        """Switch to one of VARIANTS."""
         self._broker.file.variant = VARIANTS[variant]

@@ -23,7 +23,7 @@ def encode_frame(number: int, body: bytes) -> bytes:
 
 
 class FrameReader(asyncio.Protocol):
-    """The connection that frames come from. Calls back with the number, the body and the whole frame of new ones."""
+    """Reads frames from a connection. Calls `handle` with the number, body and bytes of each new frame."""
 
     def __init__(self, handle: Callable[[int, bytes, bytes], None]) -> None:
         self._handle = handle

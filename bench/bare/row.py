@@ -1,8 +1,8 @@
-"""Three bare programs in a row, which do for an update what devices promise, in as little Python as possible.
+"""Three minimal Python programs in a row, which give an update the same guarantees as devices do.
 
-The publisher reads the lifetime, stamps and numbers updates, and stores and syncs them. The relay checks, stores and
-decodes them, as a device does for its own agent. The reducer does the same, and its world is that of a device. There
-are no permissions, sessions, limits or repairs.
+The publisher reads each update's lifetime, stamps and numbers it, and stores and syncs it. The relay checks, stores and
+decodes updates, as a device does for its own agent. The reducer does the same, and applies them to a real `World`.
+There are no permissions, sessions, limits or repairs.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class BarePublisher(PublisherRole):
         self._unsynced: deque[asyncio.Future[None]] = deque()
 
     def send(self, topic: str, payload: bytes) -> None:
-        """Publish one update, which leaves at the end of the turn."""
+        """Queue one update, which is sent at the end of the turn."""
         if self._reads:
             qos, _, _, _, lifetime_ms, rank = place(topic, payload, 0, False)  # noqa: FBT003 - by position, for speed
         else:
@@ -91,7 +91,7 @@ class BarePublisher(PublisherRole):
         self._file.write(frame)
 
     async def flush(self) -> None:
-        """Let messages leave, and wait if too many are not synced."""
+        """Send the queued updates, and wait if too many batches are not yet synced."""
         await asyncio.sleep(0)
         synced = asyncio.get_running_loop().create_future()
         self._unsynced.append(synced)
@@ -120,7 +120,7 @@ class BareReducer(ReducerRole):
 
 
 class Bare:
-    """The row, as one of VARIANTS."""
+    """The system of three bare programs, named after one of VARIANTS."""
 
     def __init__(self, name: str) -> None:
         self.name = name

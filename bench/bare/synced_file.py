@@ -21,12 +21,12 @@ _FILE_BYTES: Final = 4 << 20
 
 
 class SyncedFile:
-    """A file. Each sync covers all that was written before it. `variant` may leave out syncs or writes."""
+    """A message file in which each sync covers all earlier writes. `variant` may skip syncs or writes."""
 
     def __init__(self, path: str, variant: Variant) -> None:
         self.variant = variant
         self._file = os.open(path, os.O_WRONLY | os.O_CREAT)
-        os.write(self._file, bytes(_FILE_BYTES))  # so that a sync need not store where the file is
+        os.write(self._file, bytes(_FILE_BYTES))  # preallocate, so that syncs write no metadata
         os.fsync(self._file)
         self._at = 0
         self._background = BackgroundSync(cast("Store", self), self._on_end)
@@ -34,7 +34,7 @@ class SyncedFile:
         self._next: list[Callable[[], None]] = []
 
     def write(self, data: bytes) -> None:
-        """Store data, which survives the end of this process from now on."""
+        """Write data, which then survives a crash of this process."""
         if not self.variant.stores:
             return
         if self._at + len(data) > _FILE_BYTES:
@@ -42,7 +42,7 @@ class SyncedFile:
         self._at += os.pwrite(self._file, data, self._at)
 
     def sync(self, then: Callable[[], None]) -> None:
-        """Call back when all that was written is synced."""
+        """Call `then` when all earlier writes are synced."""
         if not self.variant.syncs:
             then()
             return

@@ -1,6 +1,6 @@
-"""What a bare program leaves out beyond permissions, sessions, limits and repairs, to see what a target would take.
+"""Variants of the bare programs that drop further guarantees, to show what meeting a target would cost.
 
-`docs/developers/benchmarks.md` says why a device may do none of this.
+`docs/developers/benchmarks.md` explains why a device must keep these guarantees.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ __all__ = ["BARE", "VARIANTS", "Variant"]
 
 
 class Variant(NamedTuple):
-    """How a bare program works."""
+    """The guarantees that a bare program keeps."""
 
     syncs: bool = True
     """Whether an acknowledgement waits for the disk."""
@@ -20,7 +20,7 @@ class Variant(NamedTuple):
     reads: bool = True
     """Whether the publisher of updates reads their lifetime, and the relay decodes them."""
     polls: bool = False
-    """Whether a broker keeps a processor busy between messages, instead of sleeping until the next one."""
+    """Whether a broker keeps a CPU busy between messages, instead of sleeping until the next one."""
 
 
 BARE: Final = "bare"
@@ -31,4 +31,4 @@ VARIANTS: Final = {
     "unread": Variant(syncs=False, stores=False, reads=False),
     "polling": Variant(syncs=False, stores=False, polls=True),
 }
-"""By the name of its system in a result, which is that of its column in the page."""
+"""The variants by system name, which is also their column heading in `docs/developers/benchmarks.md`."""

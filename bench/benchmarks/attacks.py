@@ -45,24 +45,24 @@ class Attack:
 
     name: str
     memory_mb: float
-    """Additional memory that the limits allow the attacked device."""
+    """Additional memory that the attacked device may use, according to its limits."""
     counted: tuple[str, ...]
-    """Counters that the attack must increase there."""
+    """Counters that the attack must increase on the attacked device."""
     device: str = ""
     """Behaviour of a dishonest device; empty if the attack uses connections."""
     tags: str = "mac"
     accepted: tuple[str, ...] = ()
-    """What the fleet accepts nevertheless, as docs/developers/threats.md says; anything else is a problem."""
+    """Messages that the fleet is known to accept (docs/developers/threats.md); any others fail the run."""
 
 
 _WAITING_MB: Final = 24.0
-"""Handshakes: 64 of 50 KB. Connections before CONNECT: two times 128 of 80 KiB."""
+"""Memory allowance for 64 handshakes of 50 KB, and twice 128 connections of 80 KiB before CONNECT."""
 _PARTS_MB: Final = 32.0 + _WAITING_MB
-"""Incomplete packets."""
+"""Memory allowance for incomplete packets."""
 _FILTERS_MB: Final = 37.0 + _WAITING_MB
-"""Levels of filters: 100,000 of 370 bytes."""
+"""Memory allowance for the levels of filters: 100,000 of 370 bytes."""
 _LOG_MB: Final = 32.0 + 8.0 + 2 * 4.0
-"""The relay log, bundles that wait for a gap, and queues for two neighbours."""
+"""Memory allowance for the relay log, bundles that wait for a gap, and queues for two neighbours."""
 _RETAINED_MB: Final = 32.0 + 20.0 + _LOG_MB + _WAITING_MB
 """Retained values of programs: 32 MB of topics and payloads, growth included, 20,000 entries of 1 KB of objects."""
 _QUEUES_MB: Final = 64.0 + 20 * 1.25 + _LOG_MB
@@ -104,7 +104,7 @@ _SAMPLE_S: Final = 0.1
 
 @dataclass(frozen=True, slots=True)
 class AttacksPlan:
-    """How much to measure."""
+    """The number and length of the measurement windows."""
 
     windows: int = 5
     windows_max: int = 5
@@ -263,7 +263,7 @@ async def _run_scenario(
     result: BenchResult,
     grows_mb: float | None = None,
 ) -> float:
-    """Run one attack and return how much the device grew, in MB. Without an attack, this measures the normal growth."""
+    """Run one attack, and return the device's memory growth in MB. Without an attack, this is the baseline."""
     fleet.attacker.lower_priority()
     first, _, missing = await fleet.window(plan, attacked=False)  # warms up
     before = await fleet.victim.ask("counters")

@@ -1,10 +1,11 @@
-"""`backlog`: measures what waiting messages cost, with a node in this process and payloads of 100 bytes.
+"""`backlog`: measures the cost of queued messages, with a node in this process and payloads of 100 bytes.
 
-- Journal bytes for a message that is committed alone, with 0, 1 and 100 absent sessions.
-- A million messages for an absent session: the growth of this process's memory, at its highest. As many were published
-  for nobody before, so that the mesh's own log is full. Then the size of the delivery log.
-- How many of its entries are read in a second of processor time, for a session that gets one topic in 1,000.
-- How many of 300,000 messages that a cut has held back do not reach a connected subscriber.
+- Journal bytes for a message that is committed alone, with 0, 1 and 100 offline sessions.
+- The peak memory growth of this process while a million messages are queued for an offline session. As many were
+  published without a subscriber before, so that the mesh's own log is already full. The size of the delivery log
+  follows.
+- Delivery log entries scanned per second of CPU time, for a session that subscribes to one topic in 1,000.
+- How many of 300,000 messages that a network partition has delayed never reach a connected subscriber.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ TOPICS: Final = 1000
 QUEUED: Final = Limits().queue_messages_max
 AT_ONCE: Final = 100
 SILENCE_S: Final = 30.0
-"""After so long without a message, the others count as missing."""
+"""After this long without a message, the remaining messages count as missing."""
 _noise: Final = Random(0)
 
 
@@ -85,7 +86,7 @@ class _Client:
         self._last = b""
 
     async def read(self) -> None:
-        """Handle what comes next."""
+        """Read the next packets, and acknowledge the messages among them."""
         self._parser.feed(await asyncio.wait_for(self._reader.read(1 << 16), SILENCE_S))
         acknowledgements = []
         for kind, flags, body in self._parser.packets():
@@ -119,7 +120,7 @@ async def _leave(node: Node, name: str, topic_filter: str) -> None:
 
 
 def _payload(number: int) -> bytes:
-    """Return a reading, of which a fifth is noise."""
+    """Return a reading in which a fifth of the bytes is random."""
     noise = _noise.randbytes(10).hex().encode()
     return (b'{"number":"%09d","values":"%s","unit":"' % (number, noise)).ljust(98, b"c") + b'"}'
 
@@ -158,7 +159,8 @@ async def _million(result: BenchResult, folder: Path, count: int) -> None:
         before_mb = await highest_mb(0)
         await _leave(node, "all", "t/#")
         await _publish(node, 0, QUEUED)
-        for number in range(8):  # so many that nothing waits in their queues
+        # With this many sessions, nothing waits in their queues.
+        for number in range(8):
             await _leave(node, f"rare-{number}", "t/7")
         result.ratios["memory_more_mb"] = await highest_mb(QUEUED) - before_mb
     async with _node(folder) as node:
@@ -184,7 +186,7 @@ async def _million(result: BenchResult, folder: Path, count: int) -> None:
 
 
 async def _history_recalled(node: Node) -> None:
-    """Wait until a node has gone through the mesh's own log after its start, which takes many turns."""
+    """Wait until a node has replayed the mesh's own log after its start, which takes many turns."""
     before = None
     while (rebuilt := node.statistics().mesh.counters.get("rebuilt", 0)) != before:
         before = rebuilt

@@ -2,13 +2,13 @@
 
 Publishes payloads of 130 bytes through raw sockets: at full speed with QoS 0, with QoS 1, and with QoS 1 to ten
 subscribers; then latency at 500 messages a second; and the cost of a publish with 10 and with 10,000 subscriptions that
-do not match. Windows of the brokers alternate, and ratios of latencies are medians over the windows. Processor time is
+do not match. Windows of the brokers alternate, and ratios of latencies are medians over the windows. CPU time is
 the broker's alone. Lost, duplicated or reordered messages fail the run.
 
 Why the latency misses its target: at QoS 1 a device takes 45 us from read to write, of which 15 us are the mesh's
 intake and 8 us the routing, and then 110 us to end the turn: it seals a bundle (50 us), stores it (25 us) and checks
 what is due. QoS 1 requires the store, and a neighbour may request the bundle. Compiled code takes a third of the
-processor time per message, but a single message is hardly faster: after a pause of 2 ms all code is cold, and read to
+CPU time per message, but a single message is hardly faster: after a pause of 2 ms all code is cold, and read to
 write takes 30 us at QoS 0 either way, instead of 9 us warm. Larger pages, or one library instead of 120, changed
 this by less than a tenth.
 """
@@ -32,7 +32,7 @@ _SLOW: Final = {"amqtt": 20}
 
 @dataclass(frozen=True, slots=True)
 class BrokerPlan:
-    """How much to measure."""
+    """The number of windows, and of messages in each kind of window."""
 
     windows: int = 5
     qos0: int = 200_000
@@ -49,7 +49,7 @@ QUICK: Final = BrokerPlan(
 RATE: Final = 500.0
 SUBSCRIPTIONS_MIN: Final = 10
 TOPICS: Final = 20_000
-"""More topics than any broker caches, so that each publish is matched again."""
+"""Distinct topics in the matching test: more than any broker caches, so that each publish is matched again."""
 
 
 def _message_count(candidate: MeasuredBroker, count: int) -> int:

@@ -1,9 +1,8 @@
-"""`cameras`: measures the memory of a device with four cameras that use one detection model, and of one with one.
+"""`cameras`: compares a device's memory with one camera and with four that share a detection model.
 
-The devices are started as `flockmq run` does. Each camera reads the same film of 1920 x 1080 pixels; the model is as
-large as YOLOX-Tiny. Memory is that of all processes of a device, each page counted once, read when all cameras deliver.
-
-What a camera adds are the pictures that its decoder holds, and one in which OpenCV converts colours.
+The devices are started as `flockmq run` does. Each camera reads the same video of 1920 x 1080 pixels; the model is as
+large as YOLOX-Tiny. The figure covers all processes of a device, counts each page once, and is read when all cameras
+deliver. Each camera adds the frames that its decoder holds, and one frame in which OpenCV converts colours.
 """
 
 from __future__ import annotations
@@ -102,13 +101,13 @@ async def _wait_for_readings(port: int, cameras: int) -> None:
 
 
 def _make_film(path: Path) -> None:
-    """Write a film of a square that moves over noise."""
+    """Write a video of a square that moves over noise."""
     writer = cv2.VideoWriter(str(path), cv2.VideoWriter.fourcc(*"mp4v"), FPS, SIZE)
     width, height = SIZE
     noise = np.random.default_rng(1).integers(0, 256, (height // 8, width // 8, 3), np.uint8)
     background = cv2.resize(noise, SIZE)
     for number in range(FRAMES):
-        picture = background.copy()
-        picture[400:600, 20 * number : 20 * number + 200] = 255
-        writer.write(picture)
+        frame = background.copy()
+        frame[400:600, 20 * number : 20 * number + 200] = 255
+        writer.write(frame)
     writer.release()

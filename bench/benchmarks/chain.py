@@ -5,7 +5,7 @@ end publishes updates of about 130 bytes one by one with QoS 1; the other end re
 is measured at full speed, then latency from publish to reduced at 200 and 2,000 updates a second. At most 16,384
 updates are in flight (250 for MQTT clients, which are faster with fewer). The windows of the systems alternate, so that
 other load on the machine affects all of them; figures are medians over the windows. A window with lost, duplicated or
-reordered updates is a problem that fails the run. `cpu_us_per_update` is the processor time of the whole row, brokers
+reordered updates is a problem that fails the run. `cpu_us_per_update` is the CPU time of the whole row, brokers
 included, and varies least on a busy machine.
 
 Why the median latency misses its target: after a pause of 5 ms, publishing, finishing the bundle and filling a frame
@@ -43,12 +43,12 @@ __all__ = ["QUICK", "RATES", "ChainPlan", "MeasuredSystem", "measure", "run"]
 RATES: Final = (200, 2_000)
 _WARM_UP: Final = 4_000
 THROUGHPUT_ONLY: Final = [name for name, each in VARIANTS.items() if not (each.syncs or each.polls)]
-"""The variants of the bare programs. These meet the targets for latency as they are."""
+"""The bare variants that are measured only for throughput, since they meet the latency targets anyway."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChainPlan:
-    """How long to measure."""
+    """The number and length of the measurement windows."""
 
     windows: int = 5
     throughput_s: float = 2.0
@@ -71,13 +71,13 @@ class MeasuredSystem:
     """Number of updates published so far."""
     throughput: list[float] = field(default_factory=list)
     cpu_us: list[float] = field(default_factory=list)
-    """Processor time of the whole row per update, brokers included."""
+    """CPU time of the whole row per update, brokers included."""
     p50_ms: dict[int, list[float]] = field(default_factory=dict)
     p99_ms: dict[int, list[float]] = field(default_factory=dict)
     problem: str | None = None
 
     async def window(self, count: int, rate: int | None) -> float:
-        """Publish one window; return updates per second and record latencies or processor time."""
+        """Publish one window; return updates per second and record latencies or CPU time."""
         near, far = self.row.near, self.row.far
         await near.ask("prepare", first=self.first, count=count)
         await far.ask("start_window", stamping=rate is not None)

@@ -1,34 +1,32 @@
-"""`clients`: what MQTT clients get from flockmq and from Mosquitto, with the default settings of both.
+"""`clients`: compares the latency and throughput of flockmq and Mosquitto for MQTT clients, with default settings.
 
 Each broker runs alone and three in a row, where Mosquitto uses its bridges. Clients are the same at both ends, and use
 QoS 1 with payloads of 120 bytes:
 
 - paho at 200 messages a second: the time until a message arrives, and until the publisher has its acknowledgement;
-- paho at full speed, also over WebSocket with one broker. By default it leaves at most 20 messages unacknowledged,
-  and in a figure of its own 250;
+- paho at full speed, also over WebSocket with one broker. By default it leaves at most 20 messages unacknowledged; a
+  separate figure allows 250;
 - `mosquitto_pub` and `mosquitto_sub` at full speed.
 
-Windows alternate, and figures are medians over them. Of the others, only the bare broker (`bench/bare/broker.py`) syncs
-its disk before it acknowledges. It does in a few lines of Python what a device promises for a message, and leaves out
-permissions, sessions, limits and repairs. Its variants leave out more (`bench/bare/variants.py`), and `--only bare`
-includes them. `sync_ms` is the time that a sync takes on the same disk. In one more row each sync takes 20 ms longer,
-as on an SD card.
+Windows alternate, and figures are medians over them. Besides flockmq, only the bare broker (`bench/bare/broker.py`)
+syncs its disk before it acknowledges. The bare broker gives a device's guarantees in a few lines of Python, and leaves
+out permissions, sessions, limits and repairs. Its variants leave out more (`bench/bare/variants.py`), and `--only bare`
+includes them. `sync_ms` is the duration of a sync on the same disk. One more configuration adds 20 ms to each sync, as
+on an SD card. Lost, duplicated and reordered messages fail the run.
 
-Lost, duplicated and reordered messages fail the run.
+Why targets are missed: the bare broker misses some of them, too, and only just meets the others. That leaves little
+time for the rest of a broker in Python.
 
-Why targets are missed: the bare broker misses some of them, too, and just meets the others. So little is left for the
-rest of a broker in Python.
-
-- Latency of a row: a message passes 50 to 70 functions before a device sends it on, and 15 in a bare broker. After a
-  pause of 5 ms their code and data are no longer in the caches, so each takes 1.5 to 2 us.
-- Processor time: a turn of one broker runs 3,000 bytecode instructions, and each message in it 1,450 more. Three
-  quarters of the time go to the interpreter, and no function runs more than a ninth of the instructions.
-- Acknowledgements: paho alone takes 0.3 ms, and the sync begins when the message has left. On the slow disk most
-  messages come during a sync, and wait for that and the next one. A sync that starts at once saves a sixth, but makes
-  more turns, which costs throughput.
+- Latency of a row: a message passes 50 to 70 functions before a device forwards it, and 15 in a bare broker. After a
+  pause of 5 ms their code and data are no longer in the CPU caches, so each takes 1.5 to 2 us.
+- CPU time: a turn of one broker runs 3,000 bytecode instructions, and each message in it 1,450 more. Three quarters of
+  the time go to the interpreter, and no function runs more than a ninth of the instructions.
+- Acknowledgements: paho alone takes 0.3 ms, and the sync begins after the message was forwarded. On the slow disk most
+  messages arrive during a sync, and wait for both that sync and the next. A sync that starts at once saves a sixth, but
+  causes more turns, which costs throughput.
 - Throughput: paho waits after 20 unacknowledged messages, and handles the acknowledgements of all 20 before it sends
-  the next ones. Mosquitto has acknowledged the first ones by the time the last are sent. A device does so when they are
-  synced, 1 ms later.
+  the next ones. Mosquitto has acknowledged the first ones by the time the last are sent. A device acknowledges them
+  when they are synced, 1 ms later.
 """
 
 from __future__ import annotations
@@ -60,9 +58,9 @@ RATE: Final = 200.0
 LENGTHS: Final = {"one": 1, "row": 3}
 C_CLIENTS_S: Final = 60.0
 SETTLE_S: Final = 0.3
-"""For `mosquitto_sub` to subscribe."""
+"""Time for `mosquitto_sub` to subscribe."""
 BARE_BROKERS: Final = [name for name, variant in VARIANTS.items() if variant.reads]
-"""A broker must read each message, to find its subscribers."""
+"""The variants that work as brokers: a broker must read each message to find its subscribers."""
 _LATENCY_ONLY: Final = {SLOW_DISK, *(name for name, variant in VARIANTS.items() if variant.polls)}
 _COMPARED: Final = {
     "one_p50": "one_p50_ms",
@@ -74,12 +72,12 @@ _COMPARED: Final = {
     "row_paho_250": "row_paho_250_per_s",
     "row_c_clients": "row_c_clients_per_s",
 }
-"""By the name of a ratio, the figure that it compares."""
+"""Maps the name of each ratio to the figure that it compares."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClientsPlan:
-    """How much to measure."""
+    """The number of windows, and of messages in each kind of window."""
 
     windows: int = 4
     paced: int = 300
@@ -105,7 +103,7 @@ class _Measured:
     figures: dict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
 
     def variants(self) -> list[_Measured]:
-        """Return what is measured with these processes: bare brokers work as each variant in turn."""
+        """Return the systems that these processes represent: bare brokers run as each variant in turn."""
         if not self.ends.bare:
             return [self]
         return [replace(self, name=name, figures=defaultdict(list)) for name in BARE_BROKERS]
@@ -167,7 +165,7 @@ async def _c_clients(ends: Ends, count: int) -> float:
 
 
 def _sync_ms(folder: Path, count: int) -> float:
-    """Return how long the disk takes to sync a small record at the end of a file, median."""
+    """Return the median time in ms to sync a small record that was appended to a file."""
     taken_ms = []
     with (folder / "synced").open("wb", buffering=0) as file:
         for _ in range(count):
@@ -249,7 +247,7 @@ async def _clients(
 
 
 def _compare(result: BenchResult) -> None:
-    """Add to each system how it compares with Mosquitto and the disk. The ratios of the result are flockmq's."""
+    """Add each system's ratios to Mosquitto and to the disk. The result's own ratios are flockmq's."""
 
     def figure(system: str, name: str) -> float | None:
         value: Figure = result.systems.get(system, {}).get(name)

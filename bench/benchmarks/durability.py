@@ -42,7 +42,7 @@ SYSTEMS: Final[dict[str, dict[str, Any]]] = {
 
 
 class StoringDevice(NodeRole):
-    """Publishes kept updates, and reports latencies and what it has written to the disk."""
+    """Publishes reliable updates, and reports latencies and the bytes written to disk."""
 
     async def open(
         self,

@@ -1,6 +1,6 @@
 """`fleet`: measures how fast a message reaches every device of a fleet.
 
-24 device processes on a scale-free graph publish 100 kept messages of 1 KB a second in total. The spread of a message
+24 device processes on a scale-free graph publish 100 reliable messages of 1 KB a second in total. The spread of a message
 is the time from its publish until the last device has it. The targets are published figures for gossipsub with 95
 nodes.
 """
@@ -23,7 +23,7 @@ WARM_UP_S: Final = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """One fleet."""
+    """The size, connectivity and load of one fleet."""
 
     devices: int
     links: int

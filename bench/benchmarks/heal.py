@@ -1,6 +1,6 @@
 """`heal`: splits ten devices into two halves that go on publishing and deleting, then reconnects them.
 
-Each side publishes a burst of 100 kept updates every 100 ms, from its devices in turn, and deletes 100 retained values.
+Each side publishes a burst of 100 reliable updates every 100 ms, from its devices in turn, and deletes 100 retained values.
 A device has converged when it has received every update of both sides and holds exactly the retained topics that were
 not deleted.
 """
@@ -26,7 +26,7 @@ HEAL_AHEAD_S: Final = 0.3
 
 @dataclass(frozen=True, slots=True)
 class HealPlan:
-    """How much each side publishes and deletes."""
+    """The number of messages that each side of the partition publishes and deletes."""
 
     bursts: int = 100
     burst: int = 100

@@ -1,15 +1,15 @@
 """`idle`: measures devices that have nothing to do but send heartbeats.
 
 Runs a fleet of five and then one of fifty, started as `flockmq run` does and linked by mutual TLS. Each device has four
-links in both, so only the size of the fleet differs. There is no sensor, no model and thus no inference worker.
-Processor time and memory are read from outside; each page of a library counts in full.
+links in both, so only the size of the fleet differs. There is no sensor, no model and thus no inference worker. CPU
+time and memory are read from outside; each page of a library counts in full.
 
-Processor time is that of one device, a process with a core for itself, as every device of a real fleet has one. The
-others are complete devices too, but share a process: fifty processes would need more than this machine has, and then
-measure its shortage.
+CPU time is measured on one device, which has its own process and core, like every device of a real fleet. The others
+are complete devices too, but share a process: fifty processes would overload the machine, and the benchmark would
+measure the overload.
 
-What costs most in the large fleet are the reports of the other devices: each finds the processor's caches cold. So
-heartbeats are rarer there (`agent/flockmq_agent/world/liveness.py`).
+The largest cost in the large fleet is receiving the other devices' reports, each of which finds the CPU caches cold.
+Heartbeats are therefore rarer in large fleets (`agent/flockmq_agent/world/liveness.py`).
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ from flockmq_agent.apps.demo.measure.procfs import cpu_s
 __all__ = ["run"]
 
 BUSY_PERCENT: Final = 80
-"""If the other devices take more of a core than this, they are late, and the result says nothing."""
+"""If the other devices use more of a core than this, they run late, and the result is invalid."""
 STEPS: Final = (1, 7)
-"""Each device dials those this many places further in a ring. Five devices are then fully linked, and of fifty none is
+"""Each device dials the devices at these offsets in a ring. Five devices are then fully linked, and among fifty none is
 more than seven links away."""
 _CONFIG: Final = """\
 device = "{device}"
@@ -57,7 +57,7 @@ port = {tls}
 
 @dataclass(frozen=True, slots=True)
 class IdlePlan:
-    """How many devices, and for how long."""
+    """The fleet sizes and the measurement's duration."""
 
     small: int = 5
     large: int = 50
@@ -87,7 +87,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
 async def _measure(plan: IdlePlan, devices: int, result: BenchResult) -> tuple[float, float]:
     """Start a fleet, let it settle, and measure its first device.
 
-    Returns its processor time, in percent of a core, and its memory in MB.
+    Returns its CPU time, in percent of a core, and its memory in MB.
     """
     async with Processes() as processes:
         first_pid, others = await _start(processes, devices)

@@ -5,14 +5,14 @@ to decision while a version is replaced, and with and without traffic on the dev
 a snapshot and of the features with a large world; and whether a device keeps its model when it is offered damaged ones
 (`bad_models.py`).
 
-Why the overhead misses its target: while a network runs for 7 ms, processor and caches become cold. Two processes that
+Why the overhead misses its target: while a network runs for 7 ms, CPU and caches become cold. Two processes that
 only ask and answer, one of them with an event loop, then take 66 us, and flockmq 143 us in alternating windows; without
-a network 22 and 45 us. The rest is copying the picture (24 us), and some twenty calls in Python that take a few
+a network 22 and 45 us. The rest is copying the image (24 us), and some twenty calls in Python that take a few
 microseconds each with cold caches. None of them stands out.
 
 With real-time priority (`chrt --rr 10`), decisions beside traffic meet their target. In the slowest ones, the worker's
 answer waits for up to 0.7 ms while the device's loop handles a frame of messages. On a busy machine without that
-priority, the slowest wait 3 ms or more for a processor that other programs use.
+priority, the slowest wait 3 ms or more for a CPU that other programs use.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ _BEAT: Final = Heartbeat(at_ms=1, incarnation=1, uptime_s=1.0, links=1, sequence
 
 @dataclass(frozen=True, slots=True)
 class InferPlan:
-    """How much."""
+    """The number of calls, windows and damaged models."""
 
     calls: int = 3_000
     windows: int = 5

@@ -1,16 +1,16 @@
-"""`learn`: how well a watch recognises exercises that other people have taught their watches.
+"""`learn`: measures how well a watch recognises exercises that other people have taught their watches.
 
-Each of ten people is the newcomer in turn, with a watch on either wrist. Three of the others are the maker's, who knows
-four of the seven exercises from their recordings. The remaining six wear twelve watches. Each of these was taught two
-exercises, by doing each for 17 seconds. Who is whose, and which exercises are known, changes with the seed.
+Each of ten people is the newcomer in turn, with a watch on either wrist. Three of the others supply the model maker's
+recordings of four of the seven exercises. The remaining six wear twelve watches. Each of these watches was taught two
+exercises, with 17 seconds of each. The seed decides people's roles and the exercises that the maker knows.
 
-A watch learns, shares and recognises with the code of a device. All exercises count equally. The newcomer teaches the
-first 17 seconds of two recordings (less if little would remain), and is tested on the rest of all seven. Last, the time
-is measured until 24 devices use a new label.
+A watch learns, shares and recognises with the code of a device. All exercises have equal weight. The newcomer teaches
+the first 17 seconds of two recordings (less if little would remain), and is tested on the rest of all seven. Finally,
+the benchmark measures the time until 24 devices use a new label.
 
-Liars give exercises the mean of another one. They do most harm if they choose two, as honest watches do: then three of
-them have more votes for these than the honest ones, of whom two or three teach each exercise. No way of counting votes
-can prevent that.
+Lying watches label one exercise with the mean vector of another. They do most harm if they teach two exercises, as
+honest watches do: three liars then outvote the two or three honest watches that teach each exercise. No voting rule can
+prevent that.
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ __all__ = ["run"]
 SEEDS: Final = 10
 LESSON: Final = 17 * HZ
 MAKERS: Final = 3
-"""People whose recordings the maker has."""
+"""Number of people whose recordings the model's maker has."""
 KNOWN: Final = 4
-"""Exercises that the maker knows."""
+"""Number of exercises that the model's maker knows."""
 TAUGHT: Final = 2
-"""Exercises that each watch is taught."""
+"""Number of exercises that each watch is taught."""
 LIARS: Final = 3
 
 Means = dict[str, "Vector"]
@@ -57,24 +57,24 @@ class Accuracy(NamedTuple):
 
     all: float
     known: float
-    """Of those that the maker knows."""
+    """Accuracy on the exercises that the maker knows."""
     new: float
 
 
 class Fleet(NamedTuple):
-    """What the watches of one trial know."""
+    """The lessons and test data of one trial."""
 
     space: LabelSpace
     lessons: Sequence[Means]
-    """Of each watch but the newcomer's, as others receive them."""
+    """The lessons of each watch but the newcomer's, as other watches receive them."""
     own: Means
-    """What the newcomer teaches."""
+    """The lessons that the newcomer teaches."""
     tests: Mapping[str, Sequence[Vector]]
-    """What is to be recognised, by exercise."""
+    """The test vectors, by exercise."""
 
 
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
-    """Let each person be the newcomer, several times, and a label spread over a fleet."""
+    """Run several trials with each person as the newcomer, then time a label's spread over a fleet."""
     del only
     result = await asyncio.to_thread(_run, 1 if quick else SEEDS)
     spread = await seconds_until_all_know(*((3, 1) if quick else (24, 5)))
@@ -116,7 +116,7 @@ def _message_bytes(labels: int) -> int:
 def _fleet(
     recorded: Mapping[Watch, Mapping[str, Array]], newcomer: Watch, random: np.random.Generator
 ) -> Fleet:
-    """Choose who is the maker's, and let all others teach their watches."""
+    """Choose the people who supply the maker's recordings, and let all others teach their watches."""
     exercises = random.permutation(sorted(recorded[newcomer])).tolist()
     people = random.permutation(sorted({each.person for each in recorded} - {newcomer.person}))
     makers = set(people[:MAKERS].tolist())
@@ -151,7 +151,7 @@ def _fleet(
 
 
 def _learnt(space: LabelSpace, taught: Mapping[str, Array]) -> OwnLessons:
-    """Return what a watch has learnt."""
+    """Return the lessons that a watch learns from these recordings."""
     lessons = []
     for label, recording in taught.items():
         vectors = [space.vector(each) for each in features(recording)]
@@ -166,10 +166,10 @@ def _cases(
     """Return each case: its name, the lessons of others, and the newcomer's own."""
     lessons = fleet.lessons
     names = random.permutation(sorted(fleet.tests)).tolist()
-    looks = {
+    means = {
         name: np.mean([each[name] for each in lessons if name in each], axis=0) for name in names
     }
-    lies = {name: looks[other] for name, other in zip(names, names[1:] + names[:1], strict=True)}
+    lies = {name: means[other] for name, other in zip(names, names[1:] + names[:1], strict=True)}
     two = {name: lies[name] for name in names[:TAUGHT]}
     return [
         ("shipped model", [], None),

@@ -1,11 +1,13 @@
-"""`memory`: measures what a device with a small TFLite model takes, and bare programs that do the same work.
+"""`memory`: compares the memory of a device with a small TFLite model with that of minimal programs.
 
-The device is started as `flockmq run` does, and has a sensor. Its model is one dense layer. A bare program has the
-libraries of a device, a second one runs the model, and neither does anything else. Two processes are needed in any
-case, since a damaged model may crash the one that runs it. Memory is that of all processes, each page counted once.
+The device is started as `flockmq run` does, and has a sensor. Its model is one dense layer. One bare program imports
+the libraries of a device, a second one runs the model, and neither does anything else. Two processes are needed in any
+case, since a damaged model may crash the process that runs it. The figure covers all processes, and counts each page
+once.
 
-Of the device's own memory, Python with numpy takes 14 MB, other imports 18 MB, and template and worker 12 MB more. Most
-of that are pages of Python and numpy to which both sides write, since Python counts references in them.
+Of the device's private memory, Python with numpy takes 14 MB, other imports 18 MB, and the fork server and the worker
+12 MB more. Most of those 12 MB are copy-on-write pages of Python and numpy, which both sides write to because Python
+keeps reference counts in them.
 """
 
 from __future__ import annotations

@@ -32,7 +32,7 @@ __all__ = ["run"]
 
 @dataclass(frozen=True, slots=True)
 class ModelsPlan:
-    """How much to measure."""
+    """The fleet sizes, and the number of repetitions of each part."""
 
     devices: int = 10
     windows: int = 9

@@ -1,13 +1,14 @@
-"""`moving`: subscribers of another machine go on at other devices when theirs is killed or stopped.
+"""`moving`: measures session migration, in which subscribers resume at other devices after theirs has ended.
 
-Three linked devices; the second publishes 1,000 messages of 100 bytes a second at QoS 2. Clients connect from
+Three devices are linked; the second publishes 1,000 messages of 100 bytes a second at QoS 2. Clients connect from
 127.0.0.2, so they count as being on another machine.
 
-- `kill`, `stop`: the first device has four subscribers, at QoS 1 and 2. When it ends, one of each connects to each
-  other device, so to the keeper of the copies and to one that has nothing. The time is from CONNECT until a subscriber
-  has all that was published before. The figures are those of the worst subscriber.
-- `cost`: one subscriber that keeps up, over the same on the device's own machine, whose session has no copy. Traffic
-  and what the journals take are summed over all devices. Messages come in groups of ten.
+- `kill`, `stop`: the first device has four subscribers, at QoS 1 and 2. When it ends, one subscriber of each QoS
+  connects to each other device: to the replica holder, and to a device without replicas. The time runs from CONNECT
+  until a subscriber has everything that was published before. The figures are those of the worst subscriber.
+- `cost`: the cost of replication for one subscriber that keeps up, relative to a subscriber on the device's own
+  machine, whose session has no replica. Traffic and journal bytes are summed over all devices. Messages are published
+  in groups of ten.
 """
 
 from __future__ import annotations
@@ -36,9 +37,9 @@ GROUP: Final = 10
 HERE: Final = "127.0.0.1"
 ELSEWHERE: Final = "127.0.0.2"
 SILENCE_S: Final = 30.0
-"""After so long without a message, the others count as missing."""
+"""After this long without a message, the remaining messages count as missing."""
 SETTLE_S: Final = 1.5
-"""Until devices that have met send no more about that."""
+"""Time until newly linked devices have finished their initial exchange."""
 
 
 class Device(NodeRole):
@@ -50,7 +51,7 @@ class Device(NodeRole):
         return await self.start_node(device, state, links)
 
     async def publish(self, *, count: int, in_groups: bool = False) -> None:
-        """Publish messages at the rate, each with its number and time. Groups make the same bundles in each run."""
+        """Publish messages with their number and time, at RATE. `in_groups` gives the same bundles in each run."""
         began_s = time.monotonic()
         for number in range(count):
             if not in_groups:
@@ -61,34 +62,34 @@ class Device(NodeRole):
             self.node.publish_nowait("t", payload, qos=2)
 
     async def spent(self) -> list[float]:
-        """Return the bytes sent to neighbours, those in the journal, and the processor time."""
+        """Return the bytes sent to neighbours, those in the journal, and the CPU time."""
         sent = sum(peer.bytes_out for peer in self.node.statistics().mesh.peers)
         journals = self._state.glob(f"{JOURNAL}*")
         written = sum(len(path.read_bytes().rstrip(b"\0")) for path in journals)
         return [sent, written, time.process_time()]
 
     async def copied(self, *, count: int) -> None:
-        """Return when so many sessions have a copy."""
+        """Wait until `count` sessions have a replica."""
         await until(lambda: self.node.statistics().broker.log.movable.copied >= count)
 
     async def stop(self) -> None:
-        """Stop properly."""
+        """Stop gracefully."""
         await self.node.stop()
 
 
 class _Subscriber:
-    """A client with a persistent session. It takes a message at QoS 2 once, until its packet id is released."""
+    """A client with a persistent session. It ignores a repeated QoS 2 message until the packet id is released."""
 
     def __init__(self, name: str, qos: int, address: str = ELSEWHERE) -> None:
         self._name, self._qos, self._address = name, qos, address
         self._unreleased: set[int] = set()
         self.times_s: dict[int, tuple[float, float]] = {}
-        """By number: when a message was published, and when it first came."""
+        """By message number: the times of its publish and of its first arrival."""
         self.repeated = 0
         self.connected_s = 0.0
 
     async def connect(self, port: int) -> bool:
-        """Return whether its session is present. If not, subscribe."""
+        """Connect, and return whether the session is present. If it is not, subscribe."""
         self.connected_s = time.monotonic()
         while True:
             self._reader, self._writer = await asyncio.open_connection(
@@ -108,7 +109,7 @@ class _Subscriber:
         return bool(is_present)
 
     async def receive(self, count: int) -> None:
-        """Return when so many different messages have come, none for a long time, or the connection ends."""
+        """Receive until `count` distinct messages have arrived, SILENCE_S passes, or the connection ends."""
         parser = packets.PacketParser()
         with suppress(TimeoutError, ConnectionError):
             while len(self.times_s) < count:
@@ -119,12 +120,12 @@ class _Subscriber:
                 self._writer.write(b"".join(self._answer(*each) for each in parser.packets(data)))
 
     def close(self) -> None:
-        """End its connection."""
+        """Close the connection."""
         self._writer.close()
 
     @property
     def caught_up_s(self) -> float:
-        """The time from its last CONNECT until it had all that was published before."""
+        """The time from the last CONNECT until all earlier messages had arrived."""
         before = (came for made, came in self.times_s.values() if made <= self.connected_s)
         return max(before, default=self.connected_s) - self.connected_s
 
@@ -207,7 +208,7 @@ async def _move(result: BenchResult, how: str, count: int) -> None:
 
 
 async def _cost(address: str, count: int) -> dict[str, float]:
-    """Return what one message costs on all devices together."""
+    """Return the cost of one message, summed over all devices."""
 
     async def spent() -> list[float]:
         return [sum(each) for each in zip(*[await d.ask("spent") for d in devices], strict=True)]

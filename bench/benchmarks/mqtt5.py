@@ -5,7 +5,7 @@ sends payloads of 130 bytes at full speed to one subscriber, at QoS 0 and 1: wit
 5 and five user properties. One of these is a trace id that differs in each message, because a broker may cache
 properties that repeat.
 
-Windows alternate, and their order is reversed in each round. Ratios are medians over the rounds. Processor time is the
+Windows alternate, and their order is reversed in each round. Ratios are medians over the rounds. CPU time is the
 broker's alone. Memory is what idle clients add to a new process. Lost, duplicated or reordered messages fail the run.
 """
 
@@ -52,22 +52,22 @@ _RATIOS: Final = {
     "properties_vs_mqtt311": ((FLOCKMQ, "properties", "per_s"), (FLOCKMQ, "mqtt311", "per_s")),
     "vs_mosquitto": ((FLOCKMQ, "mqtt5", "per_s"), (MOSQUITTO, "mqtt5", "per_s")),
 }
-"""By name, without its QoS, which figure is divided by which."""
+"""The numerator and denominator of each ratio, by its name without the QoS prefix."""
 
 
 @dataclass(frozen=True, slots=True)
 class Mqtt5Plan:
-    """How much to measure."""
+    """The number of rounds, messages and idle clients."""
 
     rounds: int = 15
     messages: tuple[int, int] = (50_000, 8_000)
-    """In a window, at QoS 0 and 1."""
+    """Messages per window, at QoS 0 and at QoS 1."""
     idle_clients: int = 500
 
 
 QUICK: Final = Mqtt5Plan(rounds=1, messages=(2_000, 2_000), idle_clients=20)
 _FIRST_CLIENTS: Final = 10
-"""Idle clients that connect before memory is read first, since the first ones make the process load code."""
+"""Idle clients that connect before the first memory reading, since the first clients make the process load code."""
 
 
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
@@ -112,7 +112,7 @@ def _compare(result: BenchResult, candidates: dict[str, MeasuredBroker]) -> None
 
 
 async def _memory(result: BenchResult, clients: int) -> None:
-    """Measure the memory that idle clients of each version add to a process of their own."""
+    """Measure the memory that idle clients of each MQTT version add to a new broker process."""
     added: dict[str, float] = {}
     for version in ("mqtt311", "mqtt5"):
         async with Processes() as processes:

@@ -1,9 +1,9 @@
-"""`outage`: a bridged Mosquitto comes back after a million readings, and a gateway dies while it catches up.
+"""`outage`: a bridged Mosquitto returns after missing a million readings, and a gateway dies during the catch-up.
 
-Two linked gateways with `keep = "7d"` publish half of the readings each, on 100 topics, while the broker is away. Their
-clocks are moved on in ten steps, so that the oldest are an hour short of a week in the end. A few more are an hour
-beyond it: these must not arrive, and be named as lost. The active gateway is killed once a subscriber at the broker has
-half of the readings. The rate is that of the first half.
+Two linked gateways with `keep = "7d"` publish half of the readings each, on 100 topics, while the broker is down. Their
+clocks are advanced in ten steps, so that the oldest readings end up an hour short of a week old. A few more are an hour
+over a week old: these must not arrive, and must be reported as lost. The active gateway is killed once a subscriber at
+the broker has half of the readings. The rate is measured over the first half.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ WEEK_S: Final = 7 * 86_400
 HOUR_S: Final = 3_600
 JUMPS: Final = 10
 TOO_OLD: Final = 1_000
-"""Readings of each gateway from before the week. Their numbers are negative."""
+"""Number of readings per gateway that are older than a week. Their numbers are negative."""
 TOPICS: Final = 50
-"""Of each gateway."""
+"""Number of topics per gateway."""
 AT_ONCE: Final = 100
 STEP: Final = 10_000
-"""Readings that are asked for at once."""
+"""Number of readings that one request makes a gateway publish."""
 SILENCE_S: Final = 30.0
-"""After so long without a message, the others count as missing."""
+"""After this long without a message, the remaining messages count as missing."""
 
 
 class Gateway(NodeRole):
@@ -71,7 +71,7 @@ class Gateway(NodeRole):
                 await self.node.publish(topic, payload, qos=1)
 
     async def skip(self, *, seconds: int) -> None:
-        """Move the clocks of this process on. Its link then seems silent, and is made again."""
+        """Advance the clocks of this process. Its link then times out, and is re-established."""
 
         def later(read: Callable[..., int]) -> Callable[..., int]:
             return lambda *which: read(*which) + seconds * 10**9
@@ -80,20 +80,20 @@ class Gateway(NodeRole):
             setattr(time, name, later(getattr(time, name)))
 
     async def lost(self) -> int:
-        """Return how many messages it names as lost."""
+        """Return the number of messages that the gateway reports as lost."""
         return sum(each.messages for each in self.node.statistics().broker.log.lost)
 
     async def holds(self, *, count: int) -> None:
-        """Return when so many messages wait for the broker."""
+        """Wait until `count` messages are queued for the broker."""
         await until(lambda: self.node.statistics().bridges[0].waiting >= count)
 
     async def is_active(self) -> bool:
-        """Return whether it sends."""
+        """Return whether this gateway is the active one."""
         return self.node.statistics().bridges[0].state == "active"
 
 
 class _Subscriber:
-    """Notes which readings the broker has got."""
+    """Records which readings have reached the broker."""
 
     def __init__(self, reader: asyncio.StreamReader) -> None:
         self._reader = reader
@@ -104,7 +104,7 @@ class _Subscriber:
         self.repeated = self.out_of_order = 0
 
     async def receive(self, count: int) -> None:
-        """Return when so many different readings have come, or none for a long time."""
+        """Receive until `count` distinct readings have arrived, or none arrives for SILENCE_S."""
         with suppress(TimeoutError):
             while len(self.seen) < count:
                 self._parser.feed(await asyncio.wait_for(self._reader.read(1 << 16), SILENCE_S))
@@ -127,7 +127,7 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     result, count, port = BenchResult("outage"), 20_000 if quick else 1_000_000, free_port()
     async with Processes() as processes:
         gateways = await _gateways_with_a_backlog(processes, port, count)
-        for gateway in gateways:  # until the subscriber is there
+        for gateway in gateways:  # suspend them until the subscriber is connected
             os.kill(gateway.pid, signal.SIGSTOP)
         if isinstance(problem := await start_mosquitto(processes, port), str):
             raise BenchFailed(problem)

@@ -24,7 +24,7 @@ FLOOD_TOPIC: Final = "flock/v1/city/obstacle/{}/bench"
 
 @dataclass(frozen=True, slots=True)
 class OverheadPlan:
-    """How much traffic."""
+    """The fleet's size and graphs, and the traffic's rate and duration."""
 
     devices: int = 24
     links: tuple[int, ...] = (2, 6)

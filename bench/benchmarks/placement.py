@@ -7,7 +7,7 @@ Five junctions replay the shipped traffic trace at ten times its speed and need 
 - on device, synced: the same devices, linked through the backhaul, so that readings reach the neighbours' features.
 
 Latency is from capture to decision at the junction. `error_vehicles` is the mean absolute error of the forecast, next
-to that of predicting no change. Bytes are those of the backhaul, and processor time per decision stands for energy.
+to that of predicting no change. Bytes are those of the backhaul, and CPU time per decision stands for energy.
 
 Deciding on the device saves the round trip, so the gain is the delay of the backhaul. It needs a worker process on each
 device. Syncing costs more bytes than the readings alone, since each device receives everything that is published on the
@@ -43,7 +43,7 @@ START_S: Final = 60.0
 
 @dataclass(frozen=True, slots=True)
 class PlacementPlan:
-    """How long, how fast, and how far away the centre is."""
+    """The replay speed, the duration, and the delays to the centre."""
 
     speed: float = 10.0
     settle_s: float = 12.0

@@ -1,11 +1,11 @@
-"""`results`: checks whether devices recognise a version with worse forecasts.
+"""`results`: checks whether devices detect a model version with worse forecasts.
 
-Replays the shipped traffic trace of nine junctions, as fast as the models run. Each of several versions follows another
-one, from many starting points, and `ErrorComparison` judges the two as on a device. One process makes all forecasts, so
-no time is measured; seconds are those of the trace.
+Replays the shipped traffic trace of nine junctions, as fast as the models run. Each of several versions replaces
+another, from many starting points, and `ErrorComparison` compares the two as on a device. One process makes all
+forecasts, so no time is measured; seconds are trace time.
 
-forecaster-1 was trained on fewer cities than forecaster-2, and its error is 46 % higher. That of the smaller
-forecaster-small is 2 % higher, so it may stay.
+forecaster-1 was trained on fewer cities than forecaster-2, and its error is 46 % higher. The error of forecaster-small
+is 2 % higher, so it need not be rolled back.
 """
 
 from __future__ import annotations
@@ -42,20 +42,20 @@ MODELS: Final = {
     "small": ("forecaster-small", "1"),
 }
 SWITCHES: Final = (("2", "1"), ("2", "small"), ("1", "2"), ("small", "2"))
-"""The version in use, and the one that follows it."""
+"""Pairs of the version in use and the version that replaces it."""
 RATIOS: Final = {"1": "worse_rolled_back", "small": "similar_rolled_back"}
-"""Names of the share that is rolled back, by the version that follows forecaster-2."""
+"""The name of the ratio for the share of rollbacks, by the version that replaces forecaster-2."""
 WINDOW_S: Final = 600
-"""The health window."""
+"""Length of the health window."""
 STEP_S: Final = 30
-"""Distance of the starting points."""
+"""Interval between the starting points."""
 
 Errors = dict[str, list[float]]
 """By model: the mean error of its forecast for each second; NaN before the first."""
 
 
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
-    """Judge each switch on each junction, from each starting point."""
+    """Evaluate each version switch on each junction, from each starting point."""
     del only
     result = BenchResult("results")
     traces = {

@@ -1,21 +1,22 @@
-"""`sites`: what it costs to join sites over a broker, and how late their readings are.
+"""`sites`: measures the traffic that joining sites over a broker costs, and the latency of remote readings.
 
-Most of it is simulated (`bench/city/`): real mesh cores and real gateways on virtual time, with the messages that road
-junctions with a camera and a forecaster publish, and 30 ms to the broker. A junction uses the readings of the next
-ones, also of those in other sites. Frames count with 100 bytes for the headers of MQTT, TLS, TCP and IP. Devices choose
-their links as by default, 7.7 on average.
+Most of the benchmark is simulated (`bench/city/`): real mesh cores and real gateways on virtual time, with the messages
+that road junctions with a camera and a forecaster publish, and 30 ms to the broker. A junction uses the readings of
+adjacent junctions, including those in other sites. Each frame counts 100 bytes for the headers of MQTT, TLS, TCP and
+IP. Devices choose their links as by default, 7.7 on average.
 
-10,008 devices in 278 sites: two sites are simulated in full. Of the others there are the gateways, with what they
-tell and ask, so the broker carries everything. Within a site nothing depends on sites that it does not ask.
+Of 10,008 devices in 278 sites, two sites are simulated in full. For the other sites only the gateways are simulated,
+with their exports and subscriptions, so the broker carries the full load. A site's traffic does not depend on sites
+that it does not subscribe to.
 
-A real site with two gateways shows what an idle one costs, and a rollout: its connections to a Mosquitto with the files
-of `flockmq fleet backbone` go through a proxy that counts their bytes.
+A real site with two gateways shows the cost of an idle site and of a rollout. It connects to a Mosquitto with the files
+of `flockmq fleet backbone`, through a proxy that counts the bytes.
 
 Some devices have twice the traffic of others: obstacles are urgent, so they go over every link, and these devices have
-twice as many links. They also pass on more of the rest, since messages reach others through them first.
+twice as many links. They also relay more of the other messages, which reach their neighbours through them first.
 
-`busy_received` was 1.004 to 1.019, depending on the links: devices hear which gateway is active, and pass on what it
-hands to those that asked.
+`busy_received` was 1.004 to 1.019, depending on the links: devices receive the active gateway's claims, and relay its
+deliveries to subscribing devices.
 """
 
 from __future__ import annotations
@@ -25,8 +26,8 @@ from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from bench.city.askers import sent_bytes
 from bench.city.city import CityPlan
+from bench.city.export_traffic import sent_bytes
 from bench.city.forecast_error import forecast_error
 from bench.city.real_site import measure
 from bench.city.simulated import simulate
@@ -40,13 +41,13 @@ if TYPE_CHECKING:
 
 __all__ = ["run"]
 
-ASKERS: Final = 10
+SUBSCRIBING_SITES: Final = 10
 ROW: Final = 3
-"""Sites in a row; the one in the middle has two others next to it, as in a longer row."""
+"""Sites in the short row. The middle site has two adjacent sites, as in a longer row."""
 
 
 class SitesPlan(NamedTuple):
-    """How much to measure."""
+    """The size of the city, and the duration of each part."""
 
     city: CityPlan = CityPlan(278, 17, (140, 141))
     row: int = 300
@@ -57,7 +58,7 @@ class SitesPlan(NamedTuple):
     forecast_s: int = 1_200
     forecast_seeds: int = 3
     idle_s: float = 180.0
-    """Three summaries, of a real site."""
+    """How long the real site idles: three intervals of its summary."""
 
 
 QUICK: Final = SitesPlan(CityPlan(4, 2, (0,), side=3), 5, 8.0, 2.0, 5.0, 20, 120, 1, 1.0)
@@ -86,7 +87,7 @@ async def _simulate(
 
 
 def _received(joined: Measured, other: Measured) -> float:
-    """Return what the devices that asked for nothing received, over another run."""
+    """Return the bytes received by devices without remote subscriptions, relative to another run."""
     return joined.received_by(joined.quiet) / other.received_by(joined.quiet)
 
 
@@ -152,10 +153,13 @@ async def _idle(plan: SitesPlan, pool: ProcessPoolExecutor, result: BenchResult)
 
 
 async def _asked(plan: SitesPlan, pool: ProcessPoolExecutor, result: BenchResult) -> None:
-    """Compare ten sites that want the same with one."""
+    """Compare a site's traffic when ten sites subscribe to the same readings, and when one does."""
     loop = asyncio.get_running_loop()
     one, ten = await asyncio.gather(
-        *(loop.run_in_executor(pool, sent_bytes, number, plan.asked_s) for number in (1, ASKERS))
+        *(
+            loop.run_in_executor(pool, sent_bytes, number, plan.asked_s)
+            for number in (1, SUBSCRIBING_SITES)
+        )
     )
     result.ratios["sent_to_10_vs_1"] = ten / one
 

@@ -1,4 +1,4 @@
-"""`slow`: stops one neighbour from reading for 30 s while 5,000 kept messages a second are published.
+"""`slow`: stops one neighbour from reading for 30 s while 5,000 reliable messages a second are published.
 
 One device in the middle of a star publishes to three others. In the first run the third device is stopped (SIGSTOP: its
 sockets stay open and its kernel accepts what fits). In the second run a further neighbour sends pings but never reads.
@@ -40,7 +40,7 @@ WINDOWS: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class SlowPlan:
-    """How long each part lasts."""
+    """The publish rate, and the duration of each phase."""
 
     rate: int = 5_000
     warm_up_s: float = 3.0

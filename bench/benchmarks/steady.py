@@ -1,10 +1,10 @@
-"""`steady`: checks what an encrypted link tells whoever watches it, with and without a steady rhythm.
+"""`steady`: measures what traffic analysis learns from an encrypted link, with and without constant-rate padding.
 
-Two devices are linked by mutual TLS, through a proxy that notes time and length of each record. One has a motion sensor
-before which people come and go. `bench/common/watcher.py` then guesses for each second whether somebody was there. The
-same happens beside it on two devices with `steady_kbit_s`.
+Two devices are linked by mutual TLS, through a proxy that records the time and length of each TLS record. One device
+has a motion sensor, in front of which people come and go. `bench/common/watcher.py` then guesses for each second
+whether somebody was there. A second pair of devices with `steady_kbit_s` runs at the same time.
 
-It takes as long as people come and go: 34 minutes, at little processor time.
+The benchmark runs in real time: it takes 34 minutes, but little CPU time.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ __all__ = ["SteadyPlan", "run"]
 
 KBIT_S: Final = 40
 HEADS_BYTES: Final = 2 * 52
-"""Of IP and TCP, for each record and its acknowledgement."""
+"""Bytes of the IP and TCP headers of each record and its acknowledgement."""
 _CONFIG: Final = """\
 device = "{device}"
 site = "home"
@@ -67,7 +67,7 @@ QUICK: Final = SteadyPlan(seconds=10, mean_s=0.2, settle_s=0.5)
 
 @dataclass(slots=True)
 class WatchedPair:
-    """Two linked devices, and who watches them."""
+    """Two linked devices, and the eavesdropper on their link."""
 
     hall: RoleProcess
     proxy: TcpProxy
@@ -115,7 +115,7 @@ async def run(
 async def _start(
     processes: Processes, name: str, more: str, plan: SteadyPlan, from_ns: int
 ) -> WatchedPair:
-    """Start a device, a proxy before it, and a device with the sensor."""
+    """Start a device, a proxy in front of it, and a device with the sensor."""
     fleet = processes.directory(name)
     make_fleet(fleet, "home", ["hall", "door"])
     roles = []

@@ -1,7 +1,7 @@
-"""`together`: measures inference that devices share. All devices are processes on loopback.
+"""`together`: measures the offloading of inference between devices. All devices are processes on loopback.
 
-A device that is slower than others sleeps while it holds its worker, since all run on the same processors here. Answers
-that are missing or come from the wrong device are problems.
+All devices share this machine's CPUs, so a slower device is simulated by sleeping while it holds its worker. Answers
+that are missing or come from the wrong device fail the run.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class RequestCounts:
     stages: int = 300
     killed: int = 200
     balance: int = 10
-    """Seconds."""
+    """Duration in seconds, not a number of requests."""
     votes: int = 1_000
     student: int = 7
     """Seconds of traffic between two forecasts."""

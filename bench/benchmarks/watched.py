@@ -1,10 +1,10 @@
-"""`watched`: measures what open pages (`http/page`) cost a device, and how smoothly a browser shows them.
+"""`watched`: measures what open pages (`http/page`) cost a device, and how smoothly a browser renders them.
 
-The device is started as `flockmq run` does. Its neighbour is this process, which publishes for 99 devices: heartbeat,
-reading, inference, resources and an obstacle of each, every second. The processor time is read from outside, in turns
-without a page, with one and with twenty, and that without a page is subtracted.
+The device is started as `flockmq run` does. Its neighbour is this process, which publishes for 99 devices: a heartbeat,
+a reading, an inference, resources and an obstacle of each, every second. CPU time is read from outside, in alternating
+windows with no page, one page and twenty pages; the time with no page is subtracted.
 
-Frames are counted in Debian's Chromium while the mesh is drawn again for each. They need the extra `browser`.
+Frames are counted in Debian's Chromium, which redraws the mesh in each frame. This part needs the extra `browser`.
 """
 
 from __future__ import annotations
@@ -220,7 +220,7 @@ async def _follow(browser: aiohttp.ClientSession) -> None:
 
 
 async def _frames_per_s(http: int, plan: WatchedPlan) -> Figure:
-    """Return how often a browser draws the page; a text if there is none."""
+    """Return the page's frame rate in a browser, or the reason if there is no browser."""
     chromium = shutil.which("chromium")
     if chromium is None:
         return "Chromium is not installed"

@@ -1,8 +1,8 @@
-"""`writers`: measures how much memory a program on one device can take from another device, by kind of message.
+"""`writers`: measures how much memory a program on one device can consume on another, by kind of message.
 
-For each kind two new devices are started as `flockmq run` does. The second one has a page, and so a history, and a rule
-that watches all readings. A program on the first publishes FLOOD_BYTES under ever new names, in the form that takes
-most memory when it is decoded. The figure is by how much the second one's own memory has grown at its highest.
+For each kind, two new devices are started as `flockmq run` does. The second has a page, and therefore a history, and a
+rule that watches all readings. A program on the first publishes FLOOD_BYTES under ever new names, in the form that
+takes most memory when it is decoded. The figure is the peak growth of the second device's private memory.
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ if TYPE_CHECKING:
 __all__ = ["KINDS", "run"]
 
 FLOOD_BYTES: Final = 48_000_000
-"""Three times the target."""
+"""Payload bytes of one flood: three times the memory target."""
 COSTLY_BYTES: Final = 8_000_000
-"""Of those that take 25 times as much when they are decoded, and a long time."""
+"""The flood's size for payloads that are slow to decode and then take 25 times as much memory."""
 MESSAGES_MAX: Final = 20_000
 QUICK_MESSAGES: Final = 5
 AT_ONCE: Final = 200
 AT_ONCE_BYTES: Final = 240_000
 PAUSE_S: Final = 0.05
-"""After so many messages or bytes, so that the second device skips no readings."""
+"""Pause after AT_ONCE messages or AT_ONCE_BYTES, so that the second device skips no readings."""
 REFUSED_S: Final = 30.0
-"""Without an acknowledgement for so long, the first device takes no more."""
+"""After this long without an acknowledgement, the first device is assumed to refuse further messages."""
 SETTLE_S: Final = 3.0
 _FIRST: Final = 'device = "d-1"\nsite = "home"\nstate = "{folder}"\n[broker]\nport = {port}\n'
 _SECOND: Final = """\
@@ -55,13 +55,13 @@ _RANDOM: Final = Random(1)
 
 
 class Kind(NamedTuple):
-    """A flood. Its topic has `{n}`, the number of the message."""
+    """One kind of flood. In its topic, `{n}` stands for the message number."""
 
     topic: str
     payload: Callable[[int], bytes]
     retained: bool = False
     is_kept: bool = True
-    """Whether it has QoS 1."""
+    """Whether the messages are published at QoS 1."""
     flood_bytes: int = FLOOD_BYTES
 
 
@@ -180,14 +180,14 @@ async def _start(processes: Processes, config: str, first: int = 0) -> tuple[int
 
 
 async def _measure(processes: Processes, kind: Kind, *, quick: bool) -> float:
-    """Return by how many MB the second device grows at most."""
+    """Return the peak growth of the second device's memory, in MB."""
     _, first = await _start(processes, _FIRST)
     pid, second = await _start(processes, _SECOND, first)
     return await asyncio.to_thread(_flood, kind, first, second, pid, quick=quick)
 
 
 def _flood(kind: Kind, first: int, second: int, pid: int, *, quick: bool) -> float:
-    """Publish until the flood is over, or the first device takes no more of it."""
+    """Publish until the flood is complete, or the first device refuses further messages."""
     program, reader = RawClient(first, "program"), RawClient(second, "reader")
     with program.raw, reader.raw:
         reader.subscribe(["flock/v1/home/resources/d-1"], 0)

@@ -39,7 +39,7 @@ websocket_port = {websocket_port}
 """
 _NEIGHBOUR: Final = '[[neighbour]]\nname = "{name}"\nhost = "127.0.0.1"\nport = {to}\n'
 _NAMES: Final = "cba"
-"""The dialled one starts first."""
+"""Broker names in start order: each dials the one before it."""
 SLOW_DISK: Final = "flockmq, 20 ms more for each sync"
 PROBE_S: Final = 60.0
 
@@ -52,7 +52,7 @@ class Ends(NamedTuple):
     near_websocket: int
     far_websocket: int
     bare: tuple[RoleProcess, ...] = ()
-    """The brokers, if they are bare ones."""
+    """The brokers' processes, if they are bare brokers."""
 
 
 async def _row(length: int, start: Callable[[str, int, int, int], Awaitable[None]]) -> Ends:

@@ -1,4 +1,4 @@
-"""A broker under comparison, with the clients that load it and what was measured."""
+"""A broker under comparison, with its load generator and its measurements."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class MeasuredBroker:
     broker: PlainBroker
     load: RoleProcess
     figures: dict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
-    """By name, one value for each window."""
+    """The values of each figure, one for each window."""
 
     @classmethod
     async def start(cls, processes: Processes, name: str, broker: PlainBroker) -> Self:
@@ -66,7 +66,7 @@ class MeasuredBroker:
     async def full_speed(
         self, result: BenchResult, figure: str, *, warm: bool = False, count: int, **load: Any
     ) -> None:
-        """Publish at full speed, and add messages per second and the broker's processor time to the figures.
+        """Publish at full speed, and add messages per second and the broker's CPU time to the figures.
 
         Args:
             result: gets a problem if messages were lost, duplicated or reordered.

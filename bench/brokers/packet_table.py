@@ -25,7 +25,7 @@ __all__ = ["PAYLOAD_BYTES", "USER_PROPERTIES", "Received", "acknowledgements", "
 PAYLOAD_BYTES: Final = 130
 PACKET_IDS: Final = 60_000
 TRACE_ID: Final = "4bf92f3577b34da6a3ce929d0e0e4736"
-"""Its last digits are the number of the message."""
+"""A trace id, whose last digits are replaced by the message number."""
 USER_PROPERTIES: Final = {
     "traceparent": f"00-{TRACE_ID}-00f067aa0ba902b7-01",
     "source": "gateway-7",
@@ -135,7 +135,7 @@ class Received:
         return acknowledgements(table[:, self._packet_id_at : self._packet_id_at + 2])
 
     def problem(self, count: int) -> str | None:
-        """Return whether messages were lost, duplicated or reordered, or None."""
+        """Describe lost, duplicated or reordered messages; None if there were none."""
         numbers = self._numbers[: self.count]
         if np.array_equal(numbers, np.arange(count, dtype=np.uint32)):
             return None

@@ -20,7 +20,7 @@ __all__ = ["PAYLOAD_BYTES", "PahoPublisher", "PahoSubscriber"]
 PAYLOAD_BYTES: Final = 120
 STALLED_S: Final = 20.0
 QUEUED_MAX: Final = 1_000
-"""Messages that a publisher at full speed leaves to paho, which sends 20 and waits for their acknowledgements."""
+"""Maximum messages queued in paho at full speed. Paho sends 20, and waits for their acknowledgements."""
 
 
 def _wait_for(found: Sized, count: int) -> None:

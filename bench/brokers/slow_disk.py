@@ -13,11 +13,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 SYNC_S: Final = 0.02
-"""As an SD card."""
+"""The delay added to each sync, as on an SD card."""
 
 
 class _SlowSync(KernelSync):
-    """Syncs that end later."""
+    """A `KernelSync` whose completions are delayed by SYNC_S."""
 
     def __init__(self, on_end: Callable[[OSError | None], None]) -> None:
         def on_end_later(error: OSError | None) -> None:

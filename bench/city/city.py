@@ -1,7 +1,7 @@
-"""A city whose junctions all forecast, and use the readings of the next ones, also in other sites.
+"""A simulated city whose junctions forecast from the readings of adjacent junctions, also across sites.
 
-Some sites are simulated in full. Of the others there are the gateways, the readings that they tell, and what they ask
-for. So the broker carries the messages of all sites.
+Some sites are simulated in full. For the others, only the gateways are simulated, with their exported readings and
+their subscriptions. The broker therefore carries the messages of all sites.
 """
 
 from __future__ import annotations
@@ -31,34 +31,34 @@ if TYPE_CHECKING:
 __all__ = ["City", "CityPlan", "Traffic"]
 
 JOINED_MS: Final = 4_000
-"""After that, the devices of a site know each other."""
+"""Time after which the devices of a site know each other."""
 
 
 class CityPlan(NamedTuple):
-    """What is simulated."""
+    """The size and options of the simulated city."""
 
     sites: int = 3
     columns: int = 3
     full: tuple[int, ...] = (1,)
-    """The sites with all their devices, by number."""
+    """The numbers of the sites that are simulated with all their devices."""
     joined: bool = True
     """Whether there is a backbone."""
     forecasts: bool = True
-    """Whether devices have cameras and models; else they have nothing to do, and ask for nothing."""
+    """Whether devices have cameras and models; otherwise they are idle, and subscribe to no remote site."""
     side: int = 6
     """A site has `side * side` devices."""
     seed: int = 1
 
 
 class Traffic(NamedTuple):
-    """What a device has received and sent, in bytes with all headers."""
+    """The bytes that a device has received and sent, including all headers."""
 
     received: int
     sent: int
 
 
 class City(Watcher):
-    """The simulation. Time passes with `run`."""
+    """The simulation of a city. `measure` advances its time."""
 
     def __init__(self, plan: CityPlan) -> None:
         self._plan = plan
@@ -67,19 +67,19 @@ class City(Watcher):
             site: {layout.device(each): each for each in layout.places(site)}
             for site in (layout.sites[number] for number in plan.full)
         }
-        """By site: the places of its devices by name."""
+        """For each fully simulated site, the positions of its devices by name."""
         edges = [edge for places in self.full.values() for edge in links_between(places, plan.seed)]
         names = [name for places in self.full.values() for name in places]
         self.network = CityNetwork(names, edges, plan.seed, watchers=[self])
         self.network.on_undelivered = self._undelivered
         self._published_ns: dict[tuple[str, bytes], int] = {}
         self.near_ms: list[float] = []
-        """How old readings of the next junction were when they came, within a site."""
+        """Latencies of readings from an adjacent junction of the same site."""
         self.far_ms: list[float] = []
-        """The same across a border."""
+        """Latencies of readings from an adjacent junction of another site."""
         self._members: dict[str, MeshMember] = {}
         self.asking: set[str] = set()
-        """Devices that want something of other sites."""
+        """Devices that subscribe to remote sites."""
         self._devices = self._start()
         if plan.joined:
             self._join()
@@ -111,7 +111,7 @@ class City(Watcher):
                 self._ask(site)
 
     def _ask(self, site: Site) -> None:
-        """Let the junctions at the border of a site want the readings of the next ones."""
+        """Subscribe the junctions at the edge of a site to the readings of adjacent junctions in other sites."""
         layout = self._layout
         for number, place in enumerate(layout.places(site.name)):
             others = [each for each in layout.upstream(place) if layout.site(each) != site.name]
@@ -128,25 +128,25 @@ class City(Watcher):
             else:
                 site.interests[device] = wanted
                 at_ms = site.clock.random.uniform(0, 1_000)
-                self.network.after(at_ms, partial(self._tell, site, device, number), 0)
+                self.network.after(at_ms, partial(self._publish_reading, site, device, number), 0)
 
     def _publish(self, what: tuple[str, tuple[str, bytes]]) -> None:
         device, message = what
         publish(self.network, device, [message])
 
-    def _tell(self, site: Site, device: str, number: int, second: int) -> None:
-        """Let the gateways of a site hear a reading, each second."""
+    def _publish_reading(self, site: Site, device: str, number: int, second: int) -> None:
+        """Deliver a junction's reading to the site's gateways, once a second."""
         topic = reading_topic(site.name, device)
         _, payload = reading_at(number, second, self.network.now_ns)
         self._published_ns[topic, payload] = self.network.now_ns
         for member in site.members.values():
             member.on_mesh(topic, payload)
-        self.network.after(1_000, partial(self._tell, site, device, number), second + 1)
+        self.network.after(1_000, partial(self._publish_reading, site, device, number), second + 1)
 
     def _reading_topic(self, place: Place) -> str:
         return reading_topic(str(self._layout.site(place)), self._layout.device(place))
 
-    # What happens in the meshes.
+    # Events of the meshes.
 
     def delivered(self, now_ns: int, device: str, event: DeliveryEvent) -> None:
         """See `Watcher`."""
@@ -168,7 +168,7 @@ class City(Watcher):
                     self.near_ms.append(passed_ns / MS)
 
     def _heard(self, device: str, messages: list[SiteMessage]) -> None:
-        """Take note of readings of other sites that a device got."""
+        """Record the latencies of remote readings that a device has received."""
         assert device in self.asking
         now_ns = self.network.now_ns
         self.far_ms += [(now_ns - self._published_ns[each[:2]]) / MS for each in messages]
@@ -179,7 +179,7 @@ class City(Watcher):
     # Figures.
 
     def carried(self) -> dict[str, Traffic]:
-        """Return what each device has received and sent since the beginning."""
+        """Return the bytes that each device has received and sent since the start."""
         found = {}
         for places in self.full.values():
             for name in places:
@@ -191,7 +191,7 @@ class City(Watcher):
         return found
 
     def measure(self, warm_up_s: float, seconds: float) -> dict[str, Traffic]:
-        """Let time pass, and return what each device has received and sent in the last part of it."""
+        """Run the warm-up and then `seconds`, and return each device's traffic after the warm-up."""
         self.network.run(1_000 * warm_up_s)
         self.near_ms.clear()
         self.far_ms.clear()

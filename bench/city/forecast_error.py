@@ -1,7 +1,7 @@
-"""The error of forecasts whose upstream readings come from another site, on the recorded traffic.
+"""Measures the error of forecasts whose upstream readings come from another site, on the recorded traffic.
 
-Readings come once a second, at another moment for each junction. A late one is missing when a junction forecasts, which
-then uses the one before. How late they are was measured in the simulated city.
+Each junction publishes a reading once a second, at its own offset. If a reading arrives too late for a forecast, the
+forecast uses the previous one. The latencies are those measured in the simulated city.
 """
 
 from __future__ import annotations

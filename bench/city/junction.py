@@ -1,7 +1,7 @@
-"""What a junction with a camera and a forecaster publishes, on virtual time.
+"""Simulates the messages of a junction with a camera and a forecaster, on virtual time.
 
-The messages are made by the device's own code from the recorded traffic. How often they come was compared with the
-devices of `flockmq demo --speed 1`.
+The device's own code creates the messages from the recorded traffic. Their rates were checked against the devices of
+`flockmq demo --speed 1`.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ __all__ = ["Junction", "publish", "reading_at", "traces"]
 MODEL: Final = "forecaster"
 TTL_MS: Final = 60_000
 FORECAST_MS: Final = 10
-"""From a reading to its forecast."""
+"""Time from a reading to its forecast."""
 RESOURCES_S: Final = 5
 LINK_S: Final = 10
-"""Between two changes of a link's round trip that are worth a message."""
+"""Interval between two published changes of a link's round-trip time."""
 
 
 @cache
@@ -81,14 +81,15 @@ def reading_at(number: int, second: int, now_ns: int) -> tuple[Line, bytes]:
 
 
 class Junction:
-    """One device.
+    """The simulated device of one junction.
 
     Args:
-        network: Where it runs.
-        site: Its site.
-        device: Its id.
-        number: Chooses its traffic.
-        published_ns: Gets the time of each reading, by topic and payload. None for a device without camera and model.
+        network: The simulated network.
+        site: The device's site.
+        device: The device's id.
+        number: Selects the junction's traffic trace.
+        published_ns: Receives the time of each reading, by topic and payload. None for a device without camera and
+            model.
     """
 
     def __init__(
@@ -110,7 +111,7 @@ class Junction:
         network.after(network.random.uniform(0, 1_000), self._tick)
 
     def _tick(self, _: None) -> None:
-        """Publish what is due in a second."""
+        """Publish the messages that are due in this second."""
         network, names = self._network, self._names
         at_ms = WALL_MS + network.now_ns // 1_000_000
         second = self._second = self._second + 1

@@ -1,4 +1,4 @@
-"""Where the junctions of a city are: square sites, side by side."""
+"""The positions of a city's junctions, in a grid of square sites."""
 
 from __future__ import annotations
 
@@ -17,24 +17,24 @@ if TYPE_CHECKING:
 __all__ = ["Layout", "Place", "links_between", "reading_topic"]
 
 STEPS: Final = ((0, 1), (1, 0), (0, -1), (-1, 0))
-"""To the junctions upstream: north, east, south, west."""
+"""Offsets of the upstream junctions: north, east, south, west."""
 RTT_MS: Final = 1.0
-"""Round trip to the next junction of a site; farther ones take half as long again for each one between."""
+"""Round-trip time to an adjacent junction of the same site; each junction in between adds half of it."""
 
 
 class Place(NamedTuple):
-    """A junction, by its place in the city."""
+    """The grid position of a junction."""
 
     x: int
     y: int
 
 
 class Layout:
-    """A city.
+    """The grid of a city.
 
     Args:
-        sites: How many.
-        columns: How many of them are side by side.
+        sites: The number of sites.
+        columns: The number of sites in one row.
         side: A site has `side * side` junctions.
     """
 
@@ -68,7 +68,7 @@ class Layout:
         return [devices[len(devices) * share // 5] for share in (2, 3)]
 
     def upstream(self, place: Place) -> Iterator[Place]:
-        """Yield the junctions upstream of one."""
+        """Yield the junctions upstream of a junction."""
         for x, y in STEPS:
             other = Place(place.x + x, place.y + y)
             if self.site(other) is not None:

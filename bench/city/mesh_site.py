@@ -1,6 +1,7 @@
 """A site that is simulated in full: the mesh of its devices, and two gateways.
 
-What a gateway passes to a device takes the way of a call: straight over the link to a neighbour, else through the mesh.
+A gateway's deliveries are routed like calls: directly over the link if the device is a neighbour, otherwise through the
+mesh.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
 __all__ = ["BYTES_S_MAX", "MeshMember", "serve"]
 
 BYTES_S_MAX: Final = 1e6 / 8
-"""`mbit_s` of a gateway by default."""
+"""A gateway's default rate limit (`mbit_s`), in bytes per second."""
 HEAD: Final = 5
 """Bytes before the body in a call that has one part."""
 
@@ -43,12 +44,12 @@ class MeshMember(SimulatedGateway):
     """A gateway on a device of a simulated mesh.
 
     Args:
-        network: Where its device is.
-        site: Its site.
-        name: Its device.
-        devices: All devices of its site.
-        broker: Where the sites meet.
-        heard: Called with a device and what another site has told it.
+        network: The simulated network.
+        site: The gateway's site.
+        name: The gateway's device.
+        devices: All devices of the site.
+        broker: The backbone broker.
+        heard: Called with a device and the messages that it has received from remote sites.
     """
 
     def __init__(
@@ -68,7 +69,7 @@ class MeshMember(SimulatedGateway):
         self._wanted_prefix = wanted_topic(site=site.name, device="x")[:-1]
         super().__init__(site, name, broker, bytes_s_max=BYTES_S_MAX)
 
-    # What the gateway reads.
+    # The gateway's view of its site.
 
     def current(self, topic_filter: str) -> list[SiteMessage]:
         """See `SiteView`."""
@@ -107,7 +108,7 @@ class MeshMember(SimulatedGateway):
     # The mesh.
 
     def on_deliver(self, event: DeliveryEvent) -> None:
-        """Take in what the mesh delivers to this device."""
+        """Pass the messages that the mesh delivers to this device on to the gateway."""
         if event.rebuild:
             return
         for message in event.messages:
@@ -120,7 +121,7 @@ class MeshMember(SimulatedGateway):
         self._act()
 
     def on_reply(self, device: str) -> None:
-        """Take note that a device has confirmed what it got."""
+        """Record that a device has confirmed a delivery."""
         self._handed(device)
 
     def _claim(self, payload: bytes) -> None:
@@ -159,7 +160,7 @@ class MeshMember(SimulatedGateway):
         self._network.after(delay_ms, lambda _: self._handed(device))
 
     def _pass(self, source: str, target: str, message: bytes) -> None:
-        """Count a message that goes past the mesh."""
+        """Count a direct message, which bypasses the mesh."""
         path = self._network.path(source, target)
         path.sent_frames += 1
         path.sent_bytes += len(encode_link_message(DIRECT, message))
@@ -168,7 +169,7 @@ class MeshMember(SimulatedGateway):
 def serve(
     network: CityNetwork, site: str, device: str, topic: str, payload: bytes
 ) -> list[SiteMessage]:
-    """Return the messages in a gateway's call on the device that gets it, and answer it if the service does."""
+    """Decode a gateway's call on the receiving device, and reply if the service has replies."""
     names = parse(topic)
     if names["service"] == SERVICE:
         answer = reply_topic(site=site, to=names["from"], sender=device, call=names["id"])

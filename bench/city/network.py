@@ -1,4 +1,4 @@
-"""Simulated devices that hold telemetry back and tag their bundles, as real ones do."""
+"""A simulated network whose devices batch telemetry and tag their bundles, as real devices do."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ FRAME_BYTES: Final = 100
 
 
 class _Tags:
-    """Tags of the right size, which are not checked: that takes time, and changes no size."""
+    """Makes tags of the right size. They are not verified, which would take time and change no size."""
 
     policy = None
 
@@ -75,7 +75,7 @@ class CityNetwork(Network):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         self._held: dict[str, list[tuple[Path, int, bytes]]] = {}
-        """By device: frames that wait, as in `TelemetryFrames`."""
+        """The frames that each device holds back, as in `TelemetryFrames`."""
         self._passed_ns: dict[str, int] = {}
         self.on_undelivered: Callable[[str, UndeliveredMessage], None] = lambda *_: None
         tags: Any = _Tags()

@@ -1,4 +1,4 @@
-"""A real site at a real Mosquitto with the files of `flockmq fleet backbone`: what crosses on its two connections."""
+"""Measures a real site's traffic to a real Mosquitto that uses the files of `flockmq fleet backbone`."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ __all__ = ["Crossed", "measure"]
 SITE: Final = "north"
 DEVICES: Final = ("till-1", "till-2")
 SETTLE_S: Final = 10.0
-"""After it, both gateways have their roles, and the first summary was written."""
+"""Time until both gateways have their roles, and the first summary is published."""
 ROLLOUT_S: Final = 60.0
 HOUR_S: Final = 3_600
 
@@ -42,15 +42,15 @@ class Crossed(NamedTuple):
     """Bytes on the connections of a site to the broker, in both directions, with TLS."""
 
     idle_hour: float
-    """In an hour in which nobody wants anything."""
+    """Bytes in an hour without remote subscriptions."""
     model_over_lacked: float
-    """While a version comes that the site lacks, over the size of its files."""
+    """Bytes during the rollout of a version that the site lacks, divided by the size of its files."""
 
 
 async def measure(
     processes: Processes, idle_s: float, network: Callable[[int], bytes]
 ) -> Crossed | str:
-    """Let a site be idle, then publish a model version to all sites. Return why that is impossible, if it is."""
+    """Let a site idle, then publish a model version to all sites. Return the reason if that is impossible."""
     if program("mosquitto") is None:
         return "mosquitto is not installed"
     folder = processes.directory("fleet")

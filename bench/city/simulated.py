@@ -22,18 +22,18 @@ class Measured(NamedTuple):
 
     seconds: float
     traffic: dict[str, Traffic]
-    """By device."""
+    """The traffic of each device."""
     gateways: set[str]
     asking: set[str]
-    """Devices that wanted something of other sites."""
+    """Devices that subscribed to remote sites."""
     near_ms: list[float]
-    """How old readings of the next junction were when they came, within a site."""
+    """Latencies of readings from an adjacent junction of the same site."""
     far_ms: list[float]
-    """The same across a border."""
+    """Latencies of readings from an adjacent junction of another site."""
 
     @property
     def quiet(self) -> list[str]:
-        """The devices that asked for nothing, and are no gateways."""
+        """The devices that are not gateways and have no remote subscriptions."""
         return sorted(self.traffic.keys() - self.gateways - self.asking)
 
     def received_by(self, names: list[str]) -> int:

@@ -1,1 +1,1 @@
-"""What all benchmarks share: starting processes, sending them requests, and showing results."""
+"""Code that all benchmarks share: starting processes, sending them requests, and showing results."""

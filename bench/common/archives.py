@@ -1,4 +1,4 @@
-"""Unpacks the project's own archives: earlier releases, and what they stored."""
+"""Unpacks the project's own archives: earlier releases, and their stored state."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Finds flockmq with its message path as machine code (`tools/compiled.py`), which gets its own rows.
+"""Locates the build of flockmq with a compiled message path (`tools/compiled.py`), measured as a separate system.
 
-Uses the output of `make compiled`. It is left out if it was built from other sources than the present ones.
+The build is the output of `make compiled`. It is skipped if it was made from other sources than the current ones.
 """
 
 from __future__ import annotations

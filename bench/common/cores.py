@@ -1,4 +1,4 @@
-"""Gives one device a core for itself, as every device of a real fleet has its own processor."""
+"""Pins one device to a core of its own, since every device of a real fleet has its own CPU."""
 
 from __future__ import annotations
 

@@ -23,9 +23,9 @@ _PROGRAMS: Final = {"mosquitto": ("-h",), "nats-server": ("-v",)}
 
 
 def facts() -> dict[str, float | int | str | bool | None]:
-    """Return processor, memory, system, and the versions of all participants."""
+    """Return CPU, memory, system, and the versions of all participants."""
     found: dict[str, float | int | str | bool | None] = {
-        "processor": _processor(),
+        "processor": _cpu_model(),
         "cores": os.cpu_count(),
         "memory_gb": round(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30),
         "kernel": platform.release().partition("-")[0],
@@ -43,7 +43,7 @@ def facts() -> dict[str, float | int | str | bool | None]:
     return found
 
 
-def _processor() -> str:
+def _cpu_model() -> str:
     try:
         lines = Path("/proc/cpuinfo").read_text().splitlines()
     except OSError:

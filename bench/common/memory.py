@@ -17,7 +17,7 @@ __all__ = ["Memory", "memory_of", "own_mb"]
 
 PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 ENTRY_BYTES: Final = 8
-"""Of /proc/PID/pagemap, for each page."""
+"""Size of one page's entry in /proc/PID/pagemap."""
 PRESENT: Final = 1 << 63
 OF_A_FILE: Final = 1 << 61
 _OWN: Final = re.compile(r"^Pss_Anon: +(\d+) kB", re.MULTILINE)
@@ -27,18 +27,18 @@ class Memory(NamedTuple):
     """The memory of some processes, in MB."""
 
     own_mb: float
-    """What they have written."""
+    """Anonymous memory: the pages that the processes have written."""
     files_mb: float
-    """Programs and libraries. The kernel drops these pages if memory runs short, and reads them again."""
+    """File-backed memory: programs and libraries. The kernel may drop these pages and read them again."""
 
     @property
     def all_mb(self) -> float:
-        """Both together."""
+        """The sum of anonymous and file-backed memory."""
         return self.own_mb + self.files_mb
 
 
 def own_mb(pid: int) -> float:
-    """Return what a process has written. Raises OSError if it has ended."""
+    """Return a process's anonymous memory in MB. Raises OSError if it has ended."""
     (found,) = _OWN.findall(Path(f"/proc/{pid}/smaps_rollup").read_text())
     return int(found) * 1024 / 1e6
 

@@ -34,9 +34,9 @@ OBSERVER: Final = "j-0-0"
 FORGED: Final = "home/forged"
 """Topic of a relay's forged messages, so that they do not replace real ones."""
 OBSTACLES: Final = 500
-"""Obstacles of one observer; a device reports hardly more."""
+"""Number of obstacles of one observer; a real device rarely reports more."""
 TTL_MS: Final = 600_000
-"""Long enough that no update expires within a window."""
+"""Lifetime of an update: long enough that none expires within a window."""
 
 _APPROACHES: Final = ("north", "east", "south", "west")
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 __all__ = ["BenchFailed", "Processes", "RoleProcess", "free_port", "program"]
 
 ANSWER_S: Final = 120.0
-"""Longest time for an answer; every window is shorter."""
+"""Time-out for a role's answer; every window is shorter."""
 NICENESS: Final = 19
 """The lowest priority."""
 STOP_S: Final = 5.0
@@ -77,7 +77,7 @@ class RoleProcess:
         self.pid = process.pid
         self._timed = timed
         self.opened: Any = None
-        """Its answer to `open`."""
+        """The role's answer to `open`."""
         self._process = process
         self._log = log
         self._lock = asyncio.Lock()
@@ -94,7 +94,7 @@ class RoleProcess:
                 os.sched_setscheduler(int(thread.name), os.SCHED_RR, os.sched_param(1))
             return
         os.setpriority(os.PRIO_PROCESS, self.pid, NICENESS)
-        # The kernel divides the processor among sessions first, then among their processes.
+        # The kernel divides the CPU among sessions first, then among their processes.
         with contextlib.suppress(OSError):  # the kernel does not support it
             Path(f"/proc/{self.pid}/autogroup").write_text(str(NICENESS))
 
@@ -198,7 +198,7 @@ class Processes:
             await asyncio.sleep(0.02)
 
     def cpu_s(self) -> float:
-        """Return the processor time of all processes and their children, user and system."""
+        """Return the CPU time of all processes and their children, user and system."""
         pids = {process.pid for process in self._processes}
         return cpu_s(set().union(*family(pids).values())) or 0.0
 

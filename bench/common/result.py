@@ -59,7 +59,7 @@ def text(value: Figure) -> str:
 
 
 def show(result: BenchResult, console: Console) -> None:
-    """Print figures and ratios. The larger of systems and figures become the rows."""
+    """Print figures and ratios. Systems or figures, whichever are more numerous, become the rows."""
     figures = list(dict.fromkeys(key for row in result.systems.values() for key in row))
     cells = {
         (name, figure): text(value)

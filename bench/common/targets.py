@@ -63,7 +63,7 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         ),
     },
     "reading": {
-        "decode_us": RatioTarget("processor time to decode a user's own reading", 1.5),
+        "decode_us": RatioTarget("CPU time to decode a user's own reading", 1.5),
     },
     "chain": {
         "updates_per_s_vs_mosquitto": RatioTarget(
@@ -100,15 +100,15 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         ),
     },
     "idle": {
-        "core_percent": RatioTarget("processor time of an idle device", 1),
+        "core_percent": RatioTarget("CPU time of an idle device", 1),
         "rss_mb": RatioTarget("memory of an idle device", 70),
-        "large_over_small": RatioTarget("processor time in a fleet of 50 over one of 5", 3),
+        "large_over_small": RatioTarget("CPU time in a fleet of 50 over one of 5", 3),
     },
     "memory": {
         "model_mb": RatioTarget("memory of a device with a small TFLite model", 60),
     },
     "watched": {
-        "page_core_percent": RatioTarget("processor time for an open page, 100 devices", 5),
+        "page_core_percent": RatioTarget("CPU time for an open page, 100 devices", 5),
         "pages_core_percent": RatioTarget("the same for twenty pages", 5),
         "frames_per_s": RatioTarget("frames that Chromium draws", 30, at_least=True),
     },
@@ -167,7 +167,7 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
     },
     "mqtt5": {
         "qos0_cpu_vs_release": RatioTarget(
-            "processor time per MQTT 3.1.1 message over that of release 0.1.0, QoS 0", 1.05
+            "CPU time per MQTT 3.1.1 message over that of release 0.1.0, QoS 0", 1.05
         ),
         "qos1_cpu_vs_release": RatioTarget("the same, QoS 1", 1.05),
         "qos0_vs_mqtt311": RatioTarget(

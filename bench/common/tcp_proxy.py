@@ -38,7 +38,7 @@ class TcpProxy:
         self._writers: list[asyncio.StreamWriter] = []
         self.port = 0
         self.carried_bytes = 0
-        """In both directions together."""
+        """Bytes forwarded in both directions together."""
 
     async def start(self) -> None:
         """Start listening."""

@@ -1,7 +1,7 @@
-"""Somebody who watches an encrypted link: notes its TLS records, and guesses from them when something happens.
+"""An eavesdropper on an encrypted link, which records TLS records and infers events by traffic analysis.
 
-The guess is a linear classifier (ridge regression) on what passed within each second and the seconds around it: how
-many records, how long ones, and how regularly. It learns on nine tenths of the time and guesses for the rest, in turns.
+The classifier is linear (ridge regression). Its features are the number, lengths and regularity of the records in each
+second and the seconds around it. It is evaluated by ten-fold cross-validation.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ import numpy as np
 __all__ = ["Record", "Watcher", "auc", "guess"]
 
 AROUND_S: Final = 2
-"""Seconds before and after that count, too."""
+"""Seconds before and after each second whose traffic is part of its features."""
 SIZES: Final = 8
-"""Groups of records by length."""
+"""Number of bins for record lengths."""
 TURNS: Final = 10
 RIDGE: Final = 10.0
 HEAD_BYTES: Final = 5
@@ -26,21 +26,21 @@ class Record(NamedTuple):
     """One TLS record."""
 
     at_s: float
-    """On the monotonic clock."""
+    """Arrival time on the monotonic clock."""
     side: int
     """0: from the device that has dialled; 1: from the other one."""
     size_bytes: int
 
 
 class Watcher:
-    """Finds the records in what passes. Their heads are not encrypted."""
+    """Finds the TLS records in a byte stream by their headers, which are not encrypted."""
 
     def __init__(self) -> None:
         self.records: list[Record] = []
         self._open = [b"", b""]
 
     def note(self, side: int, data: bytes) -> None:
-        """Take what one side has sent."""
+        """Parse bytes that one side has sent."""
         now_s, data = time.monotonic(), self._open[side] + data
         while len(data) >= HEAD_BYTES:
             size = HEAD_BYTES + int.from_bytes(data[3:HEAD_BYTES])
@@ -52,7 +52,7 @@ class Watcher:
 
 
 def guess(records: list[Record], from_s: float, truth: list[bool]) -> float:
-    """Return how well each second's truth can be guessed, as the area under the ROC curve: 0.5 is chance, 1 is sure."""
+    """Return how well the records predict `truth`, as the area under the ROC curve: 0.5 is chance, 1 is certain."""
     seen = _features(records, from_s, len(truth))
     wanted = np.array(truth, dtype=float)
     scores, weights = [], []
@@ -77,7 +77,7 @@ def auc(scores: np.ndarray, truth: np.ndarray) -> float:
 
 
 def _features(records: list[Record], from_s: float, seconds: int) -> np.ndarray:
-    """Describe each second by what passed in it and around it."""
+    """Return the features of each second, from the records in it and around it."""
     columns = []
     for side in (0, 1):
         at_s, sizes = (

@@ -56,7 +56,7 @@ class Sent:
         return sum(len(one) - len({number for number, _ in one}) for one in self.deliveries)
 
     def spread_ms(self) -> list[float]:
-        """Return the time until the last device had it, for each message."""
+        """Return, for each message, the time until the last device had received it."""
         last: dict[int, int] = {}
         for one in self.deliveries:
             for number, at_ns in one:

@@ -79,7 +79,7 @@ class FleetDevice(NodeRole):
         every_s: float,
         burst: int = 1,
     ) -> list[tuple[int, int]]:
-        """Publish kept messages, numbered from `first` in steps: a burst every `every_s` from `at_ns` on.
+        """Publish reliable messages, numbered from `first` in steps: a burst every `every_s` from `at_ns` on.
 
         Returns:
             Number and time of each.

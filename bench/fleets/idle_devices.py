@@ -1,4 +1,4 @@
-"""The other devices of a fleet in which one is measured: complete devices that share a process."""
+"""The unmeasured devices of the `idle` fleet: complete devices that share one process."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A motion sensor before which people appear at random times, which `visits` also tells the benchmark."""
+"""A simulated motion sensor that sees people at random times. `visits` gives the benchmark the ground truth."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["MotionSensor", "make", "visits"]
 
 
 def visits(seed: int, seconds: float, mean_s: float) -> list[tuple[float, float]]:
-    """Return when somebody comes and goes, for a time from 0 on."""
+    """Return the start and end of each visit within the first `seconds`."""
     source = random.Random(seed)
     found, at_s = [], 0.0
     while at_s < seconds:
@@ -27,7 +27,7 @@ def visits(seed: int, seconds: float, mean_s: float) -> list[tuple[float, float]
 
 
 class MotionSensor:
-    """Reports each second whether somebody is there, and a person as long as one is."""
+    """Reports each second whether somebody is there, with a sighting of the person if so."""
 
     ttl_ms = 3_000
 

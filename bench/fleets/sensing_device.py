@@ -35,7 +35,7 @@ class SensingDevice(BenchRole):
         await until(lambda: any(peer.established for peer in peers().mesh.peers), every_s=0.1)
 
     async def delays_ms(self) -> list[float]:
-        """Return how long readings of other devices have taken."""
+        """Return the latencies of other devices' readings, in ms."""
         return self._delays_ms
 
     async def close(self) -> None:

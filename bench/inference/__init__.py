@@ -1,1 +1,1 @@
-"""Devices that decide, for `infer` and `placement`."""
+"""Devices that run inference, for `infer` and `placement`."""

@@ -65,7 +65,7 @@ class DecidingDevice(NodeRole):
             BenchFailed: No message arrives.
         """
         reduced = self._reduced
-        # The sender gets only the processor time that others leave.
+        # The sender gets only the CPU time that others leave.
         if during_traffic and not await until(
             lambda: self._reduced > reduced, within_s=TRAFFIC_WITHIN_S
         ):

@@ -33,7 +33,7 @@ RATE: Final = 50
 """Readings per second."""
 VERSIONS: Final = 2
 PATIENT: Final = LoopLimits(deadline_ms=60_000)
-"""A busy machine makes decisions late, but none is lost."""
+"""Limits with a long deadline, so that a busy machine delays decisions but drops none."""
 
 
 class _Decider:

@@ -23,7 +23,7 @@ __all__ = ["HZ", "WINDOW", "Watch", "features", "recordings"]
 
 HZ: Final = 50
 WINDOW: Final = 256
-"""Values of each sensor that the model sees: five seconds, in which every exercise is repeated at least once."""
+"""Samples per sensor in the model's input: five seconds, in which every exercise is repeated at least once."""
 STEP: Final = HZ
 """The model runs once a second."""
 BANDS: Final = ((1, 3), (3, 5), (5, 8), (8, 13), (13, 26), (26, 65))
@@ -33,7 +33,7 @@ Array = npt.NDArray[np.float64]
 
 
 class Watch(NamedTuple):
-    """A watch: whose it is, and on which wrist."""
+    """A watch, identified by its wearer and wrist."""
 
     person: int
     is_right: bool

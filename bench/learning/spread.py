@@ -64,7 +64,7 @@ async def seconds_until_all_know(devices: int, lessons: int) -> list[float]:
 
 
 def packed(folder: Path) -> bytes:
-    """Pack a model that gives features, and return its manifest."""
+    """Pack a feature extraction model, and return its manifest."""
     described = VersionDescription(MODEL, "1", "a benchmark", RolloutPolicy(), 0.0, 1.0, 1, None)
     draft, contents = pack(described, [("motion.onnx", random_dense(INPUTS, FEATURES, 1))])
     write_package(folder / "models" / "motion-1", draft, contents)

@@ -66,7 +66,7 @@ class BadModelDevice(ModelDevice):
         }
 
     def _has_outcome(self, version: str) -> bool:
-        """Return whether the version was rejected, or has to wait since it hung."""
+        """Return whether the version was rejected, or was deferred because its worker hung."""
         status = self._statuses.get(version)
         if status is None:
             return False

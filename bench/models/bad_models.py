@@ -68,7 +68,7 @@ PER_S: Final = 20.0
 """Inferences per second of the device."""
 REFERENCE_LIMITS: Final = InferenceLimits(load_timeout_s=5.0)
 WITHIN_S: Final = 60.0
-"""A file that hangs its worker takes 30 s."""
+"""Time-out for a version's outcome. A file that hangs its worker takes 30 s."""
 
 
 class _Good(NamedTuple):

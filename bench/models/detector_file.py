@@ -16,14 +16,14 @@ __all__ = ["detector_file"]
 SIDE: Final = 416
 STRIDES: Final = (8, 16, 32)
 CHANNELS: Final = (32, 64, 128, 256, 512)
-"""After each halving of the picture."""
+"""Number of channels after each halving of the image."""
 COLUMNS: Final = 6
-"""A box, a score for the object, and one class."""
+"""Values per detection: a box, an object score, and one class."""
 UNLIKELY: Final = -10.0
 
 
 def detector_file() -> bytes:
-    """Return a file with pictures of 416 x 416 pixels, and one class."""
+    """Return the file of a detector for images of 416 x 416 pixels and one class."""
     nodes: list[NodeProto] = []
     weights: list[Tensor] = []
     chance = np.random.default_rng(1)

@@ -119,7 +119,7 @@ class ModelDevice(BenchRole):
         }
 
     async def counted(self) -> dict[str, Any]:
-        """Return bytes sent on all links, inferences without a result, and processor time."""
+        """Return bytes sent on all links, inferences without a result, and CPU time."""
         peers = self._device.node.statistics().mesh.peers
         worker = self._device.report()["worker"]
         return {
@@ -139,23 +139,23 @@ class DeviceRecorder(Observer):
 
     def __init__(self) -> None:
         self.published: list[int] = []
-        """When each published obstacle was due to be seen."""
+        """The time at which each published obstacle was due to be seen."""
         self.latencies: list[tuple[int, float]] = []
-        """The same for others' obstacles, and how much later they were in the world here, in ms."""
+        """For each obstacle of another device: when it was due, and its latency to this world, in ms."""
         self.decisions: list[tuple[int, float]] = []
-        """When each inference was done, and how long after its capture, in ms."""
+        """For each inference: when it finished, and its latency from capture, in ms."""
         self.active: dict[str, int] = {}
-        """When each content came into use."""
+        """The time at which each model file came into use, by SHA-256."""
 
     def obstacle_published(self, key: str, published_ns: int) -> None:
-        """Record when it was due."""
+        """Record when the obstacle was due to be seen."""
         del published_ns  # the sensor may have been delayed before
         due_ns = _due_ns(key)
         if due_ns is not None:
             self.published.append(due_ns)
 
     def obstacle_applied(self, origin: str, key: str, applied_ns: int, rebuild: bool) -> None:  # noqa: FBT001 - as in Observer
-        """Record its latency."""
+        """Record the obstacle's latency."""
         del origin
         due_ns = _due_ns(key)
         if due_ns is not None and not rebuild:
@@ -166,7 +166,7 @@ class DeviceRecorder(Observer):
         self.decisions.append((time.monotonic_ns(), latency_ns / 1e6))
 
     def model_active(self, name: str, version: str, sha256: str) -> None:
-        """Record the time."""
+        """Record when the version came into use."""
         del name, version
         self.active.setdefault(sha256, time.monotonic_ns())
 
@@ -204,7 +204,7 @@ def sensor(device: str, options: Mapping[str, Any]) -> _Sensor:
 
 
 class _Features:
-    """Fills a grey picture."""
+    """Fills a grey image."""
 
     horizon_s = 1.0
 
@@ -212,7 +212,7 @@ class _Features:
         """Do nothing."""
 
     def fill(self, into: FloatArray) -> None:
-        """Fill the picture."""
+        """Fill the image."""
         into[...] = GREY
 
     def state_age_ns(self) -> int:

@@ -112,7 +112,7 @@ class _RolloutWindow:
     publisher_bytes: int
     """All bytes sent on the first device's links."""
     cpu_s: float
-    """Processor time of all devices and their workers."""
+    """CPU time of all devices and their workers."""
 
 
 async def _start(
@@ -131,7 +131,7 @@ async def _start(
             models=str(folder) if name == names[0] else None,
             rate=rate,
         )
-        for name in names  # one after the other, because each start needs the processor
+        for name in names  # one after the other, because each start needs the CPU
     ]
     edges = {frozenset((n, (n + step) % devices)) for n in range(devices) for step in (1, 2)}
     await link_devices(members, [(min(edge), max(edge)) for edge in edges])

@@ -1,6 +1,6 @@
 """Creates an int8 convolutional network of 4 MB, as large as MobileNetV2 and half as fast, reproducibly.
 
-Five convolutions halve a picture of 224 x 224, and one dense layer follows: 4.1 million weights. The weights are
+Five convolutions halve an image of 224 x 224, and one dense layer follows: 4.1 million weights. The weights are
 random, so the network recognises nothing; only its run time and size matter. `seed` gives another version of the same
 shape. `moved` gives one in which a layer was trained further: its weights have moved by a normal distribution of this
 many quantisation steps.
@@ -17,23 +17,23 @@ from ai_edge_litert import schema_py_generated as schema
 
 from tools.tflite_builder import Builder
 
-__all__ = ["DENSE", "LARGEST", "PICTURE", "Moved", "convolutions", "dense"]
+__all__ = ["DENSE", "IMAGE", "LARGEST", "Moved", "convolutions", "dense"]
 
-PICTURE: Final = (1, 224, 224, 3)
+IMAGE: Final = (1, 224, 224, 3)
 CHANNELS: Final = (32, 64, 128, 256, 512)
 CLASSES: Final = 100
 LARGEST: Final = "layer4"
 """The largest convolution: 29 % of the weights, where the largest layer of MobileNetV2 has 32 %."""
 DENSE: Final = "classes"
-"""61 % of the weights."""
+"""The dense layer: 61 % of the weights."""
 VERSION: Final = 4
-"""Of the operators, which then take int8."""
+"""The operator version that supports int8."""
 SCALE: Final = 1 / 16
-"""Scale of all activations. Values of a picture are 0 to 1; the output does not matter."""
+"""Scale of all activations. Values of an image are 0 to 1; the output does not matter."""
 
 
 class Moved(NamedTuple):
-    """How a layer was trained further."""
+    """The simulated fine-tuning of one layer."""
 
     layer: str
     steps: float
@@ -41,10 +41,10 @@ class Moved(NamedTuple):
 
 
 def convolutions(seed: int, moved: Moved | None = None) -> bytes:
-    """Return the file of the network: int8 of PICTURE in, int8 of CLASSES out."""
+    """Return the file of the network: int8 of IMAGE in, int8 of CLASSES out."""
     random, graph = np.random.default_rng(seed), Builder()
-    side, depth = PICTURE[1], PICTURE[3]
-    first = last = _activation(graph, "picture", PICTURE)
+    side, depth = IMAGE[1], IMAGE[3]
+    first = last = _activation(graph, "picture", IMAGE)
     for number, channels in enumerate(CHANNELS):
         side = -(-side // 2)
         shape = (channels, 3, 3, depth)

@@ -21,10 +21,10 @@ FILTER: Final = "flock/#"
 CONNECT_S: Final = 60.0
 WINDOW_MQTT: Final = 250
 """Messages in flight. Mosquitto and paho search all unacknowledged messages for each acknowledgement. A row
-of Mosquitto carried 9,000/s at 150 us of processor time with 250 in flight, 7,900/s at 197 us with 1,000, and 2,300/s
+of Mosquitto carried 9,000/s at 150 us of CPU time with 250 in flight, 7,900/s at 197 us with 1,000, and 2,300/s
 at 430 us with 16,000 (measured)."""
 INFLIGHT_MAX: Final = 20_000
-"""More than are ever in flight, so that no client waits for single acknowledgements."""
+"""Paho's in-flight limit: more than is ever in flight, so that no client waits for single acknowledgements."""
 
 
 def _paho(port: int, name: str) -> paho.Client:

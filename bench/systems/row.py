@@ -18,9 +18,9 @@ class Row:
     """A row that is ready."""
 
     near: RoleProcess
-    """Has the methods of `PublisherRole`."""
+    """The publisher's process, with the methods of `PublisherRole`."""
     far: RoleProcess
-    """Has the methods of `ReducerRole`."""
+    """The reducer's process, with the methods of `ReducerRole`."""
 
 
 class System(Protocol):

@@ -1,1 +1,1 @@
-"""What `together` runs: devices that share inference, and a gRPC server to compare them with."""
+"""The processes of `together`: devices that offload inference, and a gRPC server to compare them with."""

@@ -1,4 +1,4 @@
-"""The yardstick: a gRPC server on a plain socket that answers 12 KB with a few numbers, and its client."""
+"""The baseline: a gRPC server on a plain socket that answers 12 KB with a few numbers, and its client."""
 
 from __future__ import annotations
 

@@ -36,10 +36,10 @@ DEVICE: Final = "bench.together.sharing_device:SharingDevice"
 FORECASTER: Final = "forecaster"
 STUDENT: Final = "forecaster-small"
 REQUEST_VALUES: Final = 3_000
-"""12 KB as float32."""
+"""Values in a request: 12 KB as float32."""
 ANSWER_VALUES: Final = 16
 QUICK_MS: Final = 20
-"""An inference on the quicker of two helpers."""
+"""Duration of an inference on the faster of two remote workers."""
 NAME: Final = "dense"
 PATIENT_MS: Final = 60_000
 """A deadline that no answer misses, however busy the machine is."""
@@ -56,7 +56,7 @@ class Fleet:
     async def add(
         self, name: str, *, at: str = "", port: int | None = None, **settings: Any
     ) -> RoleProcess:
-        """Start a device, linked to another one, or through a port that leads there."""
+        """Start a device, and link it to the device `at`, optionally through a proxy's `port`."""
         state = str(self._processes.directory(name) / "state")
         device = await self._processes.start_role(
             name, DEVICE, device=name, state=state, **settings
@@ -210,7 +210,7 @@ async def killed(processes: Processes, result: BenchResult, *, count: int) -> No
 
 
 async def balance(processes: Processes, result: BenchResult, *, count: int) -> None:
-    """Let five callers share two helpers, of which one is three times as fast."""
+    """Let five callers share two remote workers, of which one is three times as fast."""
     fleet = Fleet(processes)
     await fleet.add("quick", model=FORECASTER, share={"waiting_max": 16}, slow_ms=QUICK_MS)
     await fleet.add(
@@ -223,7 +223,7 @@ async def balance(processes: Processes, result: BenchResult, *, count: int) -> N
     await fleet.publish(_shipped())
     for caller in callers:
         await caller.ask("offered", name=FORECASTER, devices=["quick", "slow"])
-    # All stop together: a caller that went on alone would keep only one of the helpers busy.
+    # All callers stop together: one that went on alone would keep only one remote worker busy.
     sent = {"count": count * 1_000 // QUICK_MS, "interval_ms": 0, "seconds": count}
     asked = await asyncio.gather(*(caller.ask("ask", **sent) for caller in callers))
     served, ran_ms = (
@@ -231,7 +231,7 @@ async def balance(processes: Processes, result: BenchResult, *, count: int) -> N
         for what in ("by", "ran_ms")
     )
     result.add("five callers", **served)
-    # The load fits the speeds if both workers are busy for the same time.
+    # The load is proportional to the speeds if both workers are busy for the same time.
     result.ratios["load_off_speed"] = abs((ratio(ran_ms["quick"], ran_ms["slow"]) or 0) - 1)
 
 
@@ -253,7 +253,7 @@ async def votes(processes: Processes, result: BenchResult, *, count: int) -> Non
 
 
 async def student(processes: Processes, result: BenchResult, *, count: int) -> None:
-    """Let a small forecaster answer, and ask the large one on another device where it is least sure."""
+    """Let a small forecaster answer, and offload its least certain inputs to the large one."""
     fleet = Fleet(processes)
     helper = await fleet.add("helper", model=FORECASTER, share={})
     asks = {"teacher": FORECASTER, "deadline_ms": 1_000}
@@ -278,7 +278,7 @@ async def student(processes: Processes, result: BenchResult, *, count: int) -> N
 
 
 async def guests(processes: Processes, result: BenchResult, *, count: int) -> None:
-    """Compare a device's own decisions, and obstacles reported to it, with and without requests of others."""
+    """Compare a device's decision and obstacle latencies with and without offloaded requests from others."""
     fleet = Fleet(processes)
     helper = await fleet.add("helper", model=FORECASTER, share={}, ask={})
     reporter = await fleet.add("reporter", at="helper", model=FORECASTER, ask={})

@@ -1,4 +1,4 @@
-"""A device that shares inference, or asks others, and reports what it measured.
+"""A device that serves or offloads inference, and reports its measurements.
 
 Requests are sent at fixed times, so a slow answer does not delay the next request. Times are of CLOCK_MONOTONIC, which
 all processes of a machine share.
@@ -72,15 +72,15 @@ class SharingDevice(BenchRole):
 
         Args:
             device: The device's id.
-            state: Its folder.
-            model: The name of its own model, if any.
-            directory: A folder with versions.
-            share: `[share]`.
-            ask: `[ask]`.
-            slow_ms: Time that each inference for others takes longer.
-            own_slow_ms: The same for each of its own inferences.
-            lies: Whether it gives wrong answers.
-            features: Of its own model.
+            state: The state folder.
+            model: The name of the device's own model, if any.
+            directory: A folder with model versions.
+            share: The table `[share]`.
+            ask: The table `[ask]`.
+            slow_ms: Delay added to each inference for other devices.
+            own_slow_ms: Delay added to each of the device's own inferences.
+            lies: Whether the device gives wrong answers.
+            features: The factory of the features of the device's own model.
         """
         own = model and ModelConfig(
             name=model,
@@ -111,7 +111,7 @@ class SharingDevice(BenchRole):
             client._own = _Slow(client._own, own_slow_ms / 1000)
         self._inputs = UniqueInputs(device)
         self._sent: list[tuple[float, str]] = []
-        """When a request was sent to another device, and to which."""
+        """The time and destination of each offloaded request."""
         self._record_requests()
         self._decided: list[float] = []
         self._obstacles_ms: list[float] = []
@@ -264,7 +264,7 @@ class SharingDevice(BenchRole):
         return sum(peer.bytes_out for peer in self._device.node.statistics().mesh.peers)
 
     async def report(self) -> dict[str, Any]:
-        """Return what the device says about the others."""
+        """Return the device's report on offloading."""
         return dict(msgspec.to_builtins(self._together.report()))
 
     async def close(self) -> None:
@@ -323,7 +323,7 @@ async def _send(one: Any, count: int, interval_ms: float) -> None:
 
 
 class _Slow:
-    """A device's own model, as on a slower device."""
+    """Wraps a device's own model to simulate a slower device."""
 
     def __init__(self, own: Any, slow_s: float) -> None:
         self._own = own
@@ -335,7 +335,7 @@ class _Slow:
         return self._own.in_use
 
     async def infer_filled(self, fill: Any) -> Any:
-        """Run the model, later."""
+        """Run the model after the delay."""
         await asyncio.sleep(self._slow_s)
         return await self._own.infer_filled(fill)
 

@@ -1,4 +1,4 @@
-"""The shipped traffic as inputs of the forecaster, with what was measured later."""
+"""The shipped traffic as inputs of the forecaster, with their ground truth."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Makes the forecasters that ship: simulate, train, build int8 TFLite, measure."""
+"""Builds the shipped forecasters: simulates cities, trains, converts to int8 TFLite, and measures."""

@@ -1,7 +1,7 @@
-"""Makes and measures the forecasters.
+"""Builds and measures the forecasters.
 
-`python -m tools.forecaster make` simulates, trains, builds what ships and measures it;
-`python -m tools.forecaster measure` only measures what `make` left behind.
+`python -m tools.forecaster make` simulates, trains, builds the shipped models and measures them; `python -m
+tools.forecaster measure` only measures the models of the last `make`.
 """
 
 import argparse
@@ -36,7 +36,7 @@ DATA = Path(__file__).parents[2] / "agent/flockmq_agent/apps/traffic"
 SEED = 1
 CALIBRATION_WINDOWS = 2000
 
-# The first version has seen little; the second one is what one would run.
+# The first version is trained on little data; the second is the one to deploy.
 RECIPES = {
     "forecaster-1": Recipe(cities=4, stride_s=9, epochs=2),
     "forecaster-2": Recipe(cities=24, stride_s=5, epochs=8),
@@ -51,12 +51,12 @@ STAGES = (
     StagePlan("encode"),
     StagePlan("forecast"),
 )
-"""For a camera, a gateway and a traffic light: 11,136 and 384 bytes cross."""
+"""Stages for a camera, a gateway and a traffic light. The tensors between them have 11,136 and 384 bytes."""
 TASK = "vehicles standing per approach in 30 s"
 
 
 def make(work: Path, threads: int, names: list[str]) -> None:
-    """Simulates, trains and builds; leaves the models that do not ship in the work folder."""
+    """Simulate, train and build. Models that do not ship are left in the work folder."""
     for name in names:
         recipe = RECIPES[name]
         began = time.monotonic()
@@ -72,7 +72,7 @@ def make(work: Path, threads: int, names: list[str]) -> None:
 
 
 def measure(work: Path) -> None:
-    """Prints the tables of `docs/developers/forecaster.md`."""
+    """Print the tables of `docs/developers/forecaster.md`."""
     packed = {name: read_package(DATA / "models" / name).read("tflite") for name in SHIPPED}
     forecasts = {name: runner(model) for name, model in packed.items()}
     forecasts["alone"] = runner((work / "alone.tflite").read_bytes(), alone=True)
@@ -82,7 +82,7 @@ def measure(work: Path) -> None:
 
 
 def _calibration(model: Forecaster, series: Series) -> np.ndarray:
-    """Draws training windows to measure ranges on; shape (n, HISTORY_S, channels)."""
+    """Draw training windows for calibrating the quantisation; shape (n, HISTORY_S, channels)."""
     rng = np.random.default_rng(SEED)
     torch.manual_seed(SEED)
     chosen = rng.permutation(len(series.index))[:CALIBRATION_WINDOWS]
@@ -95,7 +95,7 @@ def _calibration(model: Forecaster, series: Series) -> np.ndarray:
 
 
 def _ship(name: str, packed: bytes) -> None:
-    """Leaves a version where those that ship are."""
+    """Write a version into the folder of shipped models."""
     model, version = name.rsplit("-", 1)
     described = VersionDescription(
         model, version, TASK, RolloutPolicy(), low=0.0, high=1.0, seed=1, tolerance=None
@@ -109,7 +109,7 @@ def _ship(name: str, packed: bytes) -> None:
 
 
 def main() -> None:
-    """Reads the command line."""
+    """Run the command named on the command line."""
     parser = argparse.ArgumentParser(prog="python -m tools.forecaster", description=__doc__)
     parser.add_argument("command", choices=("make", "measure"))
     parser.add_argument("--work", type=Path, default=Path("build") / "forecaster")

@@ -27,7 +27,7 @@ class _Graph(Builder):
     """A chain of operators in float32."""
 
     def reshape(self, source: int, shape: tuple[int, ...], name: str) -> int:
-        """Adds a RESHAPE; returns its output."""
+        """Add a RESHAPE; return its output."""
         options = schema.ReshapeOptionsT()
         options.newShape = list(shape)
         wanted = self.tensor(f"{name}/shape", (len(shape),), np.int32, data=np.array(shape))
@@ -37,7 +37,7 @@ class _Graph(Builder):
         return output
 
     def convolve(self, source: int, layer: Layer, name: str) -> int:
-        """Adds a CONV_2D with its ReLU; returns its output."""
+        """Add a CONV_2D with its ReLU; return its output."""
         options = schema.Conv2DOptionsT()
         options.padding = schema.Padding.VALID
         options.strideH = options.strideW = 1
@@ -58,7 +58,7 @@ class _Graph(Builder):
 
 
 def build_float(layers: list[Layer]) -> bytes:
-    """Returns the float32 model: (1, HISTORY_S, 1, channels) to (1, 4)."""
+    """Return the float32 model: (1, HISTORY_S, 1, channels) to (1, 4)."""
     graph = _Graph()
     block_channels = layers[0].weights.shape[3]
     shape = (1, HISTORY_S, 1, APPROACHES * block_channels)
@@ -73,11 +73,11 @@ def build_float(layers: list[Layer]) -> bytes:
 
 
 def build_int8(layers: list[Layer], windows: npt.NDArray[np.float32], work: Path) -> bytes:
-    """Returns the int8 model.
+    """Return the int8 model.
 
     Args:
-        layers: Of the trained network.
-        windows: To measure ranges on, shape (n, HISTORY_S, channels), float32.
+        layers: The layers of the trained network.
+        windows: Calibration data, shape (n, HISTORY_S, channels), float32.
         work: Folder for the float model.
     """
     path = work / "float.tflite"
@@ -93,9 +93,11 @@ def build_int8(layers: list[Layer], windows: npt.NDArray[np.float32], work: Path
 
 
 def _extremes(model: bytes, windows: npt.NDArray[np.float32]) -> dict[str, tuple[float, float]]:
-    """Returns the lowest and highest value of each activation of the float model."""
+    """Return the lowest and highest value of each activation of the float model."""
     with warnings.catch_warnings():
-        warnings.simplefilter("ignore", UserWarning)  # that keeping all tensors costs memory
+        warnings.simplefilter(
+            "ignore", UserWarning
+        )  # it warns that keeping all tensors costs memory
         interpreter = Interpreter(model_content=model, experimental_preserve_all_tensors=True)
     interpreter.allocate_tensors()
     details = interpreter.get_tensor_details()

@@ -1,7 +1,7 @@
-"""Simulated cities as arrays: every junction's feature rows and what came of them.
+"""Simulated cities as arrays: every junction's feature rows and forecast targets.
 
-Training and measurements use different seeds. The rows come from `agent.junctions.features`, the definition that the
-device uses. Simulated cities are kept in the work folder, since everything follows from the seed.
+Training and measurements use different seeds. The rows come from the traffic application's `features.py`, the
+definition that the device uses. Simulated cities are cached in the work folder, since the seed determines them.
 """
 
 import gzip
@@ -66,11 +66,11 @@ class Series:
 
 
 def simulate(seed: int, seconds: int, work: Path) -> City:
-    """Runs the simulator, or reads what it gave before.
+    """Run the simulator, or read its cached result.
 
     Args:
-        seed: Of demand, signals and drivers.
-        seconds: Length.
+        seed: The seed of demand, signals and drivers.
+        seconds: The length of the run.
         work: Existing folder for the results.
     """
     from tools.traffic.network import SIDES, grid  # noqa: PLC0415 - needs SUMO
@@ -96,7 +96,7 @@ def simulate(seed: int, seconds: int, work: Path) -> City:
 
 
 def read_trace(folder: Path) -> City:
-    """Reads a recorded trace, such as the shipped one."""
+    """Read a recorded trace, such as the shipped one."""
     network = json.loads((folder / "network.json").read_text(encoding="utf-8"))
     readings: dict[str, list[JunctionSecond]] = {}
     upstream: dict[str, list[str | None]] = {}
@@ -112,7 +112,7 @@ def read_trace(folder: Path) -> City:
 
 
 def windows(cities: list[City], stride_s: int) -> Series:
-    """Stacks cities of one length and lists their windows.
+    """Stack cities of one length and list their windows.
 
     Args:
         cities: All of the same length.

@@ -29,7 +29,7 @@ Forecast = Callable[[Array], Array]
 
 
 def runner(model: bytes, *, alone: bool = False) -> Forecast:
-    """Returns a function from windows (n, HISTORY_S, CHANNELS) to forecasts (n, 4).
+    """Return a function from windows (n, HISTORY_S, CHANNELS) to forecasts (n, 4).
 
     Args:
         model: A `.tflite` file's bytes.
@@ -46,7 +46,7 @@ def runner(model: bytes, *, alone: bool = False) -> Forecast:
 
 
 def hide(city: City, known: set[str]) -> City:
-    """Returns the city as seen by a fleet: only these junctions tell of themselves."""
+    """Return the city as seen by a fleet in which only the `known` junctions publish readings."""
     rows = city.rows.copy().reshape(*city.rows.shape[:2], APPROACHES, BLOCK_CHANNELS)
     for number, upstream in enumerate(city.upstream):
         for approach, name in enumerate(upstream):
@@ -56,14 +56,14 @@ def hide(city: City, known: set[str]) -> City:
 
 
 def delay(city: City, late_s: int) -> City:
-    """Returns the city with the neighbours' news that much later."""
+    """Return the city with the neighbours' readings delayed by `late_s`."""
     rows = city.rows.copy().reshape(*city.rows.shape[:2], APPROACHES, BLOCK_CHANNELS)
     rows[:, late_s:, :, OWN_CHANNELS:] = rows[:, :-late_s, :, OWN_CHANNELS:].copy()
     return City(city.junctions, city.upstream, rows.reshape(city.rows.shape), city.standing)
 
 
 def persistence(rows: Array) -> Array:
-    """As it is now: unscales each block's first own standing channel."""
+    """Forecast no change (the persistence baseline), by unscaling each block's first own standing channel."""
     blocks = rows[:, -1].reshape(len(rows), APPROACHES, BLOCK_CHANNELS)
     return blocks[:, :, PHASES] * np.float32(VEHICLES_SCALE)
 
@@ -73,12 +73,12 @@ def errors(
     city: City,
     junctions: Sequence[str] | None = None,
 ) -> Array:
-    """Absolute errors, shape (junctions, windows, 4), in vehicles.
+    """Return the absolute errors in vehicles, shape (junctions, windows, 4).
 
     Args:
-        forecast: From windows to vehicles.
-        city: What happened.
-        junctions: Of these only; None for all.
+        forecast: Maps windows to numbers of vehicles.
+        city: The ground truth.
+        junctions: The junctions to evaluate; None for all.
     """
     newest = np.arange(HISTORY_S - 1, city.seconds - HORIZON_S, STRIDE_S)
     seconds = newest[:, np.newaxis] + np.arange(1 - HISTORY_S, 1)
@@ -91,20 +91,20 @@ def errors(
 
 
 def last_cycle_errors(city: City) -> Array:
-    """Absolute errors of "as one signal cycle before that moment"; shape as of `errors`.
+    """Return the absolute errors of forecasting the value of one signal cycle earlier; shaped as in `errors`.
 
-    A stronger rival than persistence: the horizon is about half a cycle, where red has become
-    green. The cycle is taken from the whole run, a small advantage.
+    This baseline is stronger than persistence, because the horizon is about half a cycle, in which red becomes green.
+    The cycle length is estimated from the whole run, which is a small advantage.
     """
     target = np.arange(HISTORY_S - 1, city.seconds - HORIZON_S, STRIDE_S) + HORIZON_S
     found = []
     for rows, standing in zip(city.rows, city.standing, strict=True):
-        begins = np.flatnonzero(np.diff(rows[:, 0]) > 0)  # of north-south green
+        begins = np.flatnonzero(np.diff(rows[:, 0]) > 0)  # starts of north-south green
         cycle_s = round(float(np.median(np.diff(begins))))
         found.append(np.abs(standing[target - cycle_s] - standing[target]))
     return np.stack(found)
 
 
 def with_upstream(city: City) -> npt.NDArray[np.bool_]:
-    """Which approaches have a junction upstream; shape (junctions, 1, 4)."""
+    """Return a mask of the approaches that have a junction upstream; shape (junctions, 1, 4)."""
     return np.array([[[name is not None for name in sides]] for sides in city.upstream])

@@ -61,21 +61,21 @@ class Forecaster(nn.Module):
         self.layers = nn.Sequential(*layers)
 
     def forward(self, rows: torch.Tensor) -> torch.Tensor:
-        """Forecasts.
+        """Run the network.
 
         Args:
             rows: Shape (batch, HISTORY_S, CHANNELS).
 
         Returns:
-            Vehicles standing in HORIZON_S, shape (batch, 4). Not clamped at 0, so that the
-            gradient does not vanish there; the built model clamps.
+            Vehicles standing in HORIZON_S, shape (batch, 4). They are not clamped at 0, so that the gradient does not
+                vanish there; the built model clamps them.
         """
         batch, history_s, _ = rows.shape
         blocks = rows.reshape(batch, history_s, APPROACHES, -1)[..., : self.block_channels]
         return self.layers(blocks.permute(0, 3, 1, 2))[:, 0, 0, :]
 
     def exported(self) -> list[Layer]:
-        """Returns the layers for the builder."""
+        """Return the layers for the builder."""
         found = []
         for module in self.layers:
             if isinstance(module, nn.Conv2d):
@@ -86,6 +86,6 @@ class Forecaster(nn.Module):
 
 
 def alone_rows(rows: npt.NDArray[np.float32]) -> npt.NDArray[np.float32]:
-    """Drops the upstream channels: (..., CHANNELS) to (..., 4 * OWN_CHANNELS)."""
+    """Drop the upstream channels: (..., CHANNELS) to (..., 4 * OWN_CHANNELS)."""
     blocks = rows.reshape(*rows.shape[:-1], APPROACHES, BLOCK_CHANNELS)[..., :OWN_CHANNELS]
     return np.ascontiguousarray(blocks.reshape(*rows.shape[:-1], APPROACHES * OWN_CHANNELS))

@@ -1,8 +1,8 @@
-"""Trains the forecaster on mean absolute error, spoiling its neighbours as a real fleet would.
+"""Trains the forecaster on mean absolute error, with augmentation that imitates a real fleet's missing data.
 
-A share of the windows loses an upstream junction altogether, or from some second on, or before;
-another share has news of the neighbours that is a second old, or a history that has just begun.
-So one model serves a device in a full fleet, at its edge, and alone.
+Some windows lack an upstream junction altogether, or before or after a random second. Others have neighbours' readings
+that are a second old, or a history that has just begun. One model therefore serves a device in a full fleet, at its
+edge, and alone.
 """
 
 import time
@@ -25,14 +25,14 @@ HISTORY_BEGINS = 0.05
 
 @dataclass(frozen=True)
 class Recipe:
-    """How long to train on how much.
+    """The training data and hyperparameters of one model.
 
     Attributes:
-        cities: How many of the training cities.
+        cities: The number of training cities to use.
         stride_s: Seconds between windows.
         epochs: Passes over the windows.
-        width: Of the network.
-        alone: Without upstream channels; for comparison only.
+        width: Channels of the network's dilated layers.
+        alone: Whether to leave out the upstream channels; for comparison only.
     """
 
     cities: int
@@ -43,13 +43,13 @@ class Recipe:
 
 
 def train(recipe: Recipe, series: Series, seed: int, threads: int) -> Forecaster:
-    """Trains one model.
+    """Train one model.
 
     Args:
-        recipe: Number of epochs and kind.
-        series: The windows.
-        seed: Of the first weights, the order and the spoiling.
-        threads: CPU threads; part of the recipe, as sums depend on it in the last digits.
+        recipe: The number of epochs and the kind of network.
+        series: The training windows.
+        seed: The seed of the initial weights, the order and the augmentation.
+        threads: CPU threads. The last digits of sums depend on their number, so it affects the result.
     """
     torch.manual_seed(seed)
     torch.set_num_threads(threads)
@@ -84,7 +84,7 @@ def draw(
     standing: torch.Tensor,
     index: torch.Tensor,
 ) -> tuple[torch.Tensor, torch.Tensor]:
-    """Gathers and spoils a batch.
+    """Gather and augment a batch.
 
     Args:
         rows: Shape (series, seconds, CHANNELS).
@@ -110,7 +110,7 @@ def draw(
 
 
 def _known(batch: int) -> torch.Tensor:
-    """1 where an upstream junction is heard, else 0; shape (batch, HISTORY_S, 4, 1)."""
+    """Return a random mask: 1 where an upstream junction is heard; shape (batch, HISTORY_S, 4, 1)."""
     shape = (batch, 1, APPROACHES, 1)
     present = torch.rand(shape) >= NEIGHBOUR_MISSING
     changes = torch.rand(shape) < NEIGHBOUR_COMES_OR_GOES

@@ -1,4 +1,4 @@
-"""`python -m tools.traffic record --seed N --out DIR` makes a trace; `show` sums one up."""
+"""`python -m tools.traffic record --seed N --out DIR` records a trace; `show` summarises one."""
 
 import argparse
 import gzip
@@ -10,7 +10,7 @@ SHIPPED_SEED = 2026
 
 
 def show(folder: Path) -> None:
-    """Prints, per junction, the traffic in a trace."""
+    """Print, per junction, the traffic in a trace."""
     print("junction  standing mean/max per approach      new stopped /s  phase changes /min")
     size_bytes = sum(path.stat().st_size for path in folder.iterdir())
     for path in sorted(folder.glob("*.jsonl.gz")):
@@ -31,7 +31,7 @@ def show(folder: Path) -> None:
 
 
 def main() -> None:
-    """Reads the command line."""
+    """Run the command named on the command line."""
     parser = argparse.ArgumentParser(prog="python -m tools.traffic", description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)
     recording = commands.add_parser("record", help="simulate one city and write its trace")

@@ -1,11 +1,11 @@
-"""Who drives where and when: random trips between border points, rising and falling with time.
+"""Traffic demand: random trips between the grid's border points, at rates that vary with time.
 
-Each border point sends vehicles by a Poisson process. Its rate has a base of its own (some roads
-are main roads), swings slowly, and swells now and then for a few minutes (a shift that ends, a
-ferry that lands). Most vehicles cross the city on one road, the others go to any border point by
-the shortest way under randomly perturbed lengths, so that drivers between the same points differ.
+Each border point sends vehicles by a Poisson process. Its rate has its own base (some roads are main roads), oscillates
+slowly, and surges now and then for a few minutes (a shift that ends, a ferry that lands). Most vehicles cross the city
+on one road. The others go to any border point by the shortest route under randomly perturbed lengths, so that routes
+between the same points differ.
 
-Everything follows from the seed. The level is near, but below, the point where the grid locks.
+The seed determines everything. The demand is near, but below, the point of gridlock.
 """
 
 import heapq
@@ -46,7 +46,7 @@ class Source:
     surges_s: tuple[tuple[float, float], ...]
 
     def rate_per_s(self, at_s: float) -> float:
-        """Vehicles per second that set out at that time."""
+        """Return the rate of departing vehicles at this time, per second."""
         rate = self.base_per_hour
         rate *= 1.0 + SWING * math.sin(2 * math.pi * at_s / self.period_s + self.shift)
         if any(start <= at_s < end for start, end in self.surges_s):
@@ -55,7 +55,7 @@ class Source:
 
 
 def write_routes(network: Network, seed: int, seconds: int, folder: Path) -> Path:
-    """Writes the trips of one run as SUMO's `rou.xml`.
+    """Write the trips of one run as SUMO's `rou.xml`.
 
     Args:
         network: The grid.
@@ -103,7 +103,7 @@ def _source(name: str, seconds: int, rng: random.Random) -> Source:
 
 
 def _arrivals(source: Source, seconds: int, rng: random.Random) -> list[float]:
-    """Poisson arrivals with a varying rate, by thinning."""
+    """Return the times of Poisson arrivals with a varying rate, drawn by thinning."""
     highest = RATE_MAX_PER_HOUR / 3600.0
     arrivals = []
     at_s = rng.expovariate(highest)
@@ -115,7 +115,7 @@ def _arrivals(source: Source, seconds: int, rng: random.Random) -> list[float]:
 
 
 def _destination(network: Network, start: str, rng: random.Random) -> str:
-    """Draws where a vehicle leaves: straight ahead, or anywhere, seldom on its own side."""
+    """Draw where a vehicle leaves: straight ahead, or anywhere, seldom on its own side."""
     opposite = {"n": "s", "s": "n", "e": "w", "w": "e"}
     _, side, line = start.split("-")
     straight = f"b-{opposite[side]}-{line}"
@@ -127,7 +127,7 @@ def _destination(network: Network, start: str, rng: random.Random) -> str:
 
 
 def _way(network: Network, start: str, end: str, rng: random.Random) -> list[str]:
-    """Shortest way under perturbed lengths, as edge names; no turning back."""
+    """Return the shortest route under perturbed lengths, as edge names, without U-turns."""
     best: dict[str, float] = {start: 0.0}
     before: dict[str, str] = {}
     heap = [(0.0, start)]

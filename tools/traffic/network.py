@@ -66,18 +66,18 @@ class Network:
         return sorted(name for name, node in self.nodes.items() if not node.is_junction)
 
     def length_m(self, start: str, end: str) -> float:
-        """Distance between two nodes' centres, in metres."""
+        """Return the distance between two nodes' centres, in metres."""
         a, b = self.nodes[start], self.nodes[end]
         return abs(a.x_m - b.x_m) + abs(a.y_m - b.y_m)
 
 
 def edge_name(start: str, end: str) -> str:
-    """Name of the one-way road from one node to the next."""
+    """Return the name of the one-way road from one node to the next."""
     return f"{start}_{end}"
 
 
 def grid() -> Network:
-    """Builds the 3 x 3 grid with twelve border points."""
+    """Build the 3 x 3 grid with twelve border points."""
     nodes: dict[str, Node] = {}
     neighbours: dict[str, dict[str, str]] = {}
     for column, x_m in enumerate(COLUMNS_M):
@@ -100,7 +100,7 @@ def grid() -> Network:
 
 
 def write_net(network: Network, folder: Path) -> Path:
-    """Writes the network as SUMO's `net.xml`.
+    """Write the network as SUMO's `net.xml`.
 
     Args:
         network: The grid.
@@ -132,7 +132,7 @@ def write_net(network: Network, folder: Path) -> Path:
 
 
 def signal_plans(network: Network, seed: int) -> dict[str, tuple[int, int, int, int]]:
-    """Draws each junction's phase lengths in seconds: green, yellow, the other green, yellow."""
+    """Draw each junction's phase lengths in seconds: green, yellow, the other green, yellow."""
     rng = random.Random(f"signals {seed}")
     return {
         name: (rng.randint(*GREEN_S), YELLOW_S, rng.randint(*GREEN_S), YELLOW_S)
@@ -141,7 +141,7 @@ def signal_plans(network: Network, seed: int) -> dict[str, tuple[int, int, int, 
 
 
 def describe(network: Network) -> list[dict[str, object]]:
-    """Returns the junctions as they stand in `network.json`.
+    """Return the junctions as they stand in `network.json`.
 
     A border approach has `upstream` null: nobody watches the road's other end.
     """

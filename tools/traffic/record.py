@@ -1,12 +1,11 @@
-"""Runs SUMO without a screen and notes, once a second, what each junction's camera would see.
+"""Runs SUMO headless and records, once a second, what each junction's camera would see.
 
-A camera sees `CAMERA_RANGE_M` up each approach, measured from the stop line. Per approach it counts
-the vehicles and the standing ones, takes their mean speed, and lists those which have been
-standing long enough to be an obstacle rather than a vehicle that brakes. It does not see beyond
-its range, nor where a vehicle is going.
+A camera sees `CAMERA_RANGE_M` up each approach, measured from the stop line. For each approach it counts all vehicles
+and the standing ones, takes their mean speed, and lists those that have stood long enough to be an obstacle rather than
+a braking vehicle. It does not see beyond its range, nor where a vehicle is going.
 
-The same seed gives the same bytes with the same version of SUMO: one thread, fixed step, no time
-stamp in the gzip header.
+The same seed gives the same bytes with the same version of SUMO: one thread, a fixed step, and no timestamp in the gzip
+header.
 """
 
 import gzip
@@ -48,7 +47,7 @@ class Sight:
     stopped: list[tuple[str, int, float]]
 
     def as_json(self, at_s: int) -> str:
-        """One line of the trace, without the line's end."""
+        """Return one line of the trace, without the newline."""
         return json.dumps(
             {
                 "t_s": at_s,
@@ -76,8 +75,8 @@ class Camera:
             if links and links[0][0].rsplit("_", 1)[0] in {self._edges[0], self._edges[2]}
         ]
 
-    def look(self, now_s: int) -> Sight:
-        """Reads this second's state."""
+    def observe(self, now_s: int) -> Sight:
+        """Read this second's state."""
         standing, vehicles, speeds = [], [], []
         stopped: list[tuple[str, int, float]] = []
         still: dict[str, int] = {}
@@ -115,10 +114,10 @@ class Camera:
 
 
 def run(seed: int, seconds: int) -> Iterator[tuple[int, dict[str, Sight]]]:
-    """Simulates one city and yields every second after the warm-up.
+    """Simulate one city and yield every second after the warm-up.
 
     Args:
-        seed: Of demand and of the drivers.
+        seed: The seed of the demand and of the drivers.
         seconds: Seconds to yield.
 
     Yields:
@@ -144,7 +143,7 @@ def run(seed: int, seconds: int) -> Iterator[tuple[int, dict[str, Sight]]]:
             cameras = [Camera(network, junction) for junction in network.junctions]
             for step in range(WARM_UP_S + seconds):
                 libsumo.simulationStep()
-                sights = {camera.junction: camera.look(step) for camera in cameras}
+                sights = {camera.junction: camera.observe(step) for camera in cameras}
                 if step >= WARM_UP_S:
                     yield step - WARM_UP_S, sights
         finally:
@@ -152,7 +151,7 @@ def run(seed: int, seconds: int) -> Iterator[tuple[int, dict[str, Sight]]]:
 
 
 def _set_signals(network: Network, seed: int) -> None:
-    """Replaces the compiler's signal plans, all alike, by each junction's own."""
+    """Replace netconvert's identical signal plans by each junction's own."""
     for junction, lengths_s in signal_plans(network, seed).items():
         plan = libsumo.trafficlight.getAllProgramLogics(junction)[0]
         phases = [
@@ -164,10 +163,10 @@ def _set_signals(network: Network, seed: int) -> None:
 
 
 def record(seed: int, seconds: int, folder: Path) -> None:
-    """Writes `network.json` and one `{junction}.jsonl.gz` per junction.
+    """Write `network.json` and one `{junction}.jsonl.gz` per junction.
 
     Args:
-        seed: Of demand and of the drivers.
+        seed: The seed of the demand and of the drivers.
         seconds: Length of the trace.
         folder: Made if it is missing; files in it are replaced.
     """

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from bench.benchmarks import sites
-from bench.city.askers import sent_bytes
 from bench.city.city import CityPlan
+from bench.city.export_traffic import sent_bytes
 from bench.city.simulated import simulate
 from bench.common.targets import TARGETS
 from tests.broker.bridge.brokers import needs_mosquitto

@@ -1,4 +1,4 @@
-"""How much a site sends when several others want the same."""
+"""Measures the bytes that a site exports when several other sites subscribe to the same topics."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ __all__ = ["sent_bytes"]
 
 DEVICES: Final = 36
 START_MS: Final = 5_000
-"""The sites ask for the first time within this."""
+"""Each site first subscribes at a random moment within this time."""
 
 
-def sent_bytes(askers: int, seconds: int) -> int:
-    """Return what a site of 36 junctions sends in this time, from its start, while others want all its readings."""
+def sent_bytes(subscribers: int, seconds: int) -> int:
+    """Return the bytes that a site of 36 junctions sends from its start, while others import all its readings."""
     clock = Clock(Random(1))
     broker = Backbone(clock)
     asked = Site(clock, "asked")
     gateways = [SimulatedGateway(asked, name, broker) for name in ("a-1", "a-2")]
     for number in range(DEVICES):
         asked.state[f"flock/v1/asked/status/a-{number}"] = b'{"state":"up"}'
-        clock.after(clock.random.uniform(0, 1_000), partial(_tell, asked, number, 0))
-    for number in range(askers):
+        clock.after(clock.random.uniform(0, 1_000), partial(_publish_reading, asked, number, 0))
+    for number in range(subscribers):
         site = Site(clock, f"asker-{number}")
         SimulatedGateway(site, f"b-{number}", broker)
         wanted = SubscriptionInterest(("flock/v1/asked/sensor/#", "flock/v1/asked/status/#"), "1")
@@ -37,9 +37,9 @@ def sent_bytes(askers: int, seconds: int) -> int:
     return sum(each.sent_bytes for each in gateways)
 
 
-def _tell(site: Site, number: int, second: int) -> None:
-    """Let the gateways hear a reading, each second."""
+def _publish_reading(site: Site, number: int, second: int) -> None:
+    """Deliver a junction's reading to the site's gateways, once a second."""
     _, payload = reading_at(number, second, site.clock.now_ns)
     for member in site.members.values():
         member.on_mesh(reading_topic(site.name, f"a-{number}"), payload)
-    site.clock.after(1_000, partial(_tell, site, number, second + 1))
+    site.clock.after(1_000, partial(_publish_reading, site, number, second + 1))
