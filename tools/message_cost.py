@@ -228,7 +228,7 @@ async def _one_by_one(case: _Case, hub_port: int) -> dict[str, float]:
         "bytes written": written,
         **stored,
         "between the nodes": traffic / len(sent_s),
-        "processor time, us": spent_s * 1e6,
+        "CPU time, us": spent_s * 1e6,
         "latency, us": latency_s * 1e6,
     }
 
@@ -248,7 +248,7 @@ async def _flood(case: _Case, hub_port: int) -> dict[str, float]:
     count = ROUNDS * FLOOD_COUNT
     return {
         "flood: messages a second": count / taken_s,
-        "flood: processor time, us": sum(each.cpu_s for each in spent) / count * 1e6,
+        "flood: CPU time, us": sum(each.cpu_s for each in spent) / count * 1e6,
         "flood: of the busier node": max(each.cpu_s for each in spent) / count * 1e6,
     }
 

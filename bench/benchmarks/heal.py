@@ -1,8 +1,8 @@
 """`heal`: splits ten devices into two halves that go on publishing and deleting, then reconnects them.
 
-Each side publishes a burst of 100 reliable updates every 100 ms, from its devices in turn, and deletes 100 retained values.
-A device has converged when it has received every update of both sides and holds exactly the retained topics that were
-not deleted.
+Each side publishes a burst of 100 reliable updates every 100 ms, from its devices in turn, and deletes 100 retained
+values. A device has converged when it has received every update of both sides and holds exactly the retained topics
+that were not deleted.
 """
 
 from __future__ import annotations

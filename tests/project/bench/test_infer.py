@@ -8,7 +8,7 @@ import pytest
 from bench.benchmarks import infer
 from bench.models.bad_models import KINDS, RUNTIMES, bad_file
 from bench.models.onnx_file import pooled
-from bench.models.tflite_file import CLASSES, PICTURE, convolutions
+from bench.models.tflite_file import CLASSES, IMAGE, convolutions
 from flockmq_agent.inference.engine.runtimes.onnx import find_runtime as find_onnx
 from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
 
@@ -61,5 +61,5 @@ def test_network_depends_only_on_its_seed():
     assert convolutions(1) == model != convolutions(2)
     assert len(convolutions(2)) == len(model)
     backend = find_runtime().load(model, 1)
-    assert backend.input.shape == PICTURE
+    assert backend.input.shape == IMAGE
     assert backend.output.shape == (1, CLASSES)

@@ -91,7 +91,7 @@ STAGED = [
         {"links": [{"name": "b", "established": True, "rtt_ms": 500}]},
     ),
     Staged(
-        "b: gas: cellar ppm is 900, above 400", "a: published home/siren, its webhook was called", "look there",
+        "b: gas: cellar ppm is 900, above 400", "a: published home/siren, its webhook was called", "check the cause",
         heard=(alert(),),
     ),
     Staged(
@@ -154,7 +154,7 @@ STAGED = [
         {"http": {"problem": "another program uses it"}},
     ),
     Staged(
-        "a: rule gas may not work", "there is no value", "correct it",
+        "a: rule gas may not work", "there is no value", "correct the rule",
         {"rules": {"gas": {"problem": "there is no value"}}},
     ),
     Staged(

@@ -109,9 +109,7 @@ def test_pictures_are_examples(here, call, onnx, high):
             cv2.imwrite(str(here / "examples" / name / f"{number}.{ending}"), picture)
     assert pack(call, "colours.onnx", "--high", high)["drill"]["recognised"] == 1
     (here / "examples" / "saw" / "x.png").write_bytes(b"none")
-    assert_one_line(
-        call("model", "pack", "colours.onnx", *PACK), "x.png is not an image that OpenCV"
-    )
+    assert_one_line(call("model", "pack", "colours.onnx", *PACK), "x.png is no picture that OpenCV")
 
 
 def save(name, values):
