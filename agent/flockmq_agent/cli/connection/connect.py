@@ -159,7 +159,7 @@ async def connect(
 
     Raises:
         NoDevice: Nothing answers, the wrong device answers, it refuses the client, or the connection breaks later.
-        NotAccepted: `mqtt5_for` is given, and the device does not support MQTT 5.
+        NotAcceptedError: `mqtt5_for` is given, and the device does not support MQTT 5.
     """
 
     def client(mqtt5: bool, password: str | None) -> DeviceClient:  # noqa: FBT001 - as called below

@@ -111,7 +111,8 @@ def read_document(trust: ModelTrust | None, topic: str, payload: bytes) -> Docum
     """Decode a published document, and verify it unless `trust` is None.
 
     Raises:
-        SignatureInvalid: The document cannot be decoded, is not signed for this topic, or its operator is revoked.
+        ManifestSignatureError: The document cannot be decoded, is not signed for this topic, or its operator is
+            revoked.
     """
     signature = None if trust is None else trust.verify(topic, payload)
     data = manifest_in(read_envelope(payload))

@@ -67,7 +67,7 @@ async def publish_setting(access: FleetAccess, change: SettingChange) -> Setting
     """Publish a setting in one site, through any of its devices.
 
     Raises:
-        SettingUnusable: The name or value is invalid, another operator has changed the setting, or the site has too
+        SettingError: The name or value is invalid, another operator has changed the setting, or the site has too
             many settings.
         NoDevice: No device answers, or the device refuses the setting.
         FlockmqError: The identity cannot be used.
@@ -98,7 +98,7 @@ async def publish_setting_to_sites(
     """Publish a setting to several sites at the backbone.
 
     Raises:
-        SettingUnusable: The name or value is invalid, another operator has changed the setting, or a site has too many
+        SettingError: The name or value is invalid, another operator has changed the setting, or a site has too many
             settings.
         NoDevice: The broker does not answer, or knows no such site.
         FlockmqError: The identity cannot be used.

@@ -88,7 +88,7 @@ def read_setting(manifest: bytes) -> Setting:
     """Decode and validate a setting from its signed bytes.
 
     Raises:
-        SettingUnusable: The bytes are not a valid setting.
+        SettingError: The bytes are not a valid setting.
     """
     try:
         setting = _decode(manifest)
@@ -104,7 +104,7 @@ def check_name(name: str) -> None:
     """Check the name of a setting.
 
     Raises:
-        SettingUnusable: Settings cannot have this name.
+        SettingError: Settings cannot have this name.
     """
     if is_id(name):
         return
@@ -121,7 +121,7 @@ def encode_value(text: str) -> bytes:
     """Convert a value typed by a user to compact JSON.
 
     Raises:
-        SettingUnusable: The value is not JSON, or is too large.
+        SettingError: The value is not JSON, or is too large.
     """
     try:
         value = _read_strictly(text.removeprefix("\ufeff"), is_typed=True)
@@ -159,7 +159,7 @@ def _read_strictly(text: str, *, is_typed: bool = False) -> Any:
 
     Raises:
         ValueError: The text is not JSON, or contains a number that JSON does not allow, such as NaN.
-        SettingUnusable: With `is_typed`, the text contains what may be an id, but JSON reads as a number.
+        SettingError: With `is_typed`, the text contains what may be an id, but JSON reads as a number.
     """
 
     def refuse(word: str) -> NoReturn:

@@ -210,7 +210,7 @@ class SettingStore:
         """Decode a setting from its signed bytes, and check that it matches its topic.
 
         Raises:
-            SettingUnusable: The setting is invalid, or is for another key or site.
+            SettingError: The setting is invalid, or is for another key or site.
         """
         setting = read_setting(data)
         if (setting.site, setting.key) != (self._here.site, name):
@@ -222,7 +222,7 @@ class SettingStore:
 
         Raises:
             DocumentRefusedError: The signing key has been replaced.
-            SettingUnusable: The setting is invalid, or there are too many settings.
+            SettingError: The setting is invalid, or there are too many settings.
         """
         new, current = self._decode(key, document.payload, document.data), self._current.get(key)
         if current is not None and current.payload == new.payload:

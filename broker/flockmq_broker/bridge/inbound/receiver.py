@@ -455,7 +455,7 @@ def _parse(flags: int, body: bytes, *, mqtt5: bool) -> tuple[str, bytes, int, by
     """Return topic, payload, packet id and properties of a PUBLISH. The topic is empty if the mesh cannot carry it.
 
     Raises:
-        UnfitPublish: The topic or the message is too long.
+        OversizedPublishError: The topic or the message is too long.
         MalformedPacket: The packet is invalid, or its QoS is above the subscription's.
     """
     if flags >> 1 & 3 > 1:

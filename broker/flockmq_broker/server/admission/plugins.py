@@ -116,7 +116,7 @@ class Plugins:
         """Load and start the plugins.
 
         Raises:
-            PluginUnusable: A plugin does not start, or its options are wrong.
+            PluginError: A plugin does not start, or its options are wrong.
         """
         main_loop = asyncio.get_running_loop()
         running: Future[asyncio.AbstractEventLoop] = Future()
@@ -223,7 +223,7 @@ def check_plugins(paths: Iterable[str]) -> list[type]:
     """Import the classes of plugins without starting them.
 
     Raises:
-        PluginUnusable: A plugin is missing, or of a kind that cannot work here.
+        PluginError: A plugin is missing, or of a kind that cannot work here.
     """
     return [_plugin_class(path) for path in paths]
 
@@ -232,7 +232,7 @@ def _plugin_class(path: str) -> type:
     """Import a plugin's class.
 
     Raises:
-        PluginUnusable: There is no such class, or messages would have to pass through amqtt for it.
+        PluginError: There is no such class, or messages would have to pass through amqtt for it.
     """
     try:
         imported: Any = import_string(path)

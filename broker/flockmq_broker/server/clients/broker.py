@@ -90,7 +90,7 @@ class EmbeddedBroker:
         log: The stored delivery log; with None, the log is only in memory.
 
     Raises:
-        PluginUnusable: A plugin cannot be imported, or is of a kind that cannot work here.
+        PluginError: A plugin cannot be imported, or is of a kind that cannot work here.
     """
 
     def __init__(
@@ -335,7 +335,7 @@ class EmbeddedBroker:
         Raises:
             PortInUse: Another program uses one of the ports.
             CannotListen: An address cannot be used for another reason.
-            PluginUnusable: A plugin does not start.
+            PluginError: A plugin does not start.
         """
         if self._plugins is not None:
             await self._plugins.start()

@@ -98,7 +98,7 @@ async def pub(
     Raises:
         ConfigError: A message is too long.
         NoDevice: No broker answers, or the connection breaks before the broker has acknowledged everything.
-        NotAccepted: The broker refuses a message, or does not support its properties.
+        NotAcceptedError: The broker refuses a message, or does not support its properties.
     """
     mqtt5_for = "" if properties is None else "a message with properties"
     sent = encoded(properties)

@@ -38,8 +38,8 @@ async def record(
 
     Raises:
         NoDevice: No broker answers, or the connection breaks.
-        NotAccepted: The broker refuses a filter.
-        RecordingUnusable: The file exists, or cannot be written.
+        NotAcceptedError: The broker refuses a filter.
+        RecordingError: The file exists, or cannot be written.
     """
     async with listen(target) as client:
         refused = await client.subscribe_all(topic_filters, 2, as_published=True)

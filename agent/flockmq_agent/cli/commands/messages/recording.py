@@ -125,7 +125,7 @@ def open_recording(path: Path) -> Iterator[Recording]:
     """Open a recording, and check its header.
 
     Raises:
-        RecordingUnusable: The file cannot be read.
+        RecordingError: The file cannot be read.
     """
     try:
         file = path.open("rb")

@@ -101,7 +101,7 @@ async def replay(target: Target, path: Path, speed: float, prefix: str | None) -
     Raises:
         ConfigError: The prefix is not a topic.
         NoDevice: No broker answers, or the connection breaks.
-        RecordingUnusable: The file cannot be read.
+        RecordingError: The file cannot be read.
     """
     if prefix is not None:
         check_topic(prefix)

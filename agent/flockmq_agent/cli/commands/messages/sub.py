@@ -77,13 +77,13 @@ async def sub(
         target: The device.
         selection: The messages to print, and when to stop.
         form: The output format.
-        stops_if_refused: Raise NotAccepted if the broker refuses a filter. If False, keep waiting, as `flockmq watch`
-            does.
+        stops_if_refused: Raise NotAcceptedError if the broker refuses a filter. If False, keep waiting, as `flockmq
+            watch` does.
         session: The session on the broker.
 
     Raises:
         NoDevice: No broker answers.
-        NotAccepted: The broker refuses a filter, or does not support MQTT 5 where an option requires it.
+        NotAcceptedError: The broker refuses a filter, or does not support MQTT 5 where an option requires it.
     """
     mqtt5 = stops_if_refused or form is OutputForm.JSON or session.is_persistent
     mqtt5_for = "--retain-as-published" if selection.as_published else ""

@@ -53,7 +53,7 @@ async def trace(target: Target, topic: str, *, as_json: bool) -> None:
 
     Raises:
         NoDevice: No device answers.
-        NotAccepted: The device does not allow this client to query other devices.
+        NotAcceptedError: The device does not allow this client to query other devices.
     """
     async with connect(target) as client:
         tracer = _Tracer(client, topic)

@@ -90,7 +90,7 @@ def read_examples(
         ModelMissing: The file cannot be read.
         ModelUnusable: The data does not fit the model.
         SensorError: An image file cannot be decoded.
-        TextUnusable: A table is not a text file.
+        TextFileError: A table is not a text file.
     """
     try:
         return _examples(_read(path, inputs, low, high), inputs)

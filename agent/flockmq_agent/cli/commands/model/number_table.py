@@ -48,7 +48,7 @@ def read_number_table(path: Path) -> Array:
 
     Raises:
         OSError: The file cannot be read.
-        TextUnusable: The file is not text.
+        TextFileError: The file is not text.
         ModelUnusable: The table has no numbers, or has other values among them.
     """
     lines = read_text(path, "the table", bytes_max=TABLE_BYTES_MAX).split("\n")

@@ -48,7 +48,7 @@ def show(target: Target, name: str | None, *, as_json: bool) -> None:
 
     Raises:
         NoDevice: No device answers.
-        SettingUnusable: The named setting is not set.
+        SettingError: The named setting is not set.
     """
     known = _known(target)
     chosen = {each: known[each] for each in known if name in {None, each.rpartition("/")[2]}}

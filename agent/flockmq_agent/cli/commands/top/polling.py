@@ -43,7 +43,7 @@ async def follow(
 
     Raises:
         NoDevice: No flockmq broker answers, or the connection breaks.
-        NotAccepted: The broker does not show its report to this user.
+        NotAcceptedError: The broker does not show its report to this user.
     """
     async with listen(target, quiet=quiet) as client:
         refused = await client.subscribe_all([STATUS_TOPIC, NODE_TOPIC], 1)

@@ -39,7 +39,7 @@ async def top(target: Target, *, as_json: bool) -> int:
 
     Raises:
         NoDevice: No flockmq broker answers.
-        NotAccepted: The broker does not show its report to this user.
+        NotAcceptedError: The broker does not show its report to this user.
     """
     if as_json or not sys.stdout.isatty() or os.environ.get("TERM") in {None, "", "dumb"}:
         await _print_once(target, as_json=as_json)
@@ -85,7 +85,7 @@ class LiveView:
 
         Raises:
             NoDevice: The first connection fails.
-            NotAccepted: The broker does not show its report to this user.
+            NotAcceptedError: The broker does not show its report to this user.
         """
         self._following = asyncio.create_task(self._follow())
         try:

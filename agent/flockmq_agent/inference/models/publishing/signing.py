@@ -211,7 +211,7 @@ def read_signed_manifest(payload: bytes, topic: str, identity: Path | None) -> S
         identity: Identity folder of a member of the fleet; None: the signature is not checked.
 
     Raises:
-        SignatureInvalid: The signature is invalid or not from this fleet, or the payload cannot be decoded.
+        ManifestSignatureError: The signature is invalid or not from this fleet, or the payload cannot be decoded.
         InvalidManifestError: The manifest is invalid.
     """
     document = read_document(trust_of(identity, {}), topic, payload)

@@ -100,7 +100,7 @@ async def run_trial(
     Raises:
         VersionRejectedError: The version must not be used.
         NoRoom: Memory ran out.
-        NoTime: An inference of the version timed out.
+        LoadTimeoutError: An inference of the version timed out.
     """
     info = version.info
     wrong = shape_mismatch(manifest, info)
