@@ -12,6 +12,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from flockmq_broker.security.users import passwords
+from tests.support.event_loops import loop_factories
 from tests.support.fork_servers import Templates
 from tests.support.program import run_cli
 
@@ -73,6 +74,11 @@ def pytest_collection_modifyitems(items):
                 item.add_marker("slow")
             if place >= USUAL_SEEDS:
                 item.add_marker("long")
+
+
+def pytest_asyncio_loop_factories(item):
+    """Choose the event loop of an async test by its markers."""
+    return loop_factories(item)
 
 
 @pytest.fixture(autouse=True)

@@ -19,7 +19,7 @@ from flockmq_broker.api.node import background_sync
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
 
-__all__ = ["VirtualLoop", "run"]
+__all__ = ["VirtualLoop", "run", "virtual_clocks"]
 
 T = TypeVar("T")
 
@@ -104,12 +104,7 @@ def run(main: Coroutine[Any, Any, T], *, timeout: float = 3_600) -> T:
     if not asyncio.iscoroutine(main):
         raise TypeError(f"{main!r} is not a coroutine; call the function: `run(story())`")
     loop = VirtualLoop()
-    with (
-        _clocks_of(loop),
-        # Without kernel sync, disks are synced in threads, which the loop waits for.
-        patch.object(background_sync, "KernelSync", side_effect=OSError),
-        asyncio.Runner(loop_factory=lambda: loop) as runner,
-    ):
+    with virtual_clocks(loop), asyncio.Runner(loop_factory=lambda: loop) as runner:
         return runner.run(_within(main, timeout))
 
 
@@ -126,7 +121,7 @@ async def _within(main: Coroutine[Any, Any, T], timeout_s: float) -> T:
 
 
 @contextmanager
-def _clocks_of(loop: VirtualLoop) -> Iterator[None]:
+def virtual_clocks(loop: VirtualLoop) -> Iterator[None]:
     """Patch the clocks of the `time` module to follow a loop's virtual time."""
     real_ns = time.clock_gettime_ns
     steady = {time.CLOCK_MONOTONIC, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)}
@@ -137,12 +132,16 @@ def _clocks_of(loop: VirtualLoop) -> Iterator[None]:
     def time_ns() -> int:
         return _WALL_NS + loop.passed_ns
 
-    with patch.multiple(
-        time,
-        monotonic_ns=monotonic_ns,
-        monotonic=lambda: monotonic_ns() / 1e9,
-        time_ns=time_ns,
-        time=lambda: time_ns() / 1e9,
-        clock_gettime_ns=lambda clock: monotonic_ns() if clock in steady else real_ns(clock),
+    # Without kernel sync, disks are synced in threads, which the loop waits for.
+    with (
+        patch.object(background_sync, "KernelSync", side_effect=OSError),
+        patch.multiple(
+            time,
+            monotonic_ns=monotonic_ns,
+            monotonic=lambda: monotonic_ns() / 1e9,
+            time_ns=time_ns,
+            time=lambda: time_ns() / 1e9,
+            clock_gettime_ns=lambda clock: monotonic_ns() if clock in steady else real_ns(clock),
+        ),
     ):
         yield

@@ -6,7 +6,7 @@ import time
 import pytest
 
 import flockmq
-from flockmq.testing import LocalFleet, run
+from flockmq.testing import LocalFleet
 from tests.support.waiting import DEADLINE_S
 
 
@@ -35,51 +35,42 @@ async def first(stream, **wanted):
     raise AssertionError(f"the stream has ended without {wanted}")
 
 
-def test_device_publishes_and_reads_messages(tmp_path):
-    async def story():
-        async with flockmq.Device(settings(tmp_path)) as device:
-            await device.publish("home/lamp", {"on": True}, qos=1, retain=True)
-            messages = device.messages("home/#")
-            message = await anext(messages)
-            assert (message.json(), message.retained) == ({"on": True}, True)
-        assert [each async for each in messages] == []
-
-    asyncio.run(story())
+async def test_device_publishes_and_reads_messages(tmp_path):
+    async with flockmq.Device(settings(tmp_path)) as device:
+        await device.publish("home/lamp", {"on": True}, qos=1, retain=True)
+        messages = device.messages("home/#")
+        message = await anext(messages)
+        assert (message.json(), message.retained) == ({"on": True}, True)
+    assert [each async for each in messages] == []
 
 
-def test_changes_begin_with_what_is_known(tmp_path):
-    async def story():
-        async with flockmq.Device(settings(tmp_path), sensor=Gate()) as device:
-            changes = device.changes("reading", "obstacle")
-            gate = await first(changes, kind="reading")
-            assert gate == ("reading", ("lot-1", "gate"), {"open": True})
-            assert device.readings["lot-1", "gate"]["open"]
-            late = device.changes("reading")
-            assert await first(late) == gate
-            await device.publish("flock/v1/town/sensor/lot-1/gate", {"open": False})
-            assert (await first(late)).value == {"open": False}
-            waiting = asyncio.create_task(anext(late, None))
-            await asyncio.sleep(0)
-        assert await waiting is None
-
-    asyncio.run(story())
+async def test_changes_begin_with_what_is_known(tmp_path):
+    async with flockmq.Device(settings(tmp_path), sensor=Gate()) as device:
+        changes = device.changes("reading", "obstacle")
+        gate = await first(changes, kind="reading")
+        assert gate == ("reading", ("lot-1", "gate"), {"open": True})
+        assert device.readings["lot-1", "gate"]["open"]
+        late = device.changes("reading")
+        assert await first(late) == gate
+        await device.publish("flock/v1/town/sensor/lot-1/gate", {"open": False})
+        assert (await first(late)).value == {"open": False}
+        waiting = asyncio.create_task(anext(late, None))
+        await asyncio.sleep(0)
+    assert await waiting is None
 
 
-def test_obstacle_that_has_gone_is_a_change(tmp_path):
-    async def story():
-        async with flockmq.Device(settings(tmp_path)) as device:
-            changes = device.changes("obstacle")
-            topic = "flock/v1/town/obstacle/lot-1/car-1"
-            event = {"kind": "car", "approach": "", "distance_m": 2.0, "ttl_ms": 60_000, "at_ms": 1}
-            await device.publish(topic, event | {"state": "present", "version": 1})
-            assert (await first(changes)).value.kind == "car"
-            await device.publish(topic, event | {"state": "gone", "version": 2})
-            assert await first(changes) == ("obstacle", ("lot-1", "car-1"), None)
-
-    asyncio.run(story())
+async def test_obstacle_that_has_gone_is_a_change(tmp_path):
+    async with flockmq.Device(settings(tmp_path)) as device:
+        changes = device.changes("obstacle")
+        topic = "flock/v1/town/obstacle/lot-1/car-1"
+        event = {"kind": "car", "approach": "", "distance_m": 2.0, "ttl_ms": 60_000, "at_ms": 1}
+        await device.publish(topic, event | {"state": "present", "version": 1})
+        assert (await first(changes)).value.kind == "car"
+        await device.publish(topic, event | {"state": "gone", "version": 2})
+        assert await first(changes) == ("obstacle", ("lot-1", "car-1"), None)
 
 
-def test_wrong_arguments_are_explained(tmp_path):
+async def test_wrong_arguments_are_explained(tmp_path):
     with pytest.raises(flockmq.ConfigError, match=r"the configuration: .*prot"):
         flockmq.Device(settings(tmp_path, broker={"prot": 0}))
     with pytest.raises(flockmq.ConfigError, match="sensor="):
@@ -87,26 +78,21 @@ def test_wrong_arguments_are_explained(tmp_path):
             settings(tmp_path, sensor={"factory": "flockmq.examples.robot:make"}), sensor=Gate()
         )
 
-    async def story():
-        async with flockmq.Device(settings(tmp_path)) as device:
-            with pytest.raises(ValueError, match="choose from reading, obstacle"):
-                device.changes("readings")
-
-    asyncio.run(story())
+    async with flockmq.Device(settings(tmp_path)) as device:
+        with pytest.raises(ValueError, match="choose from reading, obstacle"):
+            device.changes("readings")
 
 
 @pytest.mark.slow
-def test_device_keeps_its_place_in_a_work_queue_over_a_kill():
-    async def story():
-        async with LocalFleet("desk") as fleet:
-            device = await fleet.add_device({"device": "lot-1"})
-            await device.linked("desk")
-            device.messages("$share/g/jobs", session="worker").close()
-            await asyncio.sleep(65)
-            await fleet["desk"].publish("jobs", "paint", qos=1)
-            await fleet.agreed()
-            await fleet.restart("lot-1")
-            jobs = fleet.device("lot-1").messages("$share/g/jobs", session="worker")
-            assert (await asyncio.wait_for(anext(jobs), 10)).payload == b"paint"
-
-    run(story())
+@pytest.mark.virtual_time
+async def test_device_keeps_its_place_in_a_work_queue_over_a_kill():
+    async with LocalFleet("desk") as fleet:
+        device = await fleet.add_device({"device": "lot-1"})
+        await device.linked("desk")
+        device.messages("$share/g/jobs", session="worker").close()
+        await asyncio.sleep(65)
+        await fleet["desk"].publish("jobs", "paint", qos=1)
+        await fleet.agreed()
+        await fleet.restart("lot-1")
+        jobs = fleet.device("lot-1").messages("$share/g/jobs", session="worker")
+        assert (await asyncio.wait_for(anext(jobs), 10)).payload == b"paint"

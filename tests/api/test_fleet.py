@@ -105,19 +105,16 @@ def test_messages_published_just_before_the_end_arrive(kitchen, loop):
     assert loop.run(read()) == list(range(100))
 
 
-def test_cell_that_computes_does_not_stop_the_link(kitchen, loop):
+async def test_cell_that_computes_does_not_stop_the_link(kitchen, loop):
     """Also where an event loop runs already, as in Jupyter."""
 
-    async def cell():
-        with connect(kitchen) as fleet:
-            loop.run(kitchen.publish("door", "open", retained=True))
-            give_up_s = time.monotonic() + DEADLINE_S
-            while time.monotonic() < give_up_s:
-                if fleet._member.node.retained_value("door"):
-                    return
-            raise AssertionError("the value has not arrived")
-
-    asyncio.run(cell())
+    with connect(kitchen) as fleet:
+        loop.run(kitchen.publish("door", "open", retained=True))
+        give_up_s = time.monotonic() + DEADLINE_S
+        while time.monotonic() < give_up_s:
+            if fleet._member.node.retained_value("door"):
+                return
+        raise AssertionError("the value has not arrived")
 
 
 def test_readings_from_before_are_there_at_once(tmp_path, monkeypatch):
@@ -140,7 +137,7 @@ def test_readings_from_before_are_there_at_once(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-def test_notebook_of_the_manual_runs(tmp_path, capsys):
+async def test_notebook_of_the_manual_runs(tmp_path, capsys):
     """A robot that shares a model takes part."""
     draft = good(tmp_path / "models")
     model = msgspec.structs.replace(MODEL, directory=str(tmp_path / "models"))
@@ -149,19 +146,16 @@ def test_notebook_of_the_manual_runs(tmp_path, capsys):
     (notebook,) = re.findall(r"```python\n(import flockmq\n.*?)```", PAGE.read_text(), re.DOTALL)
     assert len(notebook.splitlines()) == 12
 
-    async def story():
-        async with devices(tmp_path, **{"robot-1": tables}) as fleet:
-            robot = fleet["robot-1"]
-            await until(lambda: robot.world.snapshot().all_readings, "a reading")
-            await robot.node.publish(model_topic(site=SITE, name="occupancy"), payload(draft, 1))
-            await robot.node.publish("robot-1/at", {"x_m": 0}, retained=True)
-            here = notebook.replace(
-                '"127.0.0.1"', f'"127.0.0.1:{robot.node.port}", timeout={DEADLINE_S}'
-            )
-            patient = here.replace("0.9]]", f"0.9]], timeout={DEADLINE_S}").replace("=5)", "=0.1)")
-            await asyncio.to_thread(exec, patient, {})
-
-    asyncio.run(story())
+    async with devices(tmp_path, **{"robot-1": tables}) as fleet:
+        robot = fleet["robot-1"]
+        await until(lambda: robot.world.snapshot().all_readings, "a reading")
+        await robot.node.publish(model_topic(site=SITE, name="occupancy"), payload(draft, 1))
+        await robot.node.publish("robot-1/at", {"x_m": 0}, retained=True)
+        here = notebook.replace(
+            '"127.0.0.1"', f'"127.0.0.1:{robot.node.port}", timeout={DEADLINE_S}'
+        )
+        patient = here.replace("0.9]]", f"0.9]], timeout={DEADLINE_S}").replace("=5)", "=0.1)")
+        await asyncio.to_thread(exec, patient, {})
     pose, output, message = capsys.readouterr().out.splitlines()
     assert re.fullmatch(r"-?\d\S* -?\d\S*", pose)
     assert output.startswith("[[")

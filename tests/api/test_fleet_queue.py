@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from flockmq.testing import LocalFleet, run, until
+from flockmq.testing import LocalFleet, until
 from flockmq_broker.server.clients.shared_subscriptions.notice import ShareNotice
 
 TASKS = "$share/robots/tasks/+"
@@ -58,248 +58,228 @@ class Robots:
 
 
 @pytest.mark.parametrize("seed", range(RUNS))
-def test_jobs_right_after_two_devices_have_linked_are_done_once(seed):
+@pytest.mark.virtual_time
+async def test_jobs_right_after_two_devices_have_linked_are_done_once(seed):
     random = Random(seed)
 
-    async def story():
-        async with LocalFleet("a", "b") as fleet:
-            robots = Robots(fleet, lambda: 0.03)
-            fleet.cut("a")
-            await fleet.restart("b")
-            await asyncio.sleep(3)  # a has given the link up
-            await robots.start("a", "b")
-            await asyncio.sleep(random.choice([0, 0.3, 1, 12]))
-            healing = asyncio.create_task(fleet.heal())
-            await fleet["a"].linked("b")
-            await asyncio.sleep(random.uniform(0, 0.1) * (seed % 4 > 0))
-            await robots.publish("a", 40)
-            await healing
-            assert await robots.finish(40) == set()
-
-    run(story())
+    async with LocalFleet("a", "b") as fleet:
+        robots = Robots(fleet, lambda: 0.03)
+        fleet.cut("a")
+        await fleet.restart("b")
+        await asyncio.sleep(3)  # a has given the link up
+        await robots.start("a", "b")
+        await asyncio.sleep(random.choice([0, 0.3, 1, 12]))
+        healing = asyncio.create_task(fleet.heal())
+        await fleet["a"].linked("b")
+        await asyncio.sleep(random.uniform(0, 0.1) * (seed % 4 > 0))
+        await robots.publish("a", 40)
+        await healing
+        assert await robots.finish(40) == set()
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(RUNS))
-def test_robots_that_are_killed_or_restart_repeat_only_the_task_in_hand(seed):
+@pytest.mark.virtual_time
+async def test_robots_that_are_killed_or_restart_repeat_only_the_task_in_hand(seed):
     random = Random(seed)
     work_s = random.choice([0.002, 0.03, 0.2])
 
-    async def story():
-        async with LocalFleet("a", "b", "c") as fleet:
-            robots = Robots(fleet, lambda: random.uniform(0, work_s))
-            await robots.start("a", "b", "c")
-            await asyncio.sleep(random.choice([0, 0.5, 2]))
-            await robots.publish(random.choice("abc"), 100)
-            dies, restarts = random.sample("abc", 2)
-            in_hand = set()
-            for name in random.sample([dies, restarts], 2):
-                await asyncio.sleep(random.uniform(0, 8 * work_s))
-                in_hand.add(robots.in_hand.get(name))
-                await fleet.kill(name)
-            await asyncio.sleep(random.choice([0, 0.5, 2, 3, 8]))
-            await fleet.restart(restarts)
-            assert await robots.finish(100) <= in_hand
-
-    run(story())
+    async with LocalFleet("a", "b", "c") as fleet:
+        robots = Robots(fleet, lambda: random.uniform(0, work_s))
+        await robots.start("a", "b", "c")
+        await asyncio.sleep(random.choice([0, 0.5, 2]))
+        await robots.publish(random.choice("abc"), 100)
+        dies, restarts = random.sample("abc", 2)
+        in_hand = set()
+        for name in random.sample([dies, restarts], 2):
+            await asyncio.sleep(random.uniform(0, 8 * work_s))
+            in_hand.add(robots.in_hand.get(name))
+            await fleet.kill(name)
+        await asyncio.sleep(random.choice([0, 0.5, 2, 3, 8]))
+        await fleet.restart(restarts)
+        assert await robots.finish(100) <= in_hand
 
 
 @pytest.mark.parametrize(("loses_power", "within_s"), [(False, 4), (True, 6)])
 @pytest.mark.parametrize("seed", range(4))
-def test_queue_of_a_killed_program_goes_on_elsewhere_soon(seed, loses_power, within_s):
-    async def story():
-        async with LocalFleet("a", "b", "c") as fleet:
-            robots = Robots(fleet, lambda: 0.001)
-            await robots.start("a", "b", "c")
-            await asyncio.sleep(2 + seed / 4)
-            await robots.publish("b", 100)
-            if loses_power:
-                fleet.cut("a")
-            await fleet.kill("a")
-            assert len(robots.done) < 90
-            await robots.finish(100, timeout=within_s)
-
-    run(story())
+@pytest.mark.virtual_time
+async def test_queue_of_a_killed_program_goes_on_elsewhere_soon(seed, loses_power, within_s):
+    async with LocalFleet("a", "b", "c") as fleet:
+        robots = Robots(fleet, lambda: 0.001)
+        await robots.start("a", "b", "c")
+        await asyncio.sleep(2 + seed / 4)
+        await robots.publish("b", 100)
+        if loses_power:
+            fleet.cut("a")
+        await fleet.kill("a")
+        assert len(robots.done) < 90
+        await robots.finish(100, timeout=within_s)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_waited_alone", [False, True])
 @pytest.mark.parametrize("first_dies", [False, True])
-def test_robot_that_comes_late_helps_with_the_backlog_and_keeps_it(first_dies, has_waited_alone):
+@pytest.mark.virtual_time
+async def test_robot_that_comes_late_helps_with_the_backlog_and_keeps_it(
+    first_dies, has_waited_alone
+):
     """It starts in the fleet, or has started out of its reach."""
 
-    async def story():
-        async with LocalFleet("a", "desk") as fleet:
-            robots = Robots(fleet, lambda: 1)
-            await robots.start("a")
-            if has_waited_alone:
-                fleet.cut("a", "desk")
-                await fleet.add("b")
-                await robots.start("b")
-            await asyncio.sleep(5)
-            await robots.publish("a", 40)
-            await asyncio.sleep(2.5)
-            if has_waited_alone:
-                await fleet.heal()
-            else:
-                await fleet.add("b")
-                await robots.start("b")
-            await asyncio.sleep(0.1)
-            if first_dies:
-                await fleet.kill("a")
-            else:
-                await until(lambda: robots.done_by("b"), "help", timeout=2)
-            assert await robots.finish(40) == set()
-            assert robots.done_by("b") > 10
-
-    run(story())
+    async with LocalFleet("a", "desk") as fleet:
+        robots = Robots(fleet, lambda: 1)
+        await robots.start("a")
+        if has_waited_alone:
+            fleet.cut("a", "desk")
+            await fleet.add("b")
+            await robots.start("b")
+        await asyncio.sleep(5)
+        await robots.publish("a", 40)
+        await asyncio.sleep(2.5)
+        if has_waited_alone:
+            await fleet.heal()
+        else:
+            await fleet.add("b")
+            await robots.start("b")
+        await asyncio.sleep(0.1)
+        if first_dies:
+            await fleet.kill("a")
+        else:
+            await until(lambda: robots.done_by("b"), "help", timeout=2)
+        assert await robots.finish(40) == set()
+        assert robots.done_by("b") > 10
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("returns_s", [None, 5, 7])
 @pytest.mark.parametrize("restarts", [False, True])
-def test_robot_that_comes_late_gets_what_waits_in_sessions_elsewhere(restarts, returns_s):
+@pytest.mark.virtual_time
+async def test_robot_that_comes_late_gets_what_waits_in_sessions_elsewhere(restarts, returns_s):
     """Nobody works on a and c; the worker of a may return while the jobs are on their way."""
 
-    async def story():
-        async with LocalFleet("a", "b", "c") as fleet:
-            robots = Robots(fleet, lambda: 0.3)
-            for name in ("a", "c"):
-                fleet[name].messages(TASKS, session="worker").close()
-            await asyncio.sleep(5)
-            await robots.publish("b", 20)
-            await asyncio.sleep(5)
-            if restarts:
-                await fleet.kill("a")
-                await fleet.restart("a")
-            await robots.start("b")
-            if returns_s is not None:
-                await asyncio.sleep(returns_s)
-                await robots.start("a")
-            assert await robots.finish(20) == set()
-            await robots.start("c")
-            assert await robots.finish(20) == set()
-
-    run(story())
+    async with LocalFleet("a", "b", "c") as fleet:
+        robots = Robots(fleet, lambda: 0.3)
+        for name in ("a", "c"):
+            fleet[name].messages(TASKS, session="worker").close()
+        await asyncio.sleep(5)
+        await robots.publish("b", 20)
+        await asyncio.sleep(5)
+        if restarts:
+            await fleet.kill("a")
+            await fleet.restart("a")
+        await robots.start("b")
+        if returns_s is not None:
+            await asyncio.sleep(returns_s)
+            await robots.start("a")
+        assert await robots.finish(20) == set()
+        await robots.start("c")
+        assert await robots.finish(20) == set()
 
 
-def test_robot_that_returns_from_a_cut_helps_with_what_was_published_meanwhile():
-    async def story():
-        async with LocalFleet("a", "b") as fleet:
-            robots = Robots(fleet, lambda: 1)
-            await robots.start("a", "b")
-            await asyncio.sleep(5)
-            fleet.cut("b")
-            await asyncio.sleep(10)
-            await robots.publish("a", 40)
-            await fleet.heal()
-            assert await robots.finish(40) == set()
-            assert robots.done_by("b") > 10
-
-    run(story())
+@pytest.mark.virtual_time
+async def test_robot_that_returns_from_a_cut_helps_with_what_was_published_meanwhile():
+    async with LocalFleet("a", "b") as fleet:
+        robots = Robots(fleet, lambda: 1)
+        await robots.start("a", "b")
+        await asyncio.sleep(5)
+        fleet.cut("b")
+        await asyncio.sleep(10)
+        await robots.publish("a", 40)
+        await fleet.heal()
+        assert await robots.finish(40) == set()
+        assert robots.done_by("b") > 10
 
 
-def test_jobs_that_fail_on_one_robot_go_to_another():
-    async def story():
-        async with LocalFleet("a", "b", "c") as fleet:
-            robots = Robots(fleet)
-            robots.broken = {"a", "b"}
-            await robots.start("a", "b", "c")
-            await asyncio.sleep(2)
-            await robots.publish("a", 30)
-            assert await robots.finish(30, timeout=6) == set()
-
-    run(story())
+@pytest.mark.virtual_time
+async def test_jobs_that_fail_on_one_robot_go_to_another():
+    async with LocalFleet("a", "b", "c") as fleet:
+        robots = Robots(fleet)
+        robots.broken = {"a", "b"}
+        await robots.start("a", "b", "c")
+        await asyncio.sleep(2)
+        await robots.publish("a", 30)
+        assert await robots.finish(30, timeout=6) == set()
 
 
-def test_robot_waits_until_it_knows_all_among_whom_jobs_are_divided():
+@pytest.mark.virtual_time
+async def test_robot_waits_until_it_knows_all_among_whom_jobs_are_divided():
     """The desk hears of the near robot before that one hears of the far one."""
     chain = ["near", "desk", "relay-1", "relay-2", "relay-3", "far"]
 
-    async def story():
-        async with LocalFleet(*chain, links=pairwise(chain)) as fleet:
-            robots = Robots(fleet, lambda: 0.001)
-            fleet.cut("near")
-            await robots.start("near", "far")
-            await asyncio.sleep(10)
-            healing = asyncio.create_task(fleet.heal())
-            for number in range(40):
-                await fleet["desk"].publish(f"tasks/{number}", "paint", qos=1)
-                await asyncio.sleep(0.0005)
-            await healing
-            assert await robots.finish(40) == set()
-
-    run(story())
+    async with LocalFleet(*chain, links=pairwise(chain)) as fleet:
+        robots = Robots(fleet, lambda: 0.001)
+        fleet.cut("near")
+        await robots.start("near", "far")
+        await asyncio.sleep(10)
+        healing = asyncio.create_task(fleet.heal())
+        for number in range(40):
+            await fleet["desk"].publish(f"tasks/{number}", "paint", qos=1)
+            await asyncio.sleep(0.0005)
+        await healing
+        assert await robots.finish(40) == set()
 
 
 @pytest.mark.interpreted
-def test_job_that_is_done_is_known_to_all_neighbours_although_the_relay_has_failed():
-    async def story():
-        async with LocalFleet("a", "relay", "c") as fleet:
-            robots = Robots(fleet, lambda: 0.01)
-            await robots.start("a", "c")
-            await asyncio.sleep(2)
-            await robots.publish("c", 40)
-            await until(lambda: robots.done_by("a"))
-            fleet["a"]._mesh._tree._lazy["a"] = {"c"}  # as if the relay had once been faster
-            fleet.cut("relay")
-            await asyncio.sleep(0.05)
-            in_hand = robots.in_hand["a"]
-            await fleet.kill("a")
-            assert await robots.finish(40) <= {in_hand}
-
-    run(story())
+@pytest.mark.virtual_time
+async def test_job_that_is_done_is_known_to_all_neighbours_although_the_relay_has_failed():
+    async with LocalFleet("a", "relay", "c") as fleet:
+        robots = Robots(fleet, lambda: 0.01)
+        await robots.start("a", "c")
+        await asyncio.sleep(2)
+        await robots.publish("c", 40)
+        await until(lambda: robots.done_by("a"))
+        fleet["a"]._mesh._tree._lazy["a"] = {"c"}  # as if the relay had once been faster
+        fleet.cut("relay")
+        await asyncio.sleep(0.05)
+        in_hand = robots.in_hand["a"]
+        await fleet.kill("a")
+        assert await robots.finish(40) <= {in_hand}
 
 
 @pytest.mark.interpreted
-def test_jobs_go_on_here_if_the_robot_that_was_given_them_has_not_taken_them():
+@pytest.mark.virtual_time
+async def test_jobs_go_on_here_if_the_robot_that_was_given_them_has_not_taken_them():
     """The late robot hears nothing for a while, so it takes the first one for lost, and its copies for outdated."""
 
-    async def story():
-        async with LocalFleet("a") as fleet:
-            robots = Robots(fleet, lambda: 1)
-            await robots.start("a")
-            await robots.publish("a", 40)
-            shares, late = (await fleet.add("b")).clients.shares, []
-            await asyncio.sleep(2)
+    async with LocalFleet("a") as fleet:
+        robots = Robots(fleet, lambda: 1)
+        await robots.start("a")
+        await robots.publish("a", 40)
+        shares, late = (await fleet.add("b")).clients.shares, []
+        await asyncio.sleep(2)
 
-            def keep_back(notice, device):
-                if notice.members is None:
-                    late.append((notice, device))
+        def keep_back(notice, device):
+            if notice.members is None:
+                late.append((notice, device))
 
-            shares.on_notice = keep_back
-            await robots.start("b")
-            await asyncio.sleep(4)
-            del shares.on_notice
-            assert any(notice.given for notice, _ in late)
-            for each in late:
-                shares.on_notice(*each)
-            assert await robots.finish(40) == set()
-
-    run(story())
+        shares.on_notice = keep_back
+        await robots.start("b")
+        await asyncio.sleep(4)
+        del shares.on_notice
+        assert any(notice.given for notice, _ in late)
+        for each in late:
+            shares.on_notice(*each)
+        assert await robots.finish(40) == set()
 
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize("leaves", [False, True])
-def test_older_report_of_another_robot_takes_no_job_that_was_reported_since(leaves):
+@pytest.mark.virtual_time
+async def test_older_report_of_another_robot_takes_no_job_that_was_reported_since(leaves):
     """That robot leaves the job to the newer report, which came with its copy, so both would wait."""
 
-    async def story():
-        async with LocalFleet("a", "b") as fleet:
-            jobs = fleet["a"].messages(TASKS)
-            await fleet["a"].publish("tasks/1", "paint", qos=1)
-            await anext(jobs)
-            await asyncio.sleep(3)
-            async with fleet["b"].messages(TASKS):
-                before = fleet["b"].clock()
-                await asyncio.sleep(0.1)
-                shares = fleet["a"].clients.shares
-                ((key, group),) = shares._groups.items()
-                ((origin, clock),) = group._held
-                if leaves:
-                    jobs.abandon()
-                    await asyncio.sleep(0.01)
-                shares.on_notice(ShareNotice(clock=before, taken={key: {origin: [clock]}}), "b")
-                assert group._held[origin, clock].responsible != "b"
-
-    run(story())
+    async with LocalFleet("a", "b") as fleet:
+        jobs = fleet["a"].messages(TASKS)
+        await fleet["a"].publish("tasks/1", "paint", qos=1)
+        await anext(jobs)
+        await asyncio.sleep(3)
+        async with fleet["b"].messages(TASKS):
+            before = fleet["b"].clock()
+            await asyncio.sleep(0.1)
+            shares = fleet["a"].clients.shares
+            ((key, group),) = shares._groups.items()
+            ((origin, clock),) = group._held
+            if leaves:
+                jobs.abandon()
+                await asyncio.sleep(0.01)
+            shares.on_notice(ShareNotice(clock=before, taken={key: {origin: [clock]}}), "b")
+            assert group._held[origin, clock].responsible != "b"

@@ -5,14 +5,13 @@ import contextlib
 import re
 import subprocess
 import sys
-from pathlib import Path
 
 import aiohttp
 import pytest
 
 import flockmq
 from flockmq.examples import lidar, robot_tests, task_robot, web_service
-from flockmq.testing import run, until
+from flockmq.testing import until
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.waiting import DEADLINE_S
@@ -34,8 +33,8 @@ async def running(*programs):
             task.cancel()
 
 
-def test_two_robots_do_each_task_once():
-    assert len(Path(task_robot.__file__).read_text().splitlines()) <= 30
+@pytest.mark.virtual_time
+async def test_two_robots_do_each_task_once():
     port = free_ports(2)
     one, other = ("robot-a", str(port)), ("robot-b", str(port + 1))
 
@@ -52,7 +51,7 @@ def test_two_robots_do_each_task_once():
             asyncio.get_running_loop().call_later(30, reports.close)
             return [each.payload.decode() async for each in reports]
 
-    assert sorted(run(story())) == sorted(f"tasks/{number}" for number in range(20))
+    assert sorted(await story()) == sorted(f"tasks/{number}" for number in range(20))
 
 
 @pytest.mark.parametrize("name", [each for each in vars(robot_tests) if each.startswith("test_")])
@@ -60,7 +59,7 @@ def test_tests_of_the_robots_pass(name):
     getattr(robot_tests, name)()
 
 
-def test_web_service_shows_the_scan_of_the_lidar_and_takes_tasks_and_calls():
+async def test_web_service_shows_the_scan_of_the_lidar_and_takes_tasks_and_calls():
     port = free_ports(2)
 
     async def ask(web, path, body=None):
@@ -99,7 +98,7 @@ def test_web_service_shows_the_scan_of_the_lidar_and_takes_tasks_and_calls():
             assert (await ask(web, "/robots/robot-2/scan"))[0] == 404
             assert (await ask(web, "/tasks/7", "{"))[0] == 400
 
-    asyncio.run(story())
+    await story()
 
 
 @pytest.mark.long

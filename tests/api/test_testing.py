@@ -23,14 +23,12 @@ async def payloads(stream):
             return found
 
 
-def test_fleet_has_agreed_within_a_tenth_of_a_second_of_waiting():
-    async def story():
-        async with LocalFleet(*"abcde") as fleet:
-            assert asyncio.get_running_loop().time() < 0.1
-            for name in "bcde":
-                await fleet["a"].linked(name, timeout=0)
-
-    run(story())
+@pytest.mark.virtual_time
+async def test_fleet_has_agreed_within_a_tenth_of_a_second_of_waiting():
+    async with LocalFleet(*"abcde") as fleet:
+        assert asyncio.get_running_loop().time() < 0.1
+        for name in "bcde":
+            await fleet["a"].linked(name, timeout=0)
 
 
 @pytest.mark.parametrize("runner", [run, asyncio.run])
@@ -52,46 +50,41 @@ def test_killed_node_starts_again_with_what_it_had_stored(runner, tmp_path, monk
 
 
 @pytest.mark.parametrize("seconds", [0.5, 60])
-def test_cut_holds_messages_up_until_it_is_healed(seconds):
-    async def story():
-        async with LocalFleet("a", "b", "c") as fleet:
-            heard = {name: fleet[name].messages("door") for name in "bc"}
-            fleet.cut("a", "b")
-            await fleet["a"].publish("door", "open", qos=1)
-            await asyncio.sleep(seconds)
-            assert [await payloads(heard[name]) for name in "bc"] == [[b"open"], []]
-            await fleet.heal()
-            assert [await payloads(heard[name]) for name in "bc"] == [[], [b"open"]]
-
-    run(story())
+@pytest.mark.virtual_time
+async def test_cut_holds_messages_up_until_it_is_healed(seconds):
+    async with LocalFleet("a", "b", "c") as fleet:
+        heard = {name: fleet[name].messages("door") for name in "bc"}
+        fleet.cut("a", "b")
+        await fleet["a"].publish("door", "open", qos=1)
+        await asyncio.sleep(seconds)
+        assert [await payloads(heard[name]) for name in "bc"] == [[b"open"], []]
+        await fleet.heal()
+        assert [await payloads(heard[name]) for name in "bc"] == [[], [b"open"]]
 
 
-def test_only_the_given_links_exist():
-    async def story():
-        async with LocalFleet("a", "b", "c", links=[("a", "b"), ("b", "c")]) as fleet:
-            await fleet["a"].publish("door", "open", retain=True)
-            await fleet.agreed()
-            assert fleet["c"].retained_value("door") == b"open"
-            await fleet.kill("b")
-            await fleet["a"].publish("door", "shut", retain=True)
-            await fleet.agreed()
-            assert fleet["c"].retained_value("door") == b"open"
-
-    run(story())
+@pytest.mark.virtual_time
+async def test_only_the_given_links_exist():
+    async with LocalFleet("a", "b", "c", links=[("a", "b"), ("b", "c")]) as fleet:
+        await fleet["a"].publish("door", "open", retain=True)
+        await fleet.agreed()
+        assert fleet["c"].retained_value("door") == b"open"
+        await fleet.kill("b")
+        await fleet["a"].publish("door", "shut", retain=True)
+        await fleet.agreed()
+        assert fleet["c"].retained_value("door") == b"open"
 
 
-def test_killed_node_says_no_goodbye_so_its_will_is_published():
-    async def story():
-        async with LocalFleet("a") as fleet:
-            await fleet.add("b", will=flockmq.Will("b", "offline", retain=True))
-            await asyncio.sleep(1)
-            await fleet.kill("b")
-            await until(lambda: fleet["a"].retained_value("b") == b"offline", timeout=20)
-
-    run(story())
+@pytest.mark.virtual_time
+async def test_killed_node_says_no_goodbye_so_its_will_is_published():
+    async with LocalFleet("a") as fleet:
+        await fleet.add("b", will=flockmq.Will("b", "offline", retain=True))
+        await asyncio.sleep(1)
+        await fleet.kill("b")
+        await until(lambda: fleet["a"].retained_value("b") == b"offline", timeout=20)
 
 
-def test_program_dies_and_starts_again_with_its_node():
+@pytest.mark.virtual_time
+async def test_program_dies_and_starts_again_with_its_node():
     lives = []
 
     async def program(node):
@@ -101,18 +94,16 @@ def test_program_dies_and_starts_again_with_its_node():
         finally:
             lives.remove(node)
 
-    async def story():
-        async with LocalFleet("a") as fleet:
-            fleet.run("a", program)
-            await fleet.restart("a")
-            assert lives == [fleet["a"]]
-            await fleet.kill("a")
-            assert lives == []
-
-    run(story())
+    async with LocalFleet("a") as fleet:
+        fleet.run("a", program)
+        await fleet.restart("a")
+        assert lives == [fleet["a"]]
+        await fleet.kill("a")
+        assert lives == []
 
 
-def test_program_that_fails_fails_the_test():
+@pytest.mark.virtual_time
+async def test_program_that_fails_fails_the_test():
     async def program(node):
         raise ZeroDivisionError
 
@@ -122,52 +113,43 @@ def test_program_that_fails_fails_the_test():
             await fleet.agreed()
 
     with pytest.raises(ZeroDivisionError):
-        run(story())
+        await story()
 
 
-def test_whole_devices_know_each_others_first_readings_and_notice_a_loss():
-    async def story():
-        async with LocalFleet() as fleet:
-            desk = await fleet.add_device({"device": "desk"})
-            await fleet.add_device(ROBOT)
-            assert desk.readings["robot", "battery"]["charge_percent"] == 80
-            await asyncio.sleep(3)
-            await fleet.kill("robot")
-            await until(
-                lambda: desk.world.snapshot().states(time.monotonic_ns())["robot"] == "lost"
-            )
-            await fleet.restart("robot")
-            assert fleet.device("robot").world.snapshot().status["desk"].state == "up"
-
-    run(story())
+@pytest.mark.virtual_time
+async def test_whole_devices_know_each_others_first_readings_and_notice_a_loss():
+    async with LocalFleet() as fleet:
+        desk = await fleet.add_device({"device": "desk"})
+        await fleet.add_device(ROBOT)
+        assert desk.readings["robot", "battery"]["charge_percent"] == 80
+        await asyncio.sleep(3)
+        await fleet.kill("robot")
+        await until(lambda: desk.world.snapshot().states(time.monotonic_ns())["robot"] == "lost")
+        await fleet.restart("robot")
+        assert fleet.device("robot").world.snapshot().status["desk"].state == "up"
 
 
-def test_mqtt_client_takes_part_on_virtual_time():
-    async def story():
-        async with (
-            LocalFleet("a", "b") as fleet,
-            aiomqtt.Client("127.0.0.1", fleet["a"].port) as client,
-        ):
-            await client.publish("door", "open", qos=1, retain=True)
-            await fleet.agreed()
-            assert fleet["b"].retained_value("door") == b"open"
-
-    run(story())
+@pytest.mark.virtual_time
+async def test_mqtt_client_takes_part_on_virtual_time():
+    async with (
+        LocalFleet("a", "b") as fleet,
+        aiomqtt.Client("127.0.0.1", fleet["a"].port) as client,
+    ):
+        await client.publish("door", "open", qos=1, retain=True)
+        await fleet.agreed()
+        assert fleet["b"].retained_value("door") == b"open"
 
 
-def test_clocks_follow_virtual_time_and_are_real_again_afterwards():
+@pytest.mark.virtual_time
+async def test_clocks_follow_virtual_time_and_are_real_again_afterwards():
     real = time.time, time.monotonic
 
-    async def story():
-        before = time.time(), time.monotonic()
-        await asyncio.sleep(600)
-        await asyncio.wait_for(asyncio.to_thread(time.sleep, 0.01), 60)
-        return [
-            round(now() - then)
-            for now, then in zip((time.time, time.monotonic), before, strict=True)
-        ]
-
-    assert run(story()) == [600, 600]
+    before = time.time(), time.monotonic()
+    await asyncio.sleep(600)
+    await asyncio.wait_for(asyncio.to_thread(time.sleep, 0.01), 60)
+    assert [
+        round(now() - then) for now, then in zip((time.time, time.monotonic), before, strict=True)
+    ] == [600, 600]
     assert (time.time, time.monotonic) == real
 
 

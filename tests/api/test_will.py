@@ -1,7 +1,5 @@
 """The will of a node's program."""
 
-import asyncio
-
 import pytest
 
 import flockmq
@@ -25,31 +23,25 @@ async def with_garden(kitchen, program):
         await program(garden)
 
 
-def test_will_is_published_if_an_exception_ends_the_program():
+async def test_will_is_published_if_an_exception_ends_the_program():
     async def fail(_):
         raise ZeroDivisionError
 
-    async def story():
-        async with flockmq.Node("kitchen", port=0) as kitchen:
-            with pytest.raises(ZeroDivisionError):
-                await with_garden(kitchen, fail)
-            await until(lambda: kitchen.retained_value(TOPIC) == b"offline", "the will")
-
-    asyncio.run(story())
+    async with flockmq.Node("kitchen", port=0) as kitchen:
+        with pytest.raises(ZeroDivisionError):
+            await with_garden(kitchen, fail)
+        await until(lambda: kitchen.retained_value(TOPIC) == b"offline", "the will")
 
 
-def test_neighbours_have_the_will_until_the_program_says_goodbye():
-    async def story():
-        async with flockmq.Node("kitchen", port=0) as kitchen:
+async def test_neighbours_have_the_will_until_the_program_says_goodbye():
+    async with flockmq.Node("kitchen", port=0) as kitchen:
 
-            async def wait(_):
-                await until(lambda: copies(kitchen) == [TOPIC], "a copy")
+        async def wait(_):
+            await until(lambda: copies(kitchen) == [TOPIC], "a copy")
 
-            await with_garden(kitchen, wait)
-            await until(lambda: copies(kitchen) == [], "the goodbye")
-            assert kitchen.retained_value(TOPIC) == b"online"
-
-    asyncio.run(story())
+        await with_garden(kitchen, wait)
+        await until(lambda: copies(kitchen) == [], "the goodbye")
+        assert kitchen.retained_value(TOPIC) == b"online"
 
 
 @pytest.mark.parametrize(

@@ -118,7 +118,7 @@ def publish(client, topic, payloads):
 
 
 @pytest.mark.slow
-def test_session_that_the_release_stored_goes_on_in_either_version(release, tmp_path):
+async def test_session_that_the_release_stored_goes_on_in_either_version(release, tmp_path):
     state = tmp_path / "state"
     command = ["broker", "--name", "old", "--port", "0", "--state", str(state)]
     with started(
@@ -134,10 +134,6 @@ def test_session_that_the_release_stored_goes_on_in_either_version(release, tmp_
         process.kill()
         process.wait()
 
-    async def story():
-        async with flockmq.Node("old", port=0, state=state) as node:
-            await asyncio.to_thread(come_back, node.port)
-
     def come_back(port):
         old, received = paho(port, "away", clean_session=False)
         assert [received.get(timeout=DEADLINE_S) for _ in range(2)] == [b"1", b"2"]
@@ -150,7 +146,8 @@ def test_session_that_the_release_stored_goes_on_in_either_version(release, tmp_
         new.disconnect()
         new.loop_stop()
 
-    asyncio.run(story())
+    async with flockmq.Node("old", port=0, state=state) as node:
+        await asyncio.to_thread(come_back, node.port)
 
 
 @pytest.mark.slow
@@ -195,7 +192,7 @@ def test_session_that_was_used_under_the_release_does_not_expire(release, tmp_pa
 
 
 @pytest.mark.slow
-def test_messages_of_the_release_are_shared_out(release, tmp_path):
+async def test_messages_of_the_release_are_shared_out(release, tmp_path):
     command = ["broker", "--name", "old", "--port", "0", "--state", str(tmp_path / "state")]
 
     async def story(port):
@@ -223,7 +220,7 @@ def test_messages_of_the_release_are_shared_out(release, tmp_path):
         [sys.executable, "-P", "-m", "agent.cli", *command], env=release, cwd=tmp_path
     ) as process:
         port = int(process.stdout.readline().partition("127.0.0.1:")[2].partition(";")[0])
-        asyncio.run(story(port))
+        await story(port)
 
 
 async def _first(stream, count):

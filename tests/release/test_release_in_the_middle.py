@@ -58,7 +58,7 @@ class Client:
 
 
 @pytest.mark.slow
-def test_nothing_is_lost_through_a_device_of_the_release(release, tmp_path):
+async def test_nothing_is_lost_through_a_device_of_the_release(release, tmp_path):
     async def story(old):
         client = Client(old.port)
         nodes = [await start(name, tmp_path, [old]) for name in "ab"]
@@ -111,7 +111,7 @@ def test_nothing_is_lost_through_a_device_of_the_release(release, tmp_path):
             await node.stop()
 
     with old_broker(release, tmp_path / "state") as (_, port):
-        asyncio.run(story(Old(port)))
+        await story(Old(port))
 
 
 @pytest.mark.slow
@@ -143,7 +143,7 @@ def test_state_with_a_large_value_serves_the_release_and_is_whole_afterwards(rel
 
 
 @pytest.mark.slow
-def test_release_skips_the_padding_of_steady_links(release, tmp_path):
+async def test_release_skips_the_padding_of_steady_links(release, tmp_path):
     async def story(old):
         client, lost = Client(old.port), []
         a, b = [await start(name, tmp_path) for name in "ab"]
@@ -165,4 +165,4 @@ def test_release_skips_the_padding_of_steady_links(release, tmp_path):
             await node.stop()
 
     with old_broker(release, tmp_path / "old") as (_, port):
-        asyncio.run(story(Old(port)))
+        await story(Old(port))

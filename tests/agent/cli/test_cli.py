@@ -223,14 +223,14 @@ def test_invalid_report_is_a_one_line_error(monkeypatch):
 
 
 @needs_mosquitto
-def test_status_of_another_broker_is_a_one_line_error(tmp_path, monkeypatch):
+async def test_status_of_another_broker_is_a_one_line_error(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.cli.commands.status.report.WAIT_S", DEADLINE_S)
 
     async def told():
         async with foreign("mosquitto", tmp_path) as broker:
             return await asyncio.to_thread(run_cli, "status", "-p", broker.port)
 
-    assert_one_line(asyncio.run(told()), "is mosquitto version .*not flockmq's")
+    assert_one_line(await told(), "is mosquitto version .*not flockmq's")
 
 
 def test_status_of_a_broker_without_an_agent(kitchen):

@@ -13,7 +13,7 @@ from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX
 from tests.support.program import DEADLINE_S
 
 
-def ask(answer, question):
+async def ask(answer, question):
     """Return the result of `question`, which gets the address of a broker that answers SUBSCRIBE with `answer`."""
 
     async def serve(reader, writer):
@@ -29,31 +29,28 @@ def ask(answer, question):
                     writer.write(packets.encode_suback(packet_id, codes, mqtt5=True) + answer)
         writer.close()
 
-    async def story():
-        async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
-            return await question(Target("127.0.0.1", server.sockets[0].getsockname()[1]))
-
-    return asyncio.run(story())
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        return await question(Target("127.0.0.1", server.sockets[0].getsockname()[1]))
 
 
 def published(payload):
     return packets.publish_frame(0, packets.string_field("a"), payload, block=b"\0")
 
 
-def test_answer_may_be_longer_than_messages_of_clients():
+async def test_answer_may_be_longer_than_messages_of_clients():
     payload = bytes(2 * MESSAGE_BYTES_MAX)
-    found = ask(published(payload), lambda target: first_payload(target, ["a"], DEADLINE_S))
+    found = await ask(published(payload), lambda target: first_payload(target, ["a"], DEADLINE_S))
     assert found == payload
 
 
-def test_broker_that_does_not_say_what_it_is_has_little_time(monkeypatch):
+async def test_broker_that_does_not_say_what_it_is_has_little_time(monkeypatch):
     """Such as nats-server. A device has its report at once, or says that it is flockmq's."""
     monkeypatch.setattr(client, "UNIDENTIFIED_WAIT_S", 0.01)
     with pytest.raises(NoDevice, match="so it is not flockmq's"):
-        ask(b"", lambda target: first_payload(target, ["a"], DEADLINE_S))
+        await ask(b"", lambda target: first_payload(target, ["a"], DEADLINE_S))
 
 
-def test_messages_that_nobody_takes_use_limited_memory(monkeypatch):
+async def test_messages_that_nobody_takes_use_limited_memory(monkeypatch):
     monkeypatch.setattr(device_client, "MESSAGES_MAX", 3)
 
     async def question(target):
@@ -62,17 +59,17 @@ def test_messages_that_nobody_takes_use_limited_memory(monkeypatch):
             await asked.subscribe("a")  # what follows the first answer has arrived by then
             return [(await anext(asked.messages)).payload for _ in range(3)], len(asked._messages)
 
-    assert ask(b"".join(published(b"%d" % n) for n in range(9)), question) == (
+    assert await ask(b"".join(published(b"%d" % n) for n in range(9)), question) == (
         [b"0", b"1", b"2"],
         0,
     )
 
 
-def test_broker_that_sends_something_else_is_reported():
+async def test_broker_that_sends_something_else_is_reported():
     async def question(target):
         async with connect(target) as asked:
             await asked.subscribe("a")
             await anext(asked.messages)
 
     with pytest.raises(NoDevice, match="closed the connection"):
-        ask(b"\0\0", question)
+        await ask(b"\0\0", question)

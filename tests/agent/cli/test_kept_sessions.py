@@ -21,29 +21,26 @@ def target():
 
 
 @pytest.mark.parametrize("mqtt5", [True, False])
-def test_messages_from_the_absence_are_printed_once(target, capsys, mqtt5):
-    async def story():
-        async with contextlib.AsyncExitStack() as stack:
-            place = target
-            if not mqtt5:
-                gate = await stack.enter_async_context(VersionGate(target))
-                place = Target("127.0.0.1", gate.port)
-            topic = f"away/{mqtt5}"
+async def test_messages_from_the_absence_are_printed_once(target, capsys, mqtt5):
+    async with contextlib.AsyncExitStack() as stack:
+        place = target
+        if not mqtt5:
+            gate = await stack.enter_async_context(VersionGate(target))
+            place = Target("127.0.0.1", gate.port)
+        topic = f"away/{mqtt5}"
 
-            async def printed(count):
-                wanted = MessageSelection([topic], messages_max=count, seconds=DEADLINE_S)
-                session = CommandSession(topic, NEVER_S)
-                await sub(place, wanted, OutputForm.PAYLOAD, stops_if_refused=True, session=session)
-                return capsys.readouterr().out.split()
+        async def printed(count):
+            wanted = MessageSelection([topic], messages_max=count, seconds=DEADLINE_S)
+            session = CommandSession(topic, NEVER_S)
+            await sub(place, wanted, OutputForm.PAYLOAD, stops_if_refused=True, session=session)
+            return capsys.readouterr().out.split()
 
-            assert await printed(0) == []
-            for number in range(5):
-                await pub(target, topic, b"%d" % number, 1, retained=False)
-            assert await printed(1) == ["0"]
-            assert await printed(2) == ["1", "2"]
-            assert await printed(2) == ["3", "4"]
-
-    asyncio.run(story())
+        assert await printed(0) == []
+        for number in range(5):
+            await pub(target, topic, b"%d" % number, 1, retained=False)
+        assert await printed(1) == ["0"]
+        assert await printed(2) == ["1", "2"]
+        assert await printed(2) == ["3", "4"]
 
 
 @pytest.mark.slow

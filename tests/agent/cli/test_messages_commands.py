@@ -103,7 +103,7 @@ async def received(target, topic, count, publishing):
 
 
 @pytest.mark.parametrize("piped", [True, False])
-def test_each_line_of_standard_input_is_published(target, tmp_path, monkeypatch, piped):
+async def test_each_line_of_standard_input_is_published(target, tmp_path, monkeypatch, piped):
     path = tmp_path / "lines"
     path.write_bytes(b"1\r\n\n2")
     reader = os.open(path, os.O_RDONLY)
@@ -114,13 +114,13 @@ def test_each_line_of_standard_input_is_published(target, tmp_path, monkeypatch,
     with os.fdopen(reader) as stdin:
         monkeypatch.setattr(sys, "stdin", stdin)
         publishing = pub(target, "a/lines", None, 2, retained=False)
-        assert asyncio.run(received(target, "a/lines", 3, publishing)) == [b"1", b"", b"2"]
+        assert await received(target, "a/lines", 3, publishing) == [b"1", b"", b"2"]
 
 
-def test_standard_input_is_published_as_one_message(target):
+async def test_standard_input_is_published_as_one_message(target):
     command = [*PROGRAM, "pub", "a/whole", "-p", str(target.port), "--stdin", "--retain"]
     subprocess.run(command, input=BINARY, check=True, timeout=DEADLINE_S)
-    assert asyncio.run(first_payload(target, ["a/whole"], DEADLINE_S)) == BINARY
+    assert await first_payload(target, ["a/whole"], DEADLINE_S) == BINARY
 
 
 def test_retained_values_are_deleted_and_filtered(target, capsys):
@@ -145,9 +145,9 @@ def test_retained_values_are_deleted_and_filtered(target, capsys):
     assert capsys.readouterr().out.endswith(" a/new y\n")
 
 
-def test_message_is_repeated(target):
+async def test_message_is_repeated(target):
     publishing = pub(target, "a/often", b"x", 1, retained=False, repetition=Repetition(3, 0.001))
-    assert asyncio.run(received(target, "a/often", 3, publishing)) == [b"x"] * 3
+    assert await received(target, "a/often", 3, publishing) == [b"x"] * 3
 
 
 def test_topics_are_left_out(target):
@@ -201,20 +201,17 @@ def test_properties_are_published_and_shown(target):
     }  # fmt: skip
 
 
-def test_properties_need_a_broker_with_mqtt_5(target):
-    async def story():
-        async with VersionGate(target) as gate:
-            old = Target("127.0.0.1", gate.port)
-            await pub(old, "a/plain", b"x", 1, retained=True)
-            assert await first_payload(old, ["a/plain"], DEADLINE_S) == b"x"
-            properties = MessageProperties(content_type="text/plain")
-            with pytest.raises(NotAcceptedError, match="MQTT 5, which a message with properties"):
-                await pub(old, "a/plain", b"x", 1, retained=False, properties=properties)
-            with pytest.raises(NotAcceptedError, match="MQTT 5, which --session-expiry-interval"):
-                async with listen(old, session=CommandSession("away", 60)):
-                    pass
-
-    asyncio.run(story())
+async def test_properties_need_a_broker_with_mqtt_5(target):
+    async with VersionGate(target) as gate:
+        old = Target("127.0.0.1", gate.port)
+        await pub(old, "a/plain", b"x", 1, retained=True)
+        assert await first_payload(old, ["a/plain"], DEADLINE_S) == b"x"
+        properties = MessageProperties(content_type="text/plain")
+        with pytest.raises(NotAcceptedError, match="MQTT 5, which a message with properties"):
+            await pub(old, "a/plain", b"x", 1, retained=False, properties=properties)
+        with pytest.raises(NotAcceptedError, match="MQTT 5, which --session-expiry-interval"):
+            async with listen(old, session=CommandSession("away", 60)):
+                pass
 
 
 @pytest.mark.skipif(shutil.which("mosquitto_pub") is None, reason="no mosquitto-clients")
@@ -287,19 +284,16 @@ def test_unusable_arguments_are_a_one_line_error(tmp_path, arguments, reason):
 
 
 @pytest.mark.slow
-def test_broker_that_hangs_up_is_reported_at_once(monkeypatch):
+async def test_broker_that_hangs_up_is_reported_at_once(monkeypatch):
     """A port for TLS does that, if a command is started without an identity."""
     monkeypatch.setattr("flockmq_agent.cli.connection.connect.TIMEOUT_S", DEADLINE_S)
 
-    async def story():
-        async def hang_up(reader, writer):
-            await reader.read(1)
-            writer.close()
+    async def hang_up(reader, writer):
+        await reader.read(1)
+        writer.close()
 
-        async with await asyncio.start_server(hang_up, "127.0.0.1", 0) as server:
-            target = Target("127.0.0.1", server.sockets[0].getsockname()[1])
-            with pytest.raises(NoDevice, match=r"it closes the connection.*add --identity"):
-                async with connect(target):
-                    pass
-
-    asyncio.run(story())
+    async with await asyncio.start_server(hang_up, "127.0.0.1", 0) as server:
+        target = Target("127.0.0.1", server.sockets[0].getsockname()[1])
+        with pytest.raises(NoDevice, match=r"it closes the connection.*add --identity"):
+            async with connect(target):
+                pass

@@ -26,7 +26,7 @@ PAGE = (ROOT / "docs" / "raspberry-pi.md").read_text()
 INSTALLER = (ROOT / "deploy" / "pi" / "install").read_text()
 
 
-def test_broker_reports_again_after_a_full_turn(monkeypatch):
+async def test_broker_reports_again_after_a_full_turn(monkeypatch):
     published = []
 
     def publish_nowait(topic, payload, *, retained):
@@ -40,7 +40,7 @@ def test_broker_reports_again_after_a_full_turn(monkeypatch):
     monkeypatch.setattr(serve, "node_report", lambda *_: {})
     monkeypatch.setattr(serve, "REPORT_S", 0.0)
     with pytest.raises(asyncio.CancelledError):
-        asyncio.run(serve.report_regularly(node, 0.0))
+        await serve.report_regularly(node, 0.0)
 
 
 @pytest.mark.slow
@@ -150,14 +150,14 @@ def test_aborted_process_prints_a_traceback(tmp_path):
 @pytest.mark.parametrize(
     "asked", [{}, {"WATCHDOG_USEC": "soon"}, {"WATCHDOG_USEC": "1", "WATCHDOG_PID": "1"}], ids=str
 )
-def test_keepalives_are_sent_only_with_a_watchdog(systemd, monkeypatch, asked):
+async def test_keepalives_are_sent_only_with_a_watchdog(systemd, monkeypatch, asked):
     ours, environment = systemd
     for name in ("WATCHDOG_USEC", "WATCHDOG_PID"):
         monkeypatch.delenv(name, raising=False)
     for name, value in (environment | asked).items():
         monkeypatch.setenv(name, value)
     supervisor = SystemdNotifier()
-    asyncio.run(supervisor.send_keepalives())
+    await supervisor.send_keepalives()
     supervisor.notify("STOPPING=1")
     assert receive_until(ours, "STOPPING=1") == ["STOPPING=1"]
 

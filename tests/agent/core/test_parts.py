@@ -61,7 +61,7 @@ def test_each_listed_part_exists(listed):
     assert issubclass(getattr(import_module(f"flockmq_agent.{module}.part"), name), Part)
 
 
-def test_part_that_fails_in_everything_is_named_and_harms_no_other(tmp_path, caplog):
+async def test_part_that_fails_in_everything_is_named_and_harms_no_other(tmp_path, caplog):
     async def stop(_):
         bug()
 
@@ -69,25 +69,22 @@ def test_part_that_fails_in_everything_is_named_and_harms_no_other(tmp_path, cap
     hooks["listens"] = lambda _: {"other": bug, BatchEvent: bug, NoteEvent: bug}
     broken, before, after = type("Broken", (Part,), hooks)(), Good(), Good()
 
-    async def story():
-        tables = {"http": {"port": 0}}
-        async with device_with(
-            tmp_path, tables=tables, before=before, broken=broken, after=after
-        ) as device:
-            for payload in (b"1", b"2"):
-                await device.publish("x", payload, qos=1)
-            await until(lambda: device.report()["good"] == 2, "both messages")
-            await until(lambda: "a" in device.world.snapshot().resources, "its resources")
-            assert device._current_values("local/flockmq/settings")
-            assert device._parts.get("http").port
-            assert failed(device) == {"broken": "KeyError: 'a bug'"}
-
-    asyncio.run(story())
+    tables = {"http": {"port": 0}}
+    async with device_with(
+        tmp_path, tables=tables, before=before, broken=broken, after=after
+    ) as device:
+        for payload in (b"1", b"2"):
+            await device.publish("x", payload, qos=1)
+        await until(lambda: device.report()["good"] == 2, "both messages")
+        await until(lambda: "a" in device.world.snapshot().resources, "its resources")
+        assert device._current_values("local/flockmq/settings")
+        assert device._parts.get("http").port
+        assert failed(device) == {"broken": "KeyError: 'a bug'"}
     assert before.heard == after.heard == [b"1", b"2", "stopped"]
     assert caplog.text.count("a: broken has failed") == 1
 
 
-def test_start_and_task_that_fail_are_repeated(tmp_path):
+async def test_start_and_task_that_fail_are_repeated(tmp_path):
     tries = []
 
     def fail_twice(what):
@@ -109,58 +106,46 @@ def test_start_and_task_that_fail_are_repeated(tmp_path):
         async def step(self):
             fail_twice("run")
 
-    async def story():
-        async with device_with(tmp_path, flaky=Flaky()) as device:
-            await until(lambda: len(tries) == 6, "all tries")
-            assert failed(device) == {"flaky": "KeyError: 'a bug'"}
-
-    asyncio.run(story())
+    async with device_with(tmp_path, flaky=Flaky()) as device:
+        await until(lambda: len(tries) == 6, "all tries")
+        assert failed(device) == {"flaky": "KeyError: 'a bug'"}
     assert tries == ["start"] * 3 + ["run"] * 3
 
 
-def test_nothing_is_deleted_while_a_part_cannot_say_its_names(tmp_path):
+async def test_nothing_is_deleted_while_a_part_cannot_say_its_names(tmp_path):
     broken = Part()
     broken.names = bug
 
-    async def story():
-        async with device_with(tmp_path, broken=broken) as device:
-            periodic = device._parts.get("periodic")
-            device._context.here.publish("flock/v1/s/hourly/a/door", Hourly(0, 1, 0))
-            await until(lambda: device.world.snapshot().hourly, "the count")
-            periodic._publish_slow()
-            assert device.node.retained_value("flock/v1/s/hourly/a/door")
-            del broken.names
-            periodic._publish_slow()
-            await until(lambda: not device.world.snapshot().hourly, "that it is deleted")
-
-    asyncio.run(story())
+    async with device_with(tmp_path, broken=broken) as device:
+        periodic = device._parts.get("periodic")
+        device._context.here.publish("flock/v1/s/hourly/a/door", Hourly(0, 1, 0))
+        await until(lambda: device.world.snapshot().hourly, "the count")
+        periodic._publish_slow()
+        assert device.node.retained_value("flock/v1/s/hourly/a/door")
+        del broken.names
+        periodic._publish_slow()
+        await until(lambda: not device.world.snapshot().hourly, "that it is deleted")
 
 
-def test_observer_that_fails_is_named_like_any_part(tmp_path):
+async def test_observer_that_fails_is_named_like_any_part(tmp_path):
     observer = Observer()
     observer.link_changed = bug
 
-    async def story():
-        async with device_with(tmp_path, observer=observer) as device:
-            device._parts.emit(LinkChangedEvent("b", up=True))
-            assert failed(device) == {"observer": "KeyError: 'a bug'"}
-
-    asyncio.run(story())
+    async with device_with(tmp_path, observer=observer) as device:
+        device._parts.emit(LinkChangedEvent("b", up=True))
+        assert failed(device) == {"observer": "KeyError: 'a bug'"}
 
 
-def test_drills_of_an_observer_are_those_of_a_part(tmp_path):
+async def test_drills_of_an_observer_are_those_of_a_part(tmp_path):
     observer, asked = Observer(), []
     observer.drills = ("kill", "cut")
     observer.request_drill = lambda *drill: asked.append(drill) if "kill" in drill else bug()
 
-    async def story():
-        async with device_with(tmp_path, observer=observer) as device:
-            for run in device._parts.drills().values():
-                run("b")
-            assert asked == [("kill", "b")]
-            assert failed(device) == {"observer": "KeyError: 'a bug'"}
-
-    asyncio.run(story())
+    async with device_with(tmp_path, observer=observer) as device:
+        for run in device._parts.drills().values():
+            run("b")
+        assert asked == [("kill", "b")]
+        assert failed(device) == {"observer": "KeyError: 'a bug'"}
 
 
 def test_misspelt_topic_class_is_refused():
@@ -171,13 +156,10 @@ def test_misspelt_topic_class_is_refused():
 
 
 @pytest.mark.parametrize("is_early", [True, False])
-def test_streams_end_with_their_device_whenever_they_are_made(tmp_path, is_early):
-    async def story():
-        async with device_with(tmp_path) as device:
-            early = is_early and (device.messages("a"), device.changes("alert"))
-        for stream in early or (device.messages("a"), device.changes("alert")):
-            assert [each async for each in stream] == []
-        with pytest.raises(ConfigError, match="was stopped"):
-            await device.linked("b")
-
-    asyncio.run(story())
+async def test_streams_end_with_their_device_whenever_they_are_made(tmp_path, is_early):
+    async with device_with(tmp_path) as device:
+        early = is_early and (device.messages("a"), device.changes("alert"))
+    for stream in early or (device.messages("a"), device.changes("alert")):
+        assert [each async for each in stream] == []
+    with pytest.raises(ConfigError, match="was stopped"):
+        await device.linked("b")

@@ -69,137 +69,116 @@ def counts(device):
 
 
 @pytest.mark.slow
-def test_count_never_decreases_after_a_lost_disk(tmp_path, monkeypatch):
+async def test_count_never_decreases_after_a_lost_disk(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.COUNT_FROM_S", 0.5)
     monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.HEARTBEAT_S", 0.1)
 
-    async def story():
-        b = Device(config(tmp_path, "b", speed=0))
-        await b.start()
-        heard = counts(b)
-        for _ in range(2):
-            a = Device(config(tmp_path, "a", [b]))
-            await a.start()
-            so_far = len(heard)
-            await until(lambda so_far=so_far: len(heard) > so_far + 2, "counts")
-            await a.stop()
-            shutil.rmtree(tmp_path / "a")
-        assert heard == sorted(heard)
-        assert heard[-1] > heard[0] > 0
-        await b.stop()
-
-    asyncio.run(story())
+    b = Device(config(tmp_path, "b", speed=0))
+    await b.start()
+    heard = counts(b)
+    for _ in range(2):
+        a = Device(config(tmp_path, "a", [b]))
+        await a.start()
+        so_far = len(heard)
+        await until(lambda so_far=so_far: len(heard) > so_far + 2, "counts")
+        await a.stop()
+        shutil.rmtree(tmp_path / "a")
+    assert heard == sorted(heard)
+    assert heard[-1] > heard[0] > 0
+    await b.stop()
 
 
-def test_state_folder_is_free_after_a_failed_creation(tmp_path):
+async def test_state_folder_is_free_after_a_failed_creation(tmp_path):
     """A program may correct the configuration, and try again."""
 
-    async def story():
-        whole = config(tmp_path, "a", speed=0, model=True)
-        model = msgspec.structs.replace(whole.model, options={"junction": "nowhere"})
-        for _ in range(2):
-            with pytest.raises(ModelMissing, match="has no junction nowhere"):
-                Device(msgspec.structs.replace(whole, model=model))
-
-    asyncio.run(story())
+    whole = config(tmp_path, "a", speed=0, model=True)
+    model = msgspec.structs.replace(whole.model, options={"junction": "nowhere"})
+    for _ in range(2):
+        with pytest.raises(ModelMissing, match="has no junction nowhere"):
+            Device(msgspec.structs.replace(whole, model=model))
 
 
 @pytest.mark.slow
-def test_status_follows_stop_and_restart(tmp_path):
-    async def story():
-        b = Device(config(tmp_path, "b", speed=0))
-        await b.start()
-        states = []
-        b.node.subscribe(
-            lambda batch: states.extend(
-                json.loads(m.payload)["state"] for m in batch if m.topic.endswith("/status/a")
-            )
+async def test_status_follows_stop_and_restart(tmp_path):
+    b = Device(config(tmp_path, "b", speed=0))
+    await b.start()
+    states = []
+    b.node.subscribe(
+        lambda batch: states.extend(
+            json.loads(m.payload)["state"] for m in batch if m.topic.endswith("/status/a")
         )
-        for _ in range(2):
-            a = Device(config(tmp_path, "a", [b], speed=0))
-            await a.start()
-            await until(lambda: "a" in established(b.node), "a link")
-            await until(lambda: states and states[-1] == "up", "up")
-            await a.stop()
-            await until(lambda: states[-1] == "down", "down")
-        assert states == ["up", "down", "up", "down"]
-        await b.stop()
-
-    asyncio.run(story())
-
-
-def test_device_refutes_that_it_is_lost(tmp_path):
-    async def story():
-        async with pair(tmp_path) as (_, b):
-            known = b.world.snapshot().status["a"]
-            lost = msgspec.structs.replace(known, state="lost", by="b")
-            await b.node.publish("flock/v1/town/status/a", msgspec.json.encode(lost))
-            await until(lambda: b.world.snapshot().status["a"].refutation == 1, "a refutation")
-            assert b.world.snapshot().status["a"].state == "up"
-
-    asyncio.run(story())
+    )
+    for _ in range(2):
+        a = Device(config(tmp_path, "a", [b], speed=0))
+        await a.start()
+        await until(lambda: "a" in established(b.node), "a link")
+        await until(lambda: states and states[-1] == "up", "up")
+        await a.stop()
+        await until(lambda: states[-1] == "down", "down")
+    assert states == ["up", "down", "up", "down"]
+    await b.stop()
 
 
-def test_status_of_a_model_that_is_no_longer_configured_is_deleted(tmp_path, monkeypatch):
-    async def story():
-        monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.SLOW_S", 1e9)
-        async with pair(tmp_path) as (a, b):
-            for name in ("old", "forecaster"):
-                status = ModelStatus(name, "1", "0" * 64, "0" * 64, "active", "", 0, "1", {})
-                await a.node.publish(f"flock/v1/town/model-status/a/{name}", encode(status))
-            await until(lambda: len(b.world.snapshot().model_status) == 2, "the models of before")
-            await a.stop()
-            monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.SLOW_S", 0.1)
-            async with Device(config(tmp_path, "a", [b], speed=0, model=True)):
-                left = {("a", "forecaster")}
-                await until(lambda: b.world.snapshot().model_status.keys() == left, "one less")
-
-    asyncio.run(story())
+async def test_device_refutes_that_it_is_lost(tmp_path):
+    async with pair(tmp_path) as (_, b):
+        known = b.world.snapshot().status["a"]
+        lost = msgspec.structs.replace(known, state="lost", by="b")
+        await b.node.publish("flock/v1/town/status/a", msgspec.json.encode(lost))
+        await until(lambda: b.world.snapshot().status["a"].refutation == 1, "a refutation")
+        assert b.world.snapshot().status["a"].state == "up"
 
 
-def test_device_rises_above_a_claimed_later_incarnation(tmp_path):
-    async def story():
-        async with pair(tmp_path) as (a, b):
-            known = b.world.snapshot().status["a"]
-            claimed = known.incarnation + 100
-            heard = []
-            b.node.subscribe(lambda batch: heard.extend(m.payload for m in batch))
-            lie = msgspec.structs.replace(known, state="lost", by="b", incarnation=claimed)
-            await b.node.publish("flock/v1/town/status/a", msgspec.json.encode(lie))
-            await until(lambda: b.world.snapshot().status["a"].state == "up", "its denial")
-            assert b.world.snapshot().status["a"].incarnation == a.node.incarnation == claimed + 1
-            await a.node.publish("t", b"after", qos=1)
-            await until(lambda: b"after" in heard, "what it says then")
-            assert heard.count(b"after") == 1
-            assert not b.node.statistics().gaps
-
-    asyncio.run(story())
+async def test_status_of_a_model_that_is_no_longer_configured_is_deleted(tmp_path, monkeypatch):
+    monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.SLOW_S", 1e9)
+    async with pair(tmp_path) as (a, b):
+        for name in ("old", "forecaster"):
+            status = ModelStatus(name, "1", "0" * 64, "0" * 64, "active", "", 0, "1", {})
+            await a.node.publish(f"flock/v1/town/model-status/a/{name}", encode(status))
+        await until(lambda: len(b.world.snapshot().model_status) == 2, "the models of before")
+        await a.stop()
+        monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.SLOW_S", 0.1)
+        async with Device(config(tmp_path, "a", [b], speed=0, model=True)):
+            left = {("a", "forecaster")}
+            await until(lambda: b.world.snapshot().model_status.keys() == left, "one less")
 
 
-def test_device_without_its_disk_is_up_again_everywhere(tmp_path, monkeypatch):
+async def test_device_rises_above_a_claimed_later_incarnation(tmp_path):
+    async with pair(tmp_path) as (a, b):
+        known = b.world.snapshot().status["a"]
+        claimed = known.incarnation + 100
+        heard = []
+        b.node.subscribe(lambda batch: heard.extend(m.payload for m in batch))
+        lie = msgspec.structs.replace(known, state="lost", by="b", incarnation=claimed)
+        await b.node.publish("flock/v1/town/status/a", msgspec.json.encode(lie))
+        await until(lambda: b.world.snapshot().status["a"].state == "up", "its denial")
+        assert b.world.snapshot().status["a"].incarnation == a.node.incarnation == claimed + 1
+        await a.node.publish("t", b"after", qos=1)
+        await until(lambda: b"after" in heard, "what it says then")
+        assert heard.count(b"after") == 1
+        assert not b.node.statistics().gaps
+
+
+async def test_device_without_its_disk_is_up_again_everywhere(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.HEARTBEAT_S", 0.1)
     numbers = iter([1_000, 5, 6])  # incarnations of devices that start without stored state
 
-    async def story():
-        monkeypatch.setattr(
-            "flockmq_broker.storage.store.tables.mesh.secrets.randbelow", lambda _: next(numbers)
-        )
-        a = Device(config(tmp_path, "a", speed=0))
-        await a.start()
-        b = Device(config(tmp_path, "b", [a], speed=0))
-        await b.start()
-        await until(lambda: "b" in a.world.snapshot().status, "b is known")
-        await b.stop()
-        await until(lambda: a.world.snapshot().status["b"].state == "down", "b is down")
-        shutil.rmtree(tmp_path / "b")
-        b = Device(config(tmp_path, "b", [a], speed=0))
-        await b.start()
-        await until(lambda: a.world.snapshot().status["b"].state == "up", "b is up for a")
-        await until(lambda: b.world.snapshot().status["b"].state == "up", "b is up for itself")
-        await b.stop()
-        await a.stop()
-
-    asyncio.run(story())
+    monkeypatch.setattr(
+        "flockmq_broker.storage.store.tables.mesh.secrets.randbelow", lambda _: next(numbers)
+    )
+    a = Device(config(tmp_path, "a", speed=0))
+    await a.start()
+    b = Device(config(tmp_path, "b", [a], speed=0))
+    await b.start()
+    await until(lambda: "b" in a.world.snapshot().status, "b is known")
+    await b.stop()
+    await until(lambda: a.world.snapshot().status["b"].state == "down", "b is down")
+    shutil.rmtree(tmp_path / "b")
+    b = Device(config(tmp_path, "b", [a], speed=0))
+    await b.start()
+    await until(lambda: a.world.snapshot().status["b"].state == "up", "b is up for a")
+    await until(lambda: b.world.snapshot().status["b"].state == "up", "b is up for itself")
+    await b.stop()
+    await a.stop()
 
 
 SENSORS = """
@@ -231,23 +210,21 @@ def make(device, options):
 """
 
 
-def test_invalid_observations_are_counted_and_the_sensor_continues(tmp_path, monkeypatch, caplog):
+async def test_invalid_observations_are_counted_and_the_sensor_continues(
+    tmp_path, monkeypatch, caplog
+):
     (tmp_path / "odd_sensors.py").write_text(SENSORS)
     monkeypatch.syspath_prepend(str(tmp_path))
 
-    async def story():
-        sensor = SensorConfig(factory="odd_sensors:make")
-        whole = config(tmp_path, "a", speed=0, model=True)
-        device = Device(msgspec.structs.replace(whole, sensor=sensor))
-        await device.start()
-        await until(lambda: device.report().get("sensor", {}).get("state") == "failed", "the end")
-        await device.node.publish("still", b"here", qos=1)
-        await until(lambda: len(device.world.snapshot().measurements) == 2, "the readings")
-        world, report = device.world.snapshot(), device.report()["sensor"]
-        await device.stop()
-        return world, report
-
-    world, report = asyncio.run(story())
+    sensor = SensorConfig(factory="odd_sensors:make")
+    whole = config(tmp_path, "a", speed=0, model=True)
+    device = Device(msgspec.structs.replace(whole, sensor=sensor))
+    await device.start()
+    await until(lambda: device.report().get("sensor", {}).get("state") == "failed", "the end")
+    await device.node.publish("still", b"here", qos=1)
+    await until(lambda: len(device.world.snapshot().measurements) == 2, "the readings")
+    world, report = device.world.snapshot(), device.report()["sensor"]
+    await device.stop()
     assert world.measurements["a", "gas"].message == {"ppm": 12_000}
     assert world.measurements["a", "battery"].message == {"charge_percent": 80}
     ((key, seen),) = world.obstacles.items()
@@ -291,64 +268,55 @@ def make(device, options):
 """
 
 
-def test_device_serves_although_its_sensor_blocks(tmp_path, monkeypatch, caplog):
+async def test_device_serves_although_its_sensor_blocks(tmp_path, monkeypatch, caplog):
     (tmp_path / "blocking_sensor.py").write_text(BLOCKING_SENSOR)
     monkeypatch.syspath_prepend(str(tmp_path))
 
-    async def story():
-        sensor = SensorConfig(factory="blocking_sensor:make")
-        whole = config(tmp_path, "a", speed=0)
-        async with Device(msgspec.structs.replace(whole, sensor=sensor)) as device:
-            await until(lambda: device.world.snapshot().measurements, "a reading")
-            await device.node.publish("still", b"here", qos=1)
-
-    asyncio.run(story())
+    sensor = SensorConfig(factory="blocking_sensor:make")
+    whole = config(tmp_path, "a", speed=0)
+    async with Device(msgspec.structs.replace(whole, sensor=sensor)) as device:
+        await until(lambda: device.world.snapshot().measurements, "a reading")
+        await device.node.publish("still", b"here", qos=1)
     assert caplog.text.count("a: the sensor held up everything else for") == 1
 
 
-def test_sensor_that_blocks_briefly_for_each_observation_is_paused():
-    async def story():
-        share, others = SensorThrottle("a"), []
-        asyncio.get_running_loop().call_soon(others.append, "ran")
-        for _ in range(100):
-            time.sleep(0.002)  # noqa: ASYNC251 - as a careless sensor does
-            await share.pause()
-        assert others
-
-    asyncio.run(story())
+async def test_sensor_that_blocks_briefly_for_each_observation_is_paused():
+    share, others = SensorThrottle("a"), []
+    asyncio.get_running_loop().call_soon(others.append, "ran")
+    for _ in range(100):
+        time.sleep(0.002)  # noqa: ASYNC251 - as a careless sensor does
+        await share.pause()
+    assert others
 
 
-def run_small_junction(tmp_path, monkeypatch, reading):
+async def run_small_junction(tmp_path, monkeypatch, reading):
     """Run a device with the forecaster until its sensor has given two readings. Return the worker's report."""
     (tmp_path / "small_junction.py").write_text(SMALL_JUNCTION.format(reading=reading))
     monkeypatch.syspath_prepend(str(tmp_path))
     monkeypatch.delitem(sys.modules, "small_junction", raising=False)
 
-    async def story():
-        sensor = SensorConfig(factory="small_junction:make")
-        whole = config(tmp_path, "a", speed=0, model=True)
-        device = Device(msgspec.structs.replace(whole, sensor=sensor))
-        await device.start()
-        await until(lambda: device.report().get("sensor", {}).get("state") == "ended", "the end")
-        await until(lambda: device.world.snapshot().all_readings, "the reading")
-        worker = device.report()["worker"]
-        await device.stop()
-        return worker
-
-    return asyncio.run(story())
+    sensor = SensorConfig(factory="small_junction:make")
+    whole = config(tmp_path, "a", speed=0, model=True)
+    device = Device(msgspec.structs.replace(whole, sensor=sensor))
+    await device.start()
+    await until(lambda: device.report().get("sensor", {}).get("state") == "ended", "the end")
+    await until(lambda: device.world.snapshot().all_readings, "the reading")
+    worker = device.report()["worker"]
+    await device.stop()
+    return worker
 
 
-def test_failing_features_do_not_stop_the_sensor(tmp_path, monkeypatch, caplog):
+async def test_failing_features_do_not_stop_the_sensor(tmp_path, monkeypatch, caplog):
     """The reading has only one approach, and the forecaster needs four."""
-    worker = run_small_junction(tmp_path, monkeypatch, ONE_APPROACH)
+    worker = await run_small_junction(tmp_path, monkeypatch, ONE_APPROACH)
     assert caplog.text.count("the features failed") == 1  # the second reading has the same problem
     assert worker["failed"] == 2
     assert "the forecaster needs 4 approaches" in worker["last_failure"]
     assert worker["problem"] == worker["last_failure"]
 
 
-def test_features_that_use_no_reading_are_reported(tmp_path, monkeypatch):
-    worker = run_small_junction(tmp_path, monkeypatch, '{"celsius": 3.5}')
+async def test_features_that_use_no_reading_are_reported(tmp_path, monkeypatch):
+    worker = await run_small_junction(tmp_path, monkeypatch, '{"celsius": 3.5}')
     assert worker["failed"] == 0
     assert worker["last_failure"] == "the features use none of this device's readings"
 
@@ -358,21 +326,16 @@ ONE_APPROACH = (
 )
 
 
-def test_features_that_fail_differently_each_time_do_not_fill_the_log(
+async def test_features_that_fail_differently_each_time_do_not_fill_the_log(
     tmp_path, monkeypatch, caplog
 ):
     (tmp_path / "warm.py").write_text(WARM)
     monkeypatch.syspath_prepend(str(tmp_path))
 
-    async def story():
-        sensor, model = SensorConfig(factory="warm:make"), ModelConfig(features="warm:make")
-        whole = msgspec.structs.replace(config(tmp_path, "a"), sensor=sensor, model=model)
-        async with Device(whole) as device:
-            await until(
-                lambda: device.report().get("sensor", {}).get("state") == "ended", "the end"
-            )
-
-    asyncio.run(story())
+    sensor, model = SensorConfig(factory="warm:make"), ModelConfig(features="warm:make")
+    whole = msgspec.structs.replace(config(tmp_path, "a"), sensor=sensor, model=model)
+    async with Device(whole) as device:
+        await until(lambda: device.report().get("sensor", {}).get("state") == "ended", "the end")
     assert caplog.text.count("the features failed") == 8
 
 
@@ -428,20 +391,19 @@ def make_features(device, options):
 """
 
 
-def test_sensors_and_features_of_earlier_releases_use_names_as_they_like(tmp_path, monkeypatch):
+async def test_sensors_and_features_of_earlier_releases_use_names_as_they_like(
+    tmp_path, monkeypatch
+):
     (tmp_path / "other_uses.py").write_text(OTHER_USES)
     monkeypatch.syspath_prepend(str(tmp_path))
 
-    async def story():
-        whole = msgspec.structs.replace(
-            config(tmp_path, "a", speed=0),
-            sensor=SensorConfig(factory="other_uses:make"),
-            model=ModelConfig(features="other_uses:make_features"),
-        )
-        async with Device(whole) as device:
-            await until(lambda: device.world.snapshot().measurements, "a reading")
-
-    asyncio.run(story())
+    whole = msgspec.structs.replace(
+        config(tmp_path, "a", speed=0),
+        sensor=SensorConfig(factory="other_uses:make"),
+        model=ModelConfig(features="other_uses:make_features"),
+    )
+    async with Device(whole) as device:
+        await until(lambda: device.world.snapshot().measurements, "a reading")
 
 
 SMALL_JUNCTION = """
@@ -460,26 +422,23 @@ def make(device, options):
 """
 
 
-def test_worlds_agree_after_a_restart(tmp_path):
-    async def story():
-        b = Device(config(tmp_path, "b", speed=0))
-        await b.start()
-        a = Device(config(tmp_path, "a", [b]))
-        await a.start()
-        await until(lambda: b.world.snapshot().obstacles, "obstacles")
-        await b.stop()
-        again = Device(config(tmp_path, "b", [a], speed=0))
-        await again.start()
-        await until(lambda: again.world.snapshot().obstacles, "obstacles again")
-        a.stop_sensors()
-        await a.node.committed()
+async def test_worlds_agree_after_a_restart(tmp_path):
+    b = Device(config(tmp_path, "b", speed=0))
+    await b.start()
+    a = Device(config(tmp_path, "a", [b]))
+    await a.start()
+    await until(lambda: b.world.snapshot().obstacles, "obstacles")
+    await b.stop()
+    again = Device(config(tmp_path, "b", [a], speed=0))
+    await again.start()
+    await until(lambda: again.world.snapshot().obstacles, "obstacles again")
+    a.stop_sensors()
+    await a.node.committed()
 
-        def agree():
-            clock = max(a.clock(), again.clock())
-            return a.digest(clock) == again.digest(clock)
+    def agree():
+        clock = max(a.clock(), again.clock())
+        return a.digest(clock) == again.digest(clock)
 
-        await until(agree, "the same digest")
-        await a.stop()
-        await again.stop()
-
-    asyncio.run(story())
+    await until(agree, "the same digest")
+    await a.stop()
+    await again.stop()

@@ -1,7 +1,5 @@
 """A user's sensor and features that fail wherever they can harm nothing else, and tell no secret."""
 
-import asyncio
-
 import aiomqtt
 import pytest
 
@@ -45,7 +43,7 @@ class Failing:
     note = inputs = state_age_ns = hear = missing = fit = on_client_message = fail
 
 
-def test_code_that_fails_everywhere_is_named_and_harms_nothing_else(tmp_path, caplog):
+async def test_code_that_fails_everywhere_is_named_and_harms_nothing_else(tmp_path, caplog):
     options, factory = {"url": ADDRESS}, f"{__name__}:Failing"
     config = Config(
         device="lot-1",
@@ -72,7 +70,7 @@ def test_code_that_fails_everywhere_is_named_and_harms_nothing_else(tmp_path, ca
                 pass
             return str(device.report())
 
-    shown = asyncio.run(story()) + caplog.text
+    shown = await story() + caplog.text
     assert "a subscriber failed" not in caplog.text
     assert "Traceback" in caplog.text
     assert "its counters are ['frames', 4]" in caplog.text

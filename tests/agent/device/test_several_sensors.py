@@ -1,6 +1,5 @@
 """A device with several sensors."""
 
-import asyncio
 import io
 import time
 
@@ -40,19 +39,15 @@ def shown(report):
     return out.getvalue()
 
 
-def test_each_sensor_has_its_own_readings_and_obstacles(tmp_path):
-    async def story():
-        device = Device(config(tmp_path, eye("door", "seen-1"), eye("till", "seen-1", "seen-2")))
-        await device.start()
-        world = device.world.snapshot
-        await until(lambda: len(world().obstacles) == 3, "obstacles of both")
-        before = device.report()["counters"]["delivered"]
-        await until(lambda: device.report()["counters"]["delivered"] > before + 20, "more readings")
-        seen = world()
-        await device.stop()
-        return seen
-
-    seen = asyncio.run(story())
+async def test_each_sensor_has_its_own_readings_and_obstacles(tmp_path):
+    device = Device(config(tmp_path, eye("door", "seen-1"), eye("till", "seen-1", "seen-2")))
+    await device.start()
+    world = device.world.snapshot
+    await until(lambda: len(world().obstacles) == 3, "obstacles of both")
+    before = device.report()["counters"]["delivered"]
+    await until(lambda: device.report()["counters"]["delivered"] > before + 20, "more readings")
+    seen = world()
+    await device.stop()
     assert {key[1] for key in seen.obstacles} == {"door-seen-1", "till-seen-1", "till-seen-2"}
     readings = {key[1]: dict(heard.message) for key, heard in seen.measurements.items()}
     assert readings == {
@@ -63,32 +58,28 @@ def test_each_sensor_has_its_own_readings_and_obstacles(tmp_path):
     }
 
 
-def test_dead_sensor_is_reported_and_the_others_go_on(tmp_path, monkeypatch):
+async def test_dead_sensor_is_reported_and_the_others_go_on(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.SLOW_S", 0)
     monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.HEARTBEAT_S", 0.05)
 
-    async def story():
-        served = config(tmp_path, eye("door", fails=True), eye("till"))
-        device = Device(msgspec.structs.replace(served, http=HttpConfig(port=0)))
-        await device.start()
-        world = device.world.snapshot
-        await until(lambda: ("shop", "till") in world().measurements, "the other's reading")
-        states = {"door": "failed", "till": "delivering"}
-        await until(lambda: world().resources["shop"].message.sensors == states, "the states")
-        device.report()
-        answer = await ask(device._parts.get("http"), "/healthz")
-        assert (answer.status, answer.json) == (
-            200,
-            {"status": "ok", "silent_sensors": ["door"], "kinds": ["sensor"]},
-        )
-        metrics = (await ask(device._parts.get("http"), "/metrics")).body.decode()
-        assert 'flockmq_sensor_delivering{sensor="door"} 0.0' in metrics
-        assert 'flockmq_sensor_delivering{sensor="till"} 1.0' in metrics
-        report, known = device.report(), world_report(world(), time.monotonic_ns())
-        await device.stop()
-        return report, known
-
-    report, known = asyncio.run(story())
+    served = config(tmp_path, eye("door", fails=True), eye("till"))
+    device = Device(msgspec.structs.replace(served, http=HttpConfig(port=0)))
+    await device.start()
+    world = device.world.snapshot
+    await until(lambda: ("shop", "till") in world().measurements, "the other's reading")
+    states = {"door": "failed", "till": "delivering"}
+    await until(lambda: world().resources["shop"].message.sensors == states, "the states")
+    device.report()
+    answer = await ask(device._parts.get("http"), "/healthz")
+    assert (answer.status, answer.json) == (
+        200,
+        {"status": "ok", "silent_sensors": ["door"], "kinds": ["sensor"]},
+    )
+    metrics = (await ask(device._parts.get("http"), "/metrics")).body.decode()
+    assert 'flockmq_sensor_delivering{sensor="door"} 0.0' in metrics
+    assert 'flockmq_sensor_delivering{sensor="till"} 1.0' in metrics
+    report, known = device.report(), world_report(world(), time.monotonic_ns())
+    await device.stop()
     out = io.StringIO()
     show_world(msgspec.convert(known, WorldView), Console(file=out, width=300))
     assert "door of shop is silent\n" in out.getvalue()
@@ -101,7 +92,7 @@ def test_dead_sensor_is_reported_and_the_others_go_on(tmp_path, monkeypatch):
     assert f"sensor till ({EYE[:-4]}): delivering\n" in text
 
 
-def test_obstacles_from_before_a_restart_go_with_their_sensor(tmp_path):
+async def test_obstacles_from_before_a_restart_go_with_their_sensor(tmp_path):
     """Of two names that begin alike, the longer one counts."""
     states = {}
 
@@ -111,24 +102,18 @@ def test_obstacles_from_before_a_restart_go_with_their_sensor(tmp_path):
                 key = message.topic.rpartition("/")[2]
                 states[key] = msgspec.json.decode(message.payload)["state"]
 
-    async def story():
-        for ids in (["a"], []):
-            device = Device(config(tmp_path, eye("door", "b"), eye("door-2", *ids)))
-            device.node.subscribe(note)
-            await device.start()
-            expected = {"door-b": "present", "door-2-a": "present" if ids else "gone"}
-            await until(lambda expected=expected: states == expected, f"{expected}")
-            await device.stop()
-
-    asyncio.run(story())
+    for ids in (["a"], []):
+        device = Device(config(tmp_path, eye("door", "b"), eye("door-2", *ids)))
+        device.node.subscribe(note)
+        await device.start()
+        expected = {"door-b": "present", "door-2-a": "present" if ids else "gone"}
+        await until(lambda expected=expected: states == expected, f"{expected}")
+        await device.stop()
 
 
-def test_names_of_a_sensor_that_are_too_long_are_shortened(tmp_path):
-    async def story():
-        async with Device(config(tmp_path, eye("door", 30 * "x"))) as device:
-            await until(lambda: device.world.snapshot().obstacles, "the obstacle")
-            return device.world.snapshot().obstacles
-
-    ((_, name),) = asyncio.run(story())
+async def test_names_of_a_sensor_that_are_too_long_are_shortened(tmp_path):
+    async with Device(config(tmp_path, eye("door", 30 * "x"))) as device:
+        await until(lambda: device.world.snapshot().obstacles, "the obstacle")
+        ((_, name),) = device.world.snapshot().obstacles
     assert name.startswith("door-xxx")
     assert len(name) <= 32

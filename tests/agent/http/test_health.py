@@ -1,6 +1,5 @@
 """`GET /healthz`, and the HTTP server of a whole device."""
 
-import asyncio
 import socket
 import subprocess
 import sys
@@ -29,7 +28,7 @@ from tests.support.power import FullDisk
 from tests.support.waiting import until
 
 
-def test_device_serves_its_health(tmp_path):
+async def test_device_serves_its_health(tmp_path):
     async def story(away):
         config = Config(
             device="a",
@@ -48,10 +47,10 @@ def test_device_serves_its_health(tmp_path):
             )
 
     with closed_port() as away:
-        asyncio.run(story(away))
+        await story(away)
 
 
-def test_device_runs_without_its_port(tmp_path):
+async def test_device_runs_without_its_port(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
         config = Config(
@@ -65,7 +64,7 @@ def test_device_runs_without_its_port(tmp_path):
             async with Device(config) as device:
                 return device.report()
 
-        report = asyncio.run(story())
+        report = await story()
     console = Console(file=StringIO(), width=200)
     render(msgspec.convert(report, DeviceReport), console)
     assert f"no HTTP server on 127.0.0.1:{port}: another program uses it" in console.file.getvalue()
@@ -90,27 +89,24 @@ def test_device_without_any_link_is_unhealthy_after_a_while(tmp_path):
     assert health._failing(), "it has had a link"
 
 
-def test_device_with_a_full_disk_is_unhealthy(tmp_path, monkeypatch):
+async def test_device_with_a_full_disk_is_unhealthy(tmp_path, monkeypatch):
     disk = FullDisk(monkeypatch, tmp_path)
 
-    async def story():
-        config = Config(
-            device="a", state=str(tmp_path), broker=BrokerConfig(port=0), http=HttpConfig(port=0)
-        )
-        async with Device(config) as device:
-            disk.room = 0
-            device.node.publish_nowait("t", b"1", qos=1)
-            await until(lambda: device.node.statistics().store_problem, "a problem")
-            device.report()
-            answer = await ask(device._parts.get("http"), "/healthz")
-            assert answer.status == 503
-            assert answer.json["problems"][0].startswith("nothing can be stored")
-            disk.room = None
-            await device.node.publish("t", b"2", qos=1)
-            device.report()
-            assert (await ask(device._parts.get("http"), "/healthz")).status == 200
-
-    asyncio.run(story())
+    config = Config(
+        device="a", state=str(tmp_path), broker=BrokerConfig(port=0), http=HttpConfig(port=0)
+    )
+    async with Device(config) as device:
+        disk.room = 0
+        device.node.publish_nowait("t", b"1", qos=1)
+        await until(lambda: device.node.statistics().store_problem, "a problem")
+        device.report()
+        answer = await ask(device._parts.get("http"), "/healthz")
+        assert answer.status == 503
+        assert answer.json["problems"][0].startswith("nothing can be stored")
+        disk.room = None
+        await device.node.publish("t", b"2", qos=1)
+        device.report()
+        assert (await ask(device._parts.get("http"), "/healthz")).status == 200
 
 
 @pytest.mark.slow

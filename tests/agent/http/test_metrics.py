@@ -109,20 +109,17 @@ def test_metrics_tell_what_happens(families):
 
 
 @pytest.mark.slow
-def test_models_are_counted(tmp_path):
+async def test_models_are_counted(tmp_path):
     draft = good(tmp_path / "models")
     stocked = msgspec.structs.replace(MODEL, directory=str(tmp_path / "models"))
 
-    async def story():
-        tables = {"model": stocked, "share": ShareConfig(), "http": HttpConfig(port=0)}
-        async with devices(tmp_path, a=tables) as fleet:
-            a = fleet["a"]
-            await a.publish_model(payload(draft, 1))
-            await until(lambda: runner(a).served("occupancy").id, "the model")
-            text = (await ask(a._parts.get("http"), "/metrics")).body.decode()
-        return {family.name: family for family in parse_text(text)}
-
-    families = asyncio.run(story())
+    tables = {"model": stocked, "share": ShareConfig(), "http": HttpConfig(port=0)}
+    async with devices(tmp_path, a=tables) as fleet:
+        a = fleet["a"]
+        await a.publish_model(payload(draft, 1))
+        await until(lambda: runner(a).served("occupancy").id, "the model")
+        text = (await ask(a._parts.get("http"), "/metrics")).body.decode()
+    families = {family.name: family for family in parse_text(text)}
     model = {"model": "occupancy"}
     assert value(families, "flockmq_shared_inferences_total", outcome="served", **model) == 0
     (info,) = families["flockmq_model_info"].samples

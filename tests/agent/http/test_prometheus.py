@@ -84,7 +84,7 @@ def prometheus(directory, identity, port):
 
 
 @pytest.mark.slow
-def test_prometheus_reads_a_device_and_answers_the_dashboard(tmp_path):
+async def test_prometheus_reads_a_device_and_answers_the_dashboard(tmp_path):
     fleet = Fleet(tmp_path, now_ms=time.time_ns() // 1_000_000)
     viewer = fleet.join("prometheus", Role.VIEWER)
 
@@ -108,10 +108,10 @@ def test_prometheus_reads_a_device_and_answers_the_dashboard(tmp_path):
                         found = [await query(session, text) for text in texts]
                         assert any(found) or panel["title"] in WITHOUT_A_MODEL | WITHOUT_PROBLEMS
 
-    asyncio.run(story())
+    await story()
 
 
-def test_metrics_follow_the_conventions(tmp_path):
+async def test_metrics_follow_the_conventions(tmp_path):
     fleet = Fleet(tmp_path, now_ms=time.time_ns() // 1_000_000)
 
     async def story():
@@ -120,7 +120,7 @@ def test_metrics_follow_the_conventions(tmp_path):
                 device._parts.get("http"), "/metrics", ssl=client_context(fleet, "desk")
             )
 
-    text = asyncio.run(story()).body
+    text = (await story()).body
     found = subprocess.run(
         ["promtool", "check", "metrics"], input=text, capture_output=True, check=False
     )

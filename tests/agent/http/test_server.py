@@ -20,7 +20,6 @@ from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
 from tests.agent.http.servers import ask, login, read_answer, request_bytes, serving
 from tests.broker.security.identity.fleet import Fleet
 from tests.broker.security.identity.nodes import client_context
-from tests.broker.security.identity.nodes import run as run_on_loop
 from tests.support.users import written
 from tests.support.waiting import until
 
@@ -50,34 +49,33 @@ def add_routes(routes):
     routes.add("GET", "/fail", fail)
 
 
-def run(story, directory, *routes, **options):
+async def run(story, directory, *routes, **options):
     """Run a story with a server."""
 
-    async def whole():
-        async with serving(directory, add_routes, *routes, **options) as server:
-            return await story(server)
-
-    return run_on_loop(whole())
+    async with serving(directory, add_routes, *routes, **options) as server:
+        return await story(server)
 
 
-def test_program_on_the_device_may_act(tmp_path):
+@pytest.mark.event_loop("uvloop")
+async def test_program_on_the_device_may_act(tmp_path):
     async def story(server):
         answer = await ask(server, "/who")
         assert (answer.status, answer.json) == (200, ["a program on this device", True])
         assert (await ask(server, "/act", "POST")).status == 200
         assert (await ask(server, "/nothing")).status == 404
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_every_answer_protects_browsers(tmp_path):
+@pytest.mark.event_loop("uvloop")
+async def test_every_answer_protects_browsers(tmp_path):
     async def story(server):
         for path in ("/who", "/nothing", "/fail", "/bad path"):
             headers = (await ask(server, path)).headers
             assert "default-src 'none'" in headers["content-security-policy"]
             assert headers["x-content-type-options"] == "nosniff"
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -105,14 +103,16 @@ def test_every_answer_protects_browsers(tmp_path):
         (200, {"headers": {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "navigate"}}),
     ],
 )
-def test_foreign_pages_and_host_names_are_refused(tmp_path, status, options):
+@pytest.mark.event_loop("uvloop")
+async def test_foreign_pages_and_host_names_are_refused(tmp_path, status, options):
     async def story(server):
         assert (await ask(server, "/who", **options)).status == status
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_bodies_have_the_limit_of_their_route(tmp_path):
+@pytest.mark.event_loop("uvloop")
+async def test_bodies_have_the_limit_of_their_route(tmp_path):
     async def story(server):
         assert (await ask(server, "/size", "POST", body=b"x" * BIG)).json == BIG
         assert (await ask(server, "/size", "POST", body=b"x" * (BIG + 1))).status == 413
@@ -122,10 +122,11 @@ def test_bodies_have_the_limit_of_their_route(tmp_path):
         headers = {"Transfer-Encoding": "chunked", "Content-Length": None}
         assert (await ask(server, "/size", "POST", headers=headers, body=chunked)).status == 413
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_large_bodies_share_a_budget(tmp_path, monkeypatch):
+@pytest.mark.event_loop("uvloop")
+async def test_large_bodies_share_a_budget(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.http.bodies.LARGE_BODIES_BYTES_MAX", BIG)
 
     async def story(server):
@@ -138,7 +139,7 @@ def test_large_bodies_share_a_budget(tmp_path, monkeypatch):
         await until(lambda: not server._bodies._large_bytes, "room")
         assert (await ask(server, "/size", "POST", body=b"x" * 100_000)).json == 100_000
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -148,7 +149,8 @@ def test_large_bodies_share_a_budget(tmp_path, monkeypatch):
         ("bodies.BODY_S", request_bytes("/size", "POST", {"Content-Length": 9}), 408, {}),
     ],
 )
-def test_slow_client_is_disconnected(tmp_path, monkeypatch, limit, half, status, refused):
+@pytest.mark.event_loop("uvloop")
+async def test_slow_client_is_disconnected(tmp_path, monkeypatch, limit, half, status, refused):
     monkeypatch.setattr(f"flockmq_agent.http.{limit}", 0.05)
 
     async def story(server):
@@ -159,10 +161,11 @@ def test_slow_client_is_disconnected(tmp_path, monkeypatch, limit, half, status,
         writer.close()
         assert server.report().refused == refused
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_client_that_reads_nothing_is_disconnected(tmp_path, monkeypatch):
+@pytest.mark.event_loop("uvloop")
+async def test_client_that_reads_nothing_is_disconnected(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.http.connections.STALLED_S", 0.05)
     ended = []
 
@@ -182,10 +185,11 @@ def test_client_that_reads_nothing_is_disconnected(tmp_path, monkeypatch):
         assert server.report().refused == {"answers left unread": 1}
         writer.close()
 
-    run(story, tmp_path, lambda routes: routes.add("GET", "/stream", stream))
+    await run(story, tmp_path, lambda routes: routes.add("GET", "/stream", stream))
 
 
-def test_websocket_lasts_until_the_device_stops(tmp_path):
+@pytest.mark.event_loop("uvloop")
+async def test_websocket_lasts_until_the_device_stops(tmp_path):
     ended = []
 
     async def echo(request):
@@ -209,18 +213,20 @@ def test_websocket_lasts_until_the_device_stops(tmp_path):
             assert ended
             await socket.close()
 
-    run(story, tmp_path, lambda routes: routes.add("GET", "/echo", echo))
+    await run(story, tmp_path, lambda routes: routes.add("GET", "/echo", echo))
 
 
-def test_hundred_requests_at_once_are_answered(tmp_path):
+@pytest.mark.event_loop("uvloop")
+async def test_hundred_requests_at_once_are_answered(tmp_path):
     async def story(server):
         answers = await asyncio.gather(*(ask(server, "/who") for _ in range(100)))
         assert {answer.status for answer in answers} == {200}
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_silent_connections_make_room(tmp_path, monkeypatch):
+@pytest.mark.event_loop("uvloop")
+async def test_silent_connections_make_room(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.http.connections.CONNECTIONS_MAX", 2)
 
     async def story(server):
@@ -233,11 +239,12 @@ def test_silent_connections_make_room(tmp_path, monkeypatch):
         for _, writer in opened:
             writer.close()
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
 @pytest.mark.parametrize("request_", [b"\0\xff\r\n\r\n", b"GET / HTTP/1.1\r\nA: " + b"x" * 9_000])
-def test_malformed_requests_are_refused_and_not_logged(tmp_path, caplog, request_):
+@pytest.mark.event_loop("uvloop")
+async def test_malformed_requests_are_refused_and_not_logged(tmp_path, caplog, request_):
     async def story(server):
         reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
         writer.write(request_)
@@ -245,20 +252,24 @@ def test_malformed_requests_are_refused_and_not_logged(tmp_path, caplog, request
         writer.close()
         assert server.report().refused == {"malformed requests": 1}
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
 
 
-def test_encoding_that_the_server_cannot_read_is_named(tmp_path):
+@pytest.mark.event_loop("uvloop")
+async def test_encoding_that_the_server_cannot_read_is_named(tmp_path):
     async def story(server):
         answer = await ask(server, "/size", "POST", headers={"Content-Encoding": "br"}, body=b"{}")
         assert (answer.status, b"use gzip, or none" in answer.body) == (400, True)
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
 @pytest.mark.parametrize(("headers", "status"), [({}, 400), (FOREIGN, 403)])
-def test_body_unlike_its_encoding_is_refused_and_not_logged(tmp_path, caplog, headers, status):
+@pytest.mark.event_loop("uvloop")
+async def test_body_unlike_its_encoding_is_refused_and_not_logged(
+    tmp_path, caplog, headers, status
+):
     async def story(server):
         packed = {"Content-Encoding": "gzip", **headers}
         answer = await ask(server, "/size", "POST", headers=packed, body=b"{}")
@@ -266,16 +277,17 @@ def test_body_unlike_its_encoding_is_refused_and_not_logged(tmp_path, caplog, he
         assert status != 400 or b"not 'gzip' as its Content-Encoding says" in answer.body
         await until(lambda: server.report().refused == {"malformed requests": 1}, "a count")
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
 
 
-def test_defect_of_a_handler_is_logged_and_ends_one_request(tmp_path, caplog):
+@pytest.mark.event_loop("uvloop")
+async def test_defect_of_a_handler_is_logged_and_ends_one_request(tmp_path, caplog):
     async def story(server):
         assert (await ask(server, "/fail")).status == 500
         assert (await ask(server, "/who")).status == 200
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
     assert "a request to /fail has failed" in caplog.text
 
 
@@ -286,7 +298,8 @@ def users(tmp_path, anonymous=Anonymous.REFUSED):
     return UsersAt(Users(path), anonymous)
 
 
-def test_local_users_log_in(tmp_path, monkeypatch, quick_hashes):
+@pytest.mark.event_loop("uvloop")
+async def test_local_users_log_in(tmp_path, monkeypatch, quick_hashes):
     monkeypatch.setattr("flockmq_agent.http.server.CHECK_S", 0.01)
 
     async def story(server):
@@ -309,18 +322,22 @@ def test_local_users_log_in(tmp_path, monkeypatch, quick_hashes):
         assert await reader.read() == b""
         writer.close()
 
-    run(story, tmp_path, users=users(tmp_path))
+    await run(story, tmp_path, users=users(tmp_path))
 
 
-def test_anonymous_viewers_only_read(tmp_path, quick_hashes):
+@pytest.mark.event_loop("uvloop")
+async def test_anonymous_viewers_only_read(tmp_path, quick_hashes):
     async def story(server):
         assert (await ask(server, "/who")).status == 200
         assert (await ask(server, "/act", "POST")).status == 403
 
-    run(story, tmp_path, users=users(tmp_path, Anonymous.VIEWER))
+    await run(story, tmp_path, users=users(tmp_path, Anonymous.VIEWER))
 
 
-def test_other_addresses_need_a_certificate_or_a_password(tmp_path, monkeypatch, quick_hashes):
+@pytest.mark.event_loop("uvloop")
+async def test_other_addresses_need_a_certificate_or_a_password(
+    tmp_path, monkeypatch, quick_hashes
+):
     monkeypatch.setattr("flockmq_agent.http.server.CHECK_S", 0.01)
     fleet = Fleet(tmp_path)
     tls = fleet.tls("a")
@@ -345,10 +362,11 @@ def test_other_addresses_need_a_certificate_or_a_password(tmp_path, monkeypatch,
         writer.close()
         assert (await ask(server, "/who", ssl=viewer)).status == 401
 
-    run(story, tmp_path, host="0.0.0.0", tls=tls, users=users(tmp_path))
+    await run(story, tmp_path, host="0.0.0.0", tls=tls, users=users(tmp_path))
 
 
-def test_usual_clients_accept_the_certificate(tmp_path):
+@pytest.mark.event_loop("uvloop")
+async def test_usual_clients_accept_the_certificate(tmp_path):
     """They check its dates and the host name, as Prometheus does."""
     fleet = Fleet(tmp_path, now_ms=time.time_ns() // 1_000_000)
     tls = fleet.tls("a")
@@ -357,10 +375,11 @@ def test_usual_clients_accept_the_certificate(tmp_path):
     async def story(server):
         assert (await ask(server, "/open", ssl=trusting, host="a:8080")).status == 200
 
-    run(story, tmp_path, host="0.0.0.0", tls=tls)
+    await run(story, tmp_path, host="0.0.0.0", tls=tls)
 
 
-def test_renewed_certificate_is_served_at_once(tmp_path):
+@pytest.mark.event_loop("uvloop")
+async def test_renewed_certificate_is_served_at_once(tmp_path):
     fleet = Fleet(tmp_path)
     tls = fleet.tls("a")
 
@@ -377,10 +396,11 @@ def test_renewed_certificate_is_served_at_once(tmp_path):
         assert tls.trust.adopt_certificate(fleet.renew("a", fleet.now_ms + 1_000_000))
         assert await serial(server) != before
 
-    run(story, tmp_path, host="0.0.0.0", tls=tls)
+    await run(story, tmp_path, host="0.0.0.0", tls=tls)
 
 
-def test_taken_port_is_reported_and_tried_again(tmp_path, monkeypatch):
+@pytest.mark.event_loop("uvloop")
+async def test_taken_port_is_reported_and_tried_again(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.http.port_opener.RETRY_S", 0.01)
     other = socket.create_server(("127.0.0.1", 0))
     port = other.getsockname()[1]
@@ -392,7 +412,7 @@ def test_taken_port_is_reported_and_tried_again(tmp_path, monkeypatch):
         assert not server.report().problem
         assert (await ask(server, "/who")).status == 200
 
-    run(story, tmp_path, port=port)
+    await run(story, tmp_path, port=port)
 
 
 @pytest.mark.parametrize(

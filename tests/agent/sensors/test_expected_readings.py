@@ -1,6 +1,5 @@
 """Readings that came regularly and have stopped."""
 
-import asyncio
 import time
 
 import pytest
@@ -53,9 +52,9 @@ def test_passing_phones_do_not_hide_a_silent_board():
     ("silent_s", "settings", "missed"),
     [(0, "same", ["cellar"]), (0, "others", []), (EXPECTED_S, "same", [])],
 )
-def test_board_that_died_in_a_power_cut_is_missed(tmp_path, silent_s, settings, missed):
+async def test_board_that_died_in_a_power_cut_is_missed(tmp_path, silent_s, settings, missed):
     before, after = with_board(time.monotonic() - silent_s), SilenceWatch()
-    asyncio.run(RegularReadings(tmp_path, "same", {"house": before}).write())
+    await RegularReadings(tmp_path, "same", {"house": before}).write()
     RegularReadings(tmp_path, settings, {"house": after})
     now_s = time.monotonic()
     assert list(after.silent(now_s + 61)) == missed

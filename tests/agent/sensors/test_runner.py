@@ -6,7 +6,6 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from flockmq import testing
 from flockmq_agent.contract.errors import NoAnswer, SensorError
 from flockmq_agent.core.interfaces.sensor import SensorReport
 from flockmq_agent.sensors.runner import PAUSE_S_MAX, SensorRunner
@@ -67,7 +66,8 @@ def test_failed_sensor_restarts_after_growing_pauses(monkeypatch, caplog):
 
 
 @pytest.mark.parametrize("works_s", [0, 5])
-def test_sensor_that_works_in_between_restarts_soon(works_s):
+@pytest.mark.virtual_time
+async def test_sensor_that_works_in_between_restarts_soon(works_s):
     times = []
 
     class Flaky:
@@ -82,12 +82,9 @@ def test_sensor_that_works_in_between_restarts_soon(works_s):
     async def take(_):
         times.append(asyncio.get_running_loop().time())
 
-    async def story():
-        runner = SensorRunner("lot-1", Flaky(), take)
-        await asyncio.sleep(1)
-        await runner.run()
-
-    testing.run(story())
+    runner = SensorRunner("lot-1", Flaky(), take)
+    await asyncio.sleep(1)
+    await runner.run()
     assert times == [1 + (works_s + 1) * number for number in range(8)]
 
 

@@ -1,6 +1,5 @@
 """Current values for late subscribers, and `flockmq status --world`."""
 
-import asyncio
 import io
 
 import aiomqtt
@@ -146,23 +145,20 @@ def test_markup_from_other_devices_is_shown_as_text():
     assert "[red]\\x1b[2J y" in console.file.getvalue()
 
 
-def test_clients_get_obstacles_and_the_world_report(tmp_path, capsys):
-    async def story():
-        broker = BrokerConfig(port=0)
-        device = Device(Config(device="j-1", site=SITE, state=str(tmp_path), broker=broker))
-        await device.start()
-        there = obstacle("j-1", "o-1", ttl_ms=600_000)
-        await device.node.publish(there.topic, there.payload)
-        async with aiomqtt.Client("127.0.0.1", device.node.port) as client:
-            await client.subscribe("flock/v1/+/obstacle/#")
-            message = await anext(aiter(client.messages))
-            assert (str(message.topic), message.payload) == (there.topic, there.payload)
-            assert message.retain
-        for as_json in (True, False):
-            await show_world(Target("127.0.0.1", device.node.port), as_json=as_json)
-        await device.stop()
-
-    asyncio.run(story())
+async def test_clients_get_obstacles_and_the_world_report(tmp_path, capsys):
+    broker = BrokerConfig(port=0)
+    device = Device(Config(device="j-1", site=SITE, state=str(tmp_path), broker=broker))
+    await device.start()
+    there = obstacle("j-1", "o-1", ttl_ms=600_000)
+    await device.node.publish(there.topic, there.payload)
+    async with aiomqtt.Client("127.0.0.1", device.node.port) as client:
+        await client.subscribe("flock/v1/+/obstacle/#")
+        message = await anext(aiter(client.messages))
+        assert (str(message.topic), message.payload) == (there.topic, there.payload)
+        assert message.retain
+    for as_json in (True, False):
+        await show_world(Target("127.0.0.1", device.node.port), as_json=as_json)
+    await device.stop()
     first, *text = capsys.readouterr().out.splitlines()
     assert orjson.loads(first)["obstacles"][0]["id"] == "o-1"
     assert text[0] == "world of j-1, site town"

@@ -1,7 +1,5 @@
 """A background task that fails is logged at once, since nothing awaits it."""
 
-import asyncio
-
 import pytest
 
 from flockmq_broker.server.links.link import Neighbour
@@ -26,7 +24,7 @@ async def fails(*_):
         ),
     ],
 )
-def test_task_that_fails_is_logged_at_once(tmp_path, monkeypatch, caplog, where, what):
+async def test_task_that_fails_is_logged_at_once(tmp_path, monkeypatch, caplog, where, what):
     monkeypatch.setattr(where, fails)
 
     async def scenario(port):
@@ -40,5 +38,5 @@ def test_task_that_fails_is_logged_at_once(tmp_path, monkeypatch, caplog, where,
         await node.stop()
 
     with closed_port() as port:
-        asyncio.run(scenario(port))
+        await scenario(port)
     assert "RuntimeError: as the test says" in caplog.text

@@ -61,174 +61,157 @@ def copies(listener, prefix):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_each_message_crosses_once_and_does_not_return(tmp_path, kind):
-    async def scenario():
-        async with foreign(kind, tmp_path) as broker, pair(tmp_path, at(broker)) as (a, b):
-            status = a.statistics().bridges[0]
-            assert (status.mqtt, status.knows_bridges) == VERSIONS[kind]
-            received = Listener(b)
+async def test_each_message_crosses_once_and_does_not_return(tmp_path, kind):
+    async with foreign(kind, tmp_path) as broker, pair(tmp_path, at(broker)) as (a, b):
+        status = a.statistics().bridges[0]
+        assert (status.mqtt, status.knows_bridges) == VERSIONS[kind]
+        received = Listener(b)
+        async with outside_client(broker) as outside:
+            for number in range(COUNT):
+                await outside.publish("in/x", b"%d" % number)
+                await outside.publish("both/x", b"outside %d" % number)
+                await b.publish("out/x", b"%d" % number, qos=1)
+                await b.publish("both/x", b"inside %d" % number, qos=1)
+            for _ in range(5):
+                await outside.publish("both/same", b"again")
+                await b.publish("both/same", b"again", qos=1)
+            await b.publish("elsewhere", b"stays", qos=1)
+            await b.publish("local/out", b"stays", qos=1)
+            await b.publish("out/last", b"", qos=1)
+            await outside.publish("in/last", b"")
+            await until(lambda: copies(received, "in/last"), "the last message in the mesh")
+            await until(
+                lambda: sum(copies(received, "both/same").values()) >= 10, "the equal messages"
+            )
+            await until(
+                lambda: len(outside.received) >= 4 * COUNT + 12, "all messages at the broker"
+            )
+        both = {
+            ("both/x", b"%s %d" % (side, n)): 1
+            for side in (b"inside", b"outside")
+            for n in range(COUNT)
+        }
+        both["both/same", b"again"] = 10
+        assert copies(received, "in/x") == expected("in/x", COUNT)
+        assert copies(received, "both/") == both
+        last = {("out/last", b""): 1, ("in/last", b""): 1}
+        assert outside.counts == {
+            **expected("in/x", COUNT),
+            **expected("out/x", COUNT),
+            **both,
+            **last,
+        }
+        assert [m.payload for m in received.received if m.topic == "in/x"] == [
+            b"%d" % n for n in range(COUNT)
+        ]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_retained_values_and_deletions_cross_in_both_directions(tmp_path, kind):
+    async with foreign(kind, tmp_path) as broker:
+        async with outside_client(broker) as before:
+            await before.publish("in/old", b"from before", retain=True)
+        async with pair(tmp_path, at(broker)) as (_, b):
+            await until(lambda: b.retained_value("in/old") == b"from before", "the old value")
+            await b.publish("out/mode", b"night", qos=1, retained=True)
+
+            async def held():
+                async with outside_client(broker) as late:
+                    await late.publish("elsewhere/end", b"")  # follows the retained values
+                    await until(lambda: ("elsewhere/end", b"") in late.counts, "the end")
+                    return {(topic, payload) for topic, payload, retain in late.received if retain}
+
+            async def until_held(values):
+                async with asyncio.timeout(DEADLINE_S):
+                    while await held() != values:
+                        await asyncio.sleep(0.05)
+
+            await until_held({("in/old", b"from before"), ("out/mode", b"night")})
+            await b.publish("out/mode", b"", qos=1, retained=True)
+            await until_held({("in/old", b"from before")})
             async with outside_client(broker) as outside:
-                for number in range(COUNT):
-                    await outside.publish("in/x", b"%d" % number)
-                    await outside.publish("both/x", b"outside %d" % number)
-                    await b.publish("out/x", b"%d" % number, qos=1)
-                    await b.publish("both/x", b"inside %d" % number, qos=1)
-                for _ in range(5):
-                    await outside.publish("both/same", b"again")
-                    await b.publish("both/same", b"again", qos=1)
-                await b.publish("elsewhere", b"stays", qos=1)
-                await b.publish("local/out", b"stays", qos=1)
-                await b.publish("out/last", b"", qos=1)
-                await outside.publish("in/last", b"")
-                await until(lambda: copies(received, "in/last"), "the last message in the mesh")
-                await until(
-                    lambda: sum(copies(received, "both/same").values()) >= 10, "the equal messages"
-                )
-                await until(
-                    lambda: len(outside.received) >= 4 * COUNT + 12, "all messages at the broker"
-                )
-            both = {
-                ("both/x", b"%s %d" % (side, n)): 1
-                for side in (b"inside", b"outside")
-                for n in range(COUNT)
-            }
-            both["both/same", b"again"] = 10
-            assert copies(received, "in/x") == expected("in/x", COUNT)
-            assert copies(received, "both/") == both
-            last = {("out/last", b""): 1, ("in/last", b""): 1}
-            assert outside.counts == {
-                **expected("in/x", COUNT),
-                **expected("out/x", COUNT),
-                **both,
-                **last,
-            }
-            assert [m.payload for m in received.received if m.topic == "in/x"] == [
-                b"%d" % n for n in range(COUNT)
-            ]
-
-    asyncio.run(scenario())
+                await outside.publish("in/new", b"first", retain=True)
+                await until(lambda: b.retained_value("in/new") == b"first", "the new value")
+                await outside.publish("in/new", b"", retain=True)
+                await until(lambda: b.retained_value("in/new") == b"", "its deletion")
+                await outside.publish("in/old", b"newer", retain=True)
+                await until(lambda: b.retained_value("in/old") == b"newer", "the newer value")
+                await outside.publish("in/old", b"", retain=True)
+                await until(lambda: b.retained_value("in/old") == b"", "the deletion")
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_retained_values_and_deletions_cross_in_both_directions(tmp_path, kind):
-    async def scenario():
-        async with foreign(kind, tmp_path) as broker:
-            async with outside_client(broker) as before:
-                await before.publish("in/old", b"from before", retain=True)
-            async with pair(tmp_path, at(broker)) as (_, b):
-                await until(lambda: b.retained_value("in/old") == b"from before", "the old value")
-                await b.publish("out/mode", b"night", qos=1, retained=True)
-
-                async def held():
-                    async with outside_client(broker) as late:
-                        await late.publish("elsewhere/end", b"")  # follows the retained values
-                        await until(lambda: ("elsewhere/end", b"") in late.counts, "the end")
-                        return {
-                            (topic, payload) for topic, payload, retain in late.received if retain
-                        }
-
-                async def until_held(values):
-                    async with asyncio.timeout(DEADLINE_S):
-                        while await held() != values:
-                            await asyncio.sleep(0.05)
-
-                await until_held({("in/old", b"from before"), ("out/mode", b"night")})
-                await b.publish("out/mode", b"", qos=1, retained=True)
-                await until_held({("in/old", b"from before")})
-                async with outside_client(broker) as outside:
-                    await outside.publish("in/new", b"first", retain=True)
-                    await until(lambda: b.retained_value("in/new") == b"first", "the new value")
-                    await outside.publish("in/new", b"", retain=True)
-                    await until(lambda: b.retained_value("in/new") == b"", "its deletion")
-                    await outside.publish("in/old", b"newer", retain=True)
-                    await until(lambda: b.retained_value("in/old") == b"newer", "the newer value")
-                    await outside.publish("in/old", b"", retain=True)
-                    await until(lambda: b.retained_value("in/old") == b"", "the deletion")
-
-    asyncio.run(scenario())
-
-
-@pytest.mark.parametrize("kind", KINDS)
-def test_qos_1_messages_wait_until_a_killed_broker_returns(tmp_path, kind):
-    async def scenario():
-        async with foreign(kind, tmp_path) as broker, pair(tmp_path, at(broker)) as (a, b):
-            await b.publish("out/0", b"", qos=1)
-            await until(lambda: a.statistics().bridges[0].counters.get("out") == 1, "its PUBACK")
-            await broker.kill()
-            await until(lambda: state(a) == "away", "the disconnection")
-            for number in range(1, 100):
-                # Half are retained, so that a client that connects later can check them.
-                await b.publish(f"out/{number}", b"x", qos=1, retained=number % 2 == 1)
-            await b.publish("out/fresh", b"skipped", qos=0)
-            await until(lambda: a.statistics().bridges[0].waiting == 99, "99 waiting messages")
-            await broker.start()
-            await until(lambda: a.statistics().bridges[0].counters["out"] == 100, "every PUBACK")
-            assert a.statistics().bridges[0].waiting == 0
-            async with outside_client(broker) as late:
-                await until(lambda: len(late.received) >= 50, "the retained values")
-            assert late.counts == {(f"out/{number}", b"x"): 1 for number in range(1, 100, 2)}
-
-    asyncio.run(scenario())
+async def test_qos_1_messages_wait_until_a_killed_broker_returns(tmp_path, kind):
+    async with foreign(kind, tmp_path) as broker, pair(tmp_path, at(broker)) as (a, b):
+        await b.publish("out/0", b"", qos=1)
+        await until(lambda: a.statistics().bridges[0].counters.get("out") == 1, "its PUBACK")
+        await broker.kill()
+        await until(lambda: state(a) == "away", "the disconnection")
+        for number in range(1, 100):
+            # Half are retained, so that a client that connects later can check them.
+            await b.publish(f"out/{number}", b"x", qos=1, retained=number % 2 == 1)
+        await b.publish("out/fresh", b"skipped", qos=0)
+        await until(lambda: a.statistics().bridges[0].waiting == 99, "99 waiting messages")
+        await broker.start()
+        await until(lambda: a.statistics().bridges[0].counters["out"] == 100, "every PUBACK")
+        assert a.statistics().bridges[0].waiting == 0
+        async with outside_client(broker) as late:
+            await until(lambda: len(late.received) >= 50, "the retained values")
+        assert late.counts == {(f"out/{number}", b"x"): 1 for number in range(1, 100, 2)}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
-def test_standby_device_takes_over_when_the_active_one_crashes(tmp_path, kind):
-    async def scenario():
-        async with (
-            foreign(kind, tmp_path) as broker,
-            pair(tmp_path, at(broker), at(broker)) as (a, b),
-        ):
-            await until(lambda: state(a) == "active" and state(b) == "standby", "one active device")
-            received = Listener(b)
-            async with outside_client(broker) as outside:
-                for number in range(COUNT):
-                    await outside.publish("both/x", b"%d" % number)
-                    await b.publish("out/x", b"%d" % number, qos=1)
-                await until(lambda: len(outside.counts) == 2 * COUNT, "all messages at the broker")
-                await until(
-                    lambda: len(copies(received, "both/x")) == COUNT, "all messages in the mesh"
-                )
-                await until(lambda: not b.statistics().bridges[0].waiting, "a's report")
-                await crash(a)
-                await until(lambda: state(b) == "active", "the takeover")
-                for number in range(COUNT, 2 * COUNT):
-                    await outside.publish("both/x", b"%d" % number)
-                    await b.publish("out/x", b"%d" % number, qos=1)
-                await until(lambda: len(outside.counts) >= 4 * COUNT, "all messages at the broker")
-                await until(
-                    lambda: copies(received, "both/x").total() >= 2 * COUNT,
-                    "all messages in the mesh",
-                )
-            assert copies(received, "both/x") == expected("both/x", 2 * COUNT)
-            assert outside.counts == {
-                **expected("both/x", 2 * COUNT),
-                **expected("out/x", 2 * COUNT),
-            }
-
-    asyncio.run(scenario())
+async def test_standby_device_takes_over_when_the_active_one_crashes(tmp_path, kind):
+    async with (
+        foreign(kind, tmp_path) as broker,
+        pair(tmp_path, at(broker), at(broker)) as (a, b),
+    ):
+        await until(lambda: state(a) == "active" and state(b) == "standby", "one active device")
+        received = Listener(b)
+        async with outside_client(broker) as outside:
+            for number in range(COUNT):
+                await outside.publish("both/x", b"%d" % number)
+                await b.publish("out/x", b"%d" % number, qos=1)
+            await until(lambda: len(outside.counts) == 2 * COUNT, "all messages at the broker")
+            await until(
+                lambda: len(copies(received, "both/x")) == COUNT, "all messages in the mesh"
+            )
+            await until(lambda: not b.statistics().bridges[0].waiting, "a's report")
+            await crash(a)
+            await until(lambda: state(b) == "active", "the takeover")
+            for number in range(COUNT, 2 * COUNT):
+                await outside.publish("both/x", b"%d" % number)
+                await b.publish("out/x", b"%d" % number, qos=1)
+            await until(lambda: len(outside.counts) >= 4 * COUNT, "all messages at the broker")
+            await until(
+                lambda: copies(received, "both/x").total() >= 2 * COUNT,
+                "all messages in the mesh",
+            )
+        assert copies(received, "both/x") == expected("both/x", 2 * COUNT)
+        assert outside.counts == {
+            **expected("both/x", 2 * COUNT),
+            **expected("out/x", 2 * COUNT),
+        }
 
 
 @pytest.mark.parametrize("kind", MOSQUITTOS)
-def test_messages_wait_at_the_broker_while_no_device_reaches_it(tmp_path, kind):
-    async def scenario():
-        async with (
-            foreign(kind, tmp_path) as broker,
-            Cable(broker) as cable,
-            pair(tmp_path, at(cable), at(cable)) as (a, b),
-        ):
-            await until(lambda: state(a) == "active" and state(b) == "standby", "one active device")
-            received = Listener(b)
-            cable.cut()
-            await until(lambda: state(a) == state(b) == "away", "the disconnection")
-            async with outside_client(broker) as outside:
-                for number in range(20):
-                    await outside.publish("in/x", b"%d" % number)
-            cable.mend()
-            await until(lambda: len(copies(received, "in/x")) == 20, "the messages")
-            assert copies(received, "in/x") == expected("in/x", 20)
-
-    asyncio.run(scenario())
+async def test_messages_wait_at_the_broker_while_no_device_reaches_it(tmp_path, kind):
+    async with (
+        foreign(kind, tmp_path) as broker,
+        Cable(broker) as cable,
+        pair(tmp_path, at(cable), at(cable)) as (a, b),
+    ):
+        await until(lambda: state(a) == "active" and state(b) == "standby", "one active device")
+        received = Listener(b)
+        cable.cut()
+        await until(lambda: state(a) == state(b) == "away", "the disconnection")
+        async with outside_client(broker) as outside:
+            for number in range(20):
+                await outside.publish("in/x", b"%d" % number)
+        cable.mend()
+        await until(lambda: len(copies(received, "in/x")) == 20, "the messages")
+        assert copies(received, "in/x") == expected("in/x", 20)
 
 
 async def crash(node):
@@ -240,75 +223,67 @@ async def crash(node):
 
 
 @pytest.mark.parametrize("kind", MOSQUITTOS)
-def test_stopped_device_hands_over_and_is_standby_when_it_returns(tmp_path, kind):
-    async def scenario():
-        async with (
-            foreign(kind, tmp_path) as broker,
-            pair(tmp_path, at(broker), at(broker)) as (a, b),
-        ):
-            await until(lambda: state(b) == "standby", "a standby device")
-            received = Listener(b)
-            await a.stop()
-            await until(lambda: state(b) == "active", "the takeover")
-            async with outside_client(broker) as outside:
-                await outside.publish("in/x", b"while a is away")
-                await until(lambda: copies(received, "in/x"), "the message")
-            again = await start("a", tmp_path, [b], bridges=at(broker))
-            at_a = Listener(again)
-            await until(lambda: state(again) == "standby", "the returned device to be standby")
-            async with outside_client(broker) as outside:
-                await outside.publish("in/x", b"after")
-                await until(lambda: len(copies(received, "in/x")) == 2, "the message")
-                await until(lambda: ("in/x", b"after") in copies(at_a, "in/"), "the message at a")
-            assert state(b) == "active"
-            assert max(copies(received, "in/x").values()) == 1
-            assert max(copies(at_a, "in/x").values()) == 1
-            await again.stop()
-
-    asyncio.run(scenario())
+async def test_stopped_device_hands_over_and_is_standby_when_it_returns(tmp_path, kind):
+    async with (
+        foreign(kind, tmp_path) as broker,
+        pair(tmp_path, at(broker), at(broker)) as (a, b),
+    ):
+        await until(lambda: state(b) == "standby", "a standby device")
+        received = Listener(b)
+        await a.stop()
+        await until(lambda: state(b) == "active", "the takeover")
+        async with outside_client(broker) as outside:
+            await outside.publish("in/x", b"while a is away")
+            await until(lambda: copies(received, "in/x"), "the message")
+        again = await start("a", tmp_path, [b], bridges=at(broker))
+        at_a = Listener(again)
+        await until(lambda: state(again) == "standby", "the returned device to be standby")
+        async with outside_client(broker) as outside:
+            await outside.publish("in/x", b"after")
+            await until(lambda: len(copies(received, "in/x")) == 2, "the message")
+            await until(lambda: ("in/x", b"after") in copies(at_a, "in/"), "the message at a")
+        assert state(b) == "active"
+        assert max(copies(received, "in/x").values()) == 1
+        assert max(copies(at_a, "in/x").values()) == 1
+        await again.stop()
 
 
 @pytest.mark.parametrize("kind", MOSQUITTOS)
-def test_each_part_of_a_split_mesh_has_an_active_device(tmp_path, kind):
-    async def scenario():
-        async with (
-            foreign(kind, tmp_path) as broker,
-            pair(tmp_path, at(broker), at(broker)) as (a, b),
-            outside_client(broker) as outside,
-        ):
-            await until(lambda: {state(a), state(b)} == {"active", "standby"}, "one active device")
-            at_a, at_b = Listener(a), Listener(b)
-            a.fault_switch.silence({"b"})
-            b.fault_switch.silence({"a"})
-            await until(lambda: state(a) == state(b) == "active", "an active device in each part")
-            await outside.publish("in/x", b"to both")
-            await a.publish("out/a", b"", qos=1)
-            await b.publish("out/b", b"", qos=1)
+async def test_each_part_of_a_split_mesh_has_an_active_device(tmp_path, kind):
+    async with (
+        foreign(kind, tmp_path) as broker,
+        pair(tmp_path, at(broker), at(broker)) as (a, b),
+        outside_client(broker) as outside,
+    ):
+        await until(lambda: {state(a), state(b)} == {"active", "standby"}, "one active device")
+        at_a, at_b = Listener(a), Listener(b)
+        a.fault_switch.silence({"b"})
+        b.fault_switch.silence({"a"})
+        await until(lambda: state(a) == state(b) == "active", "an active device in each part")
+        await outside.publish("in/x", b"to both")
+        await a.publish("out/a", b"", qos=1)
+        await b.publish("out/b", b"", qos=1)
+        await until(lambda: copies(at_a, "in/") and copies(at_b, "in/"), "one copy in each part")
+        await until(lambda: len(outside.counts) == 3, "the messages of both parts")
+        a.fault_switch.restore()
+        b.fault_switch.restore()
+        await until(
+            lambda: (state(a), state(b)) == ("active", "standby"),
+            "only the smaller id to be active",
+        )
+        await until(
+            lambda: copies(at_a, "in/")["in/x", b"to both"] == 2, "the copy from the other part"
+        )
+        await outside.publish("in/x", b"healed")
+        await b.publish("out/b", b"healed", qos=1)
+        await until(lambda: ("out/b", b"healed") in outside.counts, "the message at the broker")
+        for received in (at_a, at_b):
             await until(
-                lambda: copies(at_a, "in/") and copies(at_b, "in/"), "one copy in each part"
+                lambda received=received: ("in/x", b"healed") in copies(received, "in/"),
+                "the message",
             )
-            await until(lambda: len(outside.counts) == 3, "the messages of both parts")
-            a.fault_switch.restore()
-            b.fault_switch.restore()
-            await until(
-                lambda: (state(a), state(b)) == ("active", "standby"),
-                "only the smaller id to be active",
-            )
-            await until(
-                lambda: copies(at_a, "in/")["in/x", b"to both"] == 2, "the copy from the other part"
-            )
-            await outside.publish("in/x", b"healed")
-            await b.publish("out/b", b"healed", qos=1)
-            await until(lambda: ("out/b", b"healed") in outside.counts, "the message at the broker")
-            for received in (at_a, at_b):
-                await until(
-                    lambda received=received: ("in/x", b"healed") in copies(received, "in/"),
-                    "the message",
-                )
-                assert copies(received, "in/") == {("in/x", b"to both"): 2, ("in/x", b"healed"): 1}
-            assert outside.counts["in/x", b"to both"] == 1, (
-                "messages of the broker must not return to it"
-            )
-            assert outside.counts["out/b", b"healed"] == 1
-
-    asyncio.run(scenario())
+            assert copies(received, "in/") == {("in/x", b"to both"): 2, ("in/x", b"healed"): 1}
+        assert outside.counts["in/x", b"to both"] == 1, (
+            "messages of the broker must not return to it"
+        )
+        assert outside.counts["out/b", b"healed"] == 1

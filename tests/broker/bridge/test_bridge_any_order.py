@@ -80,20 +80,15 @@ async def change_both_sides(chance, numbers, cable, plant, device, directory, at
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("cable_type", [Cable, VersionGate], ids=["mqtt-5", "mqtt-3.1.1"])
-def test_mesh_and_broker_agree_after_random_changes(tmp_path, cable_type, seed):
+async def test_mesh_and_broker_agree_after_random_changes(tmp_path, cable_type, seed):
     chance, numbers = Random(seed), iter(range(1, 10_000))
 
-    async def scenario():
-        plant = await start("plant", tmp_path)  # the foreign broker: a node starts quickly
-        async with cable_type(plant) as cable:
-            address = BrokerAddress("127.0.0.1", cable.port)
-            at = BridgeAt("plant", "home", address, BOTH, BOTH, tmp_path / "bridge.json")
-            device = await start_device(tmp_path, at)
-            for _ in range(4):
-                device = await change_both_sides(
-                    chance, numbers, cable, plant, device, tmp_path, at
-                )
-            await device.stop()
-        await plant.stop()
-
-    asyncio.run(scenario())
+    plant = await start("plant", tmp_path)  # the foreign broker: a node starts quickly
+    async with cable_type(plant) as cable:
+        address = BrokerAddress("127.0.0.1", cable.port)
+        at = BridgeAt("plant", "home", address, BOTH, BOTH, tmp_path / "bridge.json")
+        device = await start_device(tmp_path, at)
+        for _ in range(4):
+            device = await change_both_sides(chance, numbers, cable, plant, device, tmp_path, at)
+        await device.stop()
+    await plant.stop()

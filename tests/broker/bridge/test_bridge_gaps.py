@@ -154,67 +154,63 @@ def skip_time(seconds):
 
 
 @pytest.mark.parametrize("is_connected", [True, False])
-def test_readings_that_the_mesh_no_longer_has_arrive_once_and_in_order(tmp_path, is_connected):
-    async def story():
-        async with site_of(tmp_path, "a", "barn") as site:
-            if is_connected:
-                site.cables["a"].mend()
-            await site.miss(100)
-            if not is_connected:
-                for name in ("a", "barn"):
-                    await site.stop(name)
-                    await site.start(name)
-            await site.sent("a")
-            assert site.received == [*range(120)]
-            assert site.losses("a") == []
-            assert all(b"at_ms" in m.properties for m in site.at_hub.received if m.topic == TOPIC)
+@pytest.mark.virtual_time
+async def test_readings_that_the_mesh_no_longer_has_arrive_once_and_in_order(
+    tmp_path, is_connected
+):
+    async with site_of(tmp_path, "a", "barn") as site:
+        if is_connected:
+            site.cables["a"].mend()
+        await site.miss(100)
+        if not is_connected:
+            for name in ("a", "barn"):
+                await site.stop(name)
+                await site.start(name)
+        await site.sent("a")
+        assert site.received == [*range(120)]
+        assert site.losses("a") == []
+        assert all(b"at_ms" in m.properties for m in site.at_hub.received if m.topic == TOPIC)
 
-    run(story())
 
-
-def test_gap_over_a_restart_of_the_source_is_filled(tmp_path):
-    async def story():
-        async with site_of(tmp_path, "a", "barn") as site:
-            await site.measure(10)
-            await site.cut()
-            await site.measure(50)
-            await site.stop("barn")
-            await site.start("barn")
-            await site.measure(50)
-            await site.heal()
-            await until(lambda: site["a"].statistics().gaps, "the gap")
-            await site.sent("a")
-            assert site.received == [*range(110)]
-            assert site.losses("a") == []
-
-    run(story())
+@pytest.mark.virtual_time
+async def test_gap_over_a_restart_of_the_source_is_filled(tmp_path):
+    async with site_of(tmp_path, "a", "barn") as site:
+        await site.measure(10)
+        await site.cut()
+        await site.measure(50)
+        await site.stop("barn")
+        await site.start("barn")
+        await site.measure(50)
+        await site.heal()
+        await until(lambda: site["a"].statistics().gaps, "the gap")
+        await site.sent("a")
+        assert site.received == [*range(110)]
+        assert site.losses("a") == []
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("goes_on", ["a", "b"])
-def test_gateway_that_ends_within_a_gap_is_followed_with_few_repeats(tmp_path, goes_on):
-    async def story():
-        async with site_of(tmp_path, *sorted({"a", goes_on}), "barn") as site:
-            await site.miss(700)
-            ended = asyncio.Event()
+@pytest.mark.virtual_time
+async def test_gateway_that_ends_within_a_gap_is_followed_with_few_repeats(tmp_path, goes_on):
+    async with site_of(tmp_path, *sorted({"a", goes_on}), "barn") as site:
+        await site.miss(700)
+        ended = asyncio.Event()
 
-            def end_half_way(_):
-                if len(site.received) >= 450 and not ended.is_set():
-                    ended.set()
-                    site["a"]._bridges[0]._client.write = lambda data: None
+        def end_half_way(_):
+            if len(site.received) >= 450 and not ended.is_set():
+                ended.set()
+                site["a"]._bridges[0]._client.write = lambda data: None
 
-            site.hub.subscribe(end_half_way)
-            site.cables["a"].mend()
-            await ended.wait()
-            await site.stop("a")
-            if goes_on == "a":
-                await site.start("a")
-            await site.sent(goes_on)
-            assert [*dict.fromkeys(site.received)] == [*range(720)]
-            repeated = gaps.STORE_READINGS if goes_on == "a" else UNREPORTED_MAX
-            assert len(site.received) <= 720 + repeated + 2 * IN_FLIGHT_MAX
-
-    run(story())
+        site.hub.subscribe(end_half_way)
+        site.cables["a"].mend()
+        await ended.wait()
+        await site.stop("a")
+        if goes_on == "a":
+            await site.start("a")
+        await site.sent(goes_on)
+        assert [*dict.fromkeys(site.received)] == [*range(720)]
+        repeated = gaps.STORE_READINGS if goes_on == "a" else UNREPORTED_MAX
+        assert len(site.received) <= 720 + repeated + 2 * IN_FLIGHT_MAX
 
 
 @pytest.mark.parametrize("returns", [True, False])
@@ -239,35 +235,31 @@ def test_source_that_is_away_holds_up_nothing(tmp_path, returns):
     run(story(), timeout=2 * WEEK_S)
 
 
-def test_readings_that_the_source_no_longer_has_are_named(tmp_path):
-    async def story():
-        async with site_of(tmp_path, "a", "barn") as site:
-            reader = site["barn"].clients.log.readers[ReaderKind.PAST, "gateways"]
-            missing = asyncio.create_task(site.miss(100))
-            await until(lambda: site.made >= 40, "forty readings")
-            await reader.skip_to(reader.position + 40)
-            await missing
-            await site.sent("a")
-            assert site.received == [*range(10), *range(40, 120)]
-            assert site.losses("a") == [(30, LossCause.SOURCE_LACKS)]
-
-    run(story())
+@pytest.mark.virtual_time
+async def test_readings_that_the_source_no_longer_has_are_named(tmp_path):
+    async with site_of(tmp_path, "a", "barn") as site:
+        reader = site["barn"].clients.log.readers[ReaderKind.PAST, "gateways"]
+        missing = asyncio.create_task(site.miss(100))
+        await until(lambda: site.made >= 40, "forty readings")
+        await reader.skip_to(reader.position + 40)
+        await missing
+        await site.sent("a")
+        assert site.received == [*range(10), *range(40, 120)]
+        assert site.losses("a") == [(30, LossCause.SOURCE_LACKS)]
 
 
-def test_gap_beyond_the_limit_is_named(tmp_path, monkeypatch):
+@pytest.mark.virtual_time
+async def test_gap_beyond_the_limit_is_named(tmp_path, monkeypatch):
     monkeypatch.setattr(gaps, "GAPS_MAX", 0)
 
-    async def story():
-        async with site_of(tmp_path, "a", "barn") as site:
-            await site.miss(50)
-            await site.sent("a")
-            assert site.losses("a") == [(70 - len(site.received), LossCause.SOURCE_AWAY)]
-
-    run(story())
+    async with site_of(tmp_path, "a", "barn") as site:
+        await site.miss(50)
+        await site.sent("a")
+        assert site.losses("a") == [(70 - len(site.received), LossCause.SOURCE_AWAY)]
 
 
 @pytest.mark.slow
-def test_gap_is_filled_through_a_device_of_the_first_release(tmp_path, monkeypatch):
+async def test_gap_is_filled_through_a_device_of_the_first_release(tmp_path, monkeypatch):
     """On real time: the device between them gives up the gap after five seconds."""
     monkeypatch.setattr(repair, "GAP_TIMEOUT_AWAY_MS", 1_000)
     monkeypatch.setattr(gaps, "AWAY_S", 1.0)
@@ -290,43 +282,39 @@ def test_gap_is_filled_through_a_device_of_the_first_release(tmp_path, monkeypat
             assert site["a"].statistics().gaps and site.losses("a") == []
 
     with old_broker(environment("0.1.0", tmp_path / "code"), tmp_path / "old") as (_, port):
-        asyncio.run(story(port))
+        await story(port)
 
 
-def test_source_of_an_earlier_release_leaves_the_loss_that_the_mesh_reports(tmp_path):
-    async def story():
-        async with site_of(tmp_path, "a") as site:
-            await site.start("barn", keeps=False)
-            await site.miss(100)
-            await site.sent("a")
-            assert site.received == sorted(site.received) and site.received[-1] == 119
-            assert "messages of barn" in site["a"].statistics().last_gap
-
-    run(story())
+@pytest.mark.virtual_time
+async def test_source_of_an_earlier_release_leaves_the_loss_that_the_mesh_reports(tmp_path):
+    async with site_of(tmp_path, "a") as site:
+        await site.start("barn", keeps=False)
+        await site.miss(100)
+        await site.sent("a")
+        assert site.received == sorted(site.received) and site.received[-1] == 119
+        assert "messages of barn" in site["a"].statistics().last_gap
 
 
-def test_source_gives_only_its_own_readings_and_only_to_devices(tmp_path):
+@pytest.mark.virtual_time
+async def test_source_gives_only_its_own_readings_and_only_to_devices(tmp_path):
     def entry(topic, payload, properties=b""):
         return LogEntry(1, 0, b"", topic, payload, 1, "barn", 1, properties=properties, bundle=11)
 
-    async def story():
-        async with site_of(tmp_path, "a", "barn") as site:
-            with pytest.raises(CallFailed, match="ValidationError"):
-                await site["a"].calls.call("barn", SERVICE, b"\x01", binary=True)
-            entries = [
-                entry("flock/v1/home/sensor/other/air", b"-1"),
-                entry("flock/v1/home/sensor/barn/#", b"-2"),
-                entry(TOPIC, b"-3", b"\xff"),
-                entry(TOPIC, b"-4"),
-            ]
-            answer = msgspec.msgpack.encode(ReadingsResponse(entries, 0, (0, 1), 0))
-            site["barn"].calls.serve(SERVICE, lambda _: answer, binary=True)
-            await site.miss(50)
-            await site.sent("a")
-            assert [each for each in site.received if each < 0] == [-4]
-            assert site.bridge("a").counters["out"] == len(site.received)
-
-    run(story())
+    async with site_of(tmp_path, "a", "barn") as site:
+        with pytest.raises(CallFailed, match="ValidationError"):
+            await site["a"].calls.call("barn", SERVICE, b"\x01", binary=True)
+        entries = [
+            entry("flock/v1/home/sensor/other/air", b"-1"),
+            entry("flock/v1/home/sensor/barn/#", b"-2"),
+            entry(TOPIC, b"-3", b"\xff"),
+            entry(TOPIC, b"-4"),
+        ]
+        answer = msgspec.msgpack.encode(ReadingsResponse(entries, 0, (0, 1), 0))
+        site["barn"].calls.serve(SERVICE, lambda _: answer, binary=True)
+        await site.miss(50)
+        await site.sent("a")
+        assert [each for each in site.received if each < 0] == [-4]
+        assert site.bridge("a").counters["out"] == len(site.received)
     call = f"flock/v1/home/call/barn/{SERVICE}/a/1"
     assert not client_may_publish(call, "a", None, secured=True)
 
@@ -335,24 +323,20 @@ def test_source_gives_only_its_own_readings_and_only_to_devices(tmp_path):
     ("at_ms", "bundle", "oldest"),
     [(-(2**63), 11, (0, 1)), (2**64 - 1, -(2**63), (0, 1)), (0, 11, (0, 2**64 - 1))],
 )
-def test_numbers_of_a_false_answer_stop_nothing(tmp_path, at_ms, bundle, oldest):
-    async def story():
-        async with site_of(tmp_path, "a", "barn") as site:
-            entry = LogEntry(1, at_ms, b"", TOPIC, b"-1", 1, "barn", 1, bundle=bundle)
+@pytest.mark.virtual_time
+async def test_numbers_of_a_false_answer_stop_nothing(tmp_path, at_ms, bundle, oldest):
+    async with site_of(tmp_path, "a", "barn") as site:
+        entry = LogEntry(1, at_ms, b"", TOPIC, b"-1", 1, "barn", 1, bundle=bundle)
 
-            def answer(request):
-                position = 0 if msgspec.msgpack.decode(request.payload)[2] else 1
-                return msgspec.msgpack.encode(
-                    ReadingsResponse([entry], position, oldest, 2**64 - 1)
-                )
+        def answer(request):
+            position = 0 if msgspec.msgpack.decode(request.payload)[2] else 1
+            return msgspec.msgpack.encode(ReadingsResponse([entry], position, oldest, 2**64 - 1))
 
-            site["barn"].calls.serve(SERVICE, answer, binary=True)
-            await site.miss(50)
-            site.cables["a"].mend()
-            await until(lambda: 69 in site.received, "the later readings")
-            await site["a"].publish("t", b"stored", qos=1)
-
-    run(story())
+        site["barn"].calls.serve(SERVICE, answer, binary=True)
+        await site.miss(50)
+        site.cables["a"].mend()
+        await until(lambda: 69 in site.received, "the later readings")
+        await site["a"].publish("t", b"stored", qos=1)
 
 
 @pytest.mark.parametrize(("more_s", "too_old"), [(-20, 2), (20, 3)])

@@ -113,176 +113,148 @@ def numbers(count):
 
 
 @pytest.mark.parametrize("is_noticed", [False, True])
-def test_clock_that_is_set_forward_makes_no_message_old(monkeypatch, is_noticed):
-    async def scenario():
-        async with running() as gateway:
-            gateway.publish("kept/x", b"1")
-            await gateway.work()
-            time_ns = time.time_ns
-            monkeypatch.setattr(time, "time_ns", lambda: time_ns() + 24 * HOUR_S * 10**9)
-            if is_noticed:
-                gateway.log.follow_clock()
-            assert gateway.outward.behind_ms() < HOUR_S * 1000
-            gateway.outward.open(gateway)
-            await gateway.work()
-            assert gateway.sent == [b"1"]
-
-    asyncio.run(scenario())
+async def test_clock_that_is_set_forward_makes_no_message_old(monkeypatch, is_noticed):
+    async with running() as gateway:
+        gateway.publish("kept/x", b"1")
+        await gateway.work()
+        time_ns = time.time_ns
+        monkeypatch.setattr(time, "time_ns", lambda: time_ns() + 24 * HOUR_S * 10**9)
+        if is_noticed:
+            gateway.log.follow_clock()
+        assert gateway.outward.behind_ms() < HOUR_S * 1000
+        gateway.outward.open(gateway)
+        await gateway.work()
+        assert gateway.sent == [b"1"]
 
 
-def test_gateway_of_an_earlier_release_makes_another_drop_nothing_that_it_has_kept(monkeypatch):
+async def test_gateway_of_an_earlier_release_makes_another_drop_nothing_that_it_has_kept(
+    monkeypatch,
+):
     monkeypatch.setattr(outward, "PASSED_OVER_MS", 0)
 
-    async def scenario():
-        async with running() as gateway:
-            gateway.publish("kept/x", b"from the outage")
-            gateway.publish("plain/x", b"the other has it, too")
-            await asyncio.sleep(0.01)
-            gateway.outward.update_role(Claim("active", connected=True))
-            gateway.outward.open(gateway)
-            await asyncio.sleep(0.01)
-            gateway.publish("kept/x", b"the other sends it")
-            await gateway.work()
-            assert gateway.sent == [b"from the outage"]
-            assert gateway.outward.waiting == 0
-
-    asyncio.run(scenario())
+    async with running() as gateway:
+        gateway.publish("kept/x", b"from the outage")
+        gateway.publish("plain/x", b"the other has it, too")
+        await asyncio.sleep(0.01)
+        gateway.outward.update_role(Claim("active", connected=True))
+        gateway.outward.open(gateway)
+        await asyncio.sleep(0.01)
+        gateway.publish("kept/x", b"the other sends it")
+        await gateway.work()
+        assert gateway.sent == [b"from the outage"]
+        assert gateway.outward.waiting == 0
 
 
-def test_late_messages_of_a_standby_gateway_replace_no_value_at_the_broker(monkeypatch):
+async def test_late_messages_of_a_standby_gateway_replace_no_value_at_the_broker(monkeypatch):
     monkeypatch.setattr(outward, "PASSED_OVER_MS", 0)
 
-    async def scenario():
-        async with running() as gateway:
-            gateway.outward.update_role(CAUGHT_UP)
-            gateway.outward.open(gateway)
-            gateway.publish("plain/lamp", b"replaced", retained=True)
-            gateway.publish("plain/lamp", b"value", retained=True)
-            gateway.publish("kept/x", b"reading")
-            gateway.publish("both/x", b"would come back")
-            await gateway.work()
-            assert gateway.sent == [b"value", b"reading"]
-            assert gateway.retained_there == []
-            assert gateway.counters["out_dropped"] == 1
-
-    asyncio.run(scenario())
+    async with running() as gateway:
+        gateway.outward.update_role(CAUGHT_UP)
+        gateway.outward.open(gateway)
+        gateway.publish("plain/lamp", b"replaced", retained=True)
+        gateway.publish("plain/lamp", b"value", retained=True)
+        gateway.publish("kept/x", b"reading")
+        gateway.publish("both/x", b"would come back")
+        await gateway.work()
+        assert gateway.sent == [b"value", b"reading"]
+        assert gateway.retained_there == []
+        assert gateway.counters["out_dropped"] == 1
 
 
-def test_value_stays_newer_than_the_brokers_until_the_active_gateway_has_sent_it():
-    async def scenario():
-        async with running() as gateway:
-            gateway.publish("both/lamp", b"on", retained=True)
-            gateway.outward.update_role(Claim("active", connected=True, behind_ms=10**9))
-            await gateway.work()
-            assert gateway.outward.has_newer("both/lamp"), "in case that the other one dies"
-            other = GatewayProgress({})
-            other.on_sent([gateway.plain.peek()[0].entry], is_kept=False)
-            gateway.progress.on_claim("b", other.ranges(), gateway.log.entries.end)
-            gateway.progress.on_filters("b", OUT, differ=False)
-            await gateway.work()
-            assert not gateway.outward.has_newer("both/lamp")
-
-    asyncio.run(scenario())
+async def test_value_stays_newer_than_the_brokers_until_the_active_gateway_has_sent_it():
+    async with running() as gateway:
+        gateway.publish("both/lamp", b"on", retained=True)
+        gateway.outward.update_role(Claim("active", connected=True, behind_ms=10**9))
+        await gateway.work()
+        assert gateway.outward.has_newer("both/lamp"), "in case that the other one dies"
+        other = GatewayProgress({})
+        other.on_sent([gateway.plain.peek()[0].entry], is_kept=False)
+        gateway.progress.on_claim("b", other.ranges(), gateway.log.entries.end)
+        gateway.progress.on_filters("b", OUT, differ=False)
+        await gateway.work()
+        assert not gateway.outward.has_newer("both/lamp")
 
 
-def test_messages_from_before_a_filter_got_keep_go_first():
-    async def scenario():
-        async with running() as gateway:
-            for number, payload in enumerate(numbers(1_200)):
-                gateway.publish("kept/x", payload, to=gateway.plain if number < 1_000 else None)
-            gateway.outward.open(gateway)
-            await gateway.work()
-            assert gateway.sent == numbers(1_200)
-
-    asyncio.run(scenario())
+async def test_messages_from_before_a_filter_got_keep_go_first():
+    async with running() as gateway:
+        for number, payload in enumerate(numbers(1_200)):
+            gateway.publish("kept/x", payload, to=gateway.plain if number < 1_000 else None)
+        gateway.outward.open(gateway)
+        await gateway.work()
+        assert gateway.sent == numbers(1_200)
 
 
-def test_retained_value_at_qos_0_does_not_overtake_one_at_qos_1():
-    async def scenario():
-        async with running() as gateway:
-            gateway.outward.open(gateway)
-            gateway.publish("plain/door", b"open", retained=True)
-            gateway.publish("plain/door", b"shut", retained=True, qos=0)
-            await gateway.work()
-            assert gateway.sent == [b"open", b"shut"]
-
-    asyncio.run(scenario())
+async def test_retained_value_at_qos_0_does_not_overtake_one_at_qos_1():
+    async with running() as gateway:
+        gateway.outward.open(gateway)
+        gateway.publish("plain/door", b"open", retained=True)
+        gateway.publish("plain/door", b"shut", retained=True, qos=0)
+        await gateway.work()
+        assert gateway.sent == [b"open", b"shut"]
 
 
-def test_gateway_that_keeps_up_reads_nothing_and_would_repeat_few_after_a_kill():
-    async def scenario():
-        async with running() as gateway:
-            gateway.outward.open(gateway)
-            await gateway.work()
-            reader, positions = gateway.plain.reader, set()
-            for payload in numbers(100):
-                gateway.publish("plain/x", payload)
-                assert gateway.sent[-1] == payload and reader.waiting <= IN_FLIGHT_MAX
-                gateway.outward.on_acknowledged(gateway.unanswered.pop()[0])
-                positions.add(reader.position)
-            assert len(positions) <= 100 // IN_FLIGHT_MAX
-            await gateway.work()
-            assert gateway.sent == numbers(100) and not reader.waiting
-
-    asyncio.run(scenario())
+async def test_gateway_that_keeps_up_reads_nothing_and_would_repeat_few_after_a_kill():
+    async with running() as gateway:
+        gateway.outward.open(gateway)
+        await gateway.work()
+        reader, positions = gateway.plain.reader, set()
+        for payload in numbers(100):
+            gateway.publish("plain/x", payload)
+            assert gateway.sent[-1] == payload and reader.waiting <= IN_FLIGHT_MAX
+            gateway.outward.on_acknowledged(gateway.unanswered.pop()[0])
+            positions.add(reader.position)
+        assert len(positions) <= 100 // IN_FLIGHT_MAX
+        await gateway.work()
+        assert gateway.sent == numbers(100) and not reader.waiting
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_new_messages_overtake_none_that_have_to_be_read(monkeypatch, seed):
+async def test_new_messages_overtake_none_that_have_to_be_read(monkeypatch, seed):
     monkeypatch.setattr(backlog, "READ_MESSAGES", 8)
 
-    async def scenario():
-        async with running() as gateway:
-            chance = Random(seed)
-            gateway.outward.open(gateway)
-            for number, payload in enumerate(numbers(300)):
-                gateway.publish(f"plain/{number}", payload, retained=chance.random() < 0.05)
-                if chance.random() < 0.4:
-                    await asyncio.sleep(0)
-                if chance.random() < 0.3:
-                    while gateway.unanswered:
-                        gateway.outward.on_acknowledged(gateway.unanswered.pop(0)[0])
-                    gateway.outward.send()
-            while gateway.outward.waiting:
-                await gateway.work()
-            assert gateway.sent == numbers(300) and gateway.log.losses == []
-
-    asyncio.run(scenario())
-
-
-def test_messages_do_not_pile_up_in_memory_behind_an_unanswered_one():
-    async def scenario():
-        async with running() as gateway:
-            count = 3 * backlog.TAKEN_MAX
-            gateway.outward.open(gateway)
-            for payload in numbers(count):
-                gateway.publish("plain/x", payload)
-            await gateway.work(ignored={b"0"})
-            assert len(gateway.sent) == backlog.TAKEN_MAX
-            gateway.outward.close()
-            gateway.outward.open(gateway)
+    async with running() as gateway:
+        chance = Random(seed)
+        gateway.outward.open(gateway)
+        for number, payload in enumerate(numbers(300)):
+            gateway.publish(f"plain/{number}", payload, retained=chance.random() < 0.05)
+            if chance.random() < 0.4:
+                await asyncio.sleep(0)
+            if chance.random() < 0.3:
+                while gateway.unanswered:
+                    gateway.outward.on_acknowledged(gateway.unanswered.pop(0)[0])
+                gateway.outward.send()
+        while gateway.outward.waiting:
             await gateway.work()
-            assert gateway.sent.count(b"0") == 2 and len(gateway.sent) == count + 1
+        assert gateway.sent == numbers(300) and gateway.log.losses == []
 
-    asyncio.run(scenario())
+
+async def test_messages_do_not_pile_up_in_memory_behind_an_unanswered_one():
+    async with running() as gateway:
+        count = 3 * backlog.TAKEN_MAX
+        gateway.outward.open(gateway)
+        for payload in numbers(count):
+            gateway.publish("plain/x", payload)
+        await gateway.work(ignored={b"0"})
+        assert len(gateway.sent) == backlog.TAKEN_MAX
+        gateway.outward.close()
+        gateway.outward.open(gateway)
+        await gateway.work()
+        assert gateway.sent.count(b"0") == 2 and len(gateway.sent) == count + 1
 
 
 @pytest.mark.parametrize("damaged", [1, 2])
-def test_messages_of_a_damaged_block_are_named_and_do_not_wait_for_ever(damaged):
-    async def scenario():
-        async with running() as gateway:
-            for payload in numbers(3):
-                gateway.publish("plain/x", payload)
-                gateway.log.take()
-            del gateway.log.entries._batches[damaged]
-            gateway.outward.open(gateway)
-            await gateway.work()
-            assert len(gateway.sent) == 2 and gateway.outward.waiting == 0
-            assert [(each.messages, each.cause) for each in gateway.log.losses] == [
-                (1, LossCause.DAMAGED)
-            ]
-
-    asyncio.run(scenario())
+async def test_messages_of_a_damaged_block_are_named_and_do_not_wait_for_ever(damaged):
+    async with running() as gateway:
+        for payload in numbers(3):
+            gateway.publish("plain/x", payload)
+            gateway.log.take()
+        del gateway.log.entries._batches[damaged]
+        gateway.outward.open(gateway)
+        await gateway.work()
+        assert len(gateway.sent) == 2 and gateway.outward.waiting == 0
+        assert [(each.messages, each.cause) for each in gateway.log.losses] == [
+            (1, LossCause.DAMAGED)
+        ]
 
 
 @pytest.mark.parametrize(
@@ -301,63 +273,51 @@ def test_absurd_claim_is_counted(fields):
     assert claims.invalid == 1
 
 
-def test_broker_that_is_away_slows_nobody_when_messages_are_dropped():
-    async def scenario():
-        async with running() as gateway:
-            log = gateway.log
-            log.device, log.bytes_max = "x", 1_000
-            gateway.publish("no longer/sent", b"dropped")
-            await gateway.work()
-            assert not gateway.outward.waiting
-            gateway.publish("plain/x", bytes(log.bytes_max))
-            assert not log.pace.topics
-
-    asyncio.run(scenario())
+async def test_broker_that_is_away_slows_nobody_when_messages_are_dropped():
+    async with running() as gateway:
+        log = gateway.log
+        log.device, log.bytes_max = "x", 1_000
+        gateway.publish("no longer/sent", b"dropped")
+        await gateway.work()
+        assert not gateway.outward.waiting
+        gateway.publish("plain/x", bytes(log.bytes_max))
+        assert not log.pace.topics
 
 
-def test_retained_value_is_sent_once_while_the_log_takes_nothing(monkeypatch):
+async def test_retained_value_is_sent_once_while_the_log_takes_nothing(monkeypatch):
     monkeypatch.setattr(entries, "MEMORY_BYTES_MAX", 0)
 
-    async def scenario():
-        async with running() as gateway:
-            gateway.outward.open(gateway)
-            for payload in numbers(3):
-                gateway.publish("plain/lamp", payload, retained=True)
-                assert gateway.sent[-1] == payload
-                await gateway.work()
-            assert gateway.sent == numbers(3)
-
-    asyncio.run(scenario())
-
-
-def test_reported_messages_without_a_position_are_left_out_behind_a_new_one(monkeypatch):
-    async def scenario():
-        async with running() as gateway:
+    async with running() as gateway:
+        gateway.outward.open(gateway)
+        for payload in numbers(3):
+            gateway.publish("plain/lamp", payload, retained=True)
+            assert gateway.sent[-1] == payload
             await gateway.work()
-            gateway.progress.on_claim("b", {"x 1 17": [(2, 31)]}, gateway.log.entries.end)
-            gateway.progress.on_filters("b", OUT, differ=False)
-            gateway.publish("plain/x", b"new")
-            monkeypatch.setattr(entries, "MEMORY_BYTES_MAX", 0)
-            for payload in numbers(31):
-                gateway.publish("plain/x", payload)
-            gateway.outward.open(gateway)
-            await gateway.work()
-            assert gateway.sent == [b"new", b"30"]
-
-    asyncio.run(scenario())
+        assert gateway.sent == numbers(3)
 
 
-def test_new_message_leaves_before_it_is_stored_and_a_fault_there_stops_no_turn(caplog):
-    async def scenario():
-        async with running() as gateway:
-            gateway.outward.open(gateway)
-            await gateway.work()
-            reader = gateway.plain.reader
-            gateway.log.append([reader], LogEntry(0, 0, b"", "plain/x", b"1", 1, "x", 1))
-            assert gateway.sent == [b"1"]
-            gateway.write = None
-            gateway.log.append([reader], LogEntry(0, 0, b"", "plain/x", b"2", 1, "x", 2))
-            assert (reader.waiting, reader.end) == (2, gateway.log.entries.end)
-            assert "a bridge failed" in caplog.text
+async def test_reported_messages_without_a_position_are_left_out_behind_a_new_one(monkeypatch):
+    async with running() as gateway:
+        await gateway.work()
+        gateway.progress.on_claim("b", {"x 1 17": [(2, 31)]}, gateway.log.entries.end)
+        gateway.progress.on_filters("b", OUT, differ=False)
+        gateway.publish("plain/x", b"new")
+        monkeypatch.setattr(entries, "MEMORY_BYTES_MAX", 0)
+        for payload in numbers(31):
+            gateway.publish("plain/x", payload)
+        gateway.outward.open(gateway)
+        await gateway.work()
+        assert gateway.sent == [b"new", b"30"]
 
-    asyncio.run(scenario())
+
+async def test_new_message_leaves_before_it_is_stored_and_a_fault_there_stops_no_turn(caplog):
+    async with running() as gateway:
+        gateway.outward.open(gateway)
+        await gateway.work()
+        reader = gateway.plain.reader
+        gateway.log.append([reader], LogEntry(0, 0, b"", "plain/x", b"1", 1, "x", 1))
+        assert gateway.sent == [b"1"]
+        gateway.write = None
+        gateway.log.append([reader], LogEntry(0, 0, b"", "plain/x", b"2", 1, "x", 2))
+        assert (reader.waiting, reader.end) == (2, gateway.log.entries.end)
+        assert "a bridge failed" in caplog.text

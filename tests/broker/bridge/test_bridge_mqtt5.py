@@ -102,79 +102,73 @@ def machine(broker):
 
 
 @needs_mosquitto
-def test_properties_cross_in_both_directions(tmp_path):
-    async def scenario():
-        async with foreign("mosquitto", tmp_path) as broker, machine(broker) as outside:
-            await outside.publish("in/old", b"old", 1, True, for_paho(1_000))
-            async with bridged(tmp_path, broker.port) as node:
-                received = Listener(node)
-                node.publish_nowait("out/old", b"old", retained=True, properties=encoded())
-                await until(lambda: status(node).state == "active", "the bridge")
-                await until(lambda: node.retained_value("in/old") == b"old", "the retained value")
-                properties = node.retained_properties("in/old")
-                assert 900 <= int.from_bytes(properties[1:5], "big") <= 1_000
-                assert properties[5:] == encoded()
-                await outside.subscribe("out/#", 1)
-                for qos in (0, 1):
-                    await outside.publish("in/x", b"%d" % qos, qos, False, for_paho(1_000))
-                    node.publish_nowait("out/x", b"", qos=qos, properties=encoded(expiry_s=1_000))
-                await until(lambda: len(received.payloads("in/x")) == 2, "the messages")
-                got = [m.properties for m in received.received if m.topic == "in/x"]
-                assert [(each[0], each[5:]) for each in got] == [(p.MESSAGE_EXPIRY, encoded())] * 2
-                async with asyncio.timeout(DEADLINE_S):
-                    sent = [await anext(outside.messages) for _ in range(3)]
-                assert [str(m.topic) for m in sent].count("out/old") == 1
-                for message in sent:
-                    values, expiry_s = from_paho(message)
-                    assert values == VALUES
-                    is_old = str(message.topic) == "out/old"
-                    assert expiry_s == 0 if is_old else 900 <= expiry_s <= 1_000
-
-    asyncio.run(scenario())
+async def test_properties_cross_in_both_directions(tmp_path):
+    async with foreign("mosquitto", tmp_path) as broker, machine(broker) as outside:
+        await outside.publish("in/old", b"old", 1, True, for_paho(1_000))
+        async with bridged(tmp_path, broker.port) as node:
+            received = Listener(node)
+            node.publish_nowait("out/old", b"old", retained=True, properties=encoded())
+            await until(lambda: status(node).state == "active", "the bridge")
+            await until(lambda: node.retained_value("in/old") == b"old", "the retained value")
+            properties = node.retained_properties("in/old")
+            assert 900 <= int.from_bytes(properties[1:5], "big") <= 1_000
+            assert properties[5:] == encoded()
+            await outside.subscribe("out/#", 1)
+            for qos in (0, 1):
+                await outside.publish("in/x", b"%d" % qos, qos, False, for_paho(1_000))
+                node.publish_nowait("out/x", b"", qos=qos, properties=encoded(expiry_s=1_000))
+            await until(lambda: len(received.payloads("in/x")) == 2, "the messages")
+            got = [m.properties for m in received.received if m.topic == "in/x"]
+            assert [(each[0], each[5:]) for each in got] == [(p.MESSAGE_EXPIRY, encoded())] * 2
+            async with asyncio.timeout(DEADLINE_S):
+                sent = [await anext(outside.messages) for _ in range(3)]
+            assert [str(m.topic) for m in sent].count("out/old") == 1
+            for message in sent:
+                values, expiry_s = from_paho(message)
+                assert values == VALUES
+                is_old = str(message.topic) == "out/old"
+                assert expiry_s == 0 if is_old else 900 <= expiry_s <= 1_000
 
 
 @needs_mosquitto
 @pytest.mark.parametrize("restarts", [False, True], ids=["disconnection", "restart"])
-def test_changes_of_properties_alone_reach_the_other_side(tmp_path, restarts):
+async def test_changes_of_properties_alone_reach_the_other_side(tmp_path, restarts):
     """The payloads stay equal."""
 
-    async def scenario():
-        async with (
-            foreign("mosquitto", tmp_path) as broker,
-            Cable(broker) as cable,
-            machine(broker) as outside,
-            contextlib.AsyncExitStack() as stack,
-        ):
+    async with (
+        foreign("mosquitto", tmp_path) as broker,
+        Cable(broker) as cable,
+        machine(broker) as outside,
+        contextlib.AsyncExitStack() as stack,
+    ):
+        node = await stack.enter_async_context(bridged(tmp_path, cable.port))
+        for topic in ("in/x", "both/x"):
+            await outside.publish(topic, b"1", 1, True)
+        await node.publish("out/x", b"1", qos=1, retained=True)
+        await until(lambda: status(node).counters.get("out") == 1, "the PUBACK")
+        await until(lambda: node.retained_value("both/x") == b"1", "the retained values")
+        cable.cut()
+        await until(lambda: status(node).state == "away", "the disconnection")
+        node.publish_nowait("out/x", b"1", qos=1, retained=True, properties=encoded())
+        await node.committed()
+        for topic in ("in/x", "both/x"):
+            await outside.publish(topic, b"1", 0, True, for_paho(1_000))
+        if restarts:
+            await stack.aclose()
+        cable.mend()
+        if restarts:
             node = await stack.enter_async_context(bridged(tmp_path, cable.port))
-            for topic in ("in/x", "both/x"):
-                await outside.publish(topic, b"1", 1, True)
-            await node.publish("out/x", b"1", qos=1, retained=True)
-            await until(lambda: status(node).counters.get("out") == 1, "the PUBACK")
-            await until(lambda: node.retained_value("both/x") == b"1", "the retained values")
-            cable.cut()
-            await until(lambda: status(node).state == "away", "the disconnection")
-            node.publish_nowait("out/x", b"1", qos=1, retained=True, properties=encoded())
-            await node.committed()
-            for topic in ("in/x", "both/x"):
-                await outside.publish(topic, b"1", 0, True, for_paho(1_000))
-            if restarts:
-                await stack.aclose()
-            cable.mend()
-            if restarts:
-                node = await stack.enter_async_context(bridged(tmp_path, cable.port))
-            for topic in ("in/x", "both/x"):
-                await until(lambda t=topic: node.retained_properties(t)[5:] == encoded(), topic)
-            await outside.subscribe("out/#")
-            async with asyncio.timeout(DEADLINE_S):
-                while "ContentType" not in (await anext(outside.messages)).properties.json():
-                    pass
-
-    asyncio.run(scenario())
+        for topic in ("in/x", "both/x"):
+            await until(lambda t=topic: node.retained_properties(t)[5:] == encoded(), topic)
+        await outside.subscribe("out/#")
+        async with asyncio.timeout(DEADLINE_S):
+            while "ContentType" not in (await anext(outside.messages)).properties.json():
+                pass
 
 
 @needs_mosquitto
 @pytest.mark.parametrize("limit", ["max_qos 0", "retain_available false", "max_packet_size 500"])
-def test_bridge_keeps_within_the_brokers_limits(tmp_path, limit):
+async def test_bridge_keeps_within_the_brokers_limits(tmp_path, limit):
     """Mosquitto would disconnect it. After a restart, the bridge sends nothing again."""
     old = [f"out/{number}" for number in range(100)]
 
@@ -209,79 +203,70 @@ def test_bridge_keeps_within_the_brokers_limits(tmp_path, limit):
             async with bridged(tmp_path, broker.port) as node:
                 assert await topics_until_last(outside, node) == []
 
-    asyncio.run(scenario())
+    await scenario()
 
 
 @needs_mosquitto
-def test_session_of_an_earlier_release_continues(tmp_path):
+async def test_session_of_an_earlier_release_continues(tmp_path):
     """Release 0.1.0 used MQTT 3.1.1 with the bridge bit."""
 
-    async def scenario():
-        async with foreign("mosquitto", tmp_path) as broker, machine(broker) as outside:
-            reader, writer = await asyncio.open_connection("127.0.0.1", broker.port)
-            name = "flockmq-a-plant"
-            writer.write(packets.encode_connect(name, 30, clean_session=False, bridge=True))
-            writer.write(packets.encode_subscribe(1, [("in/#", 1), ("both/#", 1)]))
-            await reader.readexactly(4 + 6)
-            writer.write(packets.DISCONNECT_PACKET)
-            await reader.read()
-            writer.close()
-            await outside.publish("both/x", b"queued", 1)
-            async with bridged(tmp_path, broker.port) as node:
-                received = Listener(node)
-                await until(lambda: received.payloads("both/x") == [b"queued"], "the message")
-                await node.publish("both/x", b"own", qos=1)
-                await until(lambda: status(node).counters.get("out") == 1, "its PUBACK")
-                await outside.publish("both/x", b"last", 1)
-                await until(lambda: b"last" in received.payloads("both/x"), "the last message")
-                assert received.payloads("both/x") == [b"queued", b"own", b"last"]
-                assert status(node).mqtt == "5"
-
-    asyncio.run(scenario())
+    async with foreign("mosquitto", tmp_path) as broker, machine(broker) as outside:
+        reader, writer = await asyncio.open_connection("127.0.0.1", broker.port)
+        name = "flockmq-a-plant"
+        writer.write(packets.encode_connect(name, 30, clean_session=False, bridge=True))
+        writer.write(packets.encode_subscribe(1, [("in/#", 1), ("both/#", 1)]))
+        await reader.readexactly(4 + 6)
+        writer.write(packets.DISCONNECT_PACKET)
+        await reader.read()
+        writer.close()
+        await outside.publish("both/x", b"queued", 1)
+        async with bridged(tmp_path, broker.port) as node:
+            received = Listener(node)
+            await until(lambda: received.payloads("both/x") == [b"queued"], "the message")
+            await node.publish("both/x", b"own", qos=1)
+            await until(lambda: status(node).counters.get("out") == 1, "its PUBACK")
+            await outside.publish("both/x", b"last", 1)
+            await until(lambda: b"last" in received.payloads("both/x"), "the last message")
+            assert received.payloads("both/x") == [b"queued", b"own", b"last"]
+            assert status(node).mqtt == "5"
 
 
 @needs_mosquitto
-def test_retained_value_that_expires_is_deleted_at_an_older_broker(tmp_path, monkeypatch):
+async def test_retained_value_that_expires_is_deleted_at_an_older_broker(tmp_path, monkeypatch):
     monkeypatch.setattr(outward, "EXPIRED_MS", 1_100)
 
-    async def scenario():
-        async with (
-            foreign(OLD_MOSQUITTO, tmp_path) as broker,
-            bridged(tmp_path, broker.port) as node,
-            aiomqtt.Client("127.0.0.1", broker.port, timeout=DEADLINE_S) as outside,
-        ):
-            await outside.subscribe("both/#", 1)
-            await until(lambda: status(node).state == "active", "the bridge")
-            properties = encoded(expiry_s=2)
-            await asyncio.sleep(0)
-            node.publish_nowait("both/x", b"1", qos=1, retained=True, properties=properties)
-            async with asyncio.timeout(DEADLINE_S):
-                assert [(await anext(outside.messages)).payload for _ in range(2)] == [b"1", b""]
-            assert node.retained_value("both/x") == b""
-
-    asyncio.run(scenario())
+    async with (
+        foreign(OLD_MOSQUITTO, tmp_path) as broker,
+        bridged(tmp_path, broker.port) as node,
+        aiomqtt.Client("127.0.0.1", broker.port, timeout=DEADLINE_S) as outside,
+    ):
+        await outside.subscribe("both/#", 1)
+        await until(lambda: status(node).state == "active", "the bridge")
+        properties = encoded(expiry_s=2)
+        await asyncio.sleep(0)
+        node.publish_nowait("both/x", b"1", qos=1, retained=True, properties=properties)
+        async with asyncio.timeout(DEADLINE_S):
+            assert [(await anext(outside.messages)).payload for _ in range(2)] == [b"1", b""]
+        assert node.retained_value("both/x") == b""
 
 
 @needs_mosquitto
-def test_message_that_the_broker_does_not_allow_is_reported_in_words(tmp_path):
+async def test_message_that_the_broker_does_not_allow_is_reported_in_words(tmp_path):
     access = tmp_path / "access"
     access.write_text("topic readwrite out/allowed/#\ntopic read #\n")
 
-    async def scenario():
-        async with (
-            foreign("mosquitto", tmp_path, f"user root\nacl_file {access}\n") as broker,
-            bridged(tmp_path, broker.port) as node,
-        ):
-            await until(lambda: status(node).state == "active", "the bridge")
-            for topic in ("out/x", "out/allowed/x", "out/x", "out/allowed/x"):
-                await node.publish(topic, b"12", qos=1)
-            await until(lambda: status(node).counters.get("out") == 2, "the allowed messages")
-            found = status(node)
-            assert found.counters["out_refused"] == 2
-            assert found.last_failure == "rejects 2 bytes on 'out/x': not authorized (0x87)"
-            assert (found.state, found.waiting) == ("active", 0)
-
-    asyncio.run(scenario())
+    async with (
+        foreign("mosquitto", tmp_path, f"user root\nacl_file {access}\n") as broker,
+        bridged(tmp_path, broker.port) as node,
+    ):
+        await until(lambda: status(node).state == "active", "the bridge")
+        for topic in ("out/x", "out/allowed/x", "out/x", "out/allowed/x"):
+            await node.publish(topic, b"12", qos=1)
+        await until(lambda: status(node).counters.get("out") == 2, "the allowed messages")
+        found = status(node)
+        assert found.counters["out_refused"] == 2
+        assert found.last_failure == "rejects 2 bytes on 'out/x': not authorized (0x87)"
+        assert (found.state, found.waiting) == ("active", 0)
 
 
 @pytest.mark.parametrize(
@@ -302,7 +287,7 @@ def test_message_that_the_broker_does_not_allow_is_reported_in_words(tmp_path):
     ],
     ids=["subscription", "disconnection", "connection"],
 )
-def test_status_has_the_brokers_reason_in_words(tmp_path, answers, failure):
+async def test_status_has_the_brokers_reason_in_words(tmp_path, answers, failure):
     answers = {
         packets.CONNECT: packets.encode_connack(0, ()),
         packets.PINGREQ: packets.PINGRESP_PACKET,
@@ -317,16 +302,13 @@ def test_status_has_the_brokers_reason_in_words(tmp_path, answers, failure):
                 writer.write(answers.get(kind, b""))
         writer.close()
 
-    async def scenario():
-        server = await asyncio.start_server(serve, "127.0.0.1", 0)
-        async with server, bridged(tmp_path, server.sockets[0].getsockname()[1]) as node:
-            await until(lambda: status(node).last_failure == failure, failure)
-
-    asyncio.run(scenario())
+    server = await asyncio.start_server(serve, "127.0.0.1", 0)
+    async with server, bridged(tmp_path, server.sockets[0].getsockname()[1]) as node:
+        await until(lambda: status(node).last_failure == failure, failure)
 
 
 @pytest.mark.parametrize("answer", [b"", packets.encode_suback(1, b"\1\x87", mqtt5=True)])
-def test_subscription_that_failed_is_tried_again_after_a_reconnect(tmp_path, answer):
+async def test_subscription_that_failed_is_tried_again_after_a_reconnect(tmp_path, answer):
     """The broker keeps the session all the same."""
     subscribed = []
 
@@ -349,51 +331,42 @@ def test_subscription_that_failed_is_tried_again_after_a_reconnect(tmp_path, ans
                         writer.close()
         writer.close()
 
-    async def scenario():
-        server = await asyncio.start_server(serve, "127.0.0.1", 0)
-        async with server, bridged(tmp_path, server.sockets[0].getsockname()[1]) as node:
-            await until(lambda: len(subscribed) == 2, "another SUBSCRIBE")
-            await until(lambda: status(node).state == "active", "the bridge")
-
-    asyncio.run(scenario())
+    server = await asyncio.start_server(serve, "127.0.0.1", 0)
+    async with server, bridged(tmp_path, server.sockets[0].getsockname()[1]) as node:
+        await until(lambda: len(subscribed) == 2, "another SUBSCRIBE")
+        await until(lambda: status(node).state == "active", "the bridge")
 
 
-def test_filter_may_be_a_shared_subscription(tmp_path):
+async def test_filter_may_be_a_shared_subscription(tmp_path):
     """The broker is another device, which rejects No Local there as the standard requires."""
 
-    async def scenario():
-        plant = await start("plant", tmp_path)
-        try:
-            async with bridged(tmp_path, plant.port, (Filter("$share/devices/in/#", 1),)) as node:
-                await until(lambda: status(node).state == "active", "the bridge")
-                received = Listener(node)
-                await plant.publish("in/x", b"1", qos=1)
-                await until(lambda: received.received, "the message")
-        finally:
-            await plant.stop()
-
-    asyncio.run(scenario())
+    plant = await start("plant", tmp_path)
+    try:
+        async with bridged(tmp_path, plant.port, (Filter("$share/devices/in/#", 1),)) as node:
+            await until(lambda: status(node).state == "active", "the bridge")
+            received = Listener(node)
+            await plant.publish("in/x", b"1", qos=1)
+            await until(lambda: received.received, "the message")
+    finally:
+        await plant.stop()
 
 
-def test_waiting_values_are_stored_once_the_disk_can_be_written_again(
+async def test_waiting_values_are_stored_once_the_disk_can_be_written_again(
     tmp_path, monkeypatch, caplog
 ):
     monkeypatch.setattr(bridge, "STORE_S", 0.01)
     memory = tmp_path / "missing" / "bridge.json"
 
-    async def scenario():
-        server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
-        async with (
-            server,
-            bridged(tmp_path, server.sockets[0].getsockname()[1], memory=memory) as node,
-        ):
-            await node.publish("both/x", b"1", qos=1, retained=True)
-            await until(lambda: "cannot be written" in caplog.text, "a failure")
-            memory.parent.mkdir()
-            await until(memory.exists, "the file")
-            assert caplog.text.count("cannot be written") == 1
-
-    asyncio.run(scenario())
+    server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
+    async with (
+        server,
+        bridged(tmp_path, server.sockets[0].getsockname()[1], memory=memory) as node,
+    ):
+        await node.publish("both/x", b"1", qos=1, retained=True)
+        await until(lambda: "cannot be written" in caplog.text, "a failure")
+        memory.parent.mkdir()
+        await until(memory.exists, "the file")
+        assert caplog.text.count("cannot be written") == 1
 
 
 class IgnoreAll:
@@ -412,65 +385,56 @@ def dialler_for(port):
 
 @needs_mosquitto
 @pytest.mark.parametrize("answer", [b"\x20\2\0\1", b"\x20\2\0\0", b"\x20\3\0\x84\0", b""])
-def test_broker_that_rejects_mqtt_5_gets_mqtt_3_and_is_remembered(tmp_path, answer):
-    async def scenario():
-        async with (
-            foreign("mosquitto", tmp_path) as broker,
-            VersionGate(broker, answer) as gate,
-        ):
-            dialler = dialler_for(gate.port)
-            for _ in range(2):
-                client = await dialler.connect(IgnoreAll(), clean=True)
-                assert dialler.version is MqttVersion.BRIDGE_BIT
-                assert not client.mqtt5
-                client.close()
-            assert gate.rejected == (1 if answer else 2)
-
-    asyncio.run(scenario())
+async def test_broker_that_rejects_mqtt_5_gets_mqtt_3_and_is_remembered(tmp_path, answer):
+    async with (
+        foreign("mosquitto", tmp_path) as broker,
+        VersionGate(broker, answer) as gate,
+    ):
+        dialler = dialler_for(gate.port)
+        for _ in range(2):
+            client = await dialler.connect(IgnoreAll(), clean=True)
+            assert dialler.version is MqttVersion.BRIDGE_BIT
+            assert not client.mqtt5
+            client.close()
+        assert gate.rejected == (1 if answer else 2)
 
 
 @needs_mosquitto
 @pytest.mark.parametrize("failures", range(1, 8))
-def test_broker_that_is_starting_is_not_taken_for_an_old_one(tmp_path, failures):
-    async def scenario():
-        async with (
-            foreign("mosquitto", tmp_path) as broker,
-            StartingProxy(broker, failures) as proxy,
-        ):
-            dialler, client = dialler_for(proxy.port), None
-            while client is None:
-                with contextlib.suppress(ConnectionError):
-                    client = await dialler.connect(IgnoreAll(), clean=False)
-            assert client.mqtt5
-            assert dialler.version is MqttVersion.MQTT5
-            assert not client.session_present, "the broker has kept nothing from before"
-            client.close()
-
-    asyncio.run(scenario())
+async def test_broker_that_is_starting_is_not_taken_for_an_old_one(tmp_path, failures):
+    async with (
+        foreign("mosquitto", tmp_path) as broker,
+        StartingProxy(broker, failures) as proxy,
+    ):
+        dialler, client = dialler_for(proxy.port), None
+        while client is None:
+            with contextlib.suppress(ConnectionError):
+                client = await dialler.connect(IgnoreAll(), clean=False)
+        assert client.mqtt5
+        assert dialler.version is MqttVersion.MQTT5
+        assert not client.session_present, "the broker has kept nothing from before"
+        client.close()
 
 
 @pytest.mark.parametrize("kind", [pytest.param("mosquitto", marks=needs_mosquitto), "node"])
-def test_message_that_matches_two_filters_enters_once(tmp_path, kind):
+async def test_message_that_matches_two_filters_enters_once(tmp_path, kind):
     """Mosquitto sends a copy for each filter, and a node one for all."""
     sent = [("a/b", b"same"), ("a/b", b"same"), ("a/c", b"1"), ("c/b", b"2"), ("d", b"3")] * 2
 
-    async def scenario():
-        async with contextlib.AsyncExitStack() as stack:
-            if kind == "node":
-                broker = await start("hub", tmp_path)
-                stack.push_async_callback(broker.stop)
-            else:
-                broker = await stack.enter_async_context(foreign(kind, tmp_path))
-            inward = (Filter("a/+", 0), Filter("+/b", 1), Filter("d", 1))
-            node = await stack.enter_async_context(bridged(tmp_path, broker.port, inward))
-            outside = await stack.enter_async_context(machine(broker))
-            heard = Listener(node)
-            await until(lambda: status(node).state == "active", "the bridge")
-            for topic, payload in sent:
-                await outside.publish(topic, payload, 1, properties=for_paho(1_000))
-            await until(lambda: len(heard.payloads("d")) == 2, "the last message")
-            entered = [each for each in heard.received if each.via]
-            assert [(each.topic, each.payload) for each in entered] == sent
-            assert all(each.properties[5:] == encoded() for each in entered)
-
-    asyncio.run(scenario())
+    async with contextlib.AsyncExitStack() as stack:
+        if kind == "node":
+            broker = await start("hub", tmp_path)
+            stack.push_async_callback(broker.stop)
+        else:
+            broker = await stack.enter_async_context(foreign(kind, tmp_path))
+        inward = (Filter("a/+", 0), Filter("+/b", 1), Filter("d", 1))
+        node = await stack.enter_async_context(bridged(tmp_path, broker.port, inward))
+        outside = await stack.enter_async_context(machine(broker))
+        heard = Listener(node)
+        await until(lambda: status(node).state == "active", "the bridge")
+        for topic, payload in sent:
+            await outside.publish(topic, payload, 1, properties=for_paho(1_000))
+        await until(lambda: len(heard.payloads("d")) == 2, "the last message")
+        entered = [each for each in heard.received if each.via]
+        assert [(each.topic, each.payload) for each in entered] == sent
+        assert all(each.properties[5:] == encoded() for each in entered)

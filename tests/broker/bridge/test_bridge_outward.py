@@ -205,7 +205,7 @@ def test_rejected_qos_0_message_is_found():
     assert [topic for topic, *_ in came] == ["good"] * len(came)
 
 
-def test_mesh_wins_a_conflict_if_the_broker_cannot_be_queried(monkeypatch):
+async def test_mesh_wins_a_conflict_if_the_broker_cannot_be_queried(monkeypatch):
     """Otherwise each side could keep the other's value."""
     monkeypatch.setattr(retained_sync, "RETRY_S", 0.0)
     monkeypatch.setattr(retained_sync, "QUIET_S", 0.0)
@@ -220,18 +220,15 @@ def test_mesh_wins_a_conflict_if_the_broker_cannot_be_queried(monkeypatch):
         async def run(self, filters):
             raise PermissionError
 
-    async def scenario():
-        both = (Filter("both/#", 1),)
-        outward, connection = outward_of({"both/x": b"mesh"}, both), Connection()
-        inward = SimpleNamespace(received=0, to_query={}, remember_received=lambda **_: None)
-        sync = RetainedSync(BridgeFilters(both, both), Retained({}), inward, outward, Query())
-        outward.conflicts["both/x"] = None
-        task = asyncio.create_task(sync.run(connection))
-        await until(lambda: connection.take(outward), "the mesh's value")
-        assert connection.taken == [("both/x", b"mesh")]
-        task.cancel()
-
-    asyncio.run(scenario())
+    both = (Filter("both/#", 1),)
+    outward, connection = outward_of({"both/x": b"mesh"}, both), Connection()
+    inward = SimpleNamespace(received=0, to_query={}, remember_received=lambda **_: None)
+    sync = RetainedSync(BridgeFilters(both, both), Retained({}), inward, outward, Query())
+    outward.conflicts["both/x"] = None
+    task = asyncio.create_task(sync.run(connection))
+    await until(lambda: connection.take(outward), "the mesh's value")
+    assert connection.taken == [("both/x", b"mesh")]
+    task.cancel()
 
 
 def test_filters_of_waiting_values_are_checked_once(monkeypatch):

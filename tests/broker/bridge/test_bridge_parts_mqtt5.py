@@ -1,6 +1,5 @@
 """Tests how a bridge's parts respect an MQTT 5 broker's limits and messages' expiry, without a broker."""
 
-import asyncio
 from collections import Counter
 
 from msgspec.structs import replace
@@ -213,33 +212,30 @@ class Connection:
         self.written.append(data)
 
 
-def test_incoming_properties_are_kept_and_waiting_counts_towards_the_expiry(monkeypatch):
+async def test_incoming_properties_are_kept_and_waiting_counts_towards_the_expiry(monkeypatch):
     now_ns = [10**12]
     monkeypatch.setattr(bridge_inward, "RETRY_S", 0.001)
     monkeypatch.setattr("time.monotonic_ns", lambda: now_ns[0])
 
-    async def scenario():
-        mesh, connection = FullMesh(), Connection()
-        filters = BridgeFilters((Filter("#", 1),), ())
-        inward = InwardForwarder(filters, mesh, None, 7, lambda topic: True)
-        inward.open(connection, omits_own=True, is_subscribed=False)
-        assert connection.written == [b"\x82\x07\0\1\0\0\1#\x0d"], "No Local, Retain As Published"
-        for number, block in enumerate((b"", expiry(9), b"\x26\0\1a\0\1b" + expiry(9)), start=1):
-            packet = packets.publish_frame(2, b"\0\1t", b"1", number, p.with_length(block))
-            inward.on_publish(2, packet[2:], mqtt5=True)
-        inward.on_publish(2, b"\0\1t\0\4\2\x7f\0", mqtt5=True)
-        assert mesh.published == []
-        now_ns[0] += 4 * 10**9
-        mesh.opens = True
-        await until(lambda: len(connection.written) == 2, "the acknowledgements")
-        assert mesh.published == [
-            (b"1", b""),
-            (b"1", expiry(5)),
-            (b"1", expiry(5) + b"\x26\0\1a\0\1b"),
-        ]
-        assert inward.counters["in_ignored"] == 1
-        assert connection.written[1] == b"".join(
-            packets.encode_ack(packets.PUBACK, n) for n in (1, 2, 3, 4)
-        )
-
-    asyncio.run(scenario())
+    mesh, connection = FullMesh(), Connection()
+    filters = BridgeFilters((Filter("#", 1),), ())
+    inward = InwardForwarder(filters, mesh, None, 7, lambda topic: True)
+    inward.open(connection, omits_own=True, is_subscribed=False)
+    assert connection.written == [b"\x82\x07\0\1\0\0\1#\x0d"], "No Local, Retain As Published"
+    for number, block in enumerate((b"", expiry(9), b"\x26\0\1a\0\1b" + expiry(9)), start=1):
+        packet = packets.publish_frame(2, b"\0\1t", b"1", number, p.with_length(block))
+        inward.on_publish(2, packet[2:], mqtt5=True)
+    inward.on_publish(2, b"\0\1t\0\4\2\x7f\0", mqtt5=True)
+    assert mesh.published == []
+    now_ns[0] += 4 * 10**9
+    mesh.opens = True
+    await until(lambda: len(connection.written) == 2, "the acknowledgements")
+    assert mesh.published == [
+        (b"1", b""),
+        (b"1", expiry(5)),
+        (b"1", expiry(5) + b"\x26\0\1a\0\1b"),
+    ]
+    assert inward.counters["in_ignored"] == 1
+    assert connection.written[1] == b"".join(
+        packets.encode_ack(packets.PUBACK, n) for n in (1, 2, 3, 4)
+    )

@@ -140,348 +140,305 @@ async def change_at_broker(broker):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_changes_during_a_disconnection_reach_the_other_side_and_the_meshs_win(tmp_path, kind):
-    async def scenario():
-        async with (
-            foreign(kind, tmp_path, ack_wait_s=2) as broker,
-            Cable(broker) as cable,
-            bridged(tmp_path, cable.port) as node,
-        ):
-            await set_in_mesh(node, BEFORE)
-            await until_both_have(node, broker, BEFORE)
-            cable.cut()
-            await until(lambda: node.statistics().bridges[0].state == "away", "the disconnection")
-            await set_in_mesh(node, MESH_CHANGES)
-            await change_at_broker(broker)
-            cable.mend()
-            await until_both_have(node, broker, AFTER)
+async def test_changes_during_a_disconnection_reach_the_other_side_and_the_meshs_win(
+    tmp_path, kind
+):
+    async with (
+        foreign(kind, tmp_path, ack_wait_s=2) as broker,
+        Cable(broker) as cable,
+        bridged(tmp_path, cable.port) as node,
+    ):
+        await set_in_mesh(node, BEFORE)
+        await until_both_have(node, broker, BEFORE)
+        cable.cut()
+        await until(lambda: node.statistics().bridges[0].state == "away", "the disconnection")
+        await set_in_mesh(node, MESH_CHANGES)
+        await change_at_broker(broker)
+        cable.mend()
+        await until_both_have(node, broker, AFTER)
 
-    asyncio.run(scenario())
 
-
-def test_deleted_value_does_not_return_if_the_first_comparison_was_interrupted(
+async def test_deleted_value_does_not_return_if_the_first_comparison_was_interrupted(
     tmp_path, monkeypatch
 ):
     """Its deletion may come late: nats-server repeats after 30 s what it sent into a lost connection."""
     quiet_s = retained_sync.QUIET_S
     monkeypatch.setattr(retained_sync, "QUIET_S", DEADLINE_S)
 
-    async def scenario():
-        async with (
-            foreign("mosquitto", tmp_path) as broker,
-            Cable(broker) as cable,
-            bridged(tmp_path, cable.port) as node,
-        ):
-            await set_in_mesh(node, {"both/x": b"old", "out/x": b"old"})
-            await until(
-                lambda: node.statistics().bridges[0].counters.get("out") == 2, "both values"
-            )
-            await until(lambda: not node.statistics().bridges[0].waiting, "their PUBACKs")
-            cable.cut()
-            await until(lambda: node.statistics().bridges[0].state == "away", "the disconnection")
-            await set_at_broker(broker, {"both/x": b"", "out/x": b""}, qos=0)
-            monkeypatch.setattr(retained_sync, "QUIET_S", quiet_s)
-            cable.mend()
-            async with asyncio.timeout(DEADLINE_S):
-                while "out/x" not in (values := await values_at_broker(broker)):
-                    pass
-            return values
-
-    assert asyncio.run(scenario()) == {"out/x": b"old"}
+    async with (
+        foreign("mosquitto", tmp_path) as broker,
+        Cable(broker) as cable,
+        bridged(tmp_path, cable.port) as node,
+    ):
+        await set_in_mesh(node, {"both/x": b"old", "out/x": b"old"})
+        await until(lambda: node.statistics().bridges[0].counters.get("out") == 2, "both values")
+        await until(lambda: not node.statistics().bridges[0].waiting, "their PUBACKs")
+        cable.cut()
+        await until(lambda: node.statistics().bridges[0].state == "away", "the disconnection")
+        await set_at_broker(broker, {"both/x": b"", "out/x": b""}, qos=0)
+        monkeypatch.setattr(retained_sync, "QUIET_S", quiet_s)
+        cable.mend()
+        async with asyncio.timeout(DEADLINE_S):
+            while "out/x" not in (values := await values_at_broker(broker)):
+                pass
+        assert values == {"out/x": b"old"}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
-def test_both_sides_agree_after_connections_that_were_lost_silently(tmp_path, kind, monkeypatch):
+async def test_both_sides_agree_after_connections_that_were_lost_silently(
+    tmp_path, kind, monkeypatch
+):
     """The broker sends its value into the lost connection, and nats-server repeats it during a later round."""
     monkeypatch.setattr(mqtt_client, "PING_S", 0.2)
     monkeypatch.setattr(mqtt_client, "SILENCE_S", 0.5)
 
-    async def scenario():
-        async with (
-            foreign(kind, tmp_path, ack_wait_s=2) as broker,
-            Cable(broker) as cable,
-            bridged(tmp_path, cable.port) as node,
-        ):
-            wanted = {}
-            for number in range(int(os.environ.get("BRIDGE_ROUNDS", "3"))):
-                topics = f"both/{number}", "both/always"
-                cable.fall_silent()
-                await set_at_broker(broker, dict.fromkeys(topics, b"broker %d" % number))
-                wanted |= dict.fromkeys(topics, b"mesh %d" % number)
-                await set_in_mesh(node, {topic: wanted[topic] for topic in topics})
-                await until(lambda: node.statistics().bridges[0].state == "away", "the loss")
-                cable.mend()
-                await until_both_have(node, broker, wanted)
-            await until(
-                lambda: "in_outdated" in node.statistics().bridges[0].counters,
-                "the broker's outdated values",
-            )
+    async with (
+        foreign(kind, tmp_path, ack_wait_s=2) as broker,
+        Cable(broker) as cable,
+        bridged(tmp_path, cable.port) as node,
+    ):
+        wanted = {}
+        for number in range(int(os.environ.get("BRIDGE_ROUNDS", "3"))):
+            topics = f"both/{number}", "both/always"
+            cable.fall_silent()
+            await set_at_broker(broker, dict.fromkeys(topics, b"broker %d" % number))
+            wanted |= dict.fromkeys(topics, b"mesh %d" % number)
+            await set_in_mesh(node, {topic: wanted[topic] for topic in topics})
+            await until(lambda: node.statistics().bridges[0].state == "away", "the loss")
+            cable.mend()
             await until_both_have(node, broker, wanted)
-
-    asyncio.run(scenario())
+        await until(
+            lambda: "in_outdated" in node.statistics().bridges[0].counters,
+            "the broker's outdated values",
+        )
+        await until_both_have(node, broker, wanted)
 
 
 @pytest.mark.parametrize("kind", MOSQUITTOS)
-def test_large_value_that_has_not_arrived_yet_is_no_deletion(tmp_path, kind):
+async def test_large_value_that_has_not_arrived_yet_is_no_deletion(tmp_path, kind):
     """The mesh has a newer large value than the broker, and this device has only its placeholder at first."""
     old = {"both/large": b"old", "out/large": b"old"}
     large = bytes(MESSAGE_BYTES_MAX + 1)
 
-    async def scenario():
-        async with foreign(kind, tmp_path) as broker:
-            async with bridged(tmp_path, broker.port) as node:
-                await set_in_mesh(node, old)
-                await until_both_have(node, broker, old)
-            node = await start("a", tmp_path)
-            clock = node.clock() + (1 << LOGICAL_BITS) | LARGE_MARK
+    async with foreign(kind, tmp_path) as broker:
+        async with bridged(tmp_path, broker.port) as node:
+            await set_in_mesh(node, old)
+            await until_both_have(node, broker, old)
+        node = await start("a", tmp_path)
+        clock = node.clock() + (1 << LOGICAL_BITS) | LARGE_MARK
+        for topic in old:
+            missing = Message(clock, 3, 0, 0, topic, b"")
+            assert node._mesh._intake.retain("b", missing, 0, reconciled=True)
+        await node.stop()
+        async with bridged(tmp_path, broker.port) as node:
+            await set_in_mesh(node, {"out/end": b"x"})
+            while "out/end" not in (values := await values_at_broker(broker)):
+                await asyncio.sleep(0.05)
+            assert values == {**old, "out/end": b"x"}
             for topic in old:
-                missing = Message(clock, 3, 0, 0, topic, b"")
-                assert node._mesh._intake.retain("b", missing, 0, reconciled=True)
-            await node.stop()
-            async with bridged(tmp_path, broker.port) as node:
-                await set_in_mesh(node, {"out/end": b"x"})
-                while "out/end" not in (values := await values_at_broker(broker)):
-                    await asyncio.sleep(0.05)
-                assert values == {**old, "out/end": b"x"}
-                for topic in old:
-                    value = Message(clock, 3, 0, 0, topic, large)
-                    assert node._mesh._missing_values._accept(value, time.monotonic_ns())
-                node.request_flush()
-                await until_both_have(node, broker, {**dict.fromkeys(old, large), "out/end": b"x"})
-
-    asyncio.run(scenario())
+                value = Message(clock, 3, 0, 0, topic, large)
+                assert node._mesh._missing_values._accept(value, time.monotonic_ns())
+            node.request_flush()
+            await until_both_have(node, broker, {**dict.fromkeys(old, large), "out/end": b"x"})
 
 
 @pytest.mark.parametrize("kind", MOSQUITTOS)
-def test_changes_during_a_disconnection_survive_a_restart_of_the_device(tmp_path, kind):
-    async def scenario():
-        async with foreign(kind, tmp_path) as broker, Cable(broker) as cable:
-            async with bridged(tmp_path, cable.port) as node:
-                await set_in_mesh(node, BEFORE)
-                await until_both_have(node, broker, BEFORE)
-                cable.cut()
-                await until(
-                    lambda: node.statistics().bridges[0].state == "away", "the disconnection"
-                )
-                await set_in_mesh(node, MESH_CHANGES)
-            await change_at_broker(broker)
-            cable.mend()
-            async with bridged(tmp_path, cable.port) as node:
-                await until_both_have(node, broker, AFTER)
-
-    asyncio.run(scenario())
+async def test_changes_during_a_disconnection_survive_a_restart_of_the_device(tmp_path, kind):
+    async with foreign(kind, tmp_path) as broker, Cable(broker) as cable:
+        async with bridged(tmp_path, cable.port) as node:
+            await set_in_mesh(node, BEFORE)
+            await until_both_have(node, broker, BEFORE)
+            cable.cut()
+            await until(lambda: node.statistics().bridges[0].state == "away", "the disconnection")
+            await set_in_mesh(node, MESH_CHANGES)
+        await change_at_broker(broker)
+        cable.mend()
+        async with bridged(tmp_path, cable.port) as node:
+            await until_both_have(node, broker, AFTER)
 
 
 @pytest.mark.parametrize("is_off", [True, False], ids=["while off", "after the restart"])
-def test_expired_values_are_deleted_at_an_older_broker_after_a_restart(tmp_path, is_off):
+async def test_expired_values_are_deleted_at_an_older_broker_after_a_restart(tmp_path, is_off):
     """Unless the broker has newer ones."""
     expires = p.encode_properties([(p.MESSAGE_EXPIRY, 1 if is_off else 3)])[1:]
     topics = ("both/x", "both/changed", "out/x")
 
-    async def scenario():
-        async with foreign(OLD_MOSQUITTO, tmp_path) as broker:
-            async with bridged(tmp_path, broker.port) as node:
-                for topic in topics:
-                    node.publish_nowait(topic, b"1", qos=1, retained=True, properties=expires)
-                await until(
-                    lambda: node.statistics().bridges[0].counters.get("out", 0) >= len(topics),
-                    "the values at the broker",
-                )
-            if is_off:
-                expired_s = time.monotonic() + 1
-                await until(lambda: time.monotonic() > expired_s, "the end of the values")
-            await set_at_broker(broker, {"both/changed": b"2"}, qos=0)
-            async with bridged(tmp_path, broker.port) as node:
-                await until_both_have(node, broker, {"both/changed": b"2"})
-
-    asyncio.run(scenario())
+    async with foreign(OLD_MOSQUITTO, tmp_path) as broker:
+        async with bridged(tmp_path, broker.port) as node:
+            for topic in topics:
+                node.publish_nowait(topic, b"1", qos=1, retained=True, properties=expires)
+            await until(
+                lambda: node.statistics().bridges[0].counters.get("out", 0) >= len(topics),
+                "the values at the broker",
+            )
+        if is_off:
+            expired_s = time.monotonic() + 1
+            await until(lambda: time.monotonic() > expired_s, "the end of the values")
+        await set_at_broker(broker, {"both/changed": b"2"}, qos=0)
+        async with bridged(tmp_path, broker.port) as node:
+            await until_both_have(node, broker, {"both/changed": b"2"})
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["broker restarts", "both restart"])
 @pytest.mark.parametrize("kind", MOSQUITTOS)
-def test_broker_that_lost_its_data_gets_all_values_and_keeps_new_ones(tmp_path, kind, restarts):
-    async def scenario():
-        async with (
-            foreign(kind, tmp_path, NO_PERSISTENCE) as broker,
-            Cable(broker) as cable,
-            contextlib.AsyncExitStack() as stack,
-        ):
+async def test_broker_that_lost_its_data_gets_all_values_and_keeps_new_ones(
+    tmp_path, kind, restarts
+):
+    async with (
+        foreign(kind, tmp_path, NO_PERSISTENCE) as broker,
+        Cable(broker) as cable,
+        contextlib.AsyncExitStack() as stack,
+    ):
+        node = await stack.enter_async_context(bridged(tmp_path, cable.port))
+        await set_in_mesh(
+            node,
+            {
+                "both/unchanged": b"old",
+                "both/mesh": b"old",
+                "both/broker": b"old",
+                "out/x": b"old",
+            },
+        )
+        await set_at_broker(broker, {"both/plant": b"old"})
+        names = ("both/unchanged", "both/mesh", "both/broker", "out/x", "both/plant")
+        before = dict.fromkeys(names, b"old")
+        await until_both_have(node, broker, before)
+        cable.cut()
+        await broker.kill()
+        await until(lambda: node.statistics().bridges[0].state == "away", "the disconnection")
+        await set_in_mesh(node, {"both/mesh": b"mesh", "out/x": b"mesh"})
+        if restarts:
+            await stack.aclose()
+        await broker.start()
+        await set_at_broker(broker, {"both/broker": b"broker"})
+        cable.mend()
+        if restarts:
             node = await stack.enter_async_context(bridged(tmp_path, cable.port))
-            await set_in_mesh(
-                node,
-                {
-                    "both/unchanged": b"old",
-                    "both/mesh": b"old",
-                    "both/broker": b"old",
-                    "out/x": b"old",
-                },
-            )
-            await set_at_broker(broker, {"both/plant": b"old"})
-            names = ("both/unchanged", "both/mesh", "both/broker", "out/x", "both/plant")
-            before = dict.fromkeys(names, b"old")
-            await until_both_have(node, broker, before)
-            cable.cut()
-            await broker.kill()
-            await until(lambda: node.statistics().bridges[0].state == "away", "the disconnection")
-            await set_in_mesh(node, {"both/mesh": b"mesh", "out/x": b"mesh"})
-            if restarts:
-                await stack.aclose()
-            await broker.start()
-            await set_at_broker(broker, {"both/broker": b"broker"})
-            cable.mend()
-            if restarts:
-                node = await stack.enter_async_context(bridged(tmp_path, cable.port))
-            changed = {"both/mesh": b"mesh", "out/x": b"mesh", "both/broker": b"broker"}
-            await until_both_have(node, broker, before | changed)
-
-    asyncio.run(scenario())
+        changed = {"both/mesh": b"mesh", "out/x": b"mesh", "both/broker": b"broker"}
+        await until_both_have(node, broker, before | changed)
 
 
 @pytest.mark.parametrize("kind", MOSQUITTOS)
-def test_retained_values_are_not_sent_again_to_a_broker_that_has_them(tmp_path, kind):
-    async def scenario():
-        async with foreign(kind, tmp_path) as broker, Cable(broker) as cable:
-            values = {f"out/{n}": b"%d" % n for n in range(250)}
+async def test_retained_values_are_not_sent_again_to_a_broker_that_has_them(tmp_path, kind):
+    async with foreign(kind, tmp_path) as broker, Cable(broker) as cable:
+        values = {f"out/{n}": b"%d" % n for n in range(250)}
+        async with bridged(tmp_path, cable.port) as node:
+            await set_in_mesh(node, values)
+            await until_both_have(node, broker, values)
+        async with outside_client(broker) as outside:
+            await until(lambda: len(outside.received) == len(values), "the retained values")
             async with bridged(tmp_path, cable.port) as node:
-                await set_in_mesh(node, values)
-                await until_both_have(node, broker, values)
-            async with outside_client(broker) as outside:
-                await until(lambda: len(outside.received) == len(values), "the retained values")
-                async with bridged(tmp_path, cable.port) as node:
-                    await set_in_mesh(node, {"out/new": b"1"})
-                    await until(
-                        lambda: ("out/new", b"1", False) in outside.received, "the new value"
-                    )
-                    await until(lambda: not node.statistics().bridges[0].waiting, "its PUBACK")
-                    cable.cut()
-                    await until(
-                        lambda: node.statistics().bridges[0].state == "away", "the disconnection"
-                    )
-                    cable.mend()
-                    await until(
-                        lambda: node.statistics().bridges[0].state == "active", "the new connection"
-                    )
-                    await set_in_mesh(node, {"out/new": b"2"})
-                    await until(
-                        lambda: ("out/new", b"2", False) in outside.received, "the newer value"
-                    )
-                assert len(outside.received) == len(values) + 2
-
-    asyncio.run(scenario())
+                await set_in_mesh(node, {"out/new": b"1"})
+                await until(lambda: ("out/new", b"1", False) in outside.received, "the new value")
+                await until(lambda: not node.statistics().bridges[0].waiting, "its PUBACK")
+                cable.cut()
+                await until(
+                    lambda: node.statistics().bridges[0].state == "away", "the disconnection"
+                )
+                cable.mend()
+                await until(
+                    lambda: node.statistics().bridges[0].state == "active", "the new connection"
+                )
+                await set_in_mesh(node, {"out/new": b"2"})
+                await until(lambda: ("out/new", b"2", False) in outside.received, "the newer value")
+            assert len(outside.received) == len(values) + 2
 
 
 @pytest.mark.parametrize("kind", MOSQUITTOS)
-def test_message_that_the_broker_rejects_is_dropped_and_reported(tmp_path, kind):
-    async def scenario():
-        async with (
-            foreign(kind, tmp_path, "max_packet_size 5000\n") as broker,
-            bridged(tmp_path, broker.port) as node,
-            outside_client(broker) as outside,
-        ):
-            for number in range(5):
-                await node.publish("out/x", b"%d" % number, qos=1)
-            await node.publish("out/picture", bytes(10_000), qos=1)
-            for number in range(5, 50):
-                await node.publish("out/x", b"%d" % number, qos=1)
-            await until(lambda: ("out/x", b"49") in outside.counts, "the last message")
-            status = node.statistics().bridges[0]
-            assert status.counters["out_refused"] == 1
-            reason = ": packet too large (0x95)" if kind == "mosquitto" else ""
-            assert status.last_failure == f"rejects 10000 bytes on 'out/picture'{reason}"
-            await node.publish("out/picture", bytes(10_000), qos=1)
-            await node.publish("out/x", b"50", qos=1)
-            await until(
-                lambda: ("out/x", b"50") in outside.counts,
-                "the message after a second rejected one",
-            )
-            assert node.statistics().bridges[0].state == "active"
-            assert {topic for topic, _ in outside.counts} == {"out/x"}
-            assert len(outside.counts) == 51
-
-    asyncio.run(scenario())
+async def test_message_that_the_broker_rejects_is_dropped_and_reported(tmp_path, kind):
+    async with (
+        foreign(kind, tmp_path, "max_packet_size 5000\n") as broker,
+        bridged(tmp_path, broker.port) as node,
+        outside_client(broker) as outside,
+    ):
+        for number in range(5):
+            await node.publish("out/x", b"%d" % number, qos=1)
+        await node.publish("out/picture", bytes(10_000), qos=1)
+        for number in range(5, 50):
+            await node.publish("out/x", b"%d" % number, qos=1)
+        await until(lambda: ("out/x", b"49") in outside.counts, "the last message")
+        status = node.statistics().bridges[0]
+        assert status.counters["out_refused"] == 1
+        reason = ": packet too large (0x95)" if kind == "mosquitto" else ""
+        assert status.last_failure == f"rejects 10000 bytes on 'out/picture'{reason}"
+        await node.publish("out/picture", bytes(10_000), qos=1)
+        await node.publish("out/x", b"50", qos=1)
+        await until(
+            lambda: ("out/x", b"50") in outside.counts,
+            "the message after a second rejected one",
+        )
+        assert node.statistics().bridges[0].state == "active"
+        assert {topic for topic, _ in outside.counts} == {"out/x"}
+        assert len(outside.counts) == 51
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", MOSQUITTOS)
-def test_long_backlog_enters_in_order_without_messages_that_are_too_large(tmp_path, kind):
-    async def scenario():
-        async with (
-            foreign(kind, tmp_path, "max_inflight_messages 0\nmax_queued_messages 0\n") as broker,
-            Cable(broker) as cable,
-            bridged(tmp_path, cable.port) as node,
-        ):
-            received = Listener(node)
-            cable.cut()
-            await until(lambda: node.statistics().bridges[0].state == "away", "the disconnection")
-            lines = [b"%d" % number for number in range(2 * INCOMING_MAX)]
-            for options, data in ((["-s"], bytes(5_000_000)), (["-l"], b"\n".join(lines) + b"\n")):
-                arguments = ["-p", str(broker.port), "-t", "both/x", "-q", "1", *options]
-                machine = await asyncio.create_subprocess_exec(
-                    "mosquitto_pub", *arguments, stdin=-1
-                )
-                await machine.communicate(data)
-            cable.mend()
-            await until(lambda: len(received.payloads("both/x")) >= len(lines), "all messages")
-            assert received.payloads("both/x") == lines
-            assert node.statistics().bridges[0].counters["in_ignored"] == 1
-
-    asyncio.run(scenario())
+async def test_long_backlog_enters_in_order_without_messages_that_are_too_large(tmp_path, kind):
+    async with (
+        foreign(kind, tmp_path, "max_inflight_messages 0\nmax_queued_messages 0\n") as broker,
+        Cable(broker) as cable,
+        bridged(tmp_path, cable.port) as node,
+    ):
+        received = Listener(node)
+        cable.cut()
+        await until(lambda: node.statistics().bridges[0].state == "away", "the disconnection")
+        lines = [b"%d" % number for number in range(2 * INCOMING_MAX)]
+        for options, data in ((["-s"], bytes(5_000_000)), (["-l"], b"\n".join(lines) + b"\n")):
+            arguments = ["-p", str(broker.port), "-t", "both/x", "-q", "1", *options]
+            machine = await asyncio.create_subprocess_exec("mosquitto_pub", *arguments, stdin=-1)
+            await machine.communicate(data)
+        cable.mend()
+        await until(lambda: len(received.payloads("both/x")) >= len(lines), "all messages")
+        assert received.payloads("both/x") == lines
+        assert node.statistics().bridges[0].counters["in_ignored"] == 1
 
 
-def test_query_succeeds_after_a_rejected_one():
-    async def scenario():
-        broker = FaultyHub()
-        await broker.start()
-        query = query_of(broker)
-        broker.suback_code = packets.SUBACK_REFUSED
-        with pytest.raises(PermissionError):
-            await query.run(["#"])
-        broker.suback_code = 0
-        assert await query.run(["#"]) == {}
-        await broker.stop()
-
-    asyncio.run(scenario())
+async def test_query_succeeds_after_a_rejected_one():
+    broker = FaultyHub()
+    await broker.start()
+    query = query_of(broker)
+    broker.suback_code = packets.SUBACK_REFUSED
+    with pytest.raises(PermissionError):
+        await query.run(["#"])
+    broker.suback_code = 0
+    assert await query.run(["#"]) == {}
+    await broker.stop()
 
 
 @pytest.mark.parametrize("kind", MOSQUITTOS)
-def test_query_reports_values_that_find_no_room_as_present(tmp_path, kind, monkeypatch):
+async def test_query_reports_values_that_find_no_room_as_present(tmp_path, kind, monkeypatch):
     monkeypatch.setattr(retained_query, "BYTES_MAX", 150)
 
-    async def scenario():
-        async with foreign(kind, tmp_path) as broker:
-            await set_at_broker(
-                broker, {"both/a": bytes(100), "both/b": bytes(100), "both/c": b"small"}
-            )
-            values = await values_at_broker(broker)
-        assert values.keys() == {"both/a", "both/b", "both/c"}
-        assert sorted(values.values(), key=str) == [None, bytes(100), b"small"]
-
-    asyncio.run(scenario())
+    async with foreign(kind, tmp_path) as broker:
+        await set_at_broker(
+            broker, {"both/a": bytes(100), "both/b": bytes(100), "both/c": b"small"}
+        )
+        values = await values_at_broker(broker)
+    assert values.keys() == {"both/a", "both/b", "both/c"}
+    assert sorted(values.values(), key=str) == [None, bytes(100), b"small"]
 
 
 @pytest.mark.slow
-def test_broker_that_takes_the_user_name_as_client_id_keeps_the_bridge(tmp_path):
+async def test_broker_that_takes_the_user_name_as_client_id_keeps_the_bridge(tmp_path):
     """Each query would end the bridge's own connection, and its session with the messages that wait there."""
 
-    async def scenario():
-        extra = "use_username_as_clientid true\n"
-        async with (
-            foreign("mosquitto", tmp_path, extra) as broker,
-            aiomqtt.Client("127.0.0.1", broker.port, username="machine") as machine,
-        ):
-            await machine.publish("both/count", b"0", 1, retain=True)
-            address = BrokerAddress("127.0.0.1", broker.port, "bridge")
-            at = BridgeAt("plant", "home", address, BOTH, OUT)
-            node = await start("a", tmp_path, bridges=[at])
-            received = Listener(node)
-            await until(lambda: received.payloads("both/count"), "the retained value")
-            sent, sync = [b"0"], node._bridges[0]._sync
-            while sync.may_query:  # the queries end its connection meanwhile
-                sent.append(b"%d" % len(sent))
-                await machine.publish("both/count", sent[-1], 1)
-                await asyncio.sleep(0.05)
-            await until(lambda: set(sent) <= set(received.payloads("both/count")), "all messages")
-            await node.stop()
-
-    asyncio.run(scenario())
+    extra = "use_username_as_clientid true\n"
+    async with (
+        foreign("mosquitto", tmp_path, extra) as broker,
+        aiomqtt.Client("127.0.0.1", broker.port, username="machine") as machine,
+    ):
+        await machine.publish("both/count", b"0", 1, retain=True)
+        address = BrokerAddress("127.0.0.1", broker.port, "bridge")
+        at = BridgeAt("plant", "home", address, BOTH, OUT)
+        node = await start("a", tmp_path, bridges=[at])
+        received = Listener(node)
+        await until(lambda: received.payloads("both/count"), "the retained value")
+        sent, sync = [b"0"], node._bridges[0]._sync
+        while sync.may_query:  # the queries end its connection meanwhile
+            sent.append(b"%d" % len(sent))
+            await machine.publish("both/count", sent[-1], 1)
+            await asyncio.sleep(0.05)
+        await until(lambda: set(sent) <= set(received.payloads("both/count")), "all messages")
+        await node.stop()

@@ -27,52 +27,46 @@ def toml(words):
 
 
 @needs_mosquitto
-def test_example_of_a_hub_works(tmp_path):
+async def test_example_of_a_hub_works(tmp_path):
     (command,) = [text for kind, text in BLOCKS if not kind and "hub.key" in text]
     subprocess.run(command, shell=True, check=True, cwd=tmp_path)
 
-    async def scenario():
-        async with foreign("mosquitto", tmp_path) as hub:
-            text = toml("[[hub]]").replace("[[hub]]", f"[[hub]]\nport = {hub.port}")
-            devices = []
-            for name in ("lot-1", "lot-2"):
-                path = tmp_path / f"{name}.toml"
-                own = text.replace('"lot-1"', f'"{name}"')
-                path.write_text(own + "\n[broker]\nport = 0\n")
-                devices.append(Device(load(path)))
-                await devices[-1].start()
-            one, other = devices
-            await until(lambda: established(one.node) == {"lot-2"}, "a link")
-            await until(lambda: established(other.node) == {"lot-1"}, "the link at the other end")
-            for device in devices:
-                await device.stop()
-
-    asyncio.run(scenario())
+    async with foreign("mosquitto", tmp_path) as hub:
+        text = toml("[[hub]]").replace("[[hub]]", f"[[hub]]\nport = {hub.port}")
+        devices = []
+        for name in ("lot-1", "lot-2"):
+            path = tmp_path / f"{name}.toml"
+            own = text.replace('"lot-1"', f'"{name}"')
+            path.write_text(own + "\n[broker]\nport = 0\n")
+            devices.append(Device(load(path)))
+            await devices[-1].start()
+        one, other = devices
+        await until(lambda: established(one.node) == {"lot-2"}, "a link")
+        await until(lambda: established(other.node) == {"lot-1"}, "the link at the other end")
+        for device in devices:
+            await device.stop()
 
 
 @needs_mosquitto
-def test_example_of_a_bridge_works(tmp_path, monkeypatch):
+async def test_example_of_a_bridge_works(tmp_path, monkeypatch):
     monkeypatch.setattr(bridge_claims, "LISTEN_MS", 300)
 
-    async def scenario():
-        async with foreign("mosquitto", tmp_path) as broker:
-            path = tmp_path / "device.toml"
-            text = toml("machines/#").replace("[[bridge]]", f"[[bridge]]\nport = {broker.port}")
-            path.write_text(text + "\n[broker]\nport = 0\n")
-            device = Device(load(path))
-            received = Listener(device.node)
-            await device.start()
-            await until(lambda: device.report()["bridges"][0]["state"] == "active", "the bridge")
-            async with aiomqtt.Client("127.0.0.1", broker.port, timeout=DEADLINE_S) as machine:
-                await machine.subscribe("flock/#")
-                await machine.publish("machines/press", b"12", 1)
-                await until(
-                    lambda: received.payloads("machines/press") == [b"12"], "the machine's message"
-                )
-                async with asyncio.timeout(DEADLINE_S):
-                    status = await anext(machine.messages)
-                assert str(status.topic) == "flock/v1/home/status/lot-1"
-                assert b'"up"' in status.payload
-            await device.stop()
-
-    asyncio.run(scenario())
+    async with foreign("mosquitto", tmp_path) as broker:
+        path = tmp_path / "device.toml"
+        text = toml("machines/#").replace("[[bridge]]", f"[[bridge]]\nport = {broker.port}")
+        path.write_text(text + "\n[broker]\nport = 0\n")
+        device = Device(load(path))
+        received = Listener(device.node)
+        await device.start()
+        await until(lambda: device.report()["bridges"][0]["state"] == "active", "the bridge")
+        async with aiomqtt.Client("127.0.0.1", broker.port, timeout=DEADLINE_S) as machine:
+            await machine.subscribe("flock/#")
+            await machine.publish("machines/press", b"12", 1)
+            await until(
+                lambda: received.payloads("machines/press") == [b"12"], "the machine's message"
+            )
+            async with asyncio.timeout(DEADLINE_S):
+                status = await anext(machine.messages)
+            assert str(status.topic) == "flock/v1/home/status/lot-1"
+            assert b'"up"' in status.payload
+        await device.stop()

@@ -73,64 +73,65 @@ class PacketIgnorer:
         pass
 
 
-def answer(port, tls, host="127.0.0.1"):
+async def answer(port, tls, host="127.0.0.1"):
     """Return `good` if the broker accepts a connection, else the error."""
 
-    async def scenario():
-        packet = packets.encode_connect("test", 30)
-        try:
-            client = await connect(HostLookup(host, port), tls, packet, PacketIgnorer())
-            await client.wait_for_replies()
-        except OSError as error:
-            return str(error)
-        client.close()
-        return "good"
-
-    return asyncio.run(scenario())
+    packet = packets.encode_connect("test", 30)
+    try:
+        client = await connect(HostLookup(host, port), tls, packet, PacketIgnorer())
+        await client.wait_for_replies()
+    except OSError as error:
+        return str(error)
+    client.close()
+    return "good"
 
 
 @needs_mosquitto
-def test_brokers_certificate_is_checked_for_authority_name_and_dates(plant, tmp_path):
+async def test_brokers_certificate_is_checked_for_authority_name_and_dates(plant, tmp_path):
     authority, ports = plant
     known = foreign_context(authority.path, None, None)
-    assert answer(ports["good"], known) == answer(ports["good"], known, "localhost") == "good"
-    assert answer(ports["old"], known) == "good"
-    assert "has expired" in answer(ports["expired"], known)
-    said = answer(ports["elsewhere"], known)
+    assert (
+        await answer(ports["good"], known)
+        == await answer(ports["good"], known, "localhost")
+        == "good"
+    )
+    assert await answer(ports["old"], known) == "good"
+    assert "has expired" in await answer(ports["expired"], known)
+    said = await answer(ports["elsewhere"], known)
     assert "made for plant.example, 192.0.2.1, not for 127.0.0.1; write one of these" in said
-    assert "for another name" in answer(ports["elsewhere"], known, "localhost")
+    assert "for another name" in await answer(ports["elsewhere"], known, "localhost")
     for other in (Authority(tmp_path, "other").path, None):
-        assert "ca_file" in answer(ports["good"], foreign_context(other, None, None))
+        assert "ca_file" in await answer(ports["good"], foreign_context(other, None, None))
 
 
 @needs_mosquitto
 @pytest.mark.parametrize("name", ["127.0.0.1", "as-name"])
-def test_address_counts_where_guides_write_it(plant, name):
+async def test_address_counts_where_guides_write_it(plant, name):
     """As the common name, without other names, or as the name of a host."""
     authority, ports = plant
     known = foreign_context(authority.path, None, None)
-    assert answer(ports[name], known) == "good"
-    assert "for another name" in answer(ports[name], known, "localhost")
+    assert await answer(ports[name], known) == "good"
+    assert "for another name" in await answer(ports[name], known, "localhost")
 
 
 @needs_mosquitto
-def test_error_says_if_only_one_side_uses_tls(plant):
+async def test_error_says_if_only_one_side_uses_tls(plant):
     authority, ports = plant
     known = foreign_context(authority.path, None, None)
-    assert "if that port is for plain MQTT" in answer(ports["plain"], known)
-    assert "write tls = true" in answer(ports["good"], None)
+    assert "if that port is for plain MQTT" in await answer(ports["plain"], known)
+    assert "write tls = true" in await answer(ports["good"], None)
 
 
 @needs_mosquitto
-def test_client_certificate_is_sent_to_a_broker_that_requires_one(plant, tmp_path):
+async def test_client_certificate_is_sent_to_a_broker_that_requires_one(plant, tmp_path):
     authority, ports = plant
     own = foreign_context(authority.path, *authority.issue("lot-1"))
-    assert answer(ports["strict"], own) == "good"
-    assert "certificate_file" in answer(
+    assert await answer(ports["strict"], own) == "good"
+    assert "certificate_file" in await answer(
         ports["strict"], foreign_context(authority.path, None, None)
     )
     strange = foreign_context(authority.path, *Authority(tmp_path, "other").issue("lot-1"))
-    assert "does not know the authority" in answer(ports["strict"], strange)
+    assert "does not know the authority" in await answer(ports["strict"], strange)
 
 
 @pytest.mark.slow
@@ -195,7 +196,7 @@ def test_default_port_depends_on_tls(tmp_path, text, port):
 
 @pytest.mark.slow
 @needs_mosquitto
-def test_hub_and_bridge_work_over_tls(plant, tmp_path, monkeypatch):
+async def test_hub_and_bridge_work_over_tls(plant, tmp_path, monkeypatch):
     monkeypatch.setattr(bridge_claims, "LISTEN_MS", 100)
     authority, ports = plant
     certificate, key = authority.issue("devices")
@@ -216,26 +217,23 @@ private_key_file = "{key}"
 in = [{{ filter = "machines/#" }}]
 """
 
-    async def scenario():
-        devices = []
-        for name in ("lot-1", "lot-2"):
-            path = written(tmp_path, name, text)
-            assert not [found for found in findings(path) if "plant" in found.what and found.advice]
-            devices.append(Device(load(path)))
-            await devices[-1].start()
-        one, other = devices
-        await until(lambda: established(one.node) == {"lot-2"}, "a link")
-        await until(
-            lambda: "active" in [d.report()["bridges"][0]["state"] for d in devices], "the bridge"
-        )
-        # Retained, since the other device may yet take over.
-        arguments = ["-p", str(ports["plain"]), "-t", "machines/press", "-m", "12", "-q", "1", "-r"]
-        machine = await asyncio.create_subprocess_exec("mosquitto_pub", *arguments)
-        await machine.wait()
-        await until(
-            lambda: other.node.retained_value("machines/press") == b"12", "the machine's message"
-        )
-        for device in devices:
-            await device.stop()
-
-    asyncio.run(scenario())
+    devices = []
+    for name in ("lot-1", "lot-2"):
+        path = written(tmp_path, name, text)
+        assert not [found for found in findings(path) if "plant" in found.what and found.advice]
+        devices.append(Device(load(path)))
+        await devices[-1].start()
+    one, other = devices
+    await until(lambda: established(one.node) == {"lot-2"}, "a link")
+    await until(
+        lambda: "active" in [d.report()["bridges"][0]["state"] for d in devices], "the bridge"
+    )
+    # Retained, since the other device may yet take over.
+    arguments = ["-p", str(ports["plain"]), "-t", "machines/press", "-m", "12", "-q", "1", "-r"]
+    machine = await asyncio.create_subprocess_exec("mosquitto_pub", *arguments)
+    await machine.wait()
+    await until(
+        lambda: other.node.retained_value("machines/press") == b"12", "the machine's message"
+    )
+    for device in devices:
+        await device.stop()

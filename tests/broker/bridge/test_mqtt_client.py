@@ -36,19 +36,16 @@ class Transport:
 
 
 @pytest.mark.parametrize("was_suspended", [False, True])
-def test_silent_broker_counts_as_lost_unless_this_device_was_suspended(was_suspended):
-    async def scenario():
-        client = Client(b"", handler=None)
-        transport = client._transport = Transport()
-        now_s = asyncio.get_running_loop().time()
-        client._last_received_s = now_s - SILENCE_S - PING_S
-        client._ping_due_s = now_s - 17 if was_suspended else now_s
-        client._keep_alive()
-        if client._ping is not None:
-            client._ping.cancel()
-        return transport.aborted
-
-    assert asyncio.run(scenario()) is not was_suspended
+async def test_silent_broker_counts_as_lost_unless_this_device_was_suspended(was_suspended):
+    client = Client(b"", handler=None)
+    transport = client._transport = Transport()
+    now_s = asyncio.get_running_loop().time()
+    client._last_received_s = now_s - SILENCE_S - PING_S
+    client._ping_due_s = now_s - 17 if was_suspended else now_s
+    client._keep_alive()
+    if client._ping is not None:
+        client._ping.cancel()
+    assert transport.aborted is not was_suspended
 
 
 class IgnoreAll:
@@ -61,25 +58,22 @@ class IgnoreAll:
         pass
 
 
-def answered(*answers):
+async def answered(*answers):
     """Return an MQTT 5 client that got these bytes, after which the connection closed."""
 
-    async def scenario():
-        client = Client(packets.encode_connect("a" * 200, 30, mqtt5=True), IgnoreAll())
-        client.connection_made(Transport())
-        for data in answers:
-            client.data_received(data)
-        client.connection_lost(None)
-        return client
-
-    return asyncio.run(scenario())
+    client = Client(packets.encode_connect("a" * 200, 30, mqtt5=True), IgnoreAll())
+    client.connection_made(Transport())
+    for data in answers:
+        client.data_received(data)
+    client.connection_lost(None)
+    return client
 
 
 LIMITS = [(p.RECEIVE_MAXIMUM, 3), (p.MAXIMUM_PACKET_SIZE, 500), (p.REASON_STRING, "fine")]
 
 
-def test_connack_has_the_brokers_limits():
-    client = answered(packets.encode_connack(0, LIMITS, session_present=True))
+async def test_connack_has_the_brokers_limits():
+    client = await answered(packets.encode_connack(0, LIMITS, session_present=True))
     assert client.mqtt5
     assert client.session_present
     assert client.connack[2:] == (3, 500, True, 2, "fine", True)
@@ -104,14 +98,14 @@ def test_connack_has_the_brokers_limits():
         (0x90, "topic name invalid (0x90): 'bye\\n'", True),
     ],
 )
-def test_reason_of_a_disconnect_is_reported_in_words(code, text, is_for_a_message):
-    client = answered(packets.encode_connack(0, ()), packets.encode_disconnect(code, "bye\n"))
+async def test_reason_of_a_disconnect_is_reported_in_words(code, text, is_for_a_message):
+    client = await answered(packets.encode_connack(0, ()), packets.encode_disconnect(code, "bye\n"))
     assert client.failure == f"the broker disconnects: {text}"
     assert client.closed_by_broker is is_for_a_message
 
 
-def test_reason_of_a_refused_connection_is_reported_in_words():
-    client = answered(packets.encode_connack(0x87, [(p.REASON_STRING, "no")]))
+async def test_reason_of_a_refused_connection_is_reported_in_words():
+    client = await answered(packets.encode_connack(0x87, [(p.REASON_STRING, "no")]))
     with pytest.raises(
         BrokerRefusedError, match=r"refuses the connection: not authorized \(0x87\): 'no'"
     ):

@@ -1,6 +1,5 @@
 """A device whose neighbours are behind refuses its clients' publishes before its own."""
 
-import asyncio
 from types import SimpleNamespace
 
 import pytest
@@ -29,76 +28,62 @@ from tests.support.waiting import until
         (PUBLISH_REFUSED_BYTES, {"local"}),
     ],
 )
-def test_publishes_are_refused_by_importance(tmp_path, backlog_bytes, taken):
-    async def scenario():
-        async with chain(tmp_path, "a") as (node,):
-            Listener(node)  # so that nothing bypasses the mesh
-            node._mesh._state.backlog_bytes = backlog_bytes
-            found = set()
-            for what, topic, qos in ((0, "t", 0), (1, "t", 1), ("local", "local/t", 0)):
-                try:
-                    node.client_publish(topic, b"x", qos, retained=False)
-                    found.add(what)
-                except Refused:
-                    pass
+async def test_publishes_are_refused_by_importance(tmp_path, backlog_bytes, taken):
+    async with chain(tmp_path, "a") as (node,):
+        Listener(node)  # so that nothing bypasses the mesh
+        node._mesh._state.backlog_bytes = backlog_bytes
+        found = set()
+        for what, topic, qos in ((0, "t", 0), (1, "t", 1), ("local", "local/t", 0)):
             try:
-                node.publish_nowait("flock/v1/town/obstacle/a/1", b"{}")
-                found.add("own")
+                node.client_publish(topic, b"x", qos, retained=False)
+                found.add(what)
             except Refused:
                 pass
-            return found
+        try:
+            node.publish_nowait("flock/v1/town/obstacle/a/1", b"{}")
+            found.add("own")
+        except Refused:
+            pass
+        assert found == taken
 
-    assert asyncio.run(scenario()) == taken
 
-
-def test_clients_publishing_in_one_turn_leave_room_for_the_device(tmp_path):
+async def test_clients_publishing_in_one_turn_leave_room_for_the_device(tmp_path):
     """However much they publish at once."""
 
-    async def scenario():
-        async with chain(tmp_path, "a") as (node,):
-            Listener(node)
-            for _ in range(CLIENTS_BLOCKED_BYTES // 100_000 + 1):
-                node.client_publish("t", bytes(100_000), 1, retained=False)
-            with pytest.raises(Refused):
-                node.client_publish("t", b"x", 1, retained=False)
-            node.publish_nowait("flock/v1/town/obstacle/a/1", b"{}")
-
-    asyncio.run(scenario())
+    async with chain(tmp_path, "a") as (node,):
+        Listener(node)
+        for _ in range(CLIENTS_BLOCKED_BYTES // 100_000 + 1):
+            node.client_publish("t", bytes(100_000), 1, retained=False)
+        with pytest.raises(Refused):
+            node.client_publish("t", b"x", 1, retained=False)
+        node.publish_nowait("flock/v1/town/obstacle/a/1", b"{}")
 
 
 @pytest.mark.interpreted
-def test_client_is_not_read_from_until_there_is_room(tmp_path, monkeypatch):
-    async def scenario():
-        async with chain(tmp_path, "a") as (node,):
-            received, full = Listener(node), [True]
-            monkeypatch.setattr(
-                Mesh, "has_room_for_clients", lambda _, kept: not (full[0] and kept)
+async def test_client_is_not_read_from_until_there_is_room(tmp_path, monkeypatch):
+    async with chain(tmp_path, "a") as (node,):
+        received, full = Listener(node), [True]
+        monkeypatch.setattr(Mesh, "has_room_for_clients", lambda _, kept: not (full[0] and kept))
+        async with session(node, clean=True, present=0) as raw:
+            for number in range(1, 4):
+                raw.send(packets.encode_publish("t", b"%d" % number, 1, packet_id=number))
+            raw.send(packets.encode_publish("t", b"behind them", 0))
+            await until(
+                lambda: node.statistics().broker.counters.bytes_in > 20,
+                "its messages to arrive",
             )
-            async with session(node, clean=True, present=0) as raw:
-                for number in range(1, 4):
-                    raw.send(packets.encode_publish("t", b"%d" % number, 1, packet_id=number))
-                raw.send(packets.encode_publish("t", b"behind them", 0))
-                await until(
-                    lambda: node.statistics().broker.counters.bytes_in > 20,
-                    "its messages to arrive",
-                )
-                assert not received.payloads("t")
-                full[0] = False
-                for number in range(1, 4):
-                    await raw.expect(packets.PUBACK, bytes((0, number)))
-            await until(lambda: len(received.payloads("t")) == 4, "all")
-            assert received.payloads("t") == [b"1", b"2", b"3", b"behind them"]
-
-    asyncio.run(scenario())
+            assert not received.payloads("t")
+            full[0] = False
+            for number in range(1, 4):
+                await raw.expect(packets.PUBACK, bytes((0, number)))
+        await until(lambda: len(received.payloads("t")) == 4, "all")
+        assert received.payloads("t") == [b"1", b"2", b"3", b"behind them"]
 
 
-def test_call_that_is_too_long_is_dropped_and_the_client_goes_on(tmp_path):
-    async def scenario():
-        async with chain(tmp_path, "a") as (node,), client(SimpleNamespace(broker=node)) as raw:
-            call = "flock/v1/town/call/b/infer/a/1"
-            raw.send(packets.encode_publish(call, bytes(MESSAGE_BYTES_MAX + 1), 1, packet_id=7))
-            raw.send(packets.encode_publish("after", b"x", 1, packet_id=8))
-            assert [await raw.expect(packets.PUBACK) for _ in range(2)] == [b"\0\7", b"\0\x08"]
-            assert "over the limits of 262144" in node.statistics().broker.counters.last_unfit
-
-    asyncio.run(scenario())
+async def test_call_that_is_too_long_is_dropped_and_the_client_goes_on(tmp_path):
+    async with chain(tmp_path, "a") as (node,), client(SimpleNamespace(broker=node)) as raw:
+        call = "flock/v1/town/call/b/infer/a/1"
+        raw.send(packets.encode_publish(call, bytes(MESSAGE_BYTES_MAX + 1), 1, packet_id=7))
+        raw.send(packets.encode_publish("after", b"x", 1, packet_id=8))
+        assert [await raw.expect(packets.PUBACK) for _ in range(2)] == [b"\0\7", b"\0\x08"]
+        assert "over the limits of 262144" in node.statistics().broker.counters.last_unfit

@@ -68,240 +68,212 @@ async def started(name, store, *, neighbours=(), **options):
     return node
 
 
-def test_only_acknowledgements_wait_for_the_disk(tmp_path):
-    async def scenario():
-        disk = SlowDisk(tmp_path / "a")
-        b = await started("b", Store(tmp_path / "b"))
-        a = await started("a", disk, neighbours=[b])
-        await until(lambda: established(a) == {"b"} and established(b) == {"a"}, "a link")
-        here, there = Listener(a), Listener(b)
-        disk.free.clear()
-        publish = asyncio.ensure_future(a.publish("t", b"x", qos=1))
-        reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
-        writer.write(CONNECT + publish_packet(7))
-        assert await reader.readexactly(4) == CONNACK
-        await until(lambda: there.payloads("t") == [b"x", b"payload"], "delivery elsewhere")
-        assert here.payloads("t") == [b"x", b"payload"]
-        puback = asyncio.ensure_future(reader.readexactly(4))
-        await asyncio.sleep(0)
-        assert not publish.done()
-        assert not puback.done()
-        disk.free.set()
-        await publish
-        assert await asyncio.wait_for(puback, DEADLINE_S) == b"\x40\x02\x00\x07"
-        writer.close()
-        await a.stop()
-        await b.stop()
-
-    asyncio.run(scenario())
+async def test_only_acknowledgements_wait_for_the_disk(tmp_path):
+    disk = SlowDisk(tmp_path / "a")
+    b = await started("b", Store(tmp_path / "b"))
+    a = await started("a", disk, neighbours=[b])
+    await until(lambda: established(a) == {"b"} and established(b) == {"a"}, "a link")
+    here, there = Listener(a), Listener(b)
+    disk.free.clear()
+    publish = asyncio.ensure_future(a.publish("t", b"x", qos=1))
+    reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
+    writer.write(CONNECT + publish_packet(7))
+    assert await reader.readexactly(4) == CONNACK
+    await until(lambda: there.payloads("t") == [b"x", b"payload"], "delivery elsewhere")
+    assert here.payloads("t") == [b"x", b"payload"]
+    puback = asyncio.ensure_future(reader.readexactly(4))
+    await asyncio.sleep(0)
+    assert not publish.done()
+    assert not puback.done()
+    disk.free.set()
+    await publish
+    assert await asyncio.wait_for(puback, DEADLINE_S) == b"\x40\x02\x00\x07"
+    writer.close()
+    await a.stop()
+    await b.stop()
 
 
-def test_clients_get_messages_while_all_disks_sync(tmp_path):
+async def test_clients_get_messages_while_all_disks_sync(tmp_path):
     """Each sync of the first device takes 20 ms, and ends only when the subscriber has the messages before it."""
 
-    async def scenario():
-        disks = [SlowDisk(tmp_path / name) for name in "abc"]
-        c = await started("c", disks[2])
-        b = await started("b", disks[1], neighbours=[c])
-        a = await started("a", disks[0], neighbours=[b])
-        await until(lambda: established(b) == {"a", "c"}, "the links")
-        await until(lambda: not (a.joining or c.joining), "the mesh")
-        subscribers = [await connected(node, "reader") for node in (a, c)]
-        for reader, writer in subscribers:
-            writer.write(b"\x82\x06\x00\x01\x00\x01t\x01")
-            assert await reader.readexactly(5) == b"\x90\x03\x00\x01\x01"
-        reader, writer = await connected(a, "writer")
-        for number in range(1, 6):
-            for disk in disks:
-                disk.free.clear()
-            began = disks[0].began
-            for packet_id in (
-                2 * number,
-                2 * number + 1,
-            ):  # the second one is committed during the sync
-                writer.write(publish_packet(packet_id))
-                for subscriber, acknowledging in subscribers:
-                    got = await asyncio.wait_for(subscriber.readexactly(14), DEADLINE_S)
-                    assert got[2:5] + got[7:] == b"\x00\x01tpayload"
-                    acknowledging.write(b"\x40\x02" + got[5:7])
-                await until(lambda began=began: disks[0].began == began + 1, "the sync")
-            puback = asyncio.ensure_future(reader.readexactly(8))
-            await asyncio.sleep(0.02)
-            assert not puback.done()
-            for disk in disks:
-                disk.free.set()
-            both = b"".join(b"\x40\x02\x00" + bytes([2 * number + more]) for more in (0, 1))
-            assert await asyncio.wait_for(puback, DEADLINE_S) == both
-        for _, each in (*subscribers, (reader, writer)):
-            each.close()
-        for node in (a, b, c):
-            await node.stop()
-
-    asyncio.run(scenario())
-
-
-def test_one_sync_covers_everything_since_the_last_one(tmp_path):
-    async def scenario():
-        disk = SlowDisk(tmp_path)
-        a = await started("a", disk)
-        disk.free.clear()
-        publishes = [asyncio.ensure_future(a.publish("t", b"first", qos=1))]
-        await until(lambda: disk.began == 1, "the first sync")
-        for number in range(50):
-            publishes.append(asyncio.ensure_future(a.publish("t", b"%d" % number, qos=1)))
-            await asyncio.sleep(0)
-            await asyncio.sleep(0)
-        commits = a.statistics().commits
-        disk.free.set()
-        await asyncio.gather(*publishes)
-        assert commits > 20
-        assert disk.began == a.statistics().syncs == 2
-        await a.stop()
-
-    asyncio.run(scenario())
-
-
-def test_with_process_durability_nothing_waits_for_the_disk(tmp_path):
-    async def scenario():
-        disk = SlowDisk(tmp_path)
-        a = await started("a", disk, durability=Durability.PROCESS)
-        disk.free.clear()
-        await a.publish("t", b"x", qos=1)
-        assert disk.began == 0
-        await a.stop()
-
-    asyncio.run(scenario())
-
-
-def test_messages_that_need_no_disk_are_acknowledged_at_once(tmp_path):
-    async def scenario():
-        disk = SlowDisk(tmp_path)
-        a = await started("a", disk)
-        disk.free.clear()
-        await a.publish("t", b"fresh", qos=0)
-        await a.publish("local/t", b"stays", qos=1)
-        assert disk.began == 0
-        disk.free.set()
-        await a.stop()
-
-    asyncio.run(scenario())
-
-
-def test_failed_sync_acknowledges_nothing_until_the_next_one_succeeds(tmp_path):
-    async def scenario():
-        disk = SlowDisk(tmp_path)
-        a = await started("a", disk)
-        disk.failing = True
-        with pytest.raises(StoreFailed, match="no such luck"):
-            await a.publish("t", b"x", qos=1)
-        reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
-        writer.write(CONNECT)
-        assert await reader.readexactly(4) == CONNACK
-        writer.write(publish_packet(7))
-        await until(lambda: a.statistics().syncs_failed > 1, "the attempt")
-        puback = asyncio.ensure_future(reader.readexactly(4))
-        with pytest.raises(StoreFailed, match="no such luck"):
-            await a.publish("t", b"x", qos=1)
-        assert "no such luck" in a.statistics().last_problem
+    disks = [SlowDisk(tmp_path / name) for name in "abc"]
+    c = await started("c", disks[2])
+    b = await started("b", disks[1], neighbours=[c])
+    a = await started("a", disks[0], neighbours=[b])
+    await until(lambda: established(b) == {"a", "c"}, "the links")
+    await until(lambda: not (a.joining or c.joining), "the mesh")
+    subscribers = [await connected(node, "reader") for node in (a, c)]
+    for reader, writer in subscribers:
+        writer.write(b"\x82\x06\x00\x01\x00\x01t\x01")
+        assert await reader.readexactly(5) == b"\x90\x03\x00\x01\x01"
+    reader, writer = await connected(a, "writer")
+    for number in range(1, 6):
+        for disk in disks:
+            disk.free.clear()
+        began = disks[0].began
+        for packet_id in (
+            2 * number,
+            2 * number + 1,
+        ):  # the second one is committed during the sync
+            writer.write(publish_packet(packet_id))
+            for subscriber, acknowledging in subscribers:
+                got = await asyncio.wait_for(subscriber.readexactly(14), DEADLINE_S)
+                assert got[2:5] + got[7:] == b"\x00\x01tpayload"
+                acknowledging.write(b"\x40\x02" + got[5:7])
+            await until(lambda began=began: disks[0].began == began + 1, "the sync")
+        puback = asyncio.ensure_future(reader.readexactly(8))
+        await asyncio.sleep(0.02)
         assert not puback.done()
-        disk.failing = False
-        await a.publish("t", b"y", qos=1)
-        assert await asyncio.wait_for(puback, DEADLINE_S) == b"\x40\x02\x00\x07"
-        writer.close()
-        await a.stop()
-
-    asyncio.run(scenario())
-
-
-def test_sync_without_a_free_thread_is_reported_and_retried(tmp_path, monkeypatch):
-    async def scenario():
-        node = await started("a", SlowDisk(tmp_path / "a"))
-
-        def no_thread(thread):
-            raise RuntimeError("can't start new thread")
-
-        with monkeypatch.context() as patch:
-            patch.setattr("threading.Thread.start", no_thread)
-            with pytest.raises(StoreFailed, match="new thread"):
-                await node.publish("t", b"x", qos=1)
-        await node.publish("t", b"y", qos=1)
+        for disk in disks:
+            disk.free.set()
+        both = b"".join(b"\x40\x02\x00" + bytes([2 * number + more]) for more in (0, 1))
+        assert await asyncio.wait_for(puback, DEADLINE_S) == both
+    for _, each in (*subscribers, (reader, writer)):
+        each.close()
+    for node in (a, b, c):
         await node.stop()
 
-    asyncio.run(scenario())
+
+async def test_one_sync_covers_everything_since_the_last_one(tmp_path):
+    disk = SlowDisk(tmp_path)
+    a = await started("a", disk)
+    disk.free.clear()
+    publishes = [asyncio.ensure_future(a.publish("t", b"first", qos=1))]
+    await until(lambda: disk.began == 1, "the first sync")
+    for number in range(50):
+        publishes.append(asyncio.ensure_future(a.publish("t", b"%d" % number, qos=1)))
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+    commits = a.statistics().commits
+    disk.free.set()
+    await asyncio.gather(*publishes)
+    assert commits > 20
+    assert disk.began == a.statistics().syncs == 2
+    await a.stop()
 
 
-def test_stopping_makes_everything_durable_and_releases_waiters(tmp_path):
-    async def scenario():
-        disk = SlowDisk(tmp_path)
-        a = await started("a", disk)
-        disk.free.clear()
-        publish = asyncio.ensure_future(a.publish("t", b"x", qos=1))
-        await until(lambda: disk.began == 1, "the sync")
-        disk.free.set()
-        await a.stop()
-        await publish
-
-    asyncio.run(scenario())
+async def test_with_process_durability_nothing_waits_for_the_disk(tmp_path):
+    disk = SlowDisk(tmp_path)
+    a = await started("a", disk, durability=Durability.PROCESS)
+    disk.free.clear()
+    await a.publish("t", b"x", qos=1)
+    assert disk.began == 0
+    await a.stop()
 
 
-def test_changes_since_a_start_on_a_full_disk_are_stored_if_it_has_room_at_the_stop(
+async def test_messages_that_need_no_disk_are_acknowledged_at_once(tmp_path):
+    disk = SlowDisk(tmp_path)
+    a = await started("a", disk)
+    disk.free.clear()
+    await a.publish("t", b"fresh", qos=0)
+    await a.publish("local/t", b"stays", qos=1)
+    assert disk.began == 0
+    disk.free.set()
+    await a.stop()
+
+
+async def test_failed_sync_acknowledges_nothing_until_the_next_one_succeeds(tmp_path):
+    disk = SlowDisk(tmp_path)
+    a = await started("a", disk)
+    disk.failing = True
+    with pytest.raises(StoreFailed, match="no such luck"):
+        await a.publish("t", b"x", qos=1)
+    reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
+    writer.write(CONNECT)
+    assert await reader.readexactly(4) == CONNACK
+    writer.write(publish_packet(7))
+    await until(lambda: a.statistics().syncs_failed > 1, "the attempt")
+    puback = asyncio.ensure_future(reader.readexactly(4))
+    with pytest.raises(StoreFailed, match="no such luck"):
+        await a.publish("t", b"x", qos=1)
+    assert "no such luck" in a.statistics().last_problem
+    assert not puback.done()
+    disk.failing = False
+    await a.publish("t", b"y", qos=1)
+    assert await asyncio.wait_for(puback, DEADLINE_S) == b"\x40\x02\x00\x07"
+    writer.close()
+    await a.stop()
+
+
+async def test_sync_without_a_free_thread_is_reported_and_retried(tmp_path, monkeypatch):
+    node = await started("a", SlowDisk(tmp_path / "a"))
+
+    def no_thread(thread):
+        raise RuntimeError("can't start new thread")
+
+    with monkeypatch.context() as patch:
+        patch.setattr("threading.Thread.start", no_thread)
+        with pytest.raises(StoreFailed, match="new thread"):
+            await node.publish("t", b"x", qos=1)
+    await node.publish("t", b"y", qos=1)
+    await node.stop()
+
+
+async def test_stopping_makes_everything_durable_and_releases_waiters(tmp_path):
+    disk = SlowDisk(tmp_path)
+    a = await started("a", disk)
+    disk.free.clear()
+    publish = asyncio.ensure_future(a.publish("t", b"x", qos=1))
+    await until(lambda: disk.began == 1, "the sync")
+    disk.free.set()
+    await a.stop()
+    await publish
+
+
+async def test_changes_since_a_start_on_a_full_disk_are_stored_if_it_has_room_at_the_stop(
     tmp_path, monkeypatch
 ):
-    async def scenario():
-        await (await started("a", Store(tmp_path))).stop()
-        disk = FullDisk(monkeypatch, tmp_path)
-        disk.room = 0
-        node = await started("a", Store(tmp_path))
-        node.publish_nowait("t", b"value", qos=1, retained=True)
-        with pytest.raises(StoreFailed):
-            await node.committed()
-        disk.room = None
-        await node.stop()
-        node = await started("a", Store(tmp_path))
-        assert node.retained_value("t") == b"value"
-        await node.stop()
-
-    asyncio.run(scenario())
+    await (await started("a", Store(tmp_path))).stop()
+    disk = FullDisk(monkeypatch, tmp_path)
+    disk.room = 0
+    node = await started("a", Store(tmp_path))
+    node.publish_nowait("t", b"value", qos=1, retained=True)
+    with pytest.raises(StoreFailed):
+        await node.committed()
+    disk.room = None
+    await node.stop()
+    node = await started("a", Store(tmp_path))
+    assert node.retained_value("t") == b"value"
+    await node.stop()
 
 
 @pytest.mark.parametrize("durability", Durability)
-def test_acknowledged_messages_survive_a_power_cut_as_configured(tmp_path, monkeypatch, durability):
+async def test_acknowledged_messages_survive_a_power_cut_as_configured(
+    tmp_path, monkeypatch, durability
+):
     disk = Disk(monkeypatch, tmp_path / "a")
 
-    async def scenario():
-        began_s = time.monotonic()
-        a = await started("a", Store(tmp_path / "a"), durability=durability)
-        disk.snapshot()  # a boot is synced
-        acknowledged = []
+    began_s = time.monotonic()
+    a = await started("a", Store(tmp_path / "a"), durability=durability)
+    disk.snapshot()  # a boot is synced
+    acknowledged = []
 
-        async def publisher(lane):
-            for number in range(25):
-                payload = b"%d %d" % (lane, number)
-                await a.publish(f"t{lane}", payload, qos=1)
-                acknowledged.append(payload)
+    async def publisher(lane):
+        for number in range(25):
+            payload = b"%d %d" % (lane, number)
+            await a.publish(f"t{lane}", payload, qos=1)
+            acknowledged.append(payload)
 
-        publishers = [asyncio.ensure_future(publisher(lane)) for lane in range(4)]
-        await until(lambda: len(acknowledged) > 40, "acknowledgements")
-        with disk.cut_power(tmp_path / "after"):
-            promised, took_s = list(acknowledged), time.monotonic() - began_s
-        again = await started("a", Store(tmp_path / "after"), durability=durability)
-        b = await started("b", Store(tmp_path / "b"), neighbours=[again])
-        received = Listener(b)
-        await until(lambda: established(b) == {"a"} and not b.joining, "a link")
-        await again.publish("t", b"last", qos=1)
-        await until(lambda: received.payloads("t"), "the last")
-        came = [m.payload for m in received.received if m.topic != "t"]
-        if durability is Durability.POWER:
-            assert set(promised) <= set(came)
-            assert all(came.index(one) < came.index(other) for one, other in pairs(promised))
-        else:
-            # Nothing was synced yet; a kill alone would have lost nothing.
-            assert came == [] or took_s > SYNC_S
-        await asyncio.gather(*publishers)
-        for node in (a, b, again):
-            await node.stop()
-
-    asyncio.run(scenario())
+    publishers = [asyncio.ensure_future(publisher(lane)) for lane in range(4)]
+    await until(lambda: len(acknowledged) > 40, "acknowledgements")
+    with disk.cut_power(tmp_path / "after"):
+        promised, took_s = list(acknowledged), time.monotonic() - began_s
+    again = await started("a", Store(tmp_path / "after"), durability=durability)
+    b = await started("b", Store(tmp_path / "b"), neighbours=[again])
+    received = Listener(b)
+    await until(lambda: established(b) == {"a"} and not b.joining, "a link")
+    await again.publish("t", b"last", qos=1)
+    await until(lambda: received.payloads("t"), "the last")
+    came = [m.payload for m in received.received if m.topic != "t"]
+    if durability is Durability.POWER:
+        assert set(promised) <= set(came)
+        assert all(came.index(one) < came.index(other) for one, other in pairs(promised))
+    else:
+        # Nothing was synced yet; a kill alone would have lost nothing.
+        assert came == [] or took_s > SYNC_S
+    await asyncio.gather(*publishers)
+    for node in (a, b, again):
+        await node.stop()
 
 
 def pairs(payloads):
@@ -314,41 +286,38 @@ def pairs(payloads):
 
 @pytest.mark.slow
 @pytest.mark.interpreted
-def test_losses_past_the_retention_limit_are_reported_and_retained_values_agree(
+async def test_losses_past_the_retention_limit_are_reported_and_retained_values_agree(
     tmp_path, monkeypatch
 ):
     monkeypatch.setattr("flockmq_broker.mesh.spread.log.LOG_BUNDLES_MAX", 20)
     monkeypatch.setattr("flockmq_broker.mesh.repair.repair.GAP_TIMEOUT_MS", 300)
 
-    async def scenario():
-        a = await started("a", Store(tmp_path / "a"))
-        b = await started("b", Store(tmp_path / "b"), neighbours=[a])
-        await until(lambda: established(b) == {"a"} and not b.joining, "a link")
-        await a.publish("gone", b"x", qos=1, retained=True)
-        await until(lambda: list(b.retained_matching("#")), "the retained one")
-        await b.stop()
-        for number in range(60):
-            await a.publish("t", b"%d" % number, qos=1)
-            await a.publish("mode", b"%d" % number, qos=1, retained=True)
-        await a.publish("gone", b"", qos=1, retained=True)
-        for number in range(60, 100):
-            await a.publish("t", b"%d" % number, qos=1)
-        b = await started("b", Store(tmp_path / "b"), neighbours=[a])
-        received = Listener(b)
-        await until(lambda: b"99" in received.payloads("t", rebuild=False), "the newest")
-        await until(lambda: list(b.retained_matching("#")) == [("mode", b"59", 1)], "the values")
-        news = [int(payload) for payload in received.payloads("t", rebuild=False)]
-        assert news == list(range(news[0], 100))
-        assert news[0] > 0
-        report = node_report(b.statistics(), 1.0)
-        assert report["counters"]["lost_for_good"] >= 1
-        assert report["last_loss"].startswith("messages of a on lane 5 after")
-        shown = io.StringIO()
-        render(msgspec.convert(report, DeviceReport), Console(file=shown, width=200))
-        text = " ".join(shown.getvalue().split())
-        assert "messages lost permanently" in text
-        assert f", the last: {report['last_loss']}" in text
-        await a.stop()
-        await b.stop()
-
-    asyncio.run(scenario())
+    a = await started("a", Store(tmp_path / "a"))
+    b = await started("b", Store(tmp_path / "b"), neighbours=[a])
+    await until(lambda: established(b) == {"a"} and not b.joining, "a link")
+    await a.publish("gone", b"x", qos=1, retained=True)
+    await until(lambda: list(b.retained_matching("#")), "the retained one")
+    await b.stop()
+    for number in range(60):
+        await a.publish("t", b"%d" % number, qos=1)
+        await a.publish("mode", b"%d" % number, qos=1, retained=True)
+    await a.publish("gone", b"", qos=1, retained=True)
+    for number in range(60, 100):
+        await a.publish("t", b"%d" % number, qos=1)
+    b = await started("b", Store(tmp_path / "b"), neighbours=[a])
+    received = Listener(b)
+    await until(lambda: b"99" in received.payloads("t", rebuild=False), "the newest")
+    await until(lambda: list(b.retained_matching("#")) == [("mode", b"59", 1)], "the values")
+    news = [int(payload) for payload in received.payloads("t", rebuild=False)]
+    assert news == list(range(news[0], 100))
+    assert news[0] > 0
+    report = node_report(b.statistics(), 1.0)
+    assert report["counters"]["lost_for_good"] >= 1
+    assert report["last_loss"].startswith("messages of a on lane 5 after")
+    shown = io.StringIO()
+    render(msgspec.convert(report, DeviceReport), Console(file=shown, width=200))
+    text = " ".join(shown.getvalue().split())
+    assert "messages lost permanently" in text
+    assert f", the last: {report['last_loss']}" in text
+    await a.stop()
+    await b.stop()

@@ -64,40 +64,34 @@ ATTACKS = {
 
 
 @pytest.mark.parametrize("reason", ATTACKS)
-def test_misbehaving_neighbour_is_dropped_and_status_says_why(tmp_path, capsys, reason):
-    async def scenario():
-        async with chain(tmp_path, "b") as (node,):
-            for number in range(100):
-                node.publish_nowait("t", b"%d" % number, qos=1)
-                await asyncio.sleep(0)  # so that each has a bundle of its own
-            async with neighbour(node) as raw:
-                raw.send(frames(node, *ATTACKS[reason]))
-                await until(lambda: node.statistics().closed_links, "the end of the link")
-                await raw.closed()
-            assert not node.statistics().mesh.peers
-            text = await shown(node, capsys)
-            assert f": link to h closed: {reason}" in text
-
-    asyncio.run(scenario())
+async def test_misbehaving_neighbour_is_dropped_and_status_says_why(tmp_path, capsys, reason):
+    async with chain(tmp_path, "b") as (node,):
+        for number in range(100):
+            node.publish_nowait("t", b"%d" % number, qos=1)
+            await asyncio.sleep(0)  # so that each has a bundle of its own
+        async with neighbour(node) as raw:
+            raw.send(frames(node, *ATTACKS[reason]))
+            await until(lambda: node.statistics().closed_links, "the end of the link")
+            await raw.closed()
+        assert not node.statistics().mesh.peers
+        text = await shown(node, capsys)
+        assert f": link to h closed: {reason}" in text
 
 
-def test_messages_of_a_good_neighbour_arrive_while_another_is_dropped(tmp_path):
-    async def scenario():
-        async with chain(tmp_path, "ab") as (a, b):
-            received = Listener(b)
-            for number in range(30):
-                async with neighbour(b) as raw:
-                    raw.send(
-                        frames(
-                            b,
-                            HELLO,
-                            *[frame.encode_record(frame.BUNDLE_REQUEST, b"\x91" * 9_000)] * 9,
-                        )
+async def test_messages_of_a_good_neighbour_arrive_while_another_is_dropped(tmp_path):
+    async with chain(tmp_path, "ab") as (a, b):
+        received = Listener(b)
+        for number in range(30):
+            async with neighbour(b) as raw:
+                raw.send(
+                    frames(
+                        b,
+                        HELLO,
+                        *[frame.encode_record(frame.BUNDLE_REQUEST, b"\x91" * 9_000)] * 9,
                     )
-                    await a.publish("t", b"%d" % number, qos=1)
-                    await raw.closed()
-            await until(lambda: len(received.payloads("t")) >= 30, "all")
-            assert received.payloads("t") == [b"%d" % number for number in range(30)]
-            assert b.statistics().mesh.counters["links_closed"] == 30
-
-    asyncio.run(scenario())
+                )
+                await a.publish("t", b"%d" % number, qos=1)
+                await raw.closed()
+        await until(lambda: len(received.payloads("t")) >= 30, "all")
+        assert received.payloads("t") == [b"%d" % number for number in range(30)]
+        assert b.statistics().mesh.counters["links_closed"] == 30

@@ -85,27 +85,24 @@ def test_only_messages_for_local_sessions_bypass_the_mesh():
     assert not bypasses("t", b"6")
 
 
-def test_new_neighbour_gets_what_is_published_from_then_on(tmp_path):
-    async def scenario():
-        one = await start("a", tmp_path)
-        async with session(one, clean=True, present=False) as raw:
-            raw.send(packets.encode_publish("t", b"alone"))
-            assert await raw.rest() == []
-            assert one.statistics().mesh.counters.get("published", 0) == 0
-            assert not one.has_neighbours()
-            other = await start("b", tmp_path, [one])
-            received = Listener(other)
-            await until(lambda: "a" in established(other) and not other.joining, "a link")
-            raw.send(packets.encode_publish("t", b"together"))
-            await until(lambda: received.payloads("t") == [b"together"], "the message")
-            assert one.has_neighbours()  # so clients leave it time
-            await other.stop()
-            await until(lambda: not one._publisher.links, "the link to go")
-            raw.send(packets.encode_subscribe(1, [("t", 0)]), packets.encode_publish("t", b"alone"))
-            assert (await raw.rest())[-1][2].endswith(b"alone")
-        await one.stop()
-
-    asyncio.run(scenario())
+async def test_new_neighbour_gets_what_is_published_from_then_on(tmp_path):
+    one = await start("a", tmp_path)
+    async with session(one, clean=True, present=False) as raw:
+        raw.send(packets.encode_publish("t", b"alone"))
+        assert await raw.rest() == []
+        assert one.statistics().mesh.counters.get("published", 0) == 0
+        assert not one.has_neighbours()
+        other = await start("b", tmp_path, [one])
+        received = Listener(other)
+        await until(lambda: "a" in established(other) and not other.joining, "a link")
+        raw.send(packets.encode_publish("t", b"together"))
+        await until(lambda: received.payloads("t") == [b"together"], "the message")
+        assert one.has_neighbours()  # so clients leave it time
+        await other.stop()
+        await until(lambda: not one._publisher.links, "the link to go")
+        raw.send(packets.encode_subscribe(1, [("t", 0)]), packets.encode_publish("t", b"alone"))
+        assert (await raw.rest())[-1][2].endswith(b"alone")
+    await one.stop()
 
 
 @pytest.mark.interpreted
@@ -119,18 +116,15 @@ def test_messages_of_two_devices_may_have_the_same_clock():
 
 
 @pytest.mark.parametrize("qos", [0, 1, 2])
-def test_messages_arrive_once_and_in_order_among_retained_ones(tmp_path, qos):
-    async def scenario():
-        node = await start("a", tmp_path)
-        async with session(node, clean=True, present=False) as sub:
-            await sub.subscribe("t", qos)
-            for number in range(300):
-                node.publish_nowait("t", b"%d" % number, qos=qos, retained=number % 7 == 3)
-                if number % 5 == 0:
-                    await asyncio.sleep(0)
-            seen = [int((await sub.publish())[2]) for _ in range(300)]
-            assert seen == list(range(300))
-            assert await sub.rest() == []
-        await node.stop()
-
-    asyncio.run(scenario())
+async def test_messages_arrive_once_and_in_order_among_retained_ones(tmp_path, qos):
+    node = await start("a", tmp_path)
+    async with session(node, clean=True, present=False) as sub:
+        await sub.subscribe("t", qos)
+        for number in range(300):
+            node.publish_nowait("t", b"%d" % number, qos=qos, retained=number % 7 == 3)
+            if number % 5 == 0:
+                await asyncio.sleep(0)
+        seen = [int((await sub.publish())[2]) for _ in range(300)]
+        assert seen == list(range(300))
+        assert await sub.rest() == []
+    await node.stop()

@@ -1,6 +1,5 @@
 """Retained values that do not fit are delivered, do not delay publishers, and are shown by `flockmq status`."""
 
-import asyncio
 import io
 
 import msgspec
@@ -41,30 +40,27 @@ async def publish(client, *messages):
 
 
 @pytest.mark.interpreted
-def test_value_that_does_not_fit_is_delivered_and_replaces_the_old_one(tmp_path, full, caplog):
-    async def scenario():
-        async with chain(tmp_path, "ab") as (a, b), session(a, present=False) as client:
-            await publish(client, ("home/0", b"old"), ("home/1", b"old"))
-            await until(lambda: len(b.retained_matching("#")) == 2, "both values")
-            received = Listener(b)
-            values = [("home/2", b"new"), ("home/0", b"now"), ("home/1", b"longer than before")]
-            await publish(client, *values, (COUNT, b"1"), (STATUS, b"up"), (COUNT, b"1234567"))
-            await until(lambda: received.payloads(COUNT) == [b"1", b"1234567"], "the last one")
-            assert [
-                (m.topic, m.payload) for m in received.received if m.topic.startswith("home/")
-            ] == [
-                *values[:2],
-                ("home/1", b""),
-                values[2],
-            ]
-            assert {t: payload for t, payload, _ in b.retained_matching("#")} == {
-                "home/0": b"now",
-                STATUS: b"up",
-                COUNT: b"1",  # better than none
-            }
-            return node_report(a.statistics(), 1.0)
-
-    report = asyncio.run(scenario())
+async def test_value_that_does_not_fit_is_delivered_and_replaces_the_old_one(
+    tmp_path, full, caplog
+):
+    async with chain(tmp_path, "ab") as (a, b), session(a, present=False) as client:
+        await publish(client, ("home/0", b"old"), ("home/1", b"old"))
+        await until(lambda: len(b.retained_matching("#")) == 2, "both values")
+        received = Listener(b)
+        values = [("home/2", b"new"), ("home/0", b"now"), ("home/1", b"longer than before")]
+        await publish(client, *values, (COUNT, b"1"), (STATUS, b"up"), (COUNT, b"1234567"))
+        await until(lambda: received.payloads(COUNT) == [b"1", b"1234567"], "the last one")
+        assert [(m.topic, m.payload) for m in received.received if m.topic.startswith("home/")] == [
+            *values[:2],
+            ("home/1", b""),
+            values[2],
+        ]
+        assert {t: payload for t, payload, _ in b.retained_matching("#")} == {
+            "home/0": b"now",
+            STATUS: b"up",
+            COUNT: b"1",  # better than none
+        }
+        report = node_report(a.statistics(), 1.0)
     logged = [r.message for r in caplog.records if "retained table is full" in r.message]
     assert len(logged) == 1
     assert ": 1, the last on home/2;" in logged[0]
@@ -78,15 +74,12 @@ def test_value_that_does_not_fit_is_delivered_and_replaces_the_old_one(tmp_path,
     )
 
 
-def test_deleting_a_local_value_frees_its_place(tmp_path):
-    async def scenario():
-        async with chain(tmp_path, "a") as (node,):
-            before = len(node._mesh.retained_local)
-            for payload in (b"v", b"", b""):
-                node.publish_nowait("local/t", payload, retained=True)
-            assert len(node._mesh.retained_local) == before
-
-    asyncio.run(scenario())
+async def test_deleting_a_local_value_frees_its_place(tmp_path):
+    async with chain(tmp_path, "a") as (node,):
+        before = len(node._mesh.retained_local)
+        for payload in (b"v", b"", b""):
+            node.publish_nowait("local/t", payload, retained=True)
+        assert len(node._mesh.retained_local) == before
 
 
 def test_values_that_do_not_fit_are_logged_once_a_minute(monkeypatch, caplog):

@@ -72,81 +72,72 @@ async def publish(node, numbers):
         await node.publish("jobs", b"%d" % number, qos=1)
 
 
-def test_work_is_shared_across_devices_and_survives_a_worker(tmp_path):
-    async def story():
-        async with chain(tmp_path, "abc") as (a, b, c):
-            one, other = await Worker.at(a, "one"), await Worker.at(c, "other")
-            lazy = await Worker.at(c, "lazy", lazy=True)
-            await publish(b, range(60))
-            await until(lambda: counts(one, other, lazy)[1] == 60, "all messages")
-            assert min(len(one.got), len(other.got)) > 5
-            assert counts(one, other, lazy)[0] == 60
-            left = len(lazy.got)
-            await lazy.die()
-            await until(lambda: counts(one, other) == (60, 60), f"the {left} of the dead one")
-            await one.die()
-            await other.die()
-
-    asyncio.run(story())
+async def test_work_is_shared_across_devices_and_survives_a_worker(tmp_path):
+    async with chain(tmp_path, "abc") as (a, b, c):
+        one, other = await Worker.at(a, "one"), await Worker.at(c, "other")
+        lazy = await Worker.at(c, "lazy", lazy=True)
+        await publish(b, range(60))
+        await until(lambda: counts(one, other, lazy)[1] == 60, "all messages")
+        assert min(len(one.got), len(other.got)) > 5
+        assert counts(one, other, lazy)[0] == 60
+        left = len(lazy.got)
+        await lazy.die()
+        await until(lambda: counts(one, other) == (60, 60), f"the {left} of the dead one")
+        await one.die()
+        await other.die()
 
 
-def test_split_network_processes_everything_and_repeats_nothing_when_it_heals(
+async def test_split_network_processes_everything_and_repeats_nothing_when_it_heals(
     tmp_path, monkeypatch
 ):
-    async def story():
-        async with chain(tmp_path, "ab") as (a, b):
-            heard = [Listener(node) for node in (a, b)]
-            one, other = await Worker.at(a, "one"), await Worker.at(b, "other")
-            await publish(a, range(10))
-            await until(lambda: counts(one, other) == (10, 10), "the first messages")
-            await until(lambda: not held(a) and not held(b), "the reports that they are done")
-            a.fault_switch.silence(["b"])
-            b.fault_switch.silence(["a"])
-            await until(lambda: not established(a) and not established(b), "the split")
-            with monkeypatch.context() as patch:
-                patch.setattr(shared_subscriptions, "LOST_S", 0.0)
-                await until(lambda: not known_members(a) + known_members(b), "nobody else")
-            await publish(a, range(10, 30))
-            await publish(b, range(30, 50))
-            await until(lambda: counts(one, other) == (50, 50), "both sides")
-            a.fault_switch.restore()
-            b.fault_switch.restore()
-            await until(lambda: a.has_neighbours() and b.has_neighbours(), "the link")
-            await publish(a, range(50, 60))
-            await until(
-                lambda: all(len(set(each.payloads("jobs"))) == 60 for each in heard),
-                "all, everywhere",
-            )
-            await until(lambda: not held(a) and not held(b), "the reports that they are done")
-            assert counts(one, other) == (60, 60)
-            await one.die()
-            await other.die()
-
-    asyncio.run(story())
+    async with chain(tmp_path, "ab") as (a, b):
+        heard = [Listener(node) for node in (a, b)]
+        one, other = await Worker.at(a, "one"), await Worker.at(b, "other")
+        await publish(a, range(10))
+        await until(lambda: counts(one, other) == (10, 10), "the first messages")
+        await until(lambda: not held(a) and not held(b), "the reports that they are done")
+        a.fault_switch.silence(["b"])
+        b.fault_switch.silence(["a"])
+        await until(lambda: not established(a) and not established(b), "the split")
+        with monkeypatch.context() as patch:
+            patch.setattr(shared_subscriptions, "LOST_S", 0.0)
+            await until(lambda: not known_members(a) + known_members(b), "nobody else")
+        await publish(a, range(10, 30))
+        await publish(b, range(30, 50))
+        await until(lambda: counts(one, other) == (50, 50), "both sides")
+        a.fault_switch.restore()
+        b.fault_switch.restore()
+        await until(lambda: a.has_neighbours() and b.has_neighbours(), "the link")
+        await publish(a, range(50, 60))
+        await until(
+            lambda: all(len(set(each.payloads("jobs"))) == 60 for each in heard),
+            "all, everywhere",
+        )
+        await until(lambda: not held(a) and not held(b), "the reports that they are done")
+        assert counts(one, other) == (60, 60)
+        await one.die()
+        await other.die()
 
 
-def test_device_that_stops_reports_what_is_done(tmp_path, monkeypatch):
+async def test_device_that_stops_reports_what_is_done(tmp_path, monkeypatch):
     for name, seconds in (("TICK_S", 60), ("LOST_S", 60), ("SETTLE_S", 0), ("REPORT_S", 1e9)):
         monkeypatch.setattr(shared_subscriptions, name, seconds)
 
-    async def story():
-        async with graph(tmp_path, [("a", "b")]) as nodes:
-            workers = [await Worker.at(node, name) for name, node in nodes.items()]
-            groups = [next(iter(n._broker._router.shares._groups.values())) for n in nodes.values()]
-            await until(lambda: all(len(group.members) == 2 for group in groups), "both members")
-            await publish(nodes["b"], range(20))
-            await until(lambda: counts(*workers) == (20, 20), "all messages")
-            await until(lambda: not any(group.is_processing for group in groups), "the last one")
-            assert held(nodes["b"]) == len(workers[0].got) > 0
-            await nodes["a"].stop()
-            await until(lambda: not held(nodes["b"]), "the reports of a")
-            for worker in workers:
-                await worker.die()
-
-    asyncio.run(story())
+    async with graph(tmp_path, [("a", "b")]) as nodes:
+        workers = [await Worker.at(node, name) for name, node in nodes.items()]
+        groups = [next(iter(n._broker._router.shares._groups.values())) for n in nodes.values()]
+        await until(lambda: all(len(group.members) == 2 for group in groups), "both members")
+        await publish(nodes["b"], range(20))
+        await until(lambda: counts(*workers) == (20, 20), "all messages")
+        await until(lambda: not any(group.is_processing for group in groups), "the last one")
+        assert held(nodes["b"]) == len(workers[0].got) > 0
+        await nodes["a"].stop()
+        await until(lambda: not held(nodes["b"]), "the reports of a")
+        for worker in workers:
+            await worker.die()
 
 
-def test_messages_for_an_absent_persistent_member_survive_a_restart(tmp_path, monkeypatch):
+async def test_messages_for_an_absent_persistent_member_survive_a_restart(tmp_path, monkeypatch):
     monkeypatch.setattr(shared_subscription, "LATE_S", 0.0)  # there is no other device
 
     async def story():
@@ -169,4 +160,4 @@ def test_messages_for_an_absent_persistent_member_survive_a_restart(tmp_path, mo
         worker.task = asyncio.ensure_future(worker.work())
         return codes
 
-    asyncio.run(story())
+    await story()

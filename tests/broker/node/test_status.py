@@ -1,6 +1,5 @@
 """What happened to a device's MQTT clients, from the broker to `flockmq status`."""
 
-import asyncio
 import io
 
 import msgspec
@@ -16,7 +15,7 @@ from tests.broker.node.fleet import start
 from tests.support.waiting import until
 
 
-def test_status_names_dropped_messages_and_refused_clients(tmp_path):
+async def test_status_names_dropped_messages_and_refused_clients(tmp_path):
     async def scenario():
         node = await start("a", tmp_path)
         async with session(node, present=False) as raw:
@@ -30,7 +29,7 @@ def test_status_names_dropped_messages_and_refused_clients(tmp_path):
         return node_report(statistics, 1.0)
 
     out = io.StringIO()
-    render(msgspec.convert(asyncio.run(scenario()), DeviceReport), Console(file=out, width=300))
+    render(msgspec.convert(await scenario(), DeviceReport), Console(file=out, width=300))
     for line in (
         "publishes dropped as they cannot be delivered\n   1, the last: a topic with the control character U+0009",
         "messages dropped for disconnected clients\n   7, the last: recorder",
@@ -40,7 +39,7 @@ def test_status_names_dropped_messages_and_refused_clients(tmp_path):
 
 
 @pytest.mark.interpreted
-def test_status_says_that_a_mesh_has_had_too_many_device_names(tmp_path, monkeypatch):
+async def test_status_says_that_a_mesh_has_had_too_many_device_names(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.state.STREAMS_MAX", 1)
 
     async def scenario():
@@ -55,5 +54,5 @@ def test_status_says_that_a_mesh_has_had_too_many_device_names(tmp_path, monkeyp
         return report
 
     out = io.StringIO()
-    render(msgspec.convert(asyncio.run(scenario()), DeviceReport), Console(file=out, width=300))
+    render(msgspec.convert(await scenario(), DeviceReport), Console(file=out, width=300))
     assert "of new devices refused: the mesh has had too many device names" in out.getvalue()

@@ -49,23 +49,21 @@ def turn_of(mesh, pipe, broker=None, commit=lambda *_: True):
     return Turn("a", schedule, mesh, links, broker or Mock(), publisher, commits, Mock())
 
 
-def test_remaining_frames_are_sent_in_the_next_turn():
-    async def sent():
-        pipe, now_ns = Pipe(), time.monotonic_ns()
-        mesh = Mesh("a", Random(1), now_ns=now_ns, wall_ms=1_700_000_000_000)
-        mesh.link_up("h", now_ns)
-        mesh.receive("h", encode_frame([encode_control(Hello(1, "h", 1, 0, 1, True))]), now_ns)
-        mesh.receive("h", encode_frame([encode_credit(CREDIT_BYTES)]), now_ns)
-        turn = turn_of(mesh, pipe)
-        for topic in ("left", "right"):
-            mesh.publish(topic, Random(1).randbytes(MESSAGE_BYTES_MAX), now_ns)
-        turn._schedule.request()
-        for _ in range(20):
-            await asyncio.sleep(0)
-        turn.close()
-        return pipe.turns
-
-    turns = run(sent())
+@pytest.mark.virtual_time
+async def test_remaining_frames_are_sent_in_the_next_turn():
+    pipe, now_ns = Pipe(), time.monotonic_ns()
+    mesh = Mesh("a", Random(1), now_ns=now_ns, wall_ms=1_700_000_000_000)
+    mesh.link_up("h", now_ns)
+    mesh.receive("h", encode_frame([encode_control(Hello(1, "h", 1, 0, 1, True))]), now_ns)
+    mesh.receive("h", encode_frame([encode_credit(CREDIT_BYTES)]), now_ns)
+    turn = turn_of(mesh, pipe)
+    for topic in ("left", "right"):
+        mesh.publish(topic, Random(1).randbytes(MESSAGE_BYTES_MAX), now_ns)
+    turn._schedule.request()
+    for _ in range(20):
+        await asyncio.sleep(0)
+    turn.close()
+    turns = pipe.turns
     assert sum(turns) > 2 * MESSAGE_BYTES_MAX
     assert max(turns) < 2 * LINK_AHEAD_BYTES, "other links must get their turn in between"
 
@@ -147,24 +145,23 @@ def test_time_of_other_programs_makes_no_pauses(monkeypatch):
     assert run(pauses(1_000_000))
 
 
-def test_subscriber_with_prefixes_gets_only_its_topics():
-    async def scenario():
-        mesh = Mesh("a", Random(1), now_ns=0, wall_ms=1_700_000_000_000)
-        turn, some, everything = turn_of(mesh, Pipe(), Clients()), [], []
-        turn.subscribe(lambda batch: some.append([each.topic for each in batch]), ("a/", "b/"))
-        for number, topics in enumerate((["c/1"], ["c/2", "b/1", "a/1"], ["c/3"], ["c/4", "a/2"])):
-            if number == 2:
-                turn.subscribe(lambda batch: everything.extend(each.topic for each in batch))
-            for topic in topics:
-                mesh.publish(topic, b"1", 0)
-            turn.flush()
-        turn.close()
-        return some, everything
-
-    assert run(scenario()) == ([["b/1", "a/1"], ["a/2"]], ["c/3", "c/4", "a/2"])
+@pytest.mark.virtual_time
+async def test_subscriber_with_prefixes_gets_only_its_topics():
+    mesh = Mesh("a", Random(1), now_ns=0, wall_ms=1_700_000_000_000)
+    turn, some, everything = turn_of(mesh, Pipe(), Clients()), [], []
+    turn.subscribe(lambda batch: some.append([each.topic for each in batch]), ("a/", "b/"))
+    for number, topics in enumerate((["c/1"], ["c/2", "b/1", "a/1"], ["c/3"], ["c/4", "a/2"])):
+        if number == 2:
+            turn.subscribe(lambda batch: everything.extend(each.topic for each in batch))
+        for topic in topics:
+            mesh.publish(topic, b"1", 0)
+        turn.flush()
+    turn.close()
+    assert (some, everything) == ([["b/1", "a/1"], ["a/2"]], ["c/3", "c/4", "a/2"])
 
 
-def test_failed_sync_is_reported_to_clients_in_a_turn_with_two_commits():
+@pytest.mark.virtual_time
+async def test_failed_sync_is_reported_to_clients_in_a_turn_with_two_commits():
     async def result():
         mesh = Mesh("a", Random(1), now_ns=time.monotonic_ns(), wall_ms=1_700_000_000_000)
         mesh.raise_incarnation_above(mesh.incarnation)
@@ -175,7 +172,7 @@ def test_failed_sync_is_reported_to_clients_in_a_turn_with_two_commits():
         assert commit.call_count == 2
         return broker.flush.call_args.args[0]
 
-    assert not run(result()).committed
+    assert not (await result()).committed
 
 
 def restored_state(bundles, messages):
@@ -189,23 +186,18 @@ def restored_state(bundles, messages):
 
 
 @pytest.mark.slow
-def test_boot_does_not_decode_all_stored_bundles_at_once():
-    async def scenario():
-        now_ns = time.monotonic_ns()
-        mesh = Mesh("a", Random(1), now_ns=now_ns, wall_ms=1, restored=restored_state(40, 500))
-        turn, received = turn_of(mesh, Pipe()), []
-        turn.subscribe(
-            lambda batch: received.append((len(batch), tracemalloc.get_traced_memory()[0]))
-        )
-        tracemalloc.start()
-        turn._schedule.request()
-        while len(received) < 40:
-            await asyncio.sleep(0)
-        turn.close()
-        tracemalloc.stop()
-        return received
-
-    received = run(scenario())
+@pytest.mark.virtual_time
+async def test_boot_does_not_decode_all_stored_bundles_at_once():
+    now_ns = time.monotonic_ns()
+    mesh = Mesh("a", Random(1), now_ns=now_ns, wall_ms=1, restored=restored_state(40, 500))
+    turn, received = turn_of(mesh, Pipe()), []
+    turn.subscribe(lambda batch: received.append((len(batch), tracemalloc.get_traced_memory()[0])))
+    tracemalloc.start()
+    turn._schedule.request()
+    while len(received) < 40:
+        await asyncio.sleep(0)
+    turn.close()
+    tracemalloc.stop()
     assert {count for count, _ in received} == {500}
     assert max(used_bytes for _, used_bytes in received) < 2_000_000, (
         "all bundles decoded take 5 MB"

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from flockmq.testing import LocalFleet, run
+from flockmq.testing import LocalFleet
 from flockmq_broker.mqtt import packets
 from tests.broker.node.clients import session
 
@@ -29,50 +29,49 @@ async def received(client):
     ("topic_filter", "expected"),
     [("config/#", [("config/speed", b"2")]), ("$share/workers/config/#", [])],
 )
-def test_client_gets_the_present_value_once_and_a_work_queue_no_old_job(topic_filter, expected):
-    async def story():
-        async with LocalFleet("a", "b") as fleet:
-            new = await add_new_device_out_of_reach(fleet)
-            async with session(new, present=False) as client:
-                client.send(packets.encode_subscribe(1, [(topic_filter, 1)]))
-                await client.expect(packets.SUBACK)
-                await fleet.heal()
-                assert await received(client) == expected
-
-    run(story())
-
-
-def test_persistent_session_gets_no_value_again_after_a_restart():
-    async def story():
-        async with LocalFleet("a", "b") as fleet:
-            async with session(fleet["b"], present=False) as client:
-                client.send(packets.encode_subscribe(1, [("config/#", 0)]))
-                await client.expect(packets.SUBACK)
-                for name in "ab":
-                    await fleet[name].publish(f"config/{name}", 1, qos=1, retain=True)
-                assert len(await received(client)) == 2
-            fleet.cut("b")
-            await fleet.restart("b")
-            async with session(fleet["b"], present=True) as client:
-                await fleet.heal()
-                assert await received(client) == []
-
-    run(story())
-
-
-def test_stream_learns_of_a_deletion_only_if_it_has_had_the_value():
-    async def story():
-        async with LocalFleet("a", "b") as fleet:
-            new = await add_new_device_out_of_reach(fleet)
-            await new.publish("lamp/hall", "on", qos=1, retain=True)
-            stream = new.messages("lamp/#")
-            await asyncio.sleep(1)
-            for topic in ("lamp/hall", "lamp/cellar"):
-                await fleet["a"].publish(topic, "off", qos=1, retain=True)
-                await fleet["a"].publish(topic, b"", qos=1, retain=True)
-            await asyncio.sleep(1)
+@pytest.mark.virtual_time
+async def test_client_gets_the_present_value_once_and_a_work_queue_no_old_job(
+    topic_filter, expected
+):
+    async with LocalFleet("a", "b") as fleet:
+        new = await add_new_device_out_of_reach(fleet)
+        async with session(new, present=False) as client:
+            client.send(packets.encode_subscribe(1, [(topic_filter, 1)]))
+            await client.expect(packets.SUBACK)
             await fleet.heal()
-            asyncio.get_running_loop().call_later(5, stream.close)
-            return [(each.topic, each.payload) async for each in stream]
+            assert await received(client) == expected
 
-    assert run(story()) == [("lamp/hall", b"on"), ("lamp/hall", b"")]
+
+@pytest.mark.virtual_time
+async def test_persistent_session_gets_no_value_again_after_a_restart():
+    async with LocalFleet("a", "b") as fleet:
+        async with session(fleet["b"], present=False) as client:
+            client.send(packets.encode_subscribe(1, [("config/#", 0)]))
+            await client.expect(packets.SUBACK)
+            for name in "ab":
+                await fleet[name].publish(f"config/{name}", 1, qos=1, retain=True)
+            assert len(await received(client)) == 2
+        fleet.cut("b")
+        await fleet.restart("b")
+        async with session(fleet["b"], present=True) as client:
+            await fleet.heal()
+            assert await received(client) == []
+
+
+@pytest.mark.virtual_time
+async def test_stream_learns_of_a_deletion_only_if_it_has_had_the_value():
+    async with LocalFleet("a", "b") as fleet:
+        new = await add_new_device_out_of_reach(fleet)
+        await new.publish("lamp/hall", "on", qos=1, retain=True)
+        stream = new.messages("lamp/#")
+        await asyncio.sleep(1)
+        for topic in ("lamp/hall", "lamp/cellar"):
+            await fleet["a"].publish(topic, "off", qos=1, retain=True)
+            await fleet["a"].publish(topic, b"", qos=1, retain=True)
+        await asyncio.sleep(1)
+        await fleet.heal()
+        asyncio.get_running_loop().call_later(5, stream.close)
+        assert [(each.topic, each.payload) async for each in stream] == [
+            ("lamp/hall", b"on"),
+            ("lamp/hall", b""),
+        ]

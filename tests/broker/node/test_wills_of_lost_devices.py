@@ -1,6 +1,5 @@
 """Neighbours publish the wills of clients that were lost together with their device."""
 
-import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from math import inf, nan
@@ -64,238 +63,211 @@ def cut(one, others):
         other.fault_switch.silence([one.device])
 
 
-def test_one_neighbour_publishes_the_will_and_a_device_that_is_back_restores_the_value(tmp_path):
-    async def story():
-        async with graph(tmp_path, ["ab", "ac", "bc"]) as nodes:
-            a, b, c = nodes.values()
-            hurry(a, b, c)
-            heard = [Listener(node) for node in (b, c)]
-            async with program(a):
-                await until(lambda: copies(b) == copies(c) == [TOPIC], "the copies")
-                cut(a, [b, c])
-                await until(lambda: all(each.payloads(TOPIC) for each in heard), "the wills")
-                await until(lambda: copies(b) + copies(c) == [], "both neighbours")
-                taken = [node._broker._router.wills for node in (b, c)]
-                await until(lambda: not any(each._due for each in taken), "the report")
-                assert all(each.payloads(TOPIC)[-1] == b"offline" for each in heard)
-                published = [m for m in heard[0].received if m.payload == b"offline"]
-                assert len(published) == 1
-                assert a.retained_value(TOPIC) == b"online"
-                for node in (a, b, c):
-                    node.fault_switch.restore()
-                await until(
-                    lambda: {n.retained_value(TOPIC) for n in (a, b, c)} == {b"online"}, "the value"
-                )
-
-    asyncio.run(story())
-
-
-def test_device_that_is_reached_through_others_is_not_lost(tmp_path):
-    async def story():
-        async with graph(tmp_path, ["ab", "ac", "bc"]) as nodes:
-            a, b, c = nodes.values()
-            async with program(a):
-                await until(lambda: copies(b) == copies(c) == [TOPIC], "the copies")
-                a.fault_switch.silence(["b"])
-                b.fault_switch.silence(["a"])
-                await until(lambda: not copies(b), "the answer through the third device")
-                assert copies(c) == [TOPIC]
-                assert not b._broker._router.wills._due
-
-    asyncio.run(story())
+async def test_one_neighbour_publishes_the_will_and_a_device_that_is_back_restores_the_value(
+    tmp_path,
+):
+    async with graph(tmp_path, ["ab", "ac", "bc"]) as nodes:
+        a, b, c = nodes.values()
+        hurry(a, b, c)
+        heard = [Listener(node) for node in (b, c)]
+        async with program(a):
+            await until(lambda: copies(b) == copies(c) == [TOPIC], "the copies")
+            cut(a, [b, c])
+            await until(lambda: all(each.payloads(TOPIC) for each in heard), "the wills")
+            await until(lambda: copies(b) + copies(c) == [], "both neighbours")
+            taken = [node._broker._router.wills for node in (b, c)]
+            await until(lambda: not any(each._due for each in taken), "the report")
+            assert all(each.payloads(TOPIC)[-1] == b"offline" for each in heard)
+            published = [m for m in heard[0].received if m.payload == b"offline"]
+            assert len(published) == 1
+            assert a.retained_value(TOPIC) == b"online"
+            for node in (a, b, c):
+                node.fault_switch.restore()
+            await until(
+                lambda: {n.retained_value(TOPIC) for n in (a, b, c)} == {b"online"}, "the value"
+            )
 
 
-def test_will_that_two_neighbours_publish_reaches_each_subscriber_once(tmp_path):
-    async def story():
-        async with graph(tmp_path, ["ab", "ac"]) as nodes:
-            a, b, c = nodes.values()
-            hurry(a, b, c)
-            heard = [Listener(node) for node in (b, c)]
-            async with program(a), program(a, "events", ("events", b"gone", 1, False)):
-                await until(lambda: len(copies(b)) == len(copies(c)) == 2, "the copies")
-                cut(a, [b, c])
-                await until(lambda: all(each.payloads("events") for each in heard), "the events")
-                await until(
-                    lambda: all(each.payloads(TOPIC)[-1] == b"offline" for each in heard), "both"
-                )
-                b.dial(Neighbour("c", "127.0.0.1", c.port))
-                await until(lambda: b._mesh.retained.hash == c._mesh.retained.hash, "one value")
-                await b.publish("last", b"", qos=1)
-                await c.publish("last", b"", qos=1)
-                await until(lambda: all(len(h.payloads("last")) == 2 for h in heard), "the last")
-                for each in heard:
-                    assert each.payloads(TOPIC).count(b"offline") == 1
-                    assert each.payloads("events") == [b"gone"]
-                for node in (a, b, c):
-                    node.fault_switch.restore()
-                await until(
-                    lambda: {n.retained_value(TOPIC) for n in (a, b, c)} == {b"online"}, "the value"
-                )
-                assert not any(node._broker._router.wills._due for node in (b, c))
-
-    asyncio.run(story())
+async def test_device_that_is_reached_through_others_is_not_lost(tmp_path):
+    async with graph(tmp_path, ["ab", "ac", "bc"]) as nodes:
+        a, b, c = nodes.values()
+        async with program(a):
+            await until(lambda: copies(b) == copies(c) == [TOPIC], "the copies")
+            a.fault_switch.silence(["b"])
+            b.fault_switch.silence(["a"])
+            await until(lambda: not copies(b), "the answer through the third device")
+            assert copies(c) == [TOPIC]
+            assert not b._broker._router.wills._due
 
 
-def test_program_that_said_goodbye_or_has_moved_has_no_will(tmp_path):
-    async def story():
-        async with chain(tmp_path, "abc") as (a, b, c):
-            hurry(a, b, c)
-            heard = Listener(c)
-            async with (
-                program(a) as one,
-                program(a, "moving", ("moved", b"gone", 1, False)),
-                program(a, "staying", ("stayed", b"gone", 1, False)),
-            ):
-                await until(lambda: len(copies(b)) == 3, "the copies")
-                one.send(packets.DISCONNECT_PACKET)
-                await until(lambda: len(copies(b)) == 2, "the goodbye")
-                async with program(c, "moving", ("moved", b"gone", 1, False)):
-                    cut(a, [b])
-                    await until(lambda: heard.payloads("stayed"), "the will of the lost program")
-                    await until(lambda: not b._broker._router.wills._due, "the answer")
-                    assert heard.payloads("moved") == []
-                    assert heard.payloads(TOPIC)[-1] == b"online"
+async def test_will_that_two_neighbours_publish_reaches_each_subscriber_once(tmp_path):
+    async with graph(tmp_path, ["ab", "ac"]) as nodes:
+        a, b, c = nodes.values()
+        hurry(a, b, c)
+        heard = [Listener(node) for node in (b, c)]
+        async with program(a), program(a, "events", ("events", b"gone", 1, False)):
+            await until(lambda: len(copies(b)) == len(copies(c)) == 2, "the copies")
+            cut(a, [b, c])
+            await until(lambda: all(each.payloads("events") for each in heard), "the events")
+            await until(
+                lambda: all(each.payloads(TOPIC)[-1] == b"offline" for each in heard), "both"
+            )
+            b.dial(Neighbour("c", "127.0.0.1", c.port))
+            await until(lambda: b._mesh.retained.hash == c._mesh.retained.hash, "one value")
+            await b.publish("last", b"", qos=1)
+            await c.publish("last", b"", qos=1)
+            await until(lambda: all(len(h.payloads("last")) == 2 for h in heard), "the last")
+            for each in heard:
+                assert each.payloads(TOPIC).count(b"offline") == 1
+                assert each.payloads("events") == [b"gone"]
+            for node in (a, b, c):
+                node.fault_switch.restore()
+            await until(
+                lambda: {n.retained_value(TOPIC) for n in (a, b, c)} == {b"online"}, "the value"
+            )
+            assert not any(node._broker._router.wills._due for node in (b, c))
 
-    asyncio.run(story())
+
+async def test_program_that_said_goodbye_or_has_moved_has_no_will(tmp_path):
+    async with chain(tmp_path, "abc") as (a, b, c):
+        hurry(a, b, c)
+        heard = Listener(c)
+        async with (
+            program(a) as one,
+            program(a, "moving", ("moved", b"gone", 1, False)),
+            program(a, "staying", ("stayed", b"gone", 1, False)),
+        ):
+            await until(lambda: len(copies(b)) == 3, "the copies")
+            one.send(packets.DISCONNECT_PACKET)
+            await until(lambda: len(copies(b)) == 2, "the goodbye")
+            async with program(c, "moving", ("moved", b"gone", 1, False)):
+                cut(a, [b])
+                await until(lambda: heard.payloads("stayed"), "the will of the lost program")
+                await until(lambda: not b._broker._router.wills._due, "the answer")
+                assert heard.payloads("moved") == []
+                assert heard.payloads(TOPIC)[-1] == b"online"
 
 
 @pytest.mark.parametrize("other_will", [None, ("other", b"gone", 1, False)])
 @pytest.mark.parametrize("elsewhere", ["b", "c"])
-def test_program_that_has_restarted_elsewhere_with_another_will_is_not_shown_as_lost(
+async def test_program_that_has_restarted_elsewhere_with_another_will_is_not_shown_as_lost(
     tmp_path, elsewhere, other_will
 ):
-    async def story():
-        async with chain(tmp_path, "abc") as (a, b, c):
-            hurry(a, b, c)
-            heard, new = Listener(c), {"b": b, "c": c}[elsewhere]
-            namesake = ("devices/a", b"gone", 1, True)
-            async with program(a), program(a, "sensor", namesake):
-                await a.publish("devices/a", b"there", qos=1, retained=True)
-                await until(lambda: len(copies(b)) == 2, "the copies")
-                async with (
-                    program(new, will=other_will),
-                    program(new, "sensor", ("devices/new", b"gone", 1, True)),
-                ):
-                    await until(lambda: len(heard.payloads(TOPIC)) > 3, "the programs")
-                    cut(a, [b])
-                    await until(lambda: heard.payloads("devices/a")[-1] == b"gone", "its will")
-                    await until(lambda: not b._broker._router.wills._due, "the answer")
-                    assert set(heard.payloads(TOPIC)) == {b"online"}
-
-    asyncio.run(story())
+    async with chain(tmp_path, "abc") as (a, b, c):
+        hurry(a, b, c)
+        heard, new = Listener(c), {"b": b, "c": c}[elsewhere]
+        namesake = ("devices/a", b"gone", 1, True)
+        async with program(a), program(a, "sensor", namesake):
+            await a.publish("devices/a", b"there", qos=1, retained=True)
+            await until(lambda: len(copies(b)) == 2, "the copies")
+            async with (
+                program(new, will=other_will),
+                program(new, "sensor", ("devices/new", b"gone", 1, True)),
+            ):
+                await until(lambda: len(heard.payloads(TOPIC)) > 3, "the programs")
+                cut(a, [b])
+                await until(lambda: heard.payloads("devices/a")[-1] == b"gone", "its will")
+                await until(lambda: not b._broker._router.wills._due, "the answer")
+                assert set(heard.payloads(TOPIC)) == {b"online"}
 
 
 @pytest.mark.parametrize("is_new", [True, False])
-def test_board_that_has_moved_on_with_another_id_is_not_shown_as_lost(tmp_path, is_new):
+async def test_board_that_has_moved_on_with_another_id_is_not_shown_as_lost(tmp_path, is_new):
     """One that was there long before is another board."""
 
-    async def story():
-        async with chain(tmp_path, "abc") as (a, b, c):
-            hurry(a, b, c)
-            heard, there = Listener(c), c._broker._router.wills
-            async with program(a, "esp-1"):
-                await until(lambda: copies(b) == [TOPIC] and heard.payloads(TOPIC), "the copy")
-                async with program(c, "esp-2"):
-                    await until(lambda: len(copies(b)) == 2, "its copy")
-                    if not is_new:
-                        there._held["esp-2"] = there._held["esp-2"]._replace(connected=1)
-                    cut(a, [b])
-                    taken = b._broker._router.wills
-                    await until(lambda: len(copies(b)) == 1 and not taken._due, "the answer")
-                    if not is_new:
-                        await until(lambda: b"offline" in heard.payloads(TOPIC), "the will")
-                    await b.publish("end", b"1", qos=1)
-                    await until(lambda: heard.payloads("end"), "all that b has published")
-                    assert (b"offline" in heard.payloads(TOPIC)) is not is_new
-
-    asyncio.run(story())
-
-
-def test_program_that_said_goodbye_while_its_device_was_cut_off_has_no_will(tmp_path):
-    async def story():
-        async with chain(tmp_path, "abc") as (a, b, _):
-            hurry(b)
-            heard, taken = Listener(b), b._broker._router.wills
-            taken._limits = replace(taken._limits, will_answer_s=1_000.0)
-            hurry(a)
-            async with program(a) as one:
-                await until(lambda: copies(b) == [TOPIC], "the copy")
+    async with chain(tmp_path, "abc") as (a, b, c):
+        hurry(a, b, c)
+        heard, there = Listener(c), c._broker._router.wills
+        async with program(a, "esp-1"):
+            await until(lambda: copies(b) == [TOPIC] and heard.payloads(TOPIC), "the copy")
+            async with program(c, "esp-2"):
+                await until(lambda: len(copies(b)) == 2, "its copy")
+                if not is_new:
+                    there._held["esp-2"] = there._held["esp-2"]._replace(connected=1)
                 cut(a, [b])
-                await until(lambda: taken._due, "the end of the wait")
-                one.send(packets.DISCONNECT_PACKET)
-                await one.closed()
-                for node in (a, b):
-                    node.fault_switch.restore()
-                await until(lambda: not taken._due, "the goodbye")
-                assert heard.payloads(TOPIC) == [b"online"]
-
-    asyncio.run(story())
+                taken = b._broker._router.wills
+                await until(lambda: len(copies(b)) == 1 and not taken._due, "the answer")
+                if not is_new:
+                    await until(lambda: b"offline" in heard.payloads(TOPIC), "the will")
+                await b.publish("end", b"1", qos=1)
+                await until(lambda: heard.payloads("end"), "all that b has published")
+                assert (b"offline" in heard.payloads(TOPIC)) is not is_new
 
 
-def test_neighbour_takes_no_will_that_it_may_not_publish(tmp_path):
-    async def story():
-        async with chain(tmp_path, "ab") as (a, b):
-            topics = ["flock/v1/town/heartbeat/a", "local/x", "$SYS/x", "fine"]
-            async with program(a, "one", (topics[0], b"w", 0, False)):
-                async with (
-                    program(a, "two", (topics[1], b"w", 0, False)),
-                    program(a, "three", (topics[2], b"w", 0, False)),
-                    program(a, "four", (topics[3], b"w", 0, False)),
-                ):
-                    await until(lambda: copies(b) == ["fine"], "the only copy")
-                await until(lambda: copies(b) == [], "that none is left")
-            changes = []
-            a.watch_links(lambda *change: changes.append(change))
-            for rubbish in (b"", b"\x93", b"\xc1", b"\x93\xc3\x91\x91\x01\x90"):
-                a.links.send_wills("b", rubbish)
-            rubbish = [
-                (3, 1.0, 1),
-                (1, nan, 1),
-                (1, inf, 1),
-                (1, 1e300, 1),
-                (1, -1.0, 1),
-                (1, 1.0, -1),
-            ]
-            held = [
-                WillReplica("x", "x", "x", b"", qos, False, b"", wait_s, number)
-                for qos, wait_s, number in rubbish
-            ]
-            # What only b itself, or no client, may write.
-            held += [
-                WillReplica("x", "x", topic, b"7", 1, False, b"", 1.0, 1)
-                for topic in ("flock/v1/town/sensor/b/gas", "flock/v1/clients")
-            ]
-            for copy in held:
-                message = msgspec.msgpack.encode(
-                    WillChanges(everything=False, held=[copy], settled=[])
-                )
-                a.links.send_wills("b", message)
-            async with program(a):
-                await until(lambda: copies(b) == [TOPIC], "a copy")
-            assert not changes
-
-    asyncio.run(story())
+async def test_program_that_said_goodbye_while_its_device_was_cut_off_has_no_will(tmp_path):
+    async with chain(tmp_path, "abc") as (a, b, _):
+        hurry(b)
+        heard, taken = Listener(b), b._broker._router.wills
+        taken._limits = replace(taken._limits, will_answer_s=1_000.0)
+        hurry(a)
+        async with program(a) as one:
+            await until(lambda: copies(b) == [TOPIC], "the copy")
+            cut(a, [b])
+            await until(lambda: taken._due, "the end of the wait")
+            one.send(packets.DISCONNECT_PACKET)
+            await one.closed()
+            for node in (a, b):
+                node.fault_switch.restore()
+            await until(lambda: not taken._due, "the goodbye")
+            assert heard.payloads(TOPIC) == [b"online"]
 
 
-def test_device_that_starts_again_publishes_no_will_a_second_time(tmp_path):
-    async def story():
-        async with graph(tmp_path, ["ab"]) as nodes:
-            a, b = nodes.values()
-            hurry(a)
-            heard = Listener(b)
-            async with program(a):
-                await until(lambda: copies(b) == [TOPIC], "a copy")
-                await a.stop()
-            await until(lambda: heard.payloads(TOPIC)[-1] == b"offline", "the will")
-            again = await start("a", tmp_path, [b])
-            try:
-                assert again._broker._router.wills._due
-                await until(lambda: not again._broker._router.wills._due, "the report")
-                assert heard.payloads(TOPIC) == [b"online", b"offline"]
-            finally:
-                await again.stop()
+async def test_neighbour_takes_no_will_that_it_may_not_publish(tmp_path):
+    async with chain(tmp_path, "ab") as (a, b):
+        topics = ["flock/v1/town/heartbeat/a", "local/x", "$SYS/x", "fine"]
+        async with program(a, "one", (topics[0], b"w", 0, False)):
+            async with (
+                program(a, "two", (topics[1], b"w", 0, False)),
+                program(a, "three", (topics[2], b"w", 0, False)),
+                program(a, "four", (topics[3], b"w", 0, False)),
+            ):
+                await until(lambda: copies(b) == ["fine"], "the only copy")
+            await until(lambda: copies(b) == [], "that none is left")
+        changes = []
+        a.watch_links(lambda *change: changes.append(change))
+        for rubbish in (b"", b"\x93", b"\xc1", b"\x93\xc3\x91\x91\x01\x90"):
+            a.links.send_wills("b", rubbish)
+        rubbish = [
+            (3, 1.0, 1),
+            (1, nan, 1),
+            (1, inf, 1),
+            (1, 1e300, 1),
+            (1, -1.0, 1),
+            (1, 1.0, -1),
+        ]
+        held = [
+            WillReplica("x", "x", "x", b"", qos, False, b"", wait_s, number)
+            for qos, wait_s, number in rubbish
+        ]
+        # What only b itself, or no client, may write.
+        held += [
+            WillReplica("x", "x", topic, b"7", 1, False, b"", 1.0, 1)
+            for topic in ("flock/v1/town/sensor/b/gas", "flock/v1/clients")
+        ]
+        for copy in held:
+            message = msgspec.msgpack.encode(WillChanges(everything=False, held=[copy], settled=[]))
+            a.links.send_wills("b", message)
+        async with program(a):
+            await until(lambda: copies(b) == [TOPIC], "a copy")
+        assert not changes
 
-    asyncio.run(story())
+
+async def test_device_that_starts_again_publishes_no_will_a_second_time(tmp_path):
+    async with graph(tmp_path, ["ab"]) as nodes:
+        a, b = nodes.values()
+        hurry(a)
+        heard = Listener(b)
+        async with program(a):
+            await until(lambda: copies(b) == [TOPIC], "a copy")
+            await a.stop()
+        await until(lambda: heard.payloads(TOPIC)[-1] == b"offline", "the will")
+        again = await start("a", tmp_path, [b])
+        try:
+            assert again._broker._router.wills._due
+            await until(lambda: not again._broker._router.wills._due, "the report")
+            assert heard.payloads(TOPIC) == [b"online", b"offline"]
+        finally:
+            await again.stop()
 
 
 def test_wills_and_settled_keys_of_one_turn_fit_into_frames():

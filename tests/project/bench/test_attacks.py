@@ -38,8 +38,8 @@ BY_DEVICES = [attack.name for attack in attacks.ATTACKS if attack.device]
     ],
     ids=lambda names: names[0],
 )
-def test_no_message_is_lost_during_an_attack(names):
-    found = asyncio.run(attacks.run(quick=True, only=names)).json()
+async def test_no_message_is_lost_during_an_attack(names):
+    found = (await attacks.run(quick=True, only=names)).json()
     assert found["problems"] == []
     for name in names:
         figures = found["systems"][name]
@@ -62,7 +62,9 @@ def test_benchmark_covers_every_attack_by_connections():
         *(pytest.param(each, marks=pytest.mark.long) for each in ("revoked", "connections")),
     ],
 )
-def test_neighbour_reconnects_at_its_first_attempt_during_a_flood(tmp_path, monkeypatch, attack):
+async def test_neighbour_reconnects_at_its_first_attempt_during_a_flood(
+    tmp_path, monkeypatch, attack
+):
     """The attacker uses other addresses; the neighbour's is known because it was linked before."""
     failures = []
     monkeypatch.setattr(dialler, "LIVED_S_MIN", 0.0)
@@ -75,30 +77,25 @@ def test_neighbour_reconnects_at_its_first_attempt_during_a_flood(tmp_path, monk
         store = Store(tmp_path / f"{name}.state")
         return Node(name, store, port=0, tls=TlsAt(trust, "127.0.0.1", 0), seed=1)
 
-    async def scenario():
-        a, b = node("a"), node("b")
-        async with Processes() as processes:
-            try:
-                await a.start()
-                await b.start()
-                b.dial(Neighbour("a", "127.0.0.1", a.link_port))
-                await until(lambda: established(a) and established(b), "a link")
-                target = [a.link_port, a.port, str(tmp_path)]
-                kind = "bench.attackers.client_attacker:ClientAttacker"
-                attacker = await processes.start_role(
-                    "attacker", kind, attack=attack, target=target
-                )
-                attempts = 0
-                while attempts <= 10:  # a busy machine needs more than one flood
-                    flood = asyncio.create_task(attacker.ask("attack", seconds=3.0))
-                    while not flood.done():
-                        a.links.drop("b")
-                        await until(lambda: not established(b), "its end")
-                        await until(lambda: established(a) and established(b), "the link again")
-                    attempts = (await flood)["attempts"]
-            finally:
-                await b.stop()
-                await a.stop()
-
-    asyncio.run(scenario())
+    a, b = node("a"), node("b")
+    async with Processes() as processes:
+        try:
+            await a.start()
+            await b.start()
+            b.dial(Neighbour("a", "127.0.0.1", a.link_port))
+            await until(lambda: established(a) and established(b), "a link")
+            target = [a.link_port, a.port, str(tmp_path)]
+            kind = "bench.attackers.client_attacker:ClientAttacker"
+            attacker = await processes.start_role("attacker", kind, attack=attack, target=target)
+            attempts = 0
+            while attempts <= 10:  # a busy machine needs more than one flood
+                flood = asyncio.create_task(attacker.ask("attack", seconds=3.0))
+                while not flood.done():
+                    a.links.drop("b")
+                    await until(lambda: not established(b), "its end")
+                    await until(lambda: established(a) and established(b), "the link again")
+                attempts = (await flood)["attempts"]
+        finally:
+            await b.stop()
+            await a.stop()
     assert failures == []

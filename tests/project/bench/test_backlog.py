@@ -1,7 +1,5 @@
 """`backlog`, run very small: its result."""
 
-import asyncio
-
 import pytest
 
 from bench.benchmarks import backlog
@@ -10,8 +8,8 @@ from bench.common.targets import TARGETS
 pytestmark = pytest.mark.slow
 
 
-def test_backlog_measures_its_targets_and_loses_nothing():
-    found = asyncio.run(backlog.run(quick=True)).json()
+async def test_backlog_measures_its_targets_and_loses_nothing():
+    found = (await backlog.run(quick=True)).json()
     assert found["problems"] == []
     assert set(found["ratios"]) == set(TARGETS["backlog"])
     assert found["ratios"]["journal_100_vs_1_absent"] <= 1.2

@@ -1,6 +1,5 @@
 """The broker benchmark, run very small: its result, and that it detects lost messages."""
 
-import asyncio
 import shutil
 
 import pytest
@@ -21,8 +20,8 @@ RATIOS = {
 
 
 @pytest.mark.long
-def test_every_broker_delivers_every_message_once_in_order():
-    found = asyncio.run(broker.run(quick=True)).json()
+async def test_every_broker_delivers_every_message_once_in_order():
+    found = (await broker.run(quick=True)).json()
     assert found["problems"] == []
     assert set(found["systems"]) == set(BROKERS)
     assert set(found["ratios"]) >= RATIOS
@@ -37,9 +36,9 @@ def test_every_broker_delivers_every_message_once_in_order():
         assert found["ratios"]["qos0_vs_mosquitto"] > 0
 
 
-def test_missing_broker_is_reported(monkeypatch):
+async def test_missing_broker_is_reported(monkeypatch):
     monkeypatch.setattr(shutil, "which", lambda *_, **__: None)
-    found = asyncio.run(broker.run(quick=True, only=["mosquitto"])).json()
+    found = (await broker.run(quick=True, only=["mosquitto"])).json()
     assert found["systems"] == {"mosquitto": {"missing": "mosquitto is not installed"}}
 
 

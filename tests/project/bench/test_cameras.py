@@ -1,7 +1,5 @@
 """`cameras`, with the shortest measurement."""
 
-import asyncio
-
 import pytest
 
 pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
@@ -10,8 +8,8 @@ from bench.benchmarks import cameras
 
 
 @pytest.mark.long
-def test_four_cameras_have_one_worker():
-    found = asyncio.run(cameras.run(quick=True)).json()
+async def test_four_cameras_have_one_worker():
+    found = (await cameras.run(quick=True)).json()
     assert found["problems"] == []
     processes = {name: figures["processes"] for name, figures in found["systems"].items()}
     assert processes == {"1 camera": 3, "4 cameras": 3}

@@ -1,7 +1,5 @@
 """The chain benchmark, run very small: its result, and that nothing is lost. Timing is not tested."""
 
-import asyncio
-
 import pytest
 
 from bench.bare.variants import VARIANTS
@@ -28,14 +26,14 @@ RATIOS = {
 }
 
 
-def measure(names):
-    return asyncio.run(chain.run(quick=True, only=names)).json()
+async def measure(names):
+    return (await chain.run(quick=True, only=names)).json()
 
 
 @pytest.mark.long
-def test_every_installed_system_delivers_every_update_in_order():
+async def test_every_installed_system_delivers_every_update_in_order():
     names = [system.name for system in chain.systems()]
-    found = measure(names)
+    found = await measure(names)
     assert found["problems"] == []
     assert list(found) == ["name", "machine", "systems", "ratios", "problems"]
     assert set(found["systems"]) == set(names)
@@ -53,10 +51,10 @@ def test_every_installed_system_delivers_every_update_in_order():
             assert all(value > 0 or name.startswith("cpu") for name, value in figures.items())
 
 
-def test_missing_peer_is_reported(monkeypatch):
+async def test_missing_peer_is_reported(monkeypatch):
     for system, name in ((Zenoh, "zenoh"), (Nats, "nats")):
         monkeypatch.setattr(system, "missing", lambda _: "not here")
-        found = measure([name])
+        found = await measure([name])
         assert found["systems"] == {name: {"missing": "not here"}}
         assert found["ratios"]["updates_per_s_vs_zenoh"] is None
 

@@ -1,7 +1,5 @@
 """`durability`, run very small: its result."""
 
-import asyncio
-
 import pytest
 
 from bench.benchmarks import durability
@@ -9,8 +7,8 @@ from bench.benchmarks import durability
 pytestmark = pytest.mark.long
 
 
-def test_durability_measures_acknowledgements():
-    found = asyncio.run(durability.run(quick=True, only=["power"])).json()
+async def test_durability_measures_acknowledgements():
+    found = (await durability.run(quick=True, only=["power"])).json()
     assert found["problems"] == []
     figures = found["systems"]["power"]
     assert figures["acknowledged_per_s"] > 0

@@ -1,7 +1,5 @@
 """The benchmarks of fleets, run very small: their results and counts. Timing is not tested."""
 
-import asyncio
-
 import pytest
 
 from bench.benchmarks import fleet, heal, overhead
@@ -9,9 +7,9 @@ from bench.fleets.device_fleet import Sent, scale_free
 
 
 @pytest.mark.slow
-def test_fleet_delivers_everything_once():
+async def test_fleet_delivers_everything_once():
     pytest.importorskip("networkx")
-    found = asyncio.run(fleet.run(quick=True)).json()
+    found = (await fleet.run(quick=True)).json()
     assert found["problems"] == []
     assert found["ratios"]["delivered"] == 1.0
     assert found["ratios"]["duplicates"] == 0
@@ -20,9 +18,9 @@ def test_fleet_delivers_everything_once():
 
 
 @pytest.mark.slow
-def test_overhead_counts_every_copy():
+async def test_overhead_counts_every_copy():
     pytest.importorskip("networkx")
-    found = asyncio.run(overhead.run(quick=True)).json()
+    found = (await overhead.run(quick=True)).json()
     assert found["problems"] == []
     assert found["ratios"]["tree_copies"] >= 1
     assert found["ratios"]["tree_bytes"] >= 1
@@ -31,8 +29,8 @@ def test_overhead_counts_every_copy():
 
 
 @pytest.mark.slow
-def test_heal_loses_nothing():
-    found = asyncio.run(heal.run(quick=True)).json()
+async def test_heal_loses_nothing():
+    found = (await heal.run(quick=True)).json()
     assert found["problems"] == []
     figures = found["systems"]["flockmq"]
     assert (figures["updates"], figures["lost"], figures["twice"]) == (200, 0, 0)

@@ -1,7 +1,5 @@
 """`slow`, `idle` and `watched`, run very small: their results, and that nothing is lost."""
 
-import asyncio
-
 import pytest
 
 from bench.benchmarks import idle, slow, watched
@@ -9,8 +7,8 @@ from bench.benchmarks import idle, slow, watched
 pytestmark = pytest.mark.slow
 
 
-def test_slow_neighbour_causes_no_loss():
-    found = asyncio.run(slow.run(quick=True, only=["reads nothing"])).json()
+async def test_slow_neighbour_causes_no_loss():
+    found = (await slow.run(quick=True, only=["reads nothing"])).json()
     assert found["problems"] == []
     assert set(found["systems"]) == {"reads nothing"}
     figures = found["systems"]["reads nothing"]
@@ -20,8 +18,8 @@ def test_slow_neighbour_causes_no_loss():
     assert found["ratios"]["p99_over_before"] > 0
 
 
-def test_idle_measures_two_fleets():
-    found = asyncio.run(idle.run(quick=True)).json()
+async def test_idle_measures_two_fleets():
+    found = (await idle.run(quick=True)).json()
     assert found["problems"] == []
     assert set(found["systems"]) == {"2 devices", "3 devices"}
     assert found["ratios"]["rss_mb"] > 0
@@ -29,8 +27,8 @@ def test_idle_measures_two_fleets():
 
 
 @pytest.mark.long
-def test_watched_measures_one_page_and_several():
-    found = asyncio.run(watched.run(quick=True)).json()
+async def test_watched_measures_one_page_and_several():
+    found = (await watched.run(quick=True)).json()
     assert found["problems"] == []
     assert set(found["systems"]) == {"0 pages", "1 page", "2 pages"}
     assert set(found["ratios"]) == {"page_core_percent", "pages_core_percent", "frames_per_s"}

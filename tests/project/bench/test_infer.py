@@ -1,7 +1,5 @@
 """`infer`, run very small: its result, decisions during traffic, and the generated models."""
 
-import asyncio
-
 import numpy as np
 import pytest
 
@@ -14,8 +12,8 @@ from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
 
 
 @pytest.mark.long
-def test_infer_measures_everything():
-    found = asyncio.run(infer.run(quick=True)).json()
+async def test_infer_measures_everything():
+    found = (await infer.run(quick=True)).json()
     assert found["problems"] == []
     assert set(found["ratios"]) == {
         "overhead_p50_us",

@@ -1,7 +1,5 @@
 """`learn` with movements that are easy to tell apart: all of its cases, and what lies do."""
 
-import asyncio
-
 import numpy as np
 import pytest
 
@@ -28,9 +26,9 @@ def recordings():
 
 
 @pytest.mark.long
-def test_taught_exercises_are_recognised(monkeypatch):
+async def test_taught_exercises_are_recognised(monkeypatch):
     monkeypatch.setattr(learn, "recordings", recordings)
-    found = asyncio.run(learn.run(quick=True)).json()
+    found = (await learn.run(quick=True)).json()
     assert set(found["ratios"]) == set(TARGETS["learn"])
     assert found["systems"]["shipped model"]["new"] == 0
     assert found["ratios"]["newcomer"] > 0.95

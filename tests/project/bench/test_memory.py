@@ -1,6 +1,5 @@
 """`memory`: pages that processes share count once, and the benchmark measures all programs."""
 
-import asyncio
 import mmap
 import os
 import subprocess
@@ -40,8 +39,8 @@ def test_files_count_as_files(tmp_path):
 
 
 @pytest.mark.long
-def test_device_and_bare_programs_are_measured():
-    found = asyncio.run(memory.run(quick=True)).json()
+async def test_device_and_bare_programs_are_measured():
+    found = (await memory.run(quick=True)).json()
     assert found["problems"] == []
     assert set(found["systems"]) == {"device", "device with a model", "bare programs"}
     assert found["ratios"]["model_mb"] > found["systems"]["device"]["all_mb"] > 0

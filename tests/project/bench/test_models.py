@@ -1,7 +1,5 @@
 """`models`, run very small: its result, that versions reach every device, and that nothing is lost."""
 
-import asyncio
-
 import pytest
 
 from bench.benchmarks import models
@@ -9,15 +7,15 @@ from bench.models.tflite_file import DENSE, LARGEST, Moved, convolutions, dense
 from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
 
 
-def measured(*stories):
-    found = asyncio.run(models.run(quick=True, only=list(stories))).json()
+async def measured(*stories):
+    found = (await models.run(quick=True, only=list(stories))).json()
     assert found["problems"] == []
     return found
 
 
 @pytest.mark.slow
-def test_version_reaches_every_device_without_loss():
-    found = measured("rollout")
+async def test_version_reaches_every_device_without_loss():
+    found = await measured("rollout")
     assert set(found["ratios"]) == {
         "all_swapped_s",
         "publisher_copies",
@@ -32,16 +30,16 @@ def test_version_reaches_every_device_without_loss():
 
 
 @pytest.mark.long
-def test_chain_forwards_content_and_killed_device_resumes():
-    found = measured("chain", "killed")
+async def test_chain_forwards_content_and_killed_device_resumes():
+    found = await measured("chain", "killed")
     assert found["ratios"]["chain_over_hop"] > 0
     assert found["ratios"]["chunks_fetched_twice"] <= 1
     assert found["systems"]["killed at half"]["chunks_sent_twice"] >= 0
 
 
 @pytest.mark.long
-def test_retrained_layer_makes_a_small_delta():
-    found = measured("delta")
+async def test_retrained_layer_makes_a_small_delta():
+    found = await measured("delta")
     shares = {name: row["delta_over_full"] for name, row in found["systems"].items()}
     assert shares[f"{LARGEST}, 0.3 steps"] < shares[f"{LARGEST}, 1 steps"]
     assert found["ratios"]["delta_over_full"] == shares[f"{LARGEST}, 1 steps"] < 0.1

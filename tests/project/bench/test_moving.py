@@ -1,7 +1,5 @@
 """`moving`, run very small: its result."""
 
-import asyncio
-
 import pytest
 
 from bench.benchmarks import moving
@@ -10,7 +8,7 @@ from bench.common.targets import TARGETS
 pytestmark = pytest.mark.slow
 
 
-def test_subscribers_of_a_killed_process_miss_nothing():
-    found = asyncio.run(moving.run(quick=True, only=["kill"])).json()
+async def test_subscribers_of_a_killed_process_miss_nothing():
+    found = (await moving.run(quick=True, only=["kill"])).json()
     assert found["problems"] == []
     assert set(found["ratios"]) == {name for name in TARGETS["moving"] if name.startswith("kill")}

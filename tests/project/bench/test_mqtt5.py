@@ -1,6 +1,5 @@
 """The MQTT 5 benchmark, run very small: its result, and that its messages are as described."""
 
-import asyncio
 import shutil
 
 import pytest
@@ -13,8 +12,8 @@ from flockmq_broker.mqtt import packets
 
 
 @pytest.mark.long
-def test_every_version_of_mqtt_delivers_every_message():
-    found = asyncio.run(mqtt5.run(quick=True)).json()
+async def test_every_version_of_mqtt_delivers_every_message():
+    found = (await mqtt5.run(quick=True)).json()
     assert found["problems"] == []
     assert set(found["systems"]) == {"flockmq", "release 0.1.0", "mosquitto"}
     assert set(found["ratios"]) == set(TARGETS["mqtt5"])
@@ -23,9 +22,9 @@ def test_every_version_of_mqtt_delivers_every_message():
     assert (program("mosquitto") is None) == (found["ratios"]["qos0_vs_mosquitto"] is None)
 
 
-def test_release_without_history_is_reported(monkeypatch):
+async def test_release_without_history_is_reported(monkeypatch):
     monkeypatch.setattr(shutil, "which", lambda *_, **__: None)
-    found = asyncio.run(mqtt5.run(quick=True, only=["release 0.1.0"])).json()
+    found = (await mqtt5.run(quick=True, only=["release 0.1.0"])).json()
     assert found["systems"] == {"release 0.1.0": {"missing": "git is not installed"}}
 
 

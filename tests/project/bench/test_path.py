@@ -1,15 +1,13 @@
 """The benchmark that counts what a message passes."""
 
-import asyncio
-
 import pytest
 
 from bench.benchmarks import path
 
 
 @pytest.mark.interpreted  # the profiler does not see functions in machine code
-def test_counts_the_way_of_a_message():
-    found = asyncio.run(path.run(quick=True)).json()
+async def test_counts_the_way_of_a_message():
+    found = (await path.run(quick=True)).json()
     assert found["problems"] == []
     counted = found["systems"]["a message"]
     assert 10 < counted["files"] <= counted["functions"] <= counted["calls"]

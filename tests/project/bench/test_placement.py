@@ -1,7 +1,5 @@
 """`placement`, run very small: its result, and that each placement decides."""
 
-import asyncio
-
 import pytest
 
 from bench.benchmarks import placement
@@ -10,10 +8,10 @@ from bench.common.processes import program
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", ["central", "on device, synced"])
-def test_each_placement_decides(name):
+async def test_each_placement_decides(name):
     if name == "central" and program("mosquitto") is None:
         pytest.skip("mosquitto is not installed")
-    found = asyncio.run(placement.run(quick=True, only=[name])).json()
+    found = (await placement.run(quick=True, only=[name])).json()
     assert found["problems"] == []
     (figures,) = found["systems"].values()
     assert figures["decisions"] > 0

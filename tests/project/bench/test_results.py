@@ -1,7 +1,5 @@
 """`results` at one junction: worse versions are recognised there, better ones kept."""
 
-import asyncio
-
 import pytest
 
 from bench.benchmarks import results
@@ -9,8 +7,8 @@ from bench.common.targets import TARGETS
 
 
 @pytest.mark.long
-def test_only_worse_versions_are_rolled_back():
-    found = asyncio.run(results.run(quick=True)).json()
+async def test_only_worse_versions_are_rolled_back():
+    found = (await results.run(quick=True)).json()
     assert set(found["ratios"]) == set(TARGETS["results"])
     assert found["ratios"]["worse_rolled_back"] > 0.5
     assert found["systems"]["forecaster 2 after forecaster 1"]["rolled_back_percent"] == 0

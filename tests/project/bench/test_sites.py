@@ -1,7 +1,5 @@
 """`sites` with few devices: the simulated city works as a whole, and each figure can be measured."""
 
-import asyncio
-
 import pytest
 
 from bench.benchmarks import sites
@@ -31,7 +29,7 @@ def test_site_sends_everything_once_however_many_want_it():
 
 @needs_mosquitto
 @pytest.mark.long
-def test_each_figure_is_measured():
-    found = asyncio.run(sites.run(quick=True)).json()
+async def test_each_figure_is_measured():
+    found = (await sites.run(quick=True)).json()
     assert set(found["ratios"]) == set(TARGETS["sites"])
     assert found["ratios"]["model_bytes"] < 1.5

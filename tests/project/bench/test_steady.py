@@ -1,7 +1,5 @@
 """`steady`, run for seconds: records of a steady link have one size, and the guesses of whoever watches are judged."""
 
-import asyncio
-
 import numpy as np
 import pytest
 
@@ -11,8 +9,8 @@ from bench.common.watcher import Record, Watcher, guess
 
 
 @pytest.mark.slow
-def test_steady_link_has_records_of_one_size():
-    found = asyncio.run(steady.run(quick=True)).json()
+async def test_steady_link_has_records_of_one_size():
+    found = (await steady.run(quick=True)).json()
     assert found["problems"] == []
     assert found["ratios"].keys() > TARGETS["steady"].keys()
     assert found["systems"]["usual"]["record_sizes"] > 3

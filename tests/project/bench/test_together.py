@@ -1,7 +1,5 @@
 """`together`, run very small: its figures, and that no answer is missing or wrong."""
 
-import asyncio
-
 import pytest
 
 from bench.common.targets import TARGETS
@@ -20,8 +18,8 @@ PARTS = {
 
 
 @pytest.mark.long
-def test_together_measures_its_targets():
-    found = asyncio.run(together.run(quick=True, only=list(PARTS))).json()
+async def test_together_measures_its_targets():
+    found = (await together.run(quick=True, only=list(PARTS))).json()
     assert found["problems"] == []
     measured = {name for name, value in found["ratios"].items() if value is not None}
     figures = tuple(name for names in PARTS.values() for name in names)

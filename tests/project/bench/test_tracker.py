@@ -1,7 +1,5 @@
 """The benchmark of a camera's tracker, on a generated recording."""
 
-import asyncio
-
 import pytest
 
 from bench.benchmarks.tracker import run
@@ -15,11 +13,11 @@ def record(path, label):
     path.write_text("\n".join(["frame,label,top,left,bottom,right", *rows]))
 
 
-def test_a_walker_is_followed_and_counted_at_each_rate(tmp_path):
+async def test_a_walker_is_followed_and_counted_at_each_rate(tmp_path):
     record(tmp_path / "walk_truth.csv", 7)
     record(tmp_path / "walk_sure.csv", 0.9)
     record(tmp_path / "walk_unsure.csv", 0.4)
-    systems = asyncio.run(run(data=tmp_path)).systems
+    systems = (await run(data=tmp_path)).systems
     for rate, frames in ((5, 60), (2, 24)):
         sure, unsure = (systems[f"walk_{name}, {rate} a second"] for name in ("sure", "unsure"))
         assert sure["mota_percent"] == pytest.approx(100 * (frames - 2) / frames)
@@ -27,13 +25,13 @@ def test_a_walker_is_followed_and_counted_at_each_rate(tmp_path):
         assert (unsure["crossings_missed"], unsure["count_off_by"]) == (4, 1)
 
 
-def test_missing_and_damaged_recordings_are_named(tmp_path):
+async def test_missing_and_damaged_recordings_are_named(tmp_path):
     with pytest.raises(BenchFailed, match="has no NAME_truth"):
-        asyncio.run(run(data=tmp_path))
+        await run(data=tmp_path)
     record(tmp_path / "walk_truth.csv", 7)
     record(tmp_path / "walk_model.csv", "high")
     with pytest.raises(BenchFailed, match=r"walk_model\.csv has a row that is not six numbers"):
-        asyncio.run(run(data=tmp_path))
+        await run(data=tmp_path)
 
 
 def test_a_short_visit_to_the_other_side_is_no_true_crossing():

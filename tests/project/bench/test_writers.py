@@ -1,7 +1,5 @@
 """`writers`: devices take the messages of each flood, and the benchmark measures one."""
 
-import asyncio
-
 import pytest
 
 from bench.benchmarks import writers
@@ -20,6 +18,6 @@ def test_messages_are_valid(name):
 
 
 @pytest.mark.long
-def test_flood_is_measured():
-    found = asyncio.run(writers.run(quick=True, only=["results"])).json()
+async def test_flood_is_measured():
+    found = (await writers.run(quick=True, only=["results"])).json()
     assert found["ratios"]["most_mb"] == found["systems"]["results"]["grown_mb"] > 0

@@ -50,7 +50,7 @@ def test_every_camera_can_be_made(here):
         assert call_factory(sensor.factory, "one", sensor.options, Sensor)
 
 
-def test_people_at_a_door_are_counted(here):
+async def test_people_at_a_door_are_counted(here):
     (text,) = (text for text in TOMLS if "entry" in text)
     text = text.replace("source = 0", 'source = "street.avi"')
     (here / "device.toml").write_text(f"{text}\n[broker]\nport = 0\n")
@@ -64,22 +64,19 @@ def test_people_at_a_door_are_counted(here):
             await until(lambda: (reading(device) or {}).get("person") == 1, "a person")
             return reading(device)
 
-    seen = asyncio.run(story())
+    seen = await story()
     assert seen["zones"] == {"till": {"person": 0}}
     assert seen["lines"] == {"entry": {"in": 0, "out": 0}}
 
 
-def test_camera_at_a_road_junction_feeds_the_forecaster(here):
+async def test_camera_at_a_road_junction_feeds_the_forecaster(here):
     (text,) = (text for text in TOMLS if "forecaster" in text)
     text = text.replace("source = 0", 'source = "street.avi"')
     (here / "device.toml").write_text(f"{text}\n[broker]\nport = 0\n")
 
-    async def story():
-        async with Device(load(here / "device.toml")) as device:
-            publish = *shlex.split(PUBLISH), "-p", device.node.port
-            await asyncio.to_thread(output_of, *publish)
-            results = device.world.snapshot
-            await until(lambda: ("crossing", "forecaster") in results().inferences, "a forecast")
-            assert len(results().inferences["crossing", "forecaster"].message.forecast) == 4
-
-    asyncio.run(story())
+    async with Device(load(here / "device.toml")) as device:
+        publish = *shlex.split(PUBLISH), "-p", device.node.port
+        await asyncio.to_thread(output_of, *publish)
+        results = device.world.snapshot
+        await until(lambda: ("crossing", "forecaster") in results().inferences, "a forecast")
+        assert len(results().inferences["crossing", "forecaster"].message.forecast) == 4

@@ -70,24 +70,20 @@ def test_own_sensors_can_be_made(tmp_path):
         ("gas_detector", {"methane": {"ppm", "alarm"}}),
     ],
 )
-def test_example_sensor_shares_its_readings(tmp_path, module, readings):
+async def test_example_sensor_shares_its_readings(tmp_path, module, readings):
     path = tmp_path / "device.toml"
     path.write_text(
         'device = "one"\nsite = "plant"\n[broker]\nport = 0\n'
         f'[sensor]\nfactory = "flockmq.examples.{module}:make"\noptions = {{ period_s = 0.02 }}\n'
     )
 
-    async def story():
-        device = Device(load(path))
-        await device.start()
-        world = device.world.snapshot
-        await until(lambda: len(world().measurements) == len(readings), "readings")
-        await until(lambda: world().obstacles, "an obstacle")
-        seen = world()
-        await device.stop()
-        return seen
-
-    seen = asyncio.run(story())
+    device = Device(load(path))
+    await device.start()
+    world = device.world.snapshot
+    await until(lambda: len(world().measurements) == len(readings), "readings")
+    await until(lambda: world().obstacles, "an obstacle")
+    seen = world()
+    await device.stop()
     assert {name: set(heard.message) for (_, name), heard in seen.measurements.items()} == readings
     ((_, obstacle),) = seen.obstacles
     assert obstacle == {"robot": "crate-1", "gas_detector": "leak"}[module]

@@ -31,7 +31,7 @@ def result(each):
     return held and held.message
 
 
-def test_the_five_commands_teach_a_label(tmp_path):
+async def test_the_five_commands_teach_a_label(tmp_path):
     (tmp_path / "motion.tflite").write_bytes(MODEL.read_bytes())
     path = tmp_path / "device.toml"
     path.write_text(TOML.replace("[model]", "[broker]\nport = 0\n\n[model]"))
@@ -59,4 +59,4 @@ def test_the_five_commands_teach_a_label(tmp_path):
             assert result(each).label == "bearing worn"
             assert "bearing worn" in await run(LABELS, *port)
 
-    asyncio.run(story())
+    await story()

@@ -74,56 +74,47 @@ def outputs(each, device="pump", model="vibration"):
     return held and held.message.outputs
 
 
-def test_device_fills_a_model_from_a_reading(tmp_path):
+async def test_device_fills_a_model_from_a_reading(tmp_path):
     draft = packed(tmp_path)
 
-    async def story():
-        async with device(tmp_path, TOML) as each:
-            await publish(each, draft)
-            await each.node.publish(TOPIC, READING)
-            await until(lambda: outputs(each), "a result")
-            assert outputs(each) == {"label": [[1]], "scores": [[pytest.approx(7.1)]]}
-
-    asyncio.run(story())
+    async with device(tmp_path, TOML) as each:
+        await publish(each, draft)
+        await each.node.publish(TOPIC, READING)
+        await until(lambda: outputs(each), "a result")
+        assert outputs(each) == {"label": [[1]], "scores": [[pytest.approx(7.1)]]}
 
 
-def test_device_fills_a_model_with_text(tmp_path):
+async def test_device_fills_a_model_with_text(tmp_path):
     draft = packed(tmp_path, "door", name="heating")
     text = re.sub("inputs = .*\n", "", TOML) + TEXT
     text = text.replace('"pump"', '"gateway"').replace('"vibration"', '"heating"')
 
-    async def story():
-        async with device(tmp_path, text) as each:
-            await publish(each, draft)
-            topic = "flock/v1/home/sensor/gateway/house"
-            await each.node.publish(f"{topic}-door", '{"state": "open"}')
-            await each.node.publish(f"{topic}-hall", '{"celsius": 21.5}')
-            await until(lambda: outputs(each, "gateway", "heating"), "a result")
-            assert outputs(each, "gateway", "heating") == {"cold": [[33.5]]}
-
-    asyncio.run(story())
+    async with device(tmp_path, text) as each:
+        await publish(each, draft)
+        topic = "flock/v1/home/sensor/gateway/house"
+        await each.node.publish(f"{topic}-door", '{"state": "open"}')
+        await each.node.publish(f"{topic}-hall", '{"celsius": 21.5}')
+        await until(lambda: outputs(each, "gateway", "heating"), "a result")
+        assert outputs(each, "gateway", "heating") == {"cold": [[33.5]]}
 
 
 @pytest.mark.parametrize("shape", [(None, 64, 3), (1, 3, 64), (None, 192), (None, 3)])
-def test_device_fills_a_model_with_the_last_readings(tmp_path, shape):
+async def test_device_fills_a_model_with_the_last_readings(tmp_path, shape):
     draft = packed(tmp_path, "echo", *shape)
     text = re.sub("inputs = .*\n", "", TOML) + WINDOW.replace("X =", "x =")
 
-    async def story():
-        async with device(tmp_path, text) as each:
-            await publish(each, draft)
-            for x in range(70):
-                await each.node.publish(TOPIC, msgspec.json.encode({"x": x, "y": -x, "z": 0}))
-            rows = np.array([[x, -x, 0] for x in range(6, 70)])
-            found = (rows.T if shape[1] == 3 and len(shape) == 3 else rows).ravel().tolist()
-            await until(
-                lambda: outputs(each) and np.ravel(outputs(each)["y"]).tolist() == found, "them"
-            )
-
-    asyncio.run(story())
+    async with device(tmp_path, text) as each:
+        await publish(each, draft)
+        for x in range(70):
+            await each.node.publish(TOPIC, msgspec.json.encode({"x": x, "y": -x, "z": 0}))
+        rows = np.array([[x, -x, 0] for x in range(6, 70)])
+        found = (rows.T if shape[1] == 3 and len(shape) == 3 else rows).ravel().tolist()
+        await until(
+            lambda: outputs(each) and np.ravel(outputs(each)["y"]).tolist() == found, "them"
+        )
 
 
-def test_class_gives_the_last_readings_as_rows(tmp_path, monkeypatch):
+async def test_class_gives_the_last_readings_as_rows(tmp_path, monkeypatch):
     module = ModuleType("last_readings")
     exec(FEATURES, module.__dict__)
     monkeypatch.setitem(sys.modules, "last_readings", module)
@@ -131,16 +122,13 @@ def test_class_gives_the_last_readings_as_rows(tmp_path, monkeypatch):
 
     draft = packed(tmp_path)
 
-    async def story():
-        async with device(tmp_path, text) as each:
-            await publish(each, draft)
-            for rms in (1, 9):
-                reading = {"rms": rms, "peak": 2}
-                each._inference.observe(Observation(time.monotonic_ns(), reading))
-            await until(lambda: outputs(each), "a result")
-            await until(lambda: outputs(each)["label"] == [[1], [-1]], "both rows")
-
-    asyncio.run(story())
+    async with device(tmp_path, text) as each:
+        await publish(each, draft)
+        for rms in (1, 9):
+            reading = {"rms": rms, "peak": 2}
+            each._inference.observe(Observation(time.monotonic_ns(), reading))
+        await until(lambda: outputs(each), "a result")
+        await until(lambda: outputs(each)["label"] == [[1], [-1]], "both rows")
 
 
 def test_device_learns_what_photos_show(tmp_path, monkeypatch):

@@ -1,6 +1,5 @@
 """The device.toml files of docs/monitoring.md serve a page with readings."""
 
-import asyncio
 import re
 
 import aiohttp
@@ -14,19 +13,16 @@ PAGE = (ROOT / "docs" / "monitoring.md").read_text()
 SENSES, PROXIED = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
 
 
-def test_page_has_the_readings_of_the_sensor(tmp_path):
+async def test_page_has_the_readings_of_the_sensor(tmp_path):
     path = tmp_path / "device.toml"
     path.write_text(SENSES.replace("[http]\n", "[http]\nport = 0\n[broker]\nport = 0\n"))
 
-    async def story():
-        async with Device(load(path)) as device:
-            await until(lambda: device.world.snapshot().measurements, "a reading")
-            address = device.report()["http"]["address"]
-            async with aiohttp.ClientSession() as browser, browser.get(address) as answer:
-                assert answer.status == 200
-                assert "Readings" in await answer.text()
-
-    asyncio.run(story())
+    async with Device(load(path)) as device:
+        await until(lambda: device.world.snapshot().measurements, "a reading")
+        address = device.report()["http"]["address"]
+        async with aiohttp.ClientSession() as browser, browser.get(address) as answer:
+            assert answer.status == 200
+            assert "Readings" in await answer.text()
 
 
 def test_page_behind_a_proxy_has_its_names(tmp_path):

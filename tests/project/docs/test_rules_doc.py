@@ -19,7 +19,7 @@ PAGE = (ROOT / "docs" / "rules.md").read_text()
 EXAMPLE = PAGE.partition("```toml\n")[2].partition("```")[0]
 
 
-def test_gas_switches_the_fan(tmp_path, monkeypatch):
+async def test_gas_switches_the_fan(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.actions.rules.engine.WAIT_NS", 0)
     monkeypatch.setattr("flockmq_agent.actions.rules.engine.TAKEOVER_NS", 0)
     path = tmp_path / "device.toml"
@@ -28,20 +28,17 @@ def test_gas_switches_the_fan(tmp_path, monkeypatch):
     command = shlex.split(re.findall(r"^mosquitto_pub (-t .*-m .*)$", PAGE, re.MULTILINE)[0])
     topic, payload = command[1], command[3]
 
-    async def story():
-        async with (
-            Device(config) as device,
-            aiomqtt.Client("127.0.0.1", device.node.port, timeout=DEADLINE_S) as client,
-        ):
-            await client.subscribe("home/fan/set", 1)
-            for sent, expected in ((payload, b"ON"), ('{"ppm": 7999}', b"OFF")):
-                await client.publish(topic, sent)
-                async with asyncio.timeout(DEADLINE_S):
-                    assert (await anext(client.messages)).payload == expected
-            world = device.world.snapshot
-            await until(lambda: ("gas", "gateway", "cellar") in world().alerts, "the alert")
-
-    asyncio.run(story())
+    async with (
+        Device(config) as device,
+        aiomqtt.Client("127.0.0.1", device.node.port, timeout=DEADLINE_S) as client,
+    ):
+        await client.subscribe("home/fan/set", 1)
+        for sent, expected in ((payload, b"ON"), ('{"ppm": 7999}', b"OFF")):
+            await client.publish(topic, sent)
+            async with asyncio.timeout(DEADLINE_S):
+                assert (await anext(client.messages)).payload == expected
+        world = device.world.snapshot
+        await until(lambda: ("gas", "gateway", "cellar") in world().alerts, "the alert")
 
 
 def test_shown_alert_is_valid():

@@ -20,22 +20,19 @@ MQTT, SEVERAL, HOURLY = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
 CODE = re.compile(r"`([^`]+)`")
 
 
-def published_and_read(path, published):
+async def published_and_read(path, published):
     """Publish payloads at the device of a device.toml; return its readings by name."""
 
-    async def story():
-        config = msgspec.structs.replace(load(path), broker=BrokerConfig(port=0))
-        async with (
-            Device(config) as device,
-            aiomqtt.Client("127.0.0.1", device.node.port, timeout=DEADLINE_S) as client,
-        ):
-            for topic, payload in published:
-                await client.publish(topic, payload)
-            world = device.world.snapshot
-            await until(lambda: len(world().measurements) == len(published), "all readings")
-            return {name: dict(heard.message) for (_, name), heard in world().measurements.items()}
-
-    return asyncio.run(story())
+    config = msgspec.structs.replace(load(path), broker=BrokerConfig(port=0))
+    async with (
+        Device(config) as device,
+        aiomqtt.Client("127.0.0.1", device.node.port, timeout=DEADLINE_S) as client,
+    ):
+        for topic, payload in published:
+            await client.publish(topic, payload)
+        world = device.world.snapshot
+        await until(lambda: len(world().measurements) == len(published), "all readings")
+        return {name: dict(heard.message) for (_, name), heard in world().measurements.items()}
 
 
 def test_several_sensors_are_valid(tmp_path):
@@ -44,13 +41,13 @@ def test_several_sensors_are_valid(tmp_path):
     assert [sensor.name for sensor in load(path).sensors] == ["drive", "gas"]
 
 
-def test_each_payload_of_the_page_gives_its_reading(tmp_path):
+async def test_each_payload_of_the_page_gives_its_reading(tmp_path):
     path = tmp_path / "device.toml"
     path.write_text(MQTT)
     table = PAGE.partition("| from | published |")[2].partition("\n\n")[0]
     rows = [CODE.findall(line) for line in table.splitlines()[2:]]
     assert len(rows) == 5
-    found = published_and_read(path, [(topic, payload) for topic, payload, *_ in rows])
+    found = await published_and_read(path, [(topic, payload) for topic, payload, *_ in rows])
     assert found == {name: json.loads(values) for *_, name, values in rows}
 
 
@@ -61,35 +58,30 @@ def test_page_shows_every_key_of_an_entry():
 
 
 @needs_mosquitto
-def test_hourly_counts_cross_the_bridge_and_readings_stay_inside(tmp_path, monkeypatch):
+async def test_hourly_counts_cross_the_bridge_and_readings_stay_inside(tmp_path, monkeypatch):
     monkeypatch.setattr(bridge_claims, "LISTEN_MS", 300)
     monkeypatch.setattr("flockmq_agent.fleet.hourly_counts.part.HOUR_MS", 1_000)
 
-    async def story():
-        async with foreign("mosquitto", tmp_path) as broker:
-            path = tmp_path / "device.toml"
-            text, found = re.subn(
-                'host = ".*"', f'host = "127.0.0.1"\nport = {broker.port}', HOURLY
-            )
-            assert found == 1
-            path.write_text(text + "[broker]\nport = 0\n")
-            async with (
-                Device(load(path)) as device,
-                aiomqtt.Client("127.0.0.1", broker.port, timeout=DEADLINE_S) as outside,
-                aiomqtt.Client("127.0.0.1", device.node.port, timeout=DEADLINE_S) as inside,
-            ):
-                await outside.subscribe("#")
-                messages = []
-                async with asyncio.timeout(DEADLINE_S):
-                    async for message in outside.messages:
-                        messages.append(str(message.topic))
-                        if json.loads(message.payload)["count"] > 500:
-                            break
-                        crossed = 1_000 * len(messages)
-                        await inside.publish(
-                            "flock/v1/home/sensor/shop/door",
-                            json.dumps({"lines": {"entry": {"in": crossed, "out": 0}}}),
-                        )
-        assert set(messages) == {"flock/v1/home/hourly/shop/visitors"}
-
-    asyncio.run(story())
+    async with foreign("mosquitto", tmp_path) as broker:
+        path = tmp_path / "device.toml"
+        text, found = re.subn('host = ".*"', f'host = "127.0.0.1"\nport = {broker.port}', HOURLY)
+        assert found == 1
+        path.write_text(text + "[broker]\nport = 0\n")
+        async with (
+            Device(load(path)) as device,
+            aiomqtt.Client("127.0.0.1", broker.port, timeout=DEADLINE_S) as outside,
+            aiomqtt.Client("127.0.0.1", device.node.port, timeout=DEADLINE_S) as inside,
+        ):
+            await outside.subscribe("#")
+            messages = []
+            async with asyncio.timeout(DEADLINE_S):
+                async for message in outside.messages:
+                    messages.append(str(message.topic))
+                    if json.loads(message.payload)["count"] > 500:
+                        break
+                    crossed = 1_000 * len(messages)
+                    await inside.publish(
+                        "flock/v1/home/sensor/shop/door",
+                        json.dumps({"lines": {"entry": {"in": crossed, "out": 0}}}),
+                    )
+    assert set(messages) == {"flock/v1/home/hourly/shop/visitors"}

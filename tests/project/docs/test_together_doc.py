@@ -36,36 +36,29 @@ def device(folder, text, near=None):
     return Device(msgspec.structs.replace(config, state=str(folder / config.device)))
 
 
-def test_devices_share_a_model_with_each_other_and_with_a_program(tmp_path):
+async def test_devices_share_a_model_with_each_other_and_with_a_program(tmp_path):
     draft = good(tmp_path / "models")
     printed = []
 
-    async def story():
-        async with AsyncExitStack() as stack:
-            helper = await stack.enter_async_context(device(tmp_path, HELPER))
-            text = CALLER.replace(
-                '"occupancy"\n', f'"occupancy"\ndirectory = "{tmp_path}/models"\n'
-            )
-            caller = await stack.enter_async_context(device(tmp_path, text, helper.node))
-            await caller.publish_model(payload(draft, 1, site="home"))
-            await offered(caller, draft.variants[0].content.sha256, helper.node.device)
-            assert helpers(helper, "occupancy") == set()
-            answer = await caller.infer("occupancy", [[0.1, 0.5, 0.2, 0.9]])
-            assert answer.device == "gateway"
-            with pytest.raises(NoAnswer, match="takes a tensor of shape"):
-                await caller.infer("occupancy", [0.1, 0.5])
-            with pytest.raises(NoAnswer, match="NaN"):
-                await caller.infer("occupancy", [[math.nan] * 4])
-            with pytest.raises(NoAnswer, match=" other"):
-                await caller.infer("other", [0.1, 0.5])
-            program = PLAIN.replace("8080", str(helper._parts.get("http").port))
-            await asyncio.to_thread(
-                exec, program, {"print": lambda *values: printed.extend(values)}
-            )
+    async with AsyncExitStack() as stack:
+        helper = await stack.enter_async_context(device(tmp_path, HELPER))
+        text = CALLER.replace('"occupancy"\n', f'"occupancy"\ndirectory = "{tmp_path}/models"\n')
+        caller = await stack.enter_async_context(device(tmp_path, text, helper.node))
+        await caller.publish_model(payload(draft, 1, site="home"))
+        await offered(caller, draft.variants[0].content.sha256, helper.node.device)
+        assert helpers(helper, "occupancy") == set()
+        answer = await caller.infer("occupancy", [[0.1, 0.5, 0.2, 0.9]])
+        assert answer.device == "gateway"
+        with pytest.raises(NoAnswer, match="takes a tensor of shape"):
+            await caller.infer("occupancy", [0.1, 0.5])
+        with pytest.raises(NoAnswer, match="NaN"):
+            await caller.infer("occupancy", [[math.nan] * 4])
+        with pytest.raises(NoAnswer, match=" other"):
+            await caller.infer("other", [0.1, 0.5])
+        program = PLAIN.replace("8080", str(helper._parts.get("http").port))
+        await asyncio.to_thread(exec, program, {"print": lambda *values: printed.extend(values)})
 
-        return answer.output
-
-    expected = asyncio.run(story())
+    expected = answer.output
     output, parameters = printed
     assert output == expected.ravel().tolist()
     assert (parameters["device"], parameters["kind"]) == ("gateway", "full")

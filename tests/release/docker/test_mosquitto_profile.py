@@ -41,30 +41,24 @@ async def bridged(tmp_path):
 
 
 @needs_mosquitto
-def test_messages_of_machines_reach_the_fleet(tmp_path):
-    async def story():
-        async with bridged(tmp_path) as (device, broker, _), outside_client(broker) as client:
-            listener = Listener(device)
-            await client.publish("machines/press", b"running", retain=True)
-            await until(lambda: listener.payloads("machines/press"), "the machine's message")
-
-    asyncio.run(story())
+async def test_messages_of_machines_reach_the_fleet(tmp_path):
+    async with bridged(tmp_path) as (device, broker, _), outside_client(broker) as client:
+        listener = Listener(device)
+        await client.publish("machines/press", b"running", retain=True)
+        await until(lambda: listener.payloads("machines/press"), "the machine's message")
 
 
 @needs_mosquitto
-def test_machines_get_what_they_missed_while_the_bridge_was_cut(tmp_path):
-    async def story():
-        async with (
-            bridged(tmp_path) as (device, broker, cable),
-            aiomqtt.Client("127.0.0.1", broker.port, timeout=DEADLINE_S) as client,
-        ):
-            await client.subscribe("flock/#", 1)
-            await until(lambda: device.statistics().broker.subscriptions >= 2, "the bridge")
-            cable.cut()
-            await until(lambda: not device.statistics().broker.connections, "its end")
-            await device.publish("flock/v1/city/obstacle/j-1-1/x", b"missed", qos=1)
-            cable.mend()
-            async with asyncio.timeout(DEADLINE_S):
-                assert (await anext(client.messages)).payload == b"missed"
-
-    asyncio.run(story())
+async def test_machines_get_what_they_missed_while_the_bridge_was_cut(tmp_path):
+    async with (
+        bridged(tmp_path) as (device, broker, cable),
+        aiomqtt.Client("127.0.0.1", broker.port, timeout=DEADLINE_S) as client,
+    ):
+        await client.subscribe("flock/#", 1)
+        await until(lambda: device.statistics().broker.subscriptions >= 2, "the bridge")
+        cable.cut()
+        await until(lambda: not device.statistics().broker.connections, "its end")
+        await device.publish("flock/v1/city/obstacle/j-1-1/x", b"missed", qos=1)
+        cable.mend()
+        async with asyncio.timeout(DEADLINE_S):
+            assert (await anext(client.messages)).payload == b"missed"

@@ -10,7 +10,6 @@ import aiomqtt
 import msgspec
 import pytest
 
-from flockmq.testing import run
 from flockmq_agent.actions.home_assistant import part as home_assistant
 from flockmq_agent.actions.home_assistant.topics.part import StaleTopicCleaner
 from flockmq_agent.actions.home_assistant.values import (
@@ -95,80 +94,71 @@ def part(here, config):
     )
 
 
-def test_entities_follow_the_device(tmp_path):
-    async def story():
-        shown = HomeAssistant()
+async def test_entities_follow_the_device(tmp_path):
+    shown = HomeAssistant()
 
-        async def shows(entity, state):
-            await until(lambda: shown.state(f"flockmq_town_lot-1_{entity}") == state, state)
+    async def shows(entity, state):
+        await until(lambda: shown.state(f"flockmq_town_lot-1_{entity}") == state, state)
 
-        async with Device(config(tmp_path)) as lot, shown.connected(lot.node.port) as client:
-            await shows("connection", "ON")
-            await shows("state", "up")
-            await shows("obstacles", "0")
-            await shows("obstacle", "OFF")
-            assert shown.state("flockmq_town_lot-1_model") is None
-            await client.publish("flock/v1/town/obstacle/lot-1/o-1", json.dumps(OBSTACLE), 1)
-            await client.publish("flock/v1/town/obstacle/lot-1/o-2", json.dumps(OBSTACLE), 1)
-            await shows("obstacles", "2")
-            await shows("obstacle", "ON")
-            details = shown.attributes("flockmq_town_lot-1_obstacles")["obstacles"]
-            assert details[0] == {"id": "o-1", "kind": OBSTACLE["kind"], "approach": "left"}
-            gone = OBSTACLE | {"state": "gone", "version": 2}
-            await client.publish("flock/v1/town/obstacle/lot-1/o-1", json.dumps(gone), 1)
-            await shows("obstacles", "1")
-        with_model = config(tmp_path, model=ModelConfig(options={"junction": "j-1-1"}))
-        async with Device(with_model) as lot, shown.connected(lot.node.port) as client:
-            await shows("model", "unknown")
-            for running, state in (("{{ 1 }}", "{{ 1 }}"), (None, "none")):
-                status = json.dumps({"running": running})
-                await client.publish("flock/v1/town/model-status/lot-1/forecaster", status, 1)
-                await shows("model", state)
-
-    asyncio.run(story())
+    async with Device(config(tmp_path)) as lot, shown.connected(lot.node.port) as client:
+        await shows("connection", "ON")
+        await shows("state", "up")
+        await shows("obstacles", "0")
+        await shows("obstacle", "OFF")
+        assert shown.state("flockmq_town_lot-1_model") is None
+        await client.publish("flock/v1/town/obstacle/lot-1/o-1", json.dumps(OBSTACLE), 1)
+        await client.publish("flock/v1/town/obstacle/lot-1/o-2", json.dumps(OBSTACLE), 1)
+        await shows("obstacles", "2")
+        await shows("obstacle", "ON")
+        details = shown.attributes("flockmq_town_lot-1_obstacles")["obstacles"]
+        assert details[0] == {"id": "o-1", "kind": OBSTACLE["kind"], "approach": "left"}
+        gone = OBSTACLE | {"state": "gone", "version": 2}
+        await client.publish("flock/v1/town/obstacle/lot-1/o-1", json.dumps(gone), 1)
+        await shows("obstacles", "1")
+    with_model = config(tmp_path, model=ModelConfig(options={"junction": "j-1-1"}))
+    async with Device(with_model) as lot, shown.connected(lot.node.port) as client:
+        await shows("model", "unknown")
+        for running, state in (("{{ 1 }}", "{{ 1 }}"), (None, "none")):
+            status = json.dumps({"running": running})
+            await client.publish("flock/v1/town/model-status/lot-1/forecaster", status, 1)
+            await shows("model", state)
 
 
-def test_rule_is_on_as_long_as_one_of_its_alerts(tmp_path):
+async def test_rule_is_on_as_long_as_one_of_its_alerts(tmp_path):
     """Also for a Home Assistant that was away when it began or ended."""
     state = "flockmq_town_lot-1_rule_gas_on"
     alert = {"rule": "gas", "device": "lot-1", "value": 9, "by": "x", "at_ms": 1}
 
-    async def story():
-        shown = HomeAssistant()
-        rule = RuleConfig(name="gas", when="sensor/+/+/ppm", above=1)
-        async with Device(config(tmp_path, rule=(rule,))) as lot:
+    shown = HomeAssistant()
+    rule = RuleConfig(name="gas", when="sensor/+/+/ppm", above=1)
+    async with Device(config(tmp_path, rule=(rule,))) as lot:
 
-            async def tell(number, name, now):
-                told = alert | {"id": f"gas-{number}", "name": name, "state": now}
-                topic = f"flock/v1/town/alert/gas/lot-1/{name}"
-                await lot.node.publish(topic, json.dumps(told), retained=True)
+        async def tell(number, name, now):
+            told = alert | {"id": f"gas-{number}", "name": name, "state": now}
+            topic = f"flock/v1/town/alert/gas/lot-1/{name}"
+            await lot.node.publish(topic, json.dumps(told), retained=True)
 
-            await tell(1, "air", "on")
-            await tell(2, "cellar", "on")
-            async with shown.connected(lot.node.port):
-                await until(lambda: shown.state(state) == "ON", "both")
-            await tell(3, "air", "off")
-            async with shown.connected(lot.node.port):
-                await until(lambda: shown.state(state) == "ON", "one")
-                await tell(4, "cellar", "off")
-                await until(lambda: shown.state(state) == "OFF", "none")
-
-    asyncio.run(story())
+        await tell(1, "air", "on")
+        await tell(2, "cellar", "on")
+        async with shown.connected(lot.node.port):
+            await until(lambda: shown.state(state) == "ON", "both")
+        await tell(3, "air", "off")
+        async with shown.connected(lot.node.port):
+            await until(lambda: shown.state(state) == "ON", "one")
+            await tell(4, "cellar", "off")
+            await until(lambda: shown.state(state) == "OFF", "none")
 
 
-def test_no_obstacle_is_only_claimed_while_the_sensors_work(tmp_path):
-    async def story():
-        shown = HomeAssistant()
-        camera = SensorConfig(factory="tests.agent.actions.home_assistant.test_discovery:Blind")
-        device = Device(config(tmp_path, sensor=camera))
-        async with device as lot, shown.connected(lot.node.port) as client:
-            for entity in ("obstacle", "obstacles"):
-                name = f"flockmq_town_lot-1_{entity}"
-                await until(lambda n=name: shown.state(n) == "None", "that nobody knows")
-            await client.publish("flock/v1/town/obstacle/lot-1/o-1", json.dumps(OBSTACLE), 1)
-            await until(lambda: shown.state("flockmq_town_lot-1_obstacles") == "1", "an obstacle")
-
-    asyncio.run(story())
+async def test_no_obstacle_is_only_claimed_while_the_sensors_work(tmp_path):
+    shown = HomeAssistant()
+    camera = SensorConfig(factory="tests.agent.actions.home_assistant.test_discovery:Blind")
+    device = Device(config(tmp_path, sensor=camera))
+    async with device as lot, shown.connected(lot.node.port) as client:
+        for entity in ("obstacle", "obstacles"):
+            name = f"flockmq_town_lot-1_{entity}"
+            await until(lambda n=name: shown.state(n) == "None", "that nobody knows")
+        await client.publish("flock/v1/town/obstacle/lot-1/o-1", json.dumps(OBSTACLE), 1)
+        await until(lambda: shown.state("flockmq_town_lot-1_obstacles") == "1", "an obstacle")
 
 
 class Boards:
@@ -188,30 +178,28 @@ class Boards:
 
 
 @pytest.mark.slow
-def test_value_of_a_silent_board_or_sensor_is_unavailable(tmp_path, monkeypatch):
+@pytest.mark.virtual_time
+async def test_value_of_a_silent_board_or_sensor_is_unavailable(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.actions.home_assistant.part.INTERVAL_S", 5.0)
     boards, shown = Boards(), HomeAssistant()
 
-    async def story():
-        async with Device(config(tmp_path), sensor=boards) as lot:
+    async with Device(config(tmp_path), sensor=boards) as lot:
 
-            async def states(after_s, *powered):
-                boards.powered = set(powered)
-                await asyncio.sleep(after_s)
-                shown.topics = {topic: value for topic, value, _ in lot.node.retained_entries("#")}
-                entity = "flockmq_town_lot-1_reading_{}_celsius"
-                found = (shown.state(entity.format(name)) for name in ("freezer", "hall"))
-                return [state not in {None, "unavailable"} for state in found]
+        async def states(after_s, *powered):
+            boards.powered = set(powered)
+            await asyncio.sleep(after_s)
+            shown.topics = {topic: value for topic, value, _ in lot.node.retained_entries("#")}
+            entity = "flockmq_town_lot-1_reading_{}_celsius"
+            found = (shown.state(entity.format(name)) for name in ("freezer", "hall"))
+            return [state not in {None, "unavailable"} for state in found]
 
-            assert await states(130, "freezer", "hall") == [True, True]
-            assert await states(80, "hall") == [False, True]
-            assert await states(25) == [False, False]
-            assert await states(50, "freezer", "hall") == [True, True]
-        async with Device(config(tmp_path)) as lot:
-            silent = "homeassistant/device/flockmq_town_lot-1/silent"
-            await until(lambda: not lot.node.retained_value(silent), "the deletion")
-
-    run(story())
+        assert await states(130, "freezer", "hall") == [True, True]
+        assert await states(80, "hall") == [False, True]
+        assert await states(25) == [False, False]
+        assert await states(50, "freezer", "hall") == [True, True]
+    async with Device(config(tmp_path)) as lot:
+        silent = "homeassistant/device/flockmq_town_lot-1/silent"
+        await until(lambda: not lot.node.retained_value(silent), "the deletion")
 
 
 class Blind:
@@ -228,33 +216,30 @@ class Blind:
 
 
 @pytest.mark.slow
-def test_named_sensors_have_entities_until_they_are_removed(tmp_path):
+async def test_named_sensors_have_entities_until_they_are_removed(tmp_path):
     states = {"sensors": {"door": "away", "till": "delivering"}}
     trace = {"junction": "j-1-1"}
 
-    async def story():
-        shown = HomeAssistant()
-        sensors = tuple(SensorConfig(name=name, options=trace) for name in states["sensors"])
-        device = Device(config(tmp_path, sensor=sensors))
-        device._parts.get("sensors").resources = partial(msgspec.structs.replace, **states)
-        async with device, shown.connected(device.node.port):
-            for name, problem in (("door", "ON"), ("till", "OFF")):
-                entity = f"flockmq_town_lot-1_sensor_{name}"
-                await until(lambda entity=entity, to=problem: shown.state(entity) == to, name)
-        left = config(tmp_path, sensor=sensors[1:])
-        topic = "homeassistant/device/flockmq_town_lot-1/config"
-        async with Device(left) as lot, shown.connected(lot.node.port):
-            deleted = {"platform": "binary_sensor"}
-            await until(
-                lambda: (
-                    topic in shown.topics
-                    and json.loads(shown.topics[topic])["components"]["sensor_door"] == deleted
-                ),
-                "the entity is deleted",
-            )
-            assert "flockmq_town_lot-1_sensor_till" in shown.entities()
-
-    asyncio.run(story())
+    shown = HomeAssistant()
+    sensors = tuple(SensorConfig(name=name, options=trace) for name in states["sensors"])
+    device = Device(config(tmp_path, sensor=sensors))
+    device._parts.get("sensors").resources = partial(msgspec.structs.replace, **states)
+    async with device, shown.connected(device.node.port):
+        for name, problem in (("door", "ON"), ("till", "OFF")):
+            entity = f"flockmq_town_lot-1_sensor_{name}"
+            await until(lambda entity=entity, to=problem: shown.state(entity) == to, name)
+    left = config(tmp_path, sensor=sensors[1:])
+    topic = "homeassistant/device/flockmq_town_lot-1/config"
+    async with Device(left) as lot, shown.connected(lot.node.port):
+        deleted = {"platform": "binary_sensor"}
+        await until(
+            lambda: (
+                topic in shown.topics
+                and json.loads(shown.topics[topic])["components"]["sensor_door"] == deleted
+            ),
+            "the entity is deleted",
+        )
+        assert "flockmq_town_lot-1_sensor_till" in shown.entities()
 
 
 @pytest.mark.parametrize(("pictures", "images"), [("fleet", 1), ("device", 0), ("off", 0)])
@@ -267,7 +252,7 @@ def test_only_pictures_that_may_leave_the_device_have_an_entity(tmp_path, pictur
     assert topics == ["flock/v1/town/picture/lot-1/door"] * images
 
 
-def test_values_in_readings_and_rules_become_entities(tmp_path):
+async def test_values_in_readings_and_rules_become_entities(tmp_path):
     rule = RuleConfig(name="gas", when="sensor/+/+/ppm", above=1)
     reading = {
         "ppm": 12.5,
@@ -279,34 +264,31 @@ def test_values_in_readings_and_rules_become_entities(tmp_path):
         "list": [1, 2],
     }
 
-    async def story():
-        shown = HomeAssistant()
-        async with (
-            Device(config(tmp_path, rule=(rule,))) as lot,
-            shown.connected(lot.node.port) as client,
-        ):
-            await client.publish("flock/v1/town/sensor/lot-1/air", json.dumps(reading), 1)
-            place = "flockmq_town_lot-1_reading_air"
-            await until(lambda: shown.state(f"{place}_ppm") == "12.5", "a number")
-            own = {key: each for key, each in shown.entities().items() if key.startswith(place)}
-            assert sorted(map(shown.state, own)) == ["12.5", "20", "3", "ON", "{{ 1 }}"]
-            units = {each["name"]: each.get("unit_of_measurement") for each in own.values()}
-            assert units["air in.t celsius"] == "°C"
-            assert units["air ppm"] == "ppm"
-            await client.publish("flock/v1/town/sensor/lot-1/air", '{"in": {}}', 1)
-            await until(lambda: set(map(shown.state, own)) == {""}, "missing ones change nothing")
-            event = shown.entities()["flockmq_town_lot-1_rule_gas"]
-            assert event["state_topic"] == "flock/v1/town/alert/gas/#"
-            rendered_event = json.loads(
-                rendered(event["value_template"], '{"state": "on", "value": 2}')
-            )
-            assert rendered_event == {"state": "on", "value": 2, "event_type": "on"}
-            assert rendered(event["value_template"], '{"state": "on", "again": true}') == ""
-        async with Device(config(tmp_path)) as lot, shown.connected(lot.node.port):
-            await until(lambda: shown.state("flockmq_town_lot-1_state") == "up", "the device")
-            assert "flockmq_town_lot-1_rule_gas" not in shown.entities()
-
-    asyncio.run(story())
+    shown = HomeAssistant()
+    async with (
+        Device(config(tmp_path, rule=(rule,))) as lot,
+        shown.connected(lot.node.port) as client,
+    ):
+        await client.publish("flock/v1/town/sensor/lot-1/air", json.dumps(reading), 1)
+        place = "flockmq_town_lot-1_reading_air"
+        await until(lambda: shown.state(f"{place}_ppm") == "12.5", "a number")
+        own = {key: each for key, each in shown.entities().items() if key.startswith(place)}
+        assert sorted(map(shown.state, own)) == ["12.5", "20", "3", "ON", "{{ 1 }}"]
+        units = {each["name"]: each.get("unit_of_measurement") for each in own.values()}
+        assert units["air in.t celsius"] == "°C"
+        assert units["air ppm"] == "ppm"
+        await client.publish("flock/v1/town/sensor/lot-1/air", '{"in": {}}', 1)
+        await until(lambda: set(map(shown.state, own)) == {""}, "missing ones change nothing")
+        event = shown.entities()["flockmq_town_lot-1_rule_gas"]
+        assert event["state_topic"] == "flock/v1/town/alert/gas/#"
+        rendered_event = json.loads(
+            rendered(event["value_template"], '{"state": "on", "value": 2}')
+        )
+        assert rendered_event == {"state": "on", "value": 2, "event_type": "on"}
+        assert rendered(event["value_template"], '{"state": "on", "again": true}') == ""
+    async with Device(config(tmp_path)) as lot, shown.connected(lot.node.port):
+        await until(lambda: shown.state("flockmq_town_lot-1_state") == "up", "the device")
+        assert "flockmq_town_lot-1_rule_gas" not in shown.entities()
 
 
 @pytest.mark.parametrize(
@@ -327,47 +309,41 @@ def test_all_that_a_value_has_been_decides_what_it_is(values, kinds):
     assert found == kinds.split()
 
 
-def test_text_beside_numbers_and_switches_is_unknown(tmp_path):
+async def test_text_beside_numbers_and_switches_is_unknown(tmp_path):
     place = "flockmq_town_lot-1_reading_air_"
 
-    async def story():
-        shown = HomeAssistant()
+    shown = HomeAssistant()
 
-        async def shows(payload, **states):
-            def is_shown():
-                return all(shown.state(place + field) == state for field, state in states.items())
+    async def shows(payload, **states):
+        def is_shown():
+            return all(shown.state(place + field) == state for field, state in states.items())
 
-            await client.publish("flock/v1/town/sensor/lot-1/air", payload, 1)
-            await until(is_shown, payload)
+        await client.publish("flock/v1/town/sensor/lot-1/air", payload, 1)
+        await until(is_shown, payload)
 
-        async with Device(config(tmp_path)) as lot, shown.connected(lot.node.port) as client:
-            await shows('{"t": "unavailable", "door": "?"}', t="unavailable", door="?")
-            await shows('{"t": 21.5, "door": true}', t="21.5", door="ON")
-            await shows('{"t": "unavailable", "door": "?"}', t="None", door="None")
-            await shows('{"t": 0, "door": false}', t="0", door="OFF")
-        async with Device(config(tmp_path)) as lot, shown.connected(lot.node.port) as client:
-            await until(lambda: shown.state("flockmq_town_lot-1_state") == "up", "the device")
-            await shows('{"t": "unavailable", "door": "?"}', t="None", door="None")
-
-    asyncio.run(story())
+    async with Device(config(tmp_path)) as lot, shown.connected(lot.node.port) as client:
+        await shows('{"t": "unavailable", "door": "?"}', t="unavailable", door="?")
+        await shows('{"t": 21.5, "door": true}', t="21.5", door="ON")
+        await shows('{"t": "unavailable", "door": "?"}', t="None", door="None")
+        await shows('{"t": 0, "door": false}', t="0", door="OFF")
+    async with Device(config(tmp_path)) as lot, shown.connected(lot.node.port) as client:
+        await until(lambda: shown.state("flockmq_town_lot-1_state") == "up", "the device")
+        await shows('{"t": "unavailable", "door": "?"}', t="None", door="None")
 
 
-def test_door_is_known_after_a_restart_of_home_assistant(tmp_path):
+async def test_door_is_known_after_a_restart_of_home_assistant(tmp_path):
     """It subscribes to the topic of each entity, and a door reports for days only once."""
     topic, door = "flock/v1/town/sensor/lot-1/door", b'{"is_open": true, "volts": 2.90}'
 
-    async def story():
-        async with (
-            Device(config(tmp_path)) as lot,
-            aiomqtt.Client("127.0.0.1", lot.node.port, timeout=DEADLINE_S) as client,
-        ):
-            await client.publish(topic, door, 1)
-            await until(lambda: lot.world.snapshot().all_readings, "the reading")
-            await client.subscribe(topic)
-            message = await anext(client.messages)
-            assert (str(message.topic), message.payload, message.retain) == (topic, door, True)
-
-    asyncio.run(story())
+    async with (
+        Device(config(tmp_path)) as lot,
+        aiomqtt.Client("127.0.0.1", lot.node.port, timeout=DEADLINE_S) as client,
+    ):
+        await client.publish(topic, door, 1)
+        await until(lambda: lot.world.snapshot().all_readings, "the reading")
+        await client.subscribe(topic)
+        message = await anext(client.messages)
+        assert (str(message.topic), message.payload, message.retain) == (topic, door, True)
 
 
 @pytest.mark.parametrize(
@@ -383,7 +359,7 @@ def test_unit_is_only_given_where_the_name_means_it(field, unit):
     assert entity_of(value, "town", "lot-1").get("unit_of_measurement") == unit
 
 
-def test_results_of_the_model_become_entities(tmp_path):
+async def test_results_of_the_model_become_entities(tmp_path):
     result = {
         "name": "heating", "version": "1", "tick_s": 1, "horizon_s": 0, "forecast": [0.9], "latency_ms": 1,
         "state_age_ms": 0, "at_ms": 9,
@@ -391,94 +367,82 @@ def test_results_of_the_model_become_entities(tmp_path):
     outputs = {"label": ["waste"], "odds": [{"fine": 0.1, "waste": 0.9}], "scores": [[1, -2.5]]}
     topic = "flock/v1/town/inference/lot-1/heating"
 
-    async def story():
-        shown = HomeAssistant()
-        async with Device(config(tmp_path)) as lot, shown.connected(lot.node.port) as client:
-            await client.publish(topic, json.dumps(result | {"outputs": outputs}), 1)
-            place = "flockmq_town_lot-1_result_heating_"
-            await until(lambda: shown.state(f"{place}label") == "waste", "the label")
-            own = {key: each for key, each in shown.entities().items() if key.startswith(place)}
-            assert {each["name"]: shown.state(key) for key, each in own.items()} == {
-                "heating label": "waste",
-                "heating odds.fine": "0.1",
-                "heating odds.waste": "0.9",
-                "heating scores.0": "1",
-                "heating scores.1": "-2.5",
-            }
-            await client.publish(topic, json.dumps(result | {"outputs": {"odds": []}}), 1)
-            await until(lambda: set(map(shown.state, own)) == {""}, "missing ones change nothing")
-            series = {"series": [list(range(9))]}
-            await client.publish(f"{topic}-2", json.dumps(result | {"outputs": series}), 1)
-            await client.publish("flock/v1/town/sensor/lot-1/air", '{"last": 1}', 1)
-            await until(
-                lambda: shown.state("flockmq_town_lot-1_reading_air_last") == "1", "the reading"
-            )
-            assert not any("series" in key for key in shown.entities())
-
-    asyncio.run(story())
+    shown = HomeAssistant()
+    async with Device(config(tmp_path)) as lot, shown.connected(lot.node.port) as client:
+        await client.publish(topic, json.dumps(result | {"outputs": outputs}), 1)
+        place = "flockmq_town_lot-1_result_heating_"
+        await until(lambda: shown.state(f"{place}label") == "waste", "the label")
+        own = {key: each for key, each in shown.entities().items() if key.startswith(place)}
+        assert {each["name"]: shown.state(key) for key, each in own.items()} == {
+            "heating label": "waste",
+            "heating odds.fine": "0.1",
+            "heating odds.waste": "0.9",
+            "heating scores.0": "1",
+            "heating scores.1": "-2.5",
+        }
+        await client.publish(topic, json.dumps(result | {"outputs": {"odds": []}}), 1)
+        await until(lambda: set(map(shown.state, own)) == {""}, "missing ones change nothing")
+        series = {"series": [list(range(9))]}
+        await client.publish(f"{topic}-2", json.dumps(result | {"outputs": series}), 1)
+        await client.publish("flock/v1/town/sensor/lot-1/air", '{"last": 1}', 1)
+        await until(
+            lambda: shown.state("flockmq_town_lot-1_reading_air_last") == "1", "the reading"
+        )
+        assert not any("series" in key for key in shown.entities())
 
 
 @pytest.mark.slow
-def test_killed_device_is_unavailable(tmp_path, monkeypatch):
+async def test_killed_device_is_unavailable(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.LOST_FROM_S", 0)
     monkeypatch.setattr("flockmq_agent.fleet.telemetry.part.HEARTBEAT_S", 0.1)
 
-    async def story():
-        shown = HomeAssistant()
-        async with (
-            Device(config(tmp_path, "lot-2", prefix=None)) as other,
-            shown.connected(other.node.port),
-        ):
-            path = device_toml(
-                tmp_path,
-                f'[home_assistant]\n[[neighbour]]\nname = "lot-2"\nhost = "127.0.0.1"\nport = {other.node.port}\n',
+    shown = HomeAssistant()
+    async with (
+        Device(config(tmp_path, "lot-2", prefix=None)) as other,
+        shown.connected(other.node.port),
+    ):
+        path = device_toml(
+            tmp_path,
+            f'[home_assistant]\n[[neighbour]]\nname = "lot-2"\nhost = "127.0.0.1"\nport = {other.node.port}\n',
+        )
+        with device(path) as (process, *_):
+            await until(lambda: shown.state("flockmq_town_lot-1_obstacles") == "0", "it")
+            process.kill()
+            await until(
+                lambda: shown.state("flockmq_town_lot-1_obstacles") == "unavailable", "its end"
             )
-            with device(path) as (process, *_):
-                await until(lambda: shown.state("flockmq_town_lot-1_obstacles") == "0", "it")
-                process.kill()
-                await until(
-                    lambda: shown.state("flockmq_town_lot-1_obstacles") == "unavailable", "its end"
-                )
-                assert shown.state("flockmq_town_lot-1_state") == "lost"
-                assert shown.state("flockmq_town_lot-1_connection") == "OFF"
-
-    asyncio.run(story())
+            assert shown.state("flockmq_town_lot-1_state") == "lost"
+            assert shown.state("flockmq_town_lot-1_connection") == "OFF"
 
 
-def test_next_start_deletes_what_earlier_settings_published(tmp_path):
-    async def story():
-        shown = HomeAssistant()
-        other = "homeassistant/device/other/config"
-        for prefix in ("homeassistant", "ha/found", None):
-            place = f"{prefix}/device/flockmq_town_lot-1"
-            own = {f"{place}/config", f"{place}/obstacles"} if prefix else set()
-            async with (
-                Device(config(tmp_path, prefix=prefix)) as lot,
-                shown.connected(lot.node.port) as client,
-            ):
-                await client.publish(other, "{}", 1, retain=True)
-                await until(lambda own=own: published(shown) == {other, *own}, own)
-
-    asyncio.run(story())
-
-
-def test_device_with_a_new_disk_deletes_what_it_had_published(tmp_path):
-    async def story():
-        shown = HomeAssistant()
+async def test_next_start_deletes_what_earlier_settings_published(tmp_path):
+    shown = HomeAssistant()
+    other = "homeassistant/device/other/config"
+    for prefix in ("homeassistant", "ha/found", None):
+        place = f"{prefix}/device/flockmq_town_lot-1"
+        own = {f"{place}/config", f"{place}/obstacles"} if prefix else set()
         async with (
-            Device(config(tmp_path, "lot-2", prefix=None)) as other,
-            shown.connected(other.node.port),
+            Device(config(tmp_path, prefix=prefix)) as lot,
+            shown.connected(lot.node.port) as client,
         ):
-            async with Device(config(tmp_path, neighbour=near(other))):
-                await until(lambda: len(published(shown)) == 2, "a description")
-            new = tmp_path / "new"
-            async with Device(config(new, prefix=None, neighbour=near(other))):
-                await until(lambda: not published(shown), "no description")
-
-    asyncio.run(story())
+            await client.publish(other, "{}", 1, retain=True)
+            await until(lambda own=own: published(shown) == {other, *own}, own)
 
 
-def test_description_is_deleted_later_if_the_mesh_is_full(tmp_path):
+async def test_device_with_a_new_disk_deletes_what_it_had_published(tmp_path):
+    shown = HomeAssistant()
+    async with (
+        Device(config(tmp_path, "lot-2", prefix=None)) as other,
+        shown.connected(other.node.port),
+    ):
+        async with Device(config(tmp_path, neighbour=near(other))):
+            await until(lambda: len(published(shown)) == 2, "a description")
+        new = tmp_path / "new"
+        async with Device(config(new, prefix=None, neighbour=near(other))):
+            await until(lambda: not published(shown), "no description")
+
+
+async def test_description_is_deleted_later_if_the_mesh_is_full(tmp_path):
     retained = {"homeassistant/device/flockmq_town_lot-1/config": b"{}"}
     accepts = [False, True]
 
@@ -493,30 +457,27 @@ def test_description_is_deleted_later_if_the_mesh_is_full(tmp_path):
     )
     here = SimpleNamespace(node=node, site="town", device="lot-1", delete=delete)
     made = StaleTopicCleaner(SimpleNamespace(here=here, config=config(tmp_path, prefix=None)))
-    asyncio.run(made._delete())
+    await made._delete()
     assert not retained
 
 
-def test_removed_device_disappears_until_it_is_back(tmp_path, monkeypatch, capsys):
+async def test_removed_device_disappears_until_it_is_back(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr("flockmq_agent.actions.home_assistant.part.REPEAT_S", 0)
 
-    async def story():
-        shown = HomeAssistant()
-        async with (
-            Device(config(tmp_path, "lot-2", prefix=None)) as other,
-            shown.connected(other.node.port),
-        ):
-            target = Target("127.0.0.1", other.node.port)
-            async with Device(config(tmp_path, neighbour=near(other))):
-                await until(lambda: len(published(shown)) == 2, "a description")
-                topics = published(shown)
-                await remove(target, "lot-1")
-                await until(lambda: set(topics) <= set(shown.deleted), "a deletion")
-                await until(lambda: published(shown) == topics, "the description again")
+    shown = HomeAssistant()
+    async with (
+        Device(config(tmp_path, "lot-2", prefix=None)) as other,
+        shown.connected(other.node.port),
+    ):
+        target = Target("127.0.0.1", other.node.port)
+        async with Device(config(tmp_path, neighbour=near(other))):
+            await until(lambda: len(published(shown)) == 2, "a description")
+            topics = published(shown)
             await remove(target, "lot-1")
-            await until(lambda: not published(shown), "no description")
-
-    asyncio.run(story())
+            await until(lambda: set(topics) <= set(shown.deleted), "a deletion")
+            await until(lambda: published(shown) == topics, "the description again")
+        await remove(target, "lot-1")
+        await until(lambda: not published(shown), "no description")
     assert "lot-1 is removed" in capsys.readouterr().out
 
 

@@ -136,8 +136,8 @@ async def kill_again_and_again(folder, kills, fans, webhook):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kills", [3, pytest.param(10, marks=pytest.mark.long)])
-def test_each_message_is_sent_exactly_once_while_the_acting_device_is_killed(tmp_path, kills):
-    fans = asyncio.run(story(tmp_path, kills))
+async def test_each_message_is_sent_exactly_once_while_the_acting_device_is_killed(tmp_path, kills):
+    fans = await story(tmp_path, kills)
     wrong = {
         (fan.name, topic): fan.commands[topic]
         for fan in fans.values()

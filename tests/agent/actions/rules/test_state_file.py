@@ -1,6 +1,5 @@
 """What rules know after a restart of their device."""
 
-import asyncio
 import json
 
 import pytest
@@ -143,20 +142,17 @@ def known(**changes):
     )
 
 
-def test_file_is_limited_and_keeps_what_came_last(tmp_path):
-    async def story():
-        values = [known(heard_s=number) for number in range(VALUES_MAX + 5)]
-        memory = RuleStateFile(tmp_path)
-        assert memory.is_due(has_changed=True)
-        await memory.write(values[::-1], 1_000 << 16)
-        assert not memory.is_due(has_changed=True)
-        found, off_ns = RuleStateFile(tmp_path).recall(3_000 << 16)
-        assert found == values[:VALUES_MAX]
-        assert off_ns == 2 * S
-        _, off_ns = RuleStateFile(tmp_path).recall(500 << 16)
-        assert off_ns == 0, "the clock was set back"
-
-    asyncio.run(story())
+async def test_file_is_limited_and_keeps_what_came_last(tmp_path):
+    values = [known(heard_s=number) for number in range(VALUES_MAX + 5)]
+    memory = RuleStateFile(tmp_path)
+    assert memory.is_due(has_changed=True)
+    await memory.write(values[::-1], 1_000 << 16)
+    assert not memory.is_due(has_changed=True)
+    found, off_ns = RuleStateFile(tmp_path).recall(3_000 << 16)
+    assert found == values[:VALUES_MAX]
+    assert off_ns == 2 * S
+    _, off_ns = RuleStateFile(tmp_path).recall(500 << 16)
+    assert off_ns == 0, "the clock was set back"
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b"[]", json.dumps({"at_ms": 1}).encode()])

@@ -42,7 +42,7 @@ async def called(address, waiting, tls=SYSTEM):
         calling.cancel()
 
 
-def test_what_holds_is_told_last_however_many_calls_fail():
+async def test_what_holds_is_told_last_however_many_calls_fail():
     tried, told = 0, []
 
     async def answer(request):
@@ -54,23 +54,20 @@ def test_what_holds_is_told_last_however_many_calls_fail():
         told.append((call["name"], call["state"]))
         return web.Response()
 
-    async def story():
-        waiting = [alert(1, "on"), alert(2, "on", "cellar")]
-        async with server(answer) as address, called(address, waiting):
-            await until(lambda: tried > 5, "failed calls")
-            waiting.append(alert(3, "off"))
-            await until(lambda: tried > 10, "failed calls")
-            waiting += alert(4, "on"), alert(5, "off"), alert(6, "off", "cellar")
-            await until(lambda: not waiting, "all answers")
-
-    asyncio.run(story())
+    waiting = [alert(1, "on"), alert(2, "on", "cellar")]
+    async with server(answer) as address, called(address, waiting):
+        await until(lambda: tried > 5, "failed calls")
+        waiting.append(alert(3, "off"))
+        await until(lambda: tried > 10, "failed calls")
+        waiting += alert(4, "on"), alert(5, "off"), alert(6, "off", "cellar")
+        await until(lambda: not waiting, "all answers")
     assert [state for name, state in told if name == "air"] == ["on", "off", "on", "off"]
     assert [state for name, state in told if name == "cellar"] == ["on", "off"]
 
 
 @pytest.mark.parametrize("status", [500, 503])
 @pytest.mark.parametrize("failures", [1, 2, 3, 4])
-def test_alerts_about_several_values_come_in_their_order(status, failures):
+async def test_alerts_about_several_values_come_in_their_order(status, failures):
     """A siren for all rooms follows the last call."""
     tried = []
 
@@ -78,58 +75,46 @@ def test_alerts_about_several_values_come_in_their_order(status, failures):
         tried.append((await request.json())["id"])
         return web.Response(status=status if len(tried) <= failures else 200)
 
-    async def story():
-        waiting = [alert(9, "on"), alert(10, "off"), alert(11, "on", "cellar")]
-        async with server(answer) as address, called(address, waiting):
-            await until(lambda: not waiting, "all answers")
-
-    asyncio.run(story())
+    waiting = [alert(9, "on"), alert(10, "off"), alert(11, "on", "cellar")]
+    async with server(answer) as address, called(address, waiting):
+        await until(lambda: not waiting, "all answers")
     assert tried[failures:] == ["gas-9", "gas-10", "gas-11"]
 
 
-def test_single_failures_do_not_slow_many_alerts(monkeypatch):
+async def test_single_failures_do_not_slow_many_alerts(monkeypatch):
     monkeypatch.setattr("flockmq_agent.actions.rules.webhook.RETRY_S_MIN", 3_600)
     statuses = itertools.cycle((200, 500))
 
     async def answer(_request):
         return web.Response(status=next(statuses))
 
-    async def story():
-        waiting = [alert(number, "on", f"n-{number}") for number in range(5)]
-        async with server(answer) as address, called(address, waiting):
-            await until(lambda: not waiting, "all answers")
-
-    asyncio.run(story())
+    waiting = [alert(number, "on", f"n-{number}") for number in range(5)]
+    async with server(answer) as address, called(address, waiting):
+        await until(lambda: not waiting, "all answers")
 
 
 @pytest.mark.parametrize("status", [422, 500])
-def test_value_that_is_refused_does_not_hold_up_others(status, monkeypatch):
+async def test_value_that_is_refused_does_not_hold_up_others(status, monkeypatch):
     if status == 500:
         monkeypatch.setattr("flockmq_agent.actions.rules.webhook.REFUSED_S", 0)
 
     async def answer(request):
         return web.Response(status=status if (await request.json())["name"] == "air" else 200)
 
-    async def story():
-        waiting = [alert(1, "on"), alert(2, "on", "cellar")]
-        async with server(answer) as address, called(address, waiting):
-            await until(lambda: waiting == [alert(1, "on")], "the other one")
-
-    asyncio.run(story())
+    waiting = [alert(1, "on"), alert(2, "on", "cellar")]
+    async with server(answer) as address, called(address, waiting):
+        await until(lambda: waiting == [alert(1, "on")], "the other one")
 
 
-def test_alert_that_is_refused_does_not_delay_the_newest_for_long(monkeypatch):
+async def test_alert_that_is_refused_does_not_delay_the_newest_for_long(monkeypatch):
     monkeypatch.setattr("flockmq_agent.actions.rules.webhook.REFUSED_S", 0)
 
     async def answer(request):
         return web.Response(status=422 if (await request.json())["state"] == "on" else 200)
 
-    async def story():
-        waiting = [alert(1, "on"), alert(2, "off")]
-        async with server(answer) as address, called(address, waiting):
-            await until(lambda: not waiting, "the end")
-
-    asyncio.run(story())
+    waiting = [alert(1, "on"), alert(2, "off")]
+    async with server(answer) as address, called(address, waiting):
+        await until(lambda: not waiting, "the end")
 
 
 @pytest.mark.parametrize(
@@ -140,31 +125,26 @@ def test_alert_that_is_refused_does_not_delay_the_newest_for_long(monkeypatch):
         (b"", "it closes the connection without an answer"),
     ],
 )
-def test_secret_in_the_address_is_in_no_problem(reply, problem):
+async def test_secret_in_the_address_is_in_no_problem(reply, problem):
     async def speak(reader, writer):
         # The last call may be cancelled before it has sent anything.
         with contextlib.closing(writer), contextlib.suppress(asyncio.IncompleteReadError):
             await reader.readuntil(b"}")  # closing with unread bytes would reset the connection
             writer.write(reply)
 
-    async def story():
-        listener = await asyncio.start_server(speak, "127.0.0.1", 0)
-        port = listener.sockets[0].getsockname()[1]
-        address = f"http://anna:t0ken@127.0.0.1:{port}/t0ken?t0ken=t0ken"
-        async with listener, called(address, [alert(1, "on")]) as webhook:
-            await until(lambda: webhook.problem, "a problem")
-            assert webhook.problem.startswith(problem)
-            assert "t0ken" not in webhook.problem
-        with closed_port() as closed:
-            async with called(
-                address.replace(f":{port}/", f":{closed}/"), [alert(1, "on")]
-            ) as webhook:
-                await until(lambda: webhook.problem == "Connection refused", "another problem")
-
-    asyncio.run(story())
+    listener = await asyncio.start_server(speak, "127.0.0.1", 0)
+    port = listener.sockets[0].getsockname()[1]
+    address = f"http://anna:t0ken@127.0.0.1:{port}/t0ken?t0ken=t0ken"
+    async with listener, called(address, [alert(1, "on")]) as webhook:
+        await until(lambda: webhook.problem, "a problem")
+        assert webhook.problem.startswith(problem)
+        assert "t0ken" not in webhook.problem
+    with closed_port() as closed:
+        async with called(address.replace(f":{port}/", f":{closed}/"), [alert(1, "on")]) as webhook:
+            await until(lambda: webhook.problem == "Connection refused", "another problem")
 
 
-def test_webhook_with_a_certificate_of_an_own_authority(tmp_path):
+async def test_webhook_with_a_certificate_of_an_own_authority(tmp_path):
     """Also one that lacks the extensions which Python requires from 3.13 on."""
     authority = Authority(tmp_path)
     certificate, key = authority.issue("home", "localhost", "127.0.0.1")
@@ -172,18 +152,15 @@ def test_webhook_with_a_certificate_of_an_own_authority(tmp_path):
     async def answer(_request):
         return web.Response()
 
-    async def story():
-        async with server(answer, certificate, key) as address:
-            waiting = [alert(1, "on")]
-            async with called(address, waiting) as webhook:
-                await until(lambda: webhook.problem, "a problem")
-                assert "unknown authority; name that authority's certificate in ca_file" in (
-                    webhook.problem
-                )
-            async with called(address, waiting, foreign_context(authority.path, None, None)):
-                await until(lambda: not waiting, "an answer")
-            plain = address.replace("https", "http")
-            async with called(plain, [alert(1, "on")]) as webhook:
-                await until(lambda: "https://" in webhook.problem, "the hint")
-
-    asyncio.run(story())
+    async with server(answer, certificate, key) as address:
+        waiting = [alert(1, "on")]
+        async with called(address, waiting) as webhook:
+            await until(lambda: webhook.problem, "a problem")
+            assert "unknown authority; name that authority's certificate in ca_file" in (
+                webhook.problem
+            )
+        async with called(address, waiting, foreign_context(authority.path, None, None)):
+            await until(lambda: not waiting, "an answer")
+        plain = address.replace("https", "http")
+        async with called(plain, [alert(1, "on")]) as webhook:
+            await until(lambda: "https://" in webhook.problem, "the hint")

@@ -135,11 +135,11 @@ async def served(act, **options):
     return harness
 
 
-def run(act, **options):
-    return asyncio.run(served(act, **options))
+async def run(act, **options):
+    return await served(act, **options)
 
 
-def test_commands_run_in_order_and_each_gets_a_result():
+async def test_commands_run_in_order_and_each_gets_a_result():
     async def act(harness):
         [ready] = await harness.line()
         assert isinstance(ready, DeviceReady)
@@ -172,7 +172,7 @@ def test_commands_run_in_order_and_each_gets_a_result():
         assert times == sorted(times)
         harness.tell(StopDevice())
 
-    harness = run(act)
+    harness = await run(act)
     assert harness.serving.result() == 0
     assert harness.device.events == [
         "start",
@@ -184,17 +184,17 @@ def test_commands_run_in_order_and_each_gets_a_result():
     ]
 
 
-def test_device_stops_at_the_end_of_its_input():
+async def test_device_stops_at_the_end_of_its_input():
     async def act(harness):
         await harness.line()
         harness.close_input()
 
-    harness = run(act)
+    harness = await run(act)
     assert harness.serving.result() == 0
     assert harness.device.events == ["start", "stop"]
 
 
-def test_records_of_one_turn_are_written_as_one_line():
+async def test_records_of_one_turn_are_written_as_one_line():
     async def act(harness):
         await harness.line()
         observer = harness.device.observer
@@ -216,10 +216,10 @@ def test_records_of_one_turn_are_written_as_one_line():
         assert changed == LinkChanged("b", False, 8)
         harness.tell(StopDevice())
 
-    run(act)
+    await run(act)
 
 
-def test_line_longer_than_the_pipe_buffer_arrives_complete():
+async def test_line_longer_than_the_pipe_buffer_arrives_complete():
     async def act(harness):
         await harness.line()
         reading = asyncio.create_task(harness.line())
@@ -230,28 +230,28 @@ def test_line_longer_than_the_pipe_buffer_arrives_complete():
         assert [record.applied_ns for record in records] == list(range(5_000))
         harness.tell(StopDevice())
 
-    run(act)
+    await run(act)
 
 
-def test_device_stops_when_its_reader_closes_the_pipe():
+async def test_device_stops_when_its_reader_closes_the_pipe():
     async def act(harness):
         await harness.line()
         os.close(harness.output)
         harness.output = None
         harness.device.observer.decided(7)
 
-    harness = run(act)
+    harness = await run(act)
     assert harness.device.events == ["start", "stop"]
 
 
-def test_device_that_cannot_start_reports_the_reason():
+async def test_device_that_cannot_start_reports_the_reason():
     async def act(harness):
         assert await harness.line() == [StartFailed("no such thing; get one")]
 
-    assert run(act, fails=True).serving.result() == 2
+    assert (await run(act, fails=True)).serving.result() == 2
 
 
-def test_malformed_commands_are_logged_and_ignored(caplog):
+async def test_malformed_commands_are_logged_and_ignored(caplog):
     async def act(harness):
         await harness.line()
         os.write(harness.input, b'hello\n{"cmd":"dance"}\n')
@@ -260,7 +260,7 @@ def test_malformed_commands_are_logged_and_ignored(caplog):
         assert answer.number == 1
         harness.tell(StopDevice())
 
-    run(act)
+    await run(act)
     assert len(caplog.records) == 2
 
 

@@ -17,7 +17,7 @@ from flockmq_agent.apps.demo.run import DemoRun
 from flockmq_agent.apps.demo.scenario import FaultInjection, ScenarioAction
 
 
-def test_network_is_joined_again_if_a_device_is_killed_during_the_cut(monkeypatch):
+async def test_network_is_joined_again_if_a_device_is_killed_during_the_cut(monkeypatch):
     monkeypatch.setattr(run, "CUT_S", 0)
     acts, events = [], []
 
@@ -26,25 +26,22 @@ def test_network_is_joined_again_if_a_device_is_killed_during_the_cut(monkeypatc
         if act is ScenarioAction.CUT:
             raise DeviceCommandError("j-1-2 was killed")
 
-    async def story():
-        fleet = SimpleNamespace(perform=perform, all_back=True)
-        demo = DemoRun(
-            fleet,
-            None,
-            SimpleNamespace(print_event=events.append),
-            steps=(),
-            seconds=None,
-            outcome=SimpleNamespace(began_ns=0),
-            port=1,
-        )
-        await demo._perform_drill(FaultRequested(FaultInjection.CUT, ""), set())
-
-    asyncio.run(story())
+    fleet = SimpleNamespace(perform=perform, all_back=True)
+    demo = DemoRun(
+        fleet,
+        None,
+        SimpleNamespace(print_event=events.append),
+        steps=(),
+        seconds=None,
+        outcome=SimpleNamespace(began_ns=0),
+        port=1,
+    )
+    await demo._perform_drill(FaultRequested(FaultInjection.CUT, ""), set())
     assert acts == [ScenarioAction.CUT, ScenarioAction.HEAL]
     assert events[-1] == "cut the network: j-1-2 was killed"
 
 
-def test_network_is_joined_again_however_long_a_killed_device_takes(monkeypatch):
+async def test_network_is_joined_again_however_long_a_killed_device_takes(monkeypatch):
     for limit in ("CUT_S", "LINK_S", "CHECK_INTERVAL_S", "UPDATE_INTERVAL_S"):
         monkeypatch.setattr(run, limit, 0)
     acts, events = [], []
@@ -67,11 +64,11 @@ def test_network_is_joined_again_however_long_a_killed_device_takes(monkeypatch)
     screen = SimpleNamespace(print_event=print_event)
     outcome = SimpleNamespace(began_ns=0)
     demo = DemoRun(fleet, recorder, screen, steps=(), seconds=None, outcome=outcome, port=1)
-    asyncio.run(demo._perform_drill(FaultRequested(FaultInjection.CUT, ""), set()))
+    await demo._perform_drill(FaultRequested(FaultInjection.CUT, ""), set())
     assert acts == [ScenarioAction.CUT, ScenarioAction.HEAL, ScenarioAction.HEAL]
 
 
-def test_run_ends_after_a_restarted_device_has_its_history_back(monkeypatch):
+async def test_run_ends_after_a_restarted_device_has_its_history_back(monkeypatch):
     """Its world may be right before, since it needs only the newest event of each obstacle."""
     monkeypatch.setattr(run, "CHECK_INTERVAL_S", 0)
     now_ns = time.monotonic_ns()
@@ -89,24 +86,21 @@ def test_run_ends_after_a_restarted_device_has_its_history_back(monkeypatch):
         asked += 1
         return dict.fromkeys(DEVICES, "same")
 
-    async def story():
-        screen = SimpleNamespace()
-        demo = DemoRun(
-            SimpleNamespace(digests=digests), recorder, screen, steps=(), seconds=None, outcome=outcome, port=1
-        )  # fmt: skip
-        waiting = asyncio.create_task(demo._wait_for_agreement())
-        for _ in range(5):
-            await asyncio.sleep(0)
-        assert asked == 0
-        ledger.applied("j-1-2", "j-1-1/car/1/present", "j-1-1", now_ns, rebuild=True)
-        await waiting
-
-    asyncio.run(story())
+    screen = SimpleNamespace()
+    demo = DemoRun(
+        SimpleNamespace(digests=digests), recorder, screen, steps=(), seconds=None, outcome=outcome, port=1
+    )  # fmt: skip
+    waiting = asyncio.create_task(demo._wait_for_agreement())
+    for _ in range(5):
+        await asyncio.sleep(0)
+    assert asked == 0
+    ledger.applied("j-1-2", "j-1-1/car/1/present", "j-1-1", now_ns, rebuild=True)
+    await waiting
     assert asked == 1
     assert outcome.converged(DEVICES)  # later digests might differ for a moment
 
 
-def test_command_that_cannot_be_sent_waits_for_no_answer():
+async def test_command_that_cannot_be_sent_waits_for_no_answer():
     """Otherwise asyncio would print an error when the device is killed."""
 
     def write(command):
@@ -114,5 +108,5 @@ def test_command_that_cannot_be_sent_waits_for_no_answer():
 
     process = SimpleNamespace(_number=0, _answers={}, _write=write)
     with pytest.raises(DeviceCommandError):
-        asyncio.run(DeviceProcess.ask(process, GetStatus))
+        await DeviceProcess.ask(process, GetStatus)
     assert process._answers == {}

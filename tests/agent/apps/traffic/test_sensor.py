@@ -13,16 +13,14 @@ from flockmq_agent.contract.errors import SensorError
 from tests.support.waiting import DEADLINE_S
 
 
-def read(sensor, count):
-    async def collect():
+async def read(sensor, count):
+    async with asyncio.timeout(DEADLINE_S):
         found = []
         async for observation in sensor.observations():
             found.append(observation)
             if len(found) == count:
                 return found
         return found
-
-    return asyncio.run(asyncio.wait_for(collect(), DEADLINE_S))
 
 
 def write(directory, *lines):
@@ -49,10 +47,10 @@ def test_every_shipped_trace_is_long_and_valid():
         assert sensor.unreadable == 0
 
 
-def test_ticks_come_in_order_at_the_chosen_speed(tmp_path):
+async def test_ticks_come_in_order_at_the_chosen_speed(tmp_path):
     write(tmp_path, LINE, LINE)
     sensor = trace.make("j", {"directory": str(tmp_path), "speed": 100})
-    observations = read(sensor, 5)
+    observations = await read(sensor, 5)
     ticks = [o.reading.tick_s for o in observations]
     assert ticks == sorted(set(ticks))
     first = observations[0]
@@ -60,15 +58,15 @@ def test_ticks_come_in_order_at_the_chosen_speed(tmp_path):
     assert [s[:4] for s in first.sightings] == [("veh1", "vehicle", "s", 7.5)]
 
 
-def test_late_sensor_continues_at_the_common_second(tmp_path):
+async def test_late_sensor_continues_at_the_common_second(tmp_path):
     write(tmp_path, LINE)
     started_ms = time.time_ns() // 1_000_000 - 60_000
     options = {"directory": str(tmp_path), "speed": 10, "started_ms": started_ms}
-    (observation,) = read(trace.make("j", options), 1)
+    (observation,) = await read(trace.make("j", options), 1)
     assert 600 <= observation.reading.tick_s < 700
 
 
-def test_sensor_continues_after_the_wall_clock_was_set_back(tmp_path, monkeypatch):
+async def test_sensor_continues_after_the_wall_clock_was_set_back(tmp_path, monkeypatch):
     write(tmp_path, LINE)
     now_ns, back_ns = time.time_ns, [0]
     clock = SimpleNamespace(time_ns=lambda: now_ns() - back_ns[0], monotonic_ns=time.monotonic_ns)
@@ -78,23 +76,20 @@ def test_sensor_continues_after_the_wall_clock_was_set_back(tmp_path, monkeypatc
 
     ticks = []
 
-    async def story():
-        async with asyncio.timeout(DEADLINE_S):
-            async for observation in trace.make("j", options).observations():
-                ticks.append(observation.reading.tick_s)
-                back_ns[0] = 3_600_000_000_000
-                if len(ticks) == 3:
-                    break
-
-    asyncio.run(story())
+    async with asyncio.timeout(DEADLINE_S):
+        async for observation in trace.make("j", options).observations():
+            ticks.append(observation.reading.tick_s)
+            back_ns[0] = 3_600_000_000_000
+            if len(ticks) == 3:
+                break
     first, *others = ticks
     assert all(35_900 < first - tick < 36_000 for tick in others)
 
 
-def test_invalid_line_is_skipped(tmp_path):
+async def test_invalid_line_is_skipped(tmp_path):
     write(tmp_path, b"rubbish", LINE, LINE.replace(b'"veh1",2', b'"veh1",9'))
     sensor = trace.make("j", {"directory": str(tmp_path), "speed": 100})
-    read(sensor, 2)
+    await read(sensor, 2)
     assert sensor.unreadable >= 1
 
 

@@ -1,7 +1,5 @@
 """A version that new devices will soon refuse is announced, like a certificate."""
 
-import asyncio
-
 from flockmq_agent.inference.models.manifest import encode_manifest, manifest_from_draft
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.limits import DAY_MS
@@ -11,7 +9,7 @@ from tests.agent.inference.models.follow import SITE, good, payload
 from tests.support.waiting import until
 
 
-def test_version_is_announced_in_the_last_tenth_of_its_life_until_it_is_published_again(
+async def test_version_is_announced_in_the_last_tenth_of_its_life_until_it_is_published_again(
     tmp_path, caplog
 ):
     draft, now_ms = good(tmp_path / "models", "1"), wall_ms()
@@ -21,13 +19,10 @@ def test_version_is_announced_in_the_last_tenth_of_its_life_until_it_is_publishe
     def said(device):
         return [each["what"] for each in device.report()["problems"] if each["kind"] == "signed"]
 
-    async def story():
-        async with one(tmp_path, "a", models=tmp_path / "models") as (a, _):
-            await a.publish_model(old)
-            await until(running(a, "1"), "version 1")
-            assert said(a) == said(a) == ["version 1 of occupancy expires in 30 days"]
-            await a.publish_model(payload(draft, 2))
-            await until(lambda: not said(a), "the end of the problem")
-
-    asyncio.run(story())
+    async with one(tmp_path, "a", models=tmp_path / "models") as (a, _):
+        await a.publish_model(old)
+        await until(running(a, "1"), "version 1")
+        assert said(a) == said(a) == ["version 1 of occupancy expires in 30 days"]
+        await a.publish_model(payload(draft, 2))
+        await until(lambda: not said(a), "the end of the problem")
     assert caplog.text.count("expires in 30 days: run `flockmq model publish`") == 1

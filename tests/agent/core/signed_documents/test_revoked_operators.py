@@ -86,56 +86,47 @@ def test_next_counter_follows_the_others_although_a_thief_used_the_highest_ones(
     assert Signer(fleet.directory / "anna", at_broker).highest_counter(topic) == 0
 
 
-def test_setting_before_returns_also_for_devices_that_never_had_it(fleet):
-    async def story():
-        async with running(fleet, "a") as a:
-            await a.node.publish(SPEED, signed(fleet, "anna", SPEED, 1, 10))
-            await until(lambda: a.setting("speed") == 10, "the value of anna")
-            await a.node.publish(SPEED, signed(fleet, "bert", SPEED, COUNTER_MAX, 99))
-            door = SPEED.replace("speed", "door")
-            await a.node.publish(door, signed(fleet, "bert", door, 1, 1))
-            async with running(fleet, "b", a) as b:
-                await until(lambda: (b.setting("speed"), b.setting("door")) == (99, 1), "bert's")
-                await b.node.publish(REVOKED, pem_payload(fleet.revoke("bert")))
-                await until(lambda: (a.setting("speed"), b.setting("speed")) == (10, 10), "anna's")
-                assert (a.setting("door"), b.setting("door")) == (None, None)
-                shown = [each for _, each, _ in b.node.retained_matching("local/flockmq/setting/+")]
-                assert shown == [b"10"]
-                said = [each["what"] for each in a.report()["problems"] if each["kind"] == "signed"]
-                assert "door is no longer 1, since bert is revoked" in said
-        async with running(fleet, "a") as a:
-            assert (a.setting("speed"), a.setting("door")) == (10, None), "also after a restart"
-            report = await anext(a.messages(SETTINGS_TOPIC))
-            assert json.loads(report.payload)["speed"]["counter"] == 1
-
-    asyncio.run(story())
+async def test_setting_before_returns_also_for_devices_that_never_had_it(fleet):
+    async with running(fleet, "a") as a:
+        await a.node.publish(SPEED, signed(fleet, "anna", SPEED, 1, 10))
+        await until(lambda: a.setting("speed") == 10, "the value of anna")
+        await a.node.publish(SPEED, signed(fleet, "bert", SPEED, COUNTER_MAX, 99))
+        door = SPEED.replace("speed", "door")
+        await a.node.publish(door, signed(fleet, "bert", door, 1, 1))
+        async with running(fleet, "b", a) as b:
+            await until(lambda: (b.setting("speed"), b.setting("door")) == (99, 1), "bert's")
+            await b.node.publish(REVOKED, pem_payload(fleet.revoke("bert")))
+            await until(lambda: (a.setting("speed"), b.setting("speed")) == (10, 10), "anna's")
+            assert (a.setting("door"), b.setting("door")) == (None, None)
+            shown = [each for _, each, _ in b.node.retained_matching("local/flockmq/setting/+")]
+            assert shown == [b"10"]
+            said = [each["what"] for each in a.report()["problems"] if each["kind"] == "signed"]
+            assert "door is no longer 1, since bert is revoked" in said
+    async with running(fleet, "a") as a:
+        assert (a.setting("speed"), a.setting("door")) == (10, None), "also after a restart"
+        report = await anext(a.messages(SETTINGS_TOPIC))
+        assert json.loads(report.payload)["speed"]["counter"] == 1
 
 
-def test_world_shows_a_version_with_a_lower_counter_than_that_of_a_thief(fleet):
-    async def story():
-        async with running(fleet, "a") as a:
-            await a.node.publish(MODEL, signed(fleet, "bert", MODEL, COUNTER_MAX))
-            await until(lambda: a.world.snapshot().models, "the version of bert")
-            await a.node.publish(REVOKED, pem_payload(fleet.revoke("bert")))
-            await until(lambda: not a.world.snapshot().models, "its end")
-            await a.node.publish(MODEL, signed(fleet, "anna", MODEL, 1))
-            await until(lambda: a.world.snapshot().models, "the version of anna")
-
-    asyncio.run(story())
+async def test_world_shows_a_version_with_a_lower_counter_than_that_of_a_thief(fleet):
+    async with running(fleet, "a") as a:
+        await a.node.publish(MODEL, signed(fleet, "bert", MODEL, COUNTER_MAX))
+        await until(lambda: a.world.snapshot().models, "the version of bert")
+        await a.node.publish(REVOKED, pem_payload(fleet.revoke("bert")))
+        await until(lambda: not a.world.snapshot().models, "its end")
+        await a.node.publish(MODEL, signed(fleet, "anna", MODEL, 1))
+        await until(lambda: a.world.snapshot().models, "the version of anna")
 
 
-def test_setting_ends_if_its_operator_is_revoked_before_it_is_stored(fleet, monkeypatch):
+async def test_setting_ends_if_its_operator_is_revoked_before_it_is_stored(fleet, monkeypatch):
     async def slow_disk(*_):
         await asyncio.Event().wait()
 
     monkeypatch.setattr(WriteRetrier, "write", slow_disk)
 
-    async def story():
-        async with running(fleet, "a") as a:
-            await a.node.publish(SPEED, signed(fleet, "bert", SPEED, 1, 99))
-            await until(lambda: a.setting("speed") == 99, "the value of bert")
-            await a.node.publish(REVOKED, pem_payload(fleet.revoke("bert")))
-            await until(lambda: a.report()["identity"]["revoked"], "the revocation")
-            assert a.setting("speed") is None
-
-    asyncio.run(story())
+    async with running(fleet, "a") as a:
+        await a.node.publish(SPEED, signed(fleet, "bert", SPEED, 1, 99))
+        await until(lambda: a.setting("speed") == 99, "the value of bert")
+        await a.node.publish(REVOKED, pem_payload(fleet.revoke("bert")))
+        await until(lambda: a.report()["identity"]["revoked"], "the revocation")
+        assert a.setting("speed") is None

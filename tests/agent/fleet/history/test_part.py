@@ -1,11 +1,13 @@
 """What a device passes on to its history."""
 
-from flockmq.testing import run
+import pytest
+
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, HistoryConfig
 from flockmq_agent.device import Device
 
 
-def test_peak_among_readings_that_arrive_together_is_recorded(tmp_path):
+@pytest.mark.virtual_time
+async def test_peak_among_readings_that_arrive_together_is_recorded(tmp_path):
     config = Config(
         device="a", state=str(tmp_path), broker=BrokerConfig(port=0), history=HistoryConfig()
     )
@@ -21,4 +23,4 @@ def test_peak_among_readings_that_arrive_together_is_recorded(tmp_path):
             [minute] = recorder._unwritten
             return minute.values["sensor/a/gas/ppm"]
 
-    assert tuple(run(story())) == (10, 9_020 / 3, 9_000)
+    assert tuple(await story()) == (10, 9_020 / 3, 9_000)

@@ -1,6 +1,5 @@
 """What is recorded of readings, and that no disk and no clock disturbs the device."""
 
-import asyncio
 import contextlib
 import errno
 import json
@@ -60,20 +59,17 @@ class Here:
         return await self.recorder.read(paths, minutes, points)
 
 
-def run(story, folder):
-    async def whole():
-        here = Here(folder)
-        await here.recorder.start()
-        try:
-            return await story(here)
-        finally:
-            with contextlib.suppress(RuntimeError):
-                await here.recorder.stop()
-
-    return asyncio.run(whole())
+async def run(story, folder):
+    here = Here(folder)
+    await here.recorder.start()
+    try:
+        return await story(here)
+    finally:
+        with contextlib.suppress(RuntimeError):
+            await here.recorder.stop()
 
 
-def test_every_reading_counts(tmp_path):
+async def test_every_reading_counts(tmp_path):
     async def story(here):
         for ppm in (10, 40, 10):
             here.send(
@@ -89,10 +85,10 @@ def test_every_reading_counts(tmp_path):
         }
         assert here.recorder.report() == HistoryStatus(values=3, left_out=0, crowd="", problem="")
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_numbers_in_short_lists_are_values_until_half_of_the_places_are_taken(tmp_path):
+async def test_numbers_in_short_lists_are_values_until_half_of_the_places_are_taken(tmp_path):
     async def story(here):
         here.send(speeds=[1, 2.5, "x"], people=[{"x": 3}], spectrum=[0] * 17)
         await here.pass_time()
@@ -105,10 +101,10 @@ def test_numbers_in_short_lists_are_values_until_half_of_the_places_are_taken(tm
         here.send(ppm=1)
         assert here.recorder.report().values == VALUES_MAX // 2 + 1
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_history_and_events_survive_a_restart(tmp_path):
+async def test_history_and_events_survive_a_restart(tmp_path):
     async def first(here):
         here.send(ppm=1)
         here.recorder.add_event("act", "note", "something")
@@ -124,11 +120,11 @@ def test_history_and_events_survive_a_restart(tmp_path):
         [event] = await here.recorder.start()
         assert event == (START_MS, "act", "note", "something")
 
-    run(first, tmp_path)
-    run(second, tmp_path)
+    await run(first, tmp_path)
+    await run(second, tmp_path)
 
 
-def test_long_times_are_summed_up(tmp_path):
+async def test_long_times_are_summed_up(tmp_path):
     async def story(here):
         for minute in range(60):
             here.send(ppm=minute)
@@ -137,10 +133,10 @@ def test_long_times_are_summed_up(tmp_path):
         assert 6 <= len(points) <= 7
         assert (min(p[1] for p in points), max(p[3] for p in points)) == (0.0, 59.0)
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_invented_names_and_odd_numbers_harm_nobody(tmp_path):
+async def test_invented_names_and_odd_numbers_harm_nobody(tmp_path):
     async def story(here):
         here.send(ppm=1)
         for number in range(VALUES_MAX // 200 + 1):
@@ -153,10 +149,10 @@ def test_invented_names_and_odd_numbers_harm_nobody(tmp_path):
         await here.pass_time()
         assert len((await here.read("sensor/a/gas/ppm"))["sensor/a/gas/ppm"]) == 2
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_new_sensor_gets_a_place_once_others_were_silent_for_a_day(tmp_path):
+async def test_new_sensor_gets_a_place_once_others_were_silent_for_a_day(tmp_path):
     async def story(here):
         for number in range(VALUES_MAX // 200):
             here.send(name=f"ble-{number}", **{f"v{n}": 1 for n in range(200)})
@@ -171,10 +167,10 @@ def test_new_sensor_gets_a_place_once_others_were_silent_for_a_day(tmp_path):
         assert len((await here.read("sensor/a/gas/ppm"))["sensor/a/gas/ppm"]) >= 1
         assert here.recorder.report().left_out == 0
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_a_disk_that_cannot_be_written_delays_the_minutes(tmp_path):
+async def test_a_disk_that_cannot_be_written_delays_the_minutes(tmp_path):
     async def story(here):
         folder = tmp_path / "missing"
         for ppm in (1, 2):
@@ -188,11 +184,11 @@ def test_a_disk_that_cannot_be_written_delays_the_minutes(tmp_path):
         assert not here.recorder.report().problem
         assert len((await here.read("sensor/a/gas/ppm"))["sensor/a/gas/ppm"]) == 3
 
-    run(story, tmp_path / "missing")
+    await run(story, tmp_path / "missing")
 
 
 @pytest.mark.parametrize("how", ["overwritten", "removed"])
-def test_a_file_that_is_damaged_while_it_is_open_is_replaced(tmp_path, how):
+async def test_a_file_that_is_damaged_while_it_is_open_is_replaced(tmp_path, how):
     async def story(here):
         here.send(ppm=1)
         await here.pass_time()
@@ -210,10 +206,10 @@ def test_a_file_that_is_damaged_while_it_is_open_is_replaced(tmp_path, how):
         assert points[-1] == (1, 4.0, 4.0, 4.0)
         assert not here.recorder.report().problem
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_a_clock_that_jumps_loses_nothing(tmp_path):
+async def test_a_clock_that_jumps_loses_nothing(tmp_path):
     async def story(here):
         here.send(ppm=1)
         await here.pass_time(60 * 24 * 3650)
@@ -224,10 +220,10 @@ def test_a_clock_that_jumps_loses_nothing(tmp_path):
         points = (await here.read("sensor/a/gas/ppm"))["sensor/a/gas/ppm"]
         assert points == [(1, 1.0, 2.0, 3.0)]
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_results_of_models_have_a_history_unless_they_are_many(tmp_path):
+async def test_results_of_models_have_a_history_unless_they_are_many(tmp_path):
     async def story(here):
         here.recorder.tick()
         for score in (1, -2):
@@ -238,10 +234,10 @@ def test_results_of_models_have_a_history_unless_they_are_many(tmp_path):
         found = await here.read(path, "inference/a/heating/outputs.series.0.0")
         assert found == {path: [(1, -2.0, -0.5, 1.0)]}
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_a_history_is_shown_while_its_disk_is_read_only(tmp_path, monkeypatch):
+async def test_a_history_is_shown_while_its_disk_is_read_only(tmp_path, monkeypatch):
     async def first(here):
         here.send(ppm=1)
         here.recorder.add_event("act", "note", "something")
@@ -266,18 +262,15 @@ def test_a_history_is_shown_while_its_disk_is_read_only(tmp_path, monkeypatch):
     def refused(path, *_):
         raise OSError(errno.EROFS, "Read-only file system", str(path))
 
-    run(first, tmp_path)
+    await run(first, tmp_path)
     with monkeypatch.context() as patch:
         patch.setattr("flockmq_agent.fleet.history.database.os.open", refused)
-        run(second, tmp_path)
+        await run(second, tmp_path)
 
 
-def test_numbers_that_come_as_text_are_recorded(tmp_path):
-    async def story():
-        here = Here(tmp_path)
-        await here.recorder.start()
-        here.send(celsius="21.5", card_id="1234", mode="heat")
-        assert set(here.recorder.paths()) == {"sensor/a/gas/celsius"}
-        await here.recorder.stop()
-
-    asyncio.run(story())
+async def test_numbers_that_come_as_text_are_recorded(tmp_path):
+    here = Here(tmp_path)
+    await here.recorder.start()
+    here.send(celsius="21.5", card_id="1234", mode="heat")
+    assert set(here.recorder.paths()) == {"sensor/a/gas/celsius"}
+    await here.recorder.stop()

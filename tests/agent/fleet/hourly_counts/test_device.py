@@ -29,7 +29,7 @@ def quick(monkeypatch):
     monkeypatch.setattr("flockmq_agent.actions.home_assistant.part.INTERVAL_S", 0.02)
 
 
-def test_counts_are_shown_until_device_toml_no_longer_names_them(tmp_path):
+async def test_counts_are_shown_until_device_toml_no_longer_names_them(tmp_path):
     config = Config(
         device="shop",
         state=str(tmp_path / "state"),
@@ -39,22 +39,19 @@ def test_counts_are_shown_until_device_toml_no_longer_names_them(tmp_path):
         hourly=(HourlyConfig(name="visitors", count="sensor/+/door/passed"),),
     )
 
-    async def story():
-        shown = HomeAssistant()
-        async with Device(config) as device, shown.connected(device.node.port):
-            entity = "flockmq_home_shop_hourly_visitors"
-            await until(lambda: shown.state(entity) not in {None, "unknown"}, "the count")
-            world = device.world.snapshot()
-            rows = (await find_readings(world, ReadingsQuery(find=PATH), 0))["rows"]
-            assert [path for path, *_ in rows] == [PATH]
-            text = await asyncio.to_thread(output_of, "world", "-p", device.node.port)
-            assert "hourly visitors of shop: " in text
-            text = await asyncio.to_thread(output_of, "status", "-p", device.node.port)
-            assert "hourly visitors: there is no value sensor/+/door/passed yet" in text
-            recorder = device._parts.get("history").recorder
-        assert PATH in recorder._paths
-        async with Device(msgspec.structs.replace(config, hourly=())) as device:
-            await until(lambda: not device.node.retained_value(TOPIC), "the deletion")
-            await until(lambda: not device.world.snapshot().hourly, "the same in the world")
-
-    asyncio.run(story())
+    shown = HomeAssistant()
+    async with Device(config) as device, shown.connected(device.node.port):
+        entity = "flockmq_home_shop_hourly_visitors"
+        await until(lambda: shown.state(entity) not in {None, "unknown"}, "the count")
+        world = device.world.snapshot()
+        rows = (await find_readings(world, ReadingsQuery(find=PATH), 0))["rows"]
+        assert [path for path, *_ in rows] == [PATH]
+        text = await asyncio.to_thread(output_of, "world", "-p", device.node.port)
+        assert "hourly visitors of shop: " in text
+        text = await asyncio.to_thread(output_of, "status", "-p", device.node.port)
+        assert "hourly visitors: there is no value sensor/+/door/passed yet" in text
+        recorder = device._parts.get("history").recorder
+    assert PATH in recorder._paths
+    async with Device(msgspec.structs.replace(config, hourly=())) as device:
+        await until(lambda: not device.node.retained_value(TOPIC), "the deletion")
+        await until(lambda: not device.world.snapshot().hourly, "the same in the world")

@@ -49,40 +49,35 @@ def fleet(tmp_path, monkeypatch, call):
 
 
 @needs_mosquitto
-def test_sites_meet_with_their_own_certificates(fleet, call):
-    async def story():
-        port = free_ports(1)
-        async with mosquitto(fleet / "backbone", port):
-            north = await start(fleet, "north", SITES["north"], port)
-            south = await start(fleet, "south", SITES["south"], port)
-            try:
-                await until(lambda: gateway(south["till-1"])["state"] == "active", "the south")
-                topic = "flock/v1/north/obstacle/till-2/seen-1"
-                await north["till-2"].node.publish(topic, obstacle())
-                async with aiomqtt.Client("127.0.0.1", south["till-1"].node.port) as client:
-                    await client.subscribe("flock/v1/north/#", qos=1)
-                    async with asyncio.timeout(DEADLINE_S):
-                        async for message in client.messages:
-                            if str(message.topic) == topic:
-                                break
-                # A device of the south passes on who was revoked in the north.
-                via = f"127.0.0.1:{south['till-1'].node.link_port}"
-                revoked = await asyncio.to_thread(
-                    call, "ca", "revoke", "north/till-2", "--via", via
-                )
-                await until(
-                    lambda: not north["till-1"].report()["links"], "the end of the device's links"
-                )
-                at_broker = ("--backbone", "--via", f"127.0.0.1:{port}")
-                published = await asyncio.to_thread(call, "ca", "rotate-key", *at_broker)
-                identity = partial(lambda device: device.report()["identity"], north["till-1"])
-                await until(lambda: identity()["tags"]["fleet_key"] == 3, "the newest key")
-                return revoked, published, identity()["revoked"]
-            finally:
-                for device in (*north.values(), *south.values()):
-                    await device.stop()
-
-    revoked, published, count = asyncio.run(story())
+async def test_sites_meet_with_their_own_certificates(fleet, call):
+    port = free_ports(1)
+    async with mosquitto(fleet / "backbone", port):
+        north = await start(fleet, "north", SITES["north"], port)
+        south = await start(fleet, "south", SITES["south"], port)
+        try:
+            await until(lambda: gateway(south["till-1"])["state"] == "active", "the south")
+            topic = "flock/v1/north/obstacle/till-2/seen-1"
+            await north["till-2"].node.publish(topic, obstacle())
+            async with aiomqtt.Client("127.0.0.1", south["till-1"].node.port) as client:
+                await client.subscribe("flock/v1/north/#", qos=1)
+                async with asyncio.timeout(DEADLINE_S):
+                    async for message in client.messages:
+                        if str(message.topic) == topic:
+                            break
+            # A device of the south passes on who was revoked in the north.
+            via = f"127.0.0.1:{south['till-1'].node.link_port}"
+            revoked = await asyncio.to_thread(call, "ca", "revoke", "north/till-2", "--via", via)
+            await until(
+                lambda: not north["till-1"].report()["links"], "the end of the device's links"
+            )
+            at_broker = ("--backbone", "--via", f"127.0.0.1:{port}")
+            published = await asyncio.to_thread(call, "ca", "rotate-key", *at_broker)
+            identity = partial(lambda device: device.report()["identity"], north["till-1"])
+            await until(lambda: identity()["tags"]["fleet_key"] == 3, "the newest key")
+            count = identity()["revoked"]
+        finally:
+            for device in (*north.values(), *south.values()):
+                await device.stop()
     assert (revoked[0], "published to site south" in revoked[1], count) == (0, True, 1)
     assert (published[0], "published to all sites" in published[1]) == (0, True)
 
@@ -281,15 +276,12 @@ ALLOWED = ["flock/v1/south/summary", "flock/v1/north/wanted-by/south/till-1", "f
 
 
 @needs_mosquitto
-def test_site_cannot_write_for_another(fleet):
+async def test_site_cannot_write_for_another(fleet):
     """The broker drops what a gateway of the south publishes for the north."""
 
-    async def story():
-        port = free_ports(1)
-        async with mosquitto(fleet / "backbone", port):
-            return await believed(port, fleet, 1)
-
-    assert asyncio.run(story()) == ALLOWED
+    port = free_ports(1)
+    async with mosquitto(fleet / "backbone", port):
+        assert await believed(port, fleet, 1) == ALLOWED
 
 
 @pytest.mark.slow
@@ -412,25 +404,22 @@ def test_status_says_which_certificate_is_wrong_or_expires(fleet, call):
 
 
 @needs_mosquitto
-def test_gateway_leaves_the_broker_when_it_learns_that_it_is_revoked(fleet):
+async def test_gateway_leaves_the_broker_when_it_learns_that_it_is_revoked(fleet):
     """The broker admits it until it is restarted."""
 
-    async def story():
-        port = free_ports(1)
-        async with mosquitto(fleet / "backbone", port):
-            running = (await start(fleet, "north", ["till-1"], port))["till-1"]
-            try:
-                await until(lambda: gateway(running)["state"] == "active", "the gateway")
-                with Authority.at(fleet / "ca", wall_ms()) as authority:
-                    authority.revoke("north/till-1", wall_ms())
-                    revoked = pem_payload(authority.revocation_list(wall_ms()))
-                await running.node.publish("flock/v1/north/revocation/shops", revoked)
-                await until(lambda: gateway(running)["state"] == "away", "that it leaves")
-                await until(lambda: "revoked" in gateway(running)["last_failure"], "the reason")
-            finally:
-                await running.stop()
-
-    asyncio.run(story())
+    port = free_ports(1)
+    async with mosquitto(fleet / "backbone", port):
+        running = (await start(fleet, "north", ["till-1"], port))["till-1"]
+        try:
+            await until(lambda: gateway(running)["state"] == "active", "the gateway")
+            with Authority.at(fleet / "ca", wall_ms()) as authority:
+                authority.revoke("north/till-1", wall_ms())
+                revoked = pem_payload(authority.revocation_list(wall_ms()))
+            await running.node.publish("flock/v1/north/revocation/shops", revoked)
+            await until(lambda: gateway(running)["state"] == "away", "that it leaves")
+            await until(lambda: "revoked" in gateway(running)["last_failure"], "the reason")
+        finally:
+            await running.stop()
 
 
 def test_hosts_that_make_no_cluster_are_refused(fleet, call):

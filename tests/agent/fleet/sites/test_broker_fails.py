@@ -1,6 +1,5 @@
 """Three sites with two gateways each go on when their broker fails under traffic."""
 
-import asyncio
 import contextlib
 
 import pytest
@@ -40,33 +39,25 @@ async def traffic(folder, ports):
 
 @pytest.mark.slow
 @needs_nats
-def test_all_have_the_right_state_after_a_node_of_a_nats_cluster_was_killed(folder):
+async def test_all_have_the_right_state_after_a_node_of_a_nats_cluster_was_killed(folder):
     """The two gateways of a site are at different nodes."""
 
-    async def story():
-        async with nats_cluster(folder / "backbone") as (at, nodes):
-            ports = {site: (at[number], at[number - 1]) for number, site in enumerate(SITES)}
-            async with traffic(folder, ports) as running:
-                nodes[0].kill()
-                await running.flows()
-                await running.settles()
-
-    asyncio.run(story())
+    async with nats_cluster(folder / "backbone") as (at, nodes):
+        ports = {site: (at[number], at[number - 1]) for number, site in enumerate(SITES)}
+        async with traffic(folder, ports) as running:
+            nodes[0].kill()
+            await running.flows()
+            await running.settles()
 
 
 @pytest.mark.slow
 @needs_mosquitto
-def test_all_have_the_right_state_after_mosquitto_has_lost_its_data(folder):
-    async def story():
-        port, files = free_ports(1), folder / "backbone"
-        async with contextlib.AsyncExitStack() as stack:
-            async with mosquitto(files, port):
-                running = await stack.enter_async_context(
-                    traffic(folder, dict.fromkeys(SITES, port))
-                )
-            (files / "mosquitto.db").unlink(missing_ok=True)
-            async with mosquitto(files, port):
-                await running.flows()
-                await running.settles()
-
-    asyncio.run(story())
+async def test_all_have_the_right_state_after_mosquitto_has_lost_its_data(folder):
+    port, files = free_ports(1), folder / "backbone"
+    async with contextlib.AsyncExitStack() as stack:
+        async with mosquitto(files, port):
+            running = await stack.enter_async_context(traffic(folder, dict.fromkeys(SITES, port)))
+        (files / "mosquitto.db").unlink(missing_ok=True)
+        async with mosquitto(files, port):
+            await running.flows()
+            await running.settles()

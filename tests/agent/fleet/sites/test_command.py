@@ -1,6 +1,5 @@
 """`flockmq status --sites`, and the keys of `[[bridge]]` for it."""
 
-import asyncio
 import io
 import json
 
@@ -18,31 +17,28 @@ from tests.support.waiting import until
 
 
 @needs_mosquitto
-def test_all_sites_are_shown_with_their_devices(tmp_path, capsys):
-    async def story():
-        async with (
-            foreign("mosquitto", tmp_path) as broker,
-            site(tmp_path, "north", ["n-1"], ["n-2"], port=broker.port) as north,
-            site(tmp_path, "south", ["s-1"], port=broker.port) as south,
-        ):
-            for devices in (north, south):
-                gateway = next(iter(devices.values()))
-                await until(
-                    lambda at=gateway: at.report()["bridges"][0]["state"] == "active",
-                    "an active gateway",
-                )
-            node = north["n-2"].node
-            port = node.port
-            await sites(Target("127.0.0.1", port), as_json=True)
-            shown.append(json.loads(capsys.readouterr().out))
-            wanted = "flock/v1/north/wanted/n-2"
-            await until(lambda: not node.retained_value(wanted), "the client's end")
-            await broker.kill()
-            await sites(Target("127.0.0.1", port), as_json=True)
-            shown.append(json.loads(capsys.readouterr().out))
-
+async def test_all_sites_are_shown_with_their_devices(tmp_path, capsys):
     shown = []
-    asyncio.run(story())
+    async with (
+        foreign("mosquitto", tmp_path) as broker,
+        site(tmp_path, "north", ["n-1"], ["n-2"], port=broker.port) as north,
+        site(tmp_path, "south", ["s-1"], port=broker.port) as south,
+    ):
+        for devices in (north, south):
+            gateway = next(iter(devices.values()))
+            await until(
+                lambda at=gateway: at.report()["bridges"][0]["state"] == "active",
+                "an active gateway",
+            )
+        node = north["n-2"].node
+        port = node.port
+        await sites(Target("127.0.0.1", port), as_json=True)
+        shown.append(json.loads(capsys.readouterr().out))
+        wanted = "flock/v1/north/wanted/n-2"
+        await until(lambda: not node.retained_value(wanted), "the client's end")
+        await broker.kill()
+        await sites(Target("127.0.0.1", port), as_json=True)
+        shown.append(json.loads(capsys.readouterr().out))
     for found in shown:
         assert {name: (each["by"], each["away"]) for name, each in found.items()} == {
             "north": ("n-1", False),

@@ -44,7 +44,7 @@ def test_all_devices_together_get_a_bounded_amount():
     assert min(got.values()) > 0.5 * max(got.values())
 
 
-def test_only_the_parts_of_a_file_are_kept_while_it_is_fetched():
+async def test_only_the_parts_of_a_file_are_kept_while_it_is_fetched():
     data = b"weights" * 100
     content = content_of(data)
 
@@ -59,39 +59,33 @@ def test_only_the_parts_of_a_file_are_kept_while_it_is_fetched():
         rollout.on_chunk(SiteMessage(f"{topic}0", data))
         return await fetching
 
-    assert hashlib.sha256(asyncio.run(story())).hexdigest() == content.sha256
+    assert hashlib.sha256(await story()).hexdigest() == content.sha256
 
 
-def test_file_is_fetched_for_a_version_while_the_one_before_still_waits_for_it():
+async def test_file_is_fetched_for_a_version_while_the_one_before_still_waits_for_it():
     data = b"weights" * 100
     content = content_of(data)
     part = SiteMessage(f"{FILES_PREFIX}{content.sha256}/0", data)
 
-    async def story():
-        def listen(_, start):
-            if start:
-                asyncio.get_running_loop().call_soon(rollout.on_chunk, part)
+    def listen(_, start):
+        if start:
+            asyncio.get_running_loop().call_soon(rollout.on_chunk, part)
 
-        rollout = VersionImporter(None, listen)
-        return await asyncio.gather(rollout.fetch(content), rollout.fetch(content))
-
-    assert asyncio.run(story()) == [data, data]
+    rollout = VersionImporter(None, listen)
+    assert await asyncio.gather(rollout.fetch(content), rollout.fetch(content)) == [data, data]
 
 
-def test_file_that_does_not_come_holds_up_no_other():
+async def test_file_that_does_not_come_holds_up_no_other():
     gone, wanted = content_of(b"gone"), content_of(b"wanted")
 
-    async def story():
-        listening = []
-        rollout = VersionImporter(None, lambda topic_filter, _: listening.append(topic_filter))
-        waiting, fetching = (asyncio.create_task(rollout.fetch(each)) for each in (gone, wanted))
-        await asyncio.sleep(0)
-        assert len(listening) == 2
-        rollout.on_chunk(SiteMessage(f"{FILES_PREFIX}{wanted.sha256}/0", b"wanted"))
-        assert await fetching == b"wanted"
-        assert not waiting.done()
-
-    asyncio.run(story())
+    listening = []
+    rollout = VersionImporter(None, lambda topic_filter, _: listening.append(topic_filter))
+    waiting, fetching = (asyncio.create_task(rollout.fetch(each)) for each in (gone, wanted))
+    await asyncio.sleep(0)
+    assert len(listening) == 2
+    rollout.on_chunk(SiteMessage(f"{FILES_PREFIX}{wanted.sha256}/0", b"wanted"))
+    assert await fetching == b"wanted"
+    assert not waiting.done()
 
 
 def test_certificates_are_published_again_once_a_day_and_to_an_empty_broker():

@@ -37,7 +37,7 @@ def counter_of(payload):
 
 
 @pytest.mark.parametrize("seed", range(25))
-def test_all_sites_end_on_one_value_and_the_others_are_told(operators, seed):
+async def test_all_sites_end_on_one_value_and_the_others_are_told(operators, seed):
     broker = Broker(seed)
 
     async def change(number, identity):
@@ -46,11 +46,8 @@ def test_all_sites_end_on_one_value_and_the_others_are_told(operators, seed):
             await publish_setting_to_sites(Access(broker, identity), change, ["all"])
             return number
 
-    async def story():
-        async with asyncio.timeout(DEADLINE_S):
-            return await asyncio.gather(*itertools.starmap(change, enumerate(operators)))
-
-    told = asyncio.run(story())
+    async with asyncio.timeout(DEADLINE_S):
+        told = await asyncio.gather(*itertools.starmap(change, enumerate(operators)))
     kept = {site: value_of(broker.retained[f"flock/v1/{site}/setting/limit"]) for site in SITES}
     (winner,) = set(kept.values())
     assert winner in told
@@ -62,7 +59,7 @@ def test_all_sites_end_on_one_value_and_the_others_are_told(operators, seed):
 
 
 @pytest.mark.parametrize("seed", [77, 19, 90, 0, 1, 2, 12])
-def test_all_sites_get_one_version_with_all_its_files(operators, monkeypatch, seed):
+async def test_all_sites_get_one_version_with_all_its_files(operators, monkeypatch, seed):
     broker = Broker(seed)
 
     async def to_thread(function, *arguments):
@@ -79,12 +76,9 @@ def test_all_sites_get_one_version_with_all_its_files(operators, monkeypatch, se
             await publish_to_sites(access, package, package.draft, ["all"], 1)
             return package.draft.version
 
-    async def story():
-        packages = [read_package(SHIPPED / f"forecaster-{number}") for number in (1, 2)]
-        async with asyncio.timeout(DEADLINE_S):
-            return await asyncio.gather(*map(publish, packages, operators[:2]))
-
-    told = asyncio.run(story())
+    packages = [read_package(SHIPPED / f"forecaster-{number}") for number in (1, 2)]
+    async with asyncio.timeout(DEADLINE_S):
+        told = await asyncio.gather(*map(publish, packages, operators[:2]))
     kept = [
         read_manifest(
             manifest_in(read_envelope(broker.retained[f"flock/v1/{site}/model/forecaster"]))
@@ -98,13 +92,13 @@ def test_all_sites_get_one_version_with_all_its_files(operators, monkeypatch, se
         assert sha256_of(b"".join(map(broker.retained.get, parts))) == content.sha256
 
 
-def test_number_that_no_operator_has_signed_blocks_nobody(operators):
+async def test_number_that_no_operator_has_signed_blocks_nobody(operators):
     """A gateway may write what it likes for its own site."""
     broker = Broker(0)
     forged = b'{"manifest":{"site":"north","name":"limit","counter":9007199254740991,"made_ms":0,"value":7}}'
     broker.retained["flock/v1/north/setting/limit"] = forged
     access = Access(broker, operators[0])
-    done = asyncio.run(publish_setting_to_sites(access, SettingChange("limit", "5"), ["all"]))
+    done = await publish_setting_to_sites(access, SettingChange("limit", "5"), ["all"])
     assert {each.site for each in done} == set(SITES)
     assert {value_of(broker.retained[f"flock/v1/{site}/setting/limit"]) for site in SITES} == {5}
 
@@ -124,7 +118,7 @@ def test_setting_that_a_full_site_would_refuse_is_not_published(operators, monke
     change("limit", "5", "all")
 
 
-def test_broker_that_keeps_nothing_is_named(operators):
+async def test_broker_that_keeps_nothing_is_named(operators):
     broker = Broker(0)
 
     class Forgetful(Client):
@@ -134,4 +128,4 @@ def test_broker_that_keeps_nothing_is_named(operators):
 
     access = Access(broker, operators[0], Forgetful)
     with pytest.raises(NoDevice, match="does not keep"):
-        asyncio.run(publish_setting_to_sites(access, SettingChange("limit", "5"), ["north"]))
+        await publish_setting_to_sites(access, SettingChange("limit", "5"), ["north"])

@@ -1,6 +1,5 @@
 """Another site on the page of a device."""
 
-import asyncio
 import contextlib
 import os
 import shutil
@@ -104,107 +103,94 @@ async def two_sites(directory):
 
 
 @needs_mosquitto
-def test_page_shows_another_site_while_it_is_open(tmp_path):
-    async def story():
-        async with (
-            two_sites(tmp_path) as (north, device, address),
-            aiohttp.ClientSession(address) as browser,
-            aiomqtt.Client("127.0.0.1", device.node.port) as client,
-        ):
-            await client.subscribe("#")
-            about = {"site": "north"}
+async def test_page_shows_another_site_while_it_is_open(tmp_path):
+    async with (
+        two_sites(tmp_path) as (north, device, address),
+        aiohttp.ClientSession(address) as browser,
+        aiomqtt.Client("127.0.0.1", device.node.port) as client,
+    ):
+        await client.subscribe("#")
+        about = {"site": "north"}
 
-            async def ask(path, **question):
-                async with browser.post(f"/page/{path}", params=about, json=question) as answer:
-                    return answer.status, await answer.text()
+        async def ask(path, **question):
+            async with browser.post(f"/page/{path}", params=about, json=question) as answer:
+                return answer.status, await answer.text()
 
-            assert (await ask("topics"))[0] == 409
-            async with browser.post("/page/enter", params=about, json={}) as answer:
-                reader = await answer.json()
-            assert (reader["other"], reader["acts"], reader["records"]) == ("north", False, False)
-            ticket, known = {"ticket": reader["ticket"]}, {}
-            async with browser.ws_connect("/page/live", params=ticket) as feed:
-                while known.get("states") != {"n-1": "up", "n-2": "up"} or "obstacles" not in known:
-                    frame = await feed.receive_json(timeout=DEADLINE_S)
-                    for name, records in frame["fleet"].items():
-                        known.setdefault(name, {}).update(records)
-                assert list(known["obstacles"]) == ["n-2 seen-1"]
-                assert "n-2/seen-1" in (await ask("topics", find="obstacle"))[1]
-                assert (
-                    "bicycle" in (await ask("value", topic="flock/v1/north/obstacle/n-2/seen-1"))[1]
-                )
-                assert (await ask("history", paths=[]))[0] == 404
-                assert north["n-1"].node.retained_value("flock/v1/south/wanted/s-1") is None
-            await until(lambda: not wishes(device), "no more wishes")
-            await device.node.publish("home/last", b"")
-            async for message in client.messages:
-                assert not str(message.topic).startswith("flock/v1/north/"), (
-                    "only named sites cross"
-                )
-                if str(message.topic) == "home/last":
-                    break
-
-    asyncio.run(story())
+        assert (await ask("topics"))[0] == 409
+        async with browser.post("/page/enter", params=about, json={}) as answer:
+            reader = await answer.json()
+        assert (reader["other"], reader["acts"], reader["records"]) == ("north", False, False)
+        ticket, known = {"ticket": reader["ticket"]}, {}
+        async with browser.ws_connect("/page/live", params=ticket) as feed:
+            while known.get("states") != {"n-1": "up", "n-2": "up"} or "obstacles" not in known:
+                frame = await feed.receive_json(timeout=DEADLINE_S)
+                for name, records in frame["fleet"].items():
+                    known.setdefault(name, {}).update(records)
+            assert list(known["obstacles"]) == ["n-2 seen-1"]
+            assert "n-2/seen-1" in (await ask("topics", find="obstacle"))[1]
+            assert "bicycle" in (await ask("value", topic="flock/v1/north/obstacle/n-2/seen-1"))[1]
+            assert (await ask("history", paths=[]))[0] == 404
+            assert north["n-1"].node.retained_value("flock/v1/south/wanted/s-1") is None
+        await until(lambda: not wishes(device), "no more wishes")
+        await device.node.publish("home/last", b"")
+        async for message in client.messages:
+            assert not str(message.topic).startswith("flock/v1/north/"), "only named sites cross"
+            if str(message.topic) == "home/last":
+                break
 
 
 @needs_mosquitto
-def test_unknown_sites_and_too_many_are_refused(tmp_path, monkeypatch):
+async def test_unknown_sites_and_too_many_are_refused(tmp_path, monkeypatch):
     monkeypatch.setattr(remote_sites, "SITES_MAX", 1)
 
-    async def story():
-        async with (
-            two_sites(tmp_path) as (_, _, address),
-            aiohttp.ClientSession(address) as browser,
-        ):
+    async with (
+        two_sites(tmp_path) as (_, _, address),
+        aiohttp.ClientSession(address) as browser,
+    ):
 
-            async def enter(name):
-                async with browser.post("/page/enter", params={"site": name}, json={}) as answer:
-                    return answer.status, await answer.text()
+        async def enter(name):
+            async with browser.post("/page/enter", params={"site": name}, json={}) as answer:
+                return answer.status, await answer.text()
 
-            for name in ("No Such", "../x", "", "x" * 33):
-                status_code, text = await enter(name)
-                assert (status_code, "is no site" in text) == (404, True)
-            assert '"other": null' in (await enter("south"))[1]
-            _, text = await enter("north")
-            ticket = text.partition('"ticket": "')[2].partition('"')[0]
-            async with browser.ws_connect("/page/live", params={"ticket": ticket}):
-                assert (await enter("east"))[0] == 503
-                assert (await enter("north"))[0] == 200
-
-    asyncio.run(story())
+        for name in ("No Such", "../x", "", "x" * 33):
+            status_code, text = await enter(name)
+            assert (status_code, "is no site" in text) == (404, True)
+        assert '"other": null' in (await enter("south"))[1]
+        _, text = await enter("north")
+        ticket = text.partition('"ticket": "')[2].partition('"')[0]
+        async with browser.ws_connect("/page/live", params={"ticket": ticket}):
+            assert (await enter("east"))[0] == 503
+            assert (await enter("north"))[0] == 200
 
 
 @pytest.mark.long
 @needs_mosquitto
 @pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed: apt install chromium")
-def test_browser_opens_another_site_and_returns(tmp_path):
+async def test_browser_opens_another_site_and_returns(tmp_path):
     playwright = pytest.importorskip("playwright.async_api", reason="Playwright is not installed")
 
-    async def story():
-        problems = []
-        async with (
-            two_sites(tmp_path) as (north, _, address),
-            playwright.async_playwright() as driver,
-        ):
-            arguments = ["--no-sandbox"] if os.geteuid() == 0 else []
-            browser = await driver.chromium.launch(executable_path=CHROMIUM, args=arguments)
-            page = await browser.new_page()
-            page.set_default_timeout(1_000 * DEADLINE_S)
-            page.on("pageerror", lambda error: problems.append(str(error)))
-            await page.goto(address)
-            await page.locator("#sites a", has_text="north").click()
-            await page.get_by_role("heading", name="Site north").wait_for()
-            await page.get_by_text("All 2 devices are up.").wait_for()
-            assert page.url.endswith("/?site=north")
-            await page.reload()
-            await page.get_by_text("All 2 devices are up.").wait_for()
-            assert not await page.get_by_role("button", name="Publish…").count()
-            for device in north.values():
-                await device.stop()
-            await page.get_by_role("heading", name="north is lost").wait_for()
-            await page.get_by_role("link", name="Back to south").click()
-            await page.get_by_text("This device knows no other one.").wait_for()
-            await browser.close()
-        assert not problems
-
-    asyncio.run(story())
+    problems = []
+    async with (
+        two_sites(tmp_path) as (north, _, address),
+        playwright.async_playwright() as driver,
+    ):
+        arguments = ["--no-sandbox"] if os.geteuid() == 0 else []
+        browser = await driver.chromium.launch(executable_path=CHROMIUM, args=arguments)
+        page = await browser.new_page()
+        page.set_default_timeout(1_000 * DEADLINE_S)
+        page.on("pageerror", lambda error: problems.append(str(error)))
+        await page.goto(address)
+        await page.locator("#sites a", has_text="north").click()
+        await page.get_by_role("heading", name="Site north").wait_for()
+        await page.get_by_text("All 2 devices are up.").wait_for()
+        assert page.url.endswith("/?site=north")
+        await page.reload()
+        await page.get_by_text("All 2 devices are up.").wait_for()
+        assert not await page.get_by_role("button", name="Publish…").count()
+        for device in north.values():
+            await device.stop()
+        await page.get_by_role("heading", name="north is lost").wait_for()
+        await page.get_by_role("link", name="Back to south").click()
+        await page.get_by_text("This device knows no other one.").wait_for()
+        await browser.close()
+    assert not problems

@@ -75,7 +75,7 @@ def test_invalid_words_make_no_gateway():
     assert found(network) == {"a": {}}
 
 
-def test_broker_with_many_topics_looks_less_often(monkeypatch):
+async def test_broker_with_many_topics_looks_less_often(monkeypatch):
     pauses = []
 
     def clock():
@@ -90,42 +90,39 @@ def test_broker_with_many_topics_looks_less_often(monkeypatch):
 
     monkeypatch.setattr(asyncio, "sleep", sleep)
     with pytest.raises(asyncio.CancelledError):
-        asyncio.run(SiteFilter(RetainedMap(), SimpleNamespace(site=""), clock, print).keep())
+        await SiteFilter(RetainedMap(), SimpleNamespace(site=""), clock, print).keep()
     assert pauses[0] >= 10
 
 
-def test_broker_and_its_programs_hear_only_the_own_site(tmp_path, monkeypatch):
+async def test_broker_and_its_programs_hear_only_the_own_site(tmp_path, monkeypatch):
     """As devices do; once the mesh has no gateway, they get again what programs have published."""
     monkeypatch.setattr(site_filter, "POLL_S", 0.05)
     false, own = "flock/v1/north/count/x/cars", "flock/v1/south/count/x/cars"
 
-    async def story():
-        async with flockmq.Node("node", port=0) as node:
-            stream, got = node.messages("#"), []
+    async with flockmq.Node("node", port=0) as node:
+        stream, got = node.messages("#"), []
 
-            async def next_one():
-                message = await anext(stream)
-                got.append((message.topic, message.payload))
-                return got[-1]
+        async def next_one():
+            message = await anext(stream)
+            got.append((message.topic, message.payload))
+            return got[-1]
 
-            await node.publish(false, b"1", retained=True)
-            await next_one()
-            async with site(tmp_path, "south", ["s-1"], port=CLOSED_PORT) as south:
-                device = south["s-1"].node
-                device.dial(Neighbour("node", "127.0.0.1", node.port))
-                await until(lambda: node.clients.site == "south", "word of the gateway")
-                while await next_one() != (false, b""):
-                    pass
-                got.clear()
-                await device.publish(false, b"2", retained=True)
-                await node.publish(false, b"3", retained=True)
-                await device.publish(own, b"4", retained=True)
-                while await next_one() != (own, b"4"):
-                    pass
-                assert false not in dict(got)
-                assert false not in {topic for topic, _, _ in node.retained_matching("#")}
-                monkeypatch.setattr(site_filter, "VALID_MS", 0)
-                while await next_one() != (false, b"3"):
-                    pass
-
-    asyncio.run(story())
+        await node.publish(false, b"1", retained=True)
+        await next_one()
+        async with site(tmp_path, "south", ["s-1"], port=CLOSED_PORT) as south:
+            device = south["s-1"].node
+            device.dial(Neighbour("node", "127.0.0.1", node.port))
+            await until(lambda: node.clients.site == "south", "word of the gateway")
+            while await next_one() != (false, b""):
+                pass
+            got.clear()
+            await device.publish(false, b"2", retained=True)
+            await node.publish(false, b"3", retained=True)
+            await device.publish(own, b"4", retained=True)
+            while await next_one() != (own, b"4"):
+                pass
+            assert false not in dict(got)
+            assert false not in {topic for topic, _, _ in node.retained_matching("#")}
+            monkeypatch.setattr(site_filter, "VALID_MS", 0)
+            while await next_one() != (false, b"3"):
+                pass

@@ -43,38 +43,31 @@ async def first(client, wanted):
 
 
 @pytest.mark.parametrize("kind", BROKERS)
-def test_client_gets_the_current_state_and_changes_of_another_site(tmp_path, kind):
-    async def story():
-        async with (
-            foreign(kind, tmp_path) as broker,
-            site(tmp_path, "north", ["n-1"], ["n-2"], port=broker.port) as north,
-            site(tmp_path, "south", ["s-1"], ["s-2"], port=broker.port) as south,
-        ):
-            topic = "flock/v1/north/obstacle/n-2/seen-1"
-            await north["n-2"].node.publish(topic, obstacle())
-            async with aiomqtt.Client("127.0.0.1", south["s-2"].node.port) as client:
-                await client.subscribe("flock/v1/north/obstacle/#", qos=1)
-                current = await first(client, lambda message: str(message.topic) == topic)
-                await north["n-1"].node.publish(
-                    "flock/v1/north/obstacle/n-1/seen-2", obstacle("car")
-                )
-                change = await first(client, lambda message: b"car" in message.payload)
-            async with aiomqtt.Client("127.0.0.1", south["s-1"].node.port) as client:
-                await client.subscribe("flock/v1/+/obstacle/#", qos=1)
-                await south["s-1"].node.publish(
-                    "flock/v1/south/obstacle/s-1/seen-3", obstacle("dog")
-                )
-                own = await first(client, lambda _: True)
-            return current.payload, str(change.topic), str(own.topic)
-
-    current, change, own = asyncio.run(story())
+async def test_client_gets_the_current_state_and_changes_of_another_site(tmp_path, kind):
+    async with (
+        foreign(kind, tmp_path) as broker,
+        site(tmp_path, "north", ["n-1"], ["n-2"], port=broker.port) as north,
+        site(tmp_path, "south", ["s-1"], ["s-2"], port=broker.port) as south,
+    ):
+        topic = "flock/v1/north/obstacle/n-2/seen-1"
+        await north["n-2"].node.publish(topic, obstacle())
+        async with aiomqtt.Client("127.0.0.1", south["s-2"].node.port) as client:
+            await client.subscribe("flock/v1/north/obstacle/#", qos=1)
+            current = await first(client, lambda message: str(message.topic) == topic)
+            await north["n-1"].node.publish("flock/v1/north/obstacle/n-1/seen-2", obstacle("car"))
+            change = await first(client, lambda message: b"car" in message.payload)
+        async with aiomqtt.Client("127.0.0.1", south["s-1"].node.port) as client:
+            await client.subscribe("flock/v1/+/obstacle/#", qos=1)
+            await south["s-1"].node.publish("flock/v1/south/obstacle/s-1/seen-3", obstacle("dog"))
+            own = await first(client, lambda _: True)
+        current, change, own = current.payload, str(change.topic), str(own.topic)
     assert current == obstacle()
     assert change == "flock/v1/north/obstacle/n-1/seen-2"
     assert own == "flock/v1/south/obstacle/s-1/seen-3"
 
 
 @needs_mosquitto
-def test_model_uses_a_junction_of_another_site(tmp_path):
+async def test_model_uses_a_junction_of_another_site(tmp_path):
     """The road network calls it `north/n-1`."""
     approaches = [{"upstream": upstream} for upstream in ("north/n-1", None, None, None)]
     network = tmp_path / "network.json"
@@ -84,29 +77,24 @@ def test_model_uses_a_junction_of_another_site(tmp_path):
         7.0, 0, standing=(1, 2, 3, 4), vehicles=(5, 5, 5, 5), speed_mps=(), at_ms=1
     )
 
-    async def story():
-        async with (
-            foreign("mosquitto", tmp_path) as broker,
-            site(tmp_path, "north", ["n-1"], port=broker.port) as north,
-            site(tmp_path, "south", ["s-1"], port=broker.port, model=model) as south,
-        ):
+    async with (
+        foreign("mosquitto", tmp_path) as broker,
+        site(tmp_path, "north", ["n-1"], port=broker.port) as north,
+        site(tmp_path, "south", ["s-1"], port=broker.port, model=model) as south,
+    ):
 
-            def heard():
-                north["n-1"].node.publish_nowait(
-                    "flock/v1/north/sensor/n-1/junction", encode(reading)
-                )
-                return ("north/n-1", "junction") in south["s-1"].world.snapshot().readings
+        def heard():
+            north["n-1"].node.publish_nowait("flock/v1/north/sensor/n-1/junction", encode(reading))
+            return ("north/n-1", "junction") in south["s-1"].world.snapshot().readings
 
-            await until(heard, "the reading of the north")
-            return south["s-1"].world.snapshot()
-
-    world = asyncio.run(story())
+        await until(heard, "the reading of the north")
+        world = south["s-1"].world.snapshot()
     assert world.readings["north/n-1", "junction"].message.standing == (1, 2, 3, 4)
     assert set(world.states(time.monotonic_ns())) == {"s-1"}
 
 
 @needs_mosquitto
-def test_filter_that_cannot_be_served_harms_no_other(tmp_path):
+async def test_filter_that_cannot_be_served_harms_no_other(tmp_path):
     async def story():
         async with (
             foreign("mosquitto", tmp_path) as broker,
@@ -120,58 +108,54 @@ def test_filter_that_cannot_be_served_harms_no_other(tmp_path):
                 await client.subscribe("flock/v1/north/obstacle/#", qos=1)
                 return await first(client, lambda _: True)
 
-    assert asyncio.run(story()).payload == obstacle()
+    assert (await story()).payload == obstacle()
 
 
 @pytest.mark.parametrize("kind", BROKERS)
-def test_readings_come_once_whoever_else_looks(tmp_path, kind):
+async def test_readings_come_once_whoever_else_looks(tmp_path, kind):
     """Another client's filters overlap, and some brokers send a message for each of them."""
 
-    async def story():
-        async with (
-            foreign(kind, tmp_path) as broker,
-            site(tmp_path, "north", ["n-1"], port=broker.port) as north,
-            site(tmp_path, "south", ["s-1"], port=broker.port) as south,
-            aiomqtt.Client("127.0.0.1", south["s-1"].node.port) as program,
-        ):
-            got, number = [], itertools.count()
+    async with (
+        foreign(kind, tmp_path) as broker,
+        site(tmp_path, "north", ["n-1"], port=broker.port) as north,
+        site(tmp_path, "south", ["s-1"], port=broker.port) as south,
+        aiomqtt.Client("127.0.0.1", south["s-1"].node.port) as program,
+    ):
+        got, number = [], itertools.count()
 
-            async def count():
-                nonlocal got
-                async for message in program.messages:
-                    got += [message.payload]
+        async def count():
+            nonlocal got
+            async for message in program.messages:
+                got += [message.payload]
 
-            async def flow(what):
-                """Publish until some more have arrived."""
-                before = len(got)
+        async def flow(what):
+            """Publish until some more have arrived."""
+            before = len(got)
 
-                def more():
-                    payload = b'{"number":%d}' % next(number)
-                    north["n-1"].node.publish_nowait("flock/v1/north/sensor/n-1/door", payload)
-                    return len(got) > before + 5
+            def more():
+                payload = b'{"number":%d}' % next(number)
+                north["n-1"].node.publish_nowait("flock/v1/north/sensor/n-1/door", payload)
+                return len(got) > before + 5
 
-                await until(more, what)
+            await until(more, what)
 
-            await program.subscribe("flock/v1/north/sensor/#")
-            counting = asyncio.create_task(count())
-            await flow("readings")
-            async with aiomqtt.Client("127.0.0.1", south["s-1"].node.port) as other:
-                await other.subscribe("flock/v1/north/+/n-1/#")
-                await until(lambda: len(wishes(south["s-1"])) == 2, "the other wish")
-                await flow("readings while the site is asked")
-                await first(other, lambda message: b"number" in message.payload)
-                await flow("readings while another client looks")
-            await until(lambda: len(wishes(south["s-1"])) == 1, "the end of the other wish")
-            await flow("readings afterwards")
-            counting.cancel()
-            return got
-
-    got = asyncio.run(story())
+        await program.subscribe("flock/v1/north/sensor/#")
+        counting = asyncio.create_task(count())
+        await flow("readings")
+        async with aiomqtt.Client("127.0.0.1", south["s-1"].node.port) as other:
+            await other.subscribe("flock/v1/north/+/n-1/#")
+            await until(lambda: len(wishes(south["s-1"])) == 2, "the other wish")
+            await flow("readings while the site is asked")
+            await first(other, lambda message: b"number" in message.payload)
+            await flow("readings while another client looks")
+        await until(lambda: len(wishes(south["s-1"])) == 1, "the end of the other wish")
+        await flow("readings afterwards")
+        counting.cancel()
     assert len(got) == len(set(got)) > 10
 
 
 @needs_mosquitto
-def test_end_of_an_obstacle_is_told_after_the_broker_was_away(tmp_path):
+async def test_end_of_an_obstacle_is_told_after_the_broker_was_away(tmp_path):
     async def story():
         gone = obstacle(version=2).replace(b"present", b"gone")
         async with (
@@ -189,45 +173,40 @@ def test_end_of_an_obstacle_is_told_after_the_broker_was_away(tmp_path):
             await broker.start()
             return await first(client, lambda message: b"gone" in message.payload)
 
-    assert str(asyncio.run(story()).topic) == "flock/v1/north/obstacle/n-1/leak"
+    assert str((await story()).topic) == "flock/v1/north/obstacle/n-1/leak"
 
 
 @needs_mosquitto
-def test_kept_session_gets_what_happened_at_another_site(tmp_path):
-    async def story():
-        async with (
-            foreign("mosquitto", tmp_path) as broker,
-            site(tmp_path, "north", ["n-1"], port=broker.port) as north,
-            site(tmp_path, "south", ["s-1"], port=broker.port) as south,
-        ):
-            topic, node = "flock/v1/north/obstacle/n-1/seen-", south["s-1"].node
+async def test_kept_session_gets_what_happened_at_another_site(tmp_path):
+    async with (
+        foreign("mosquitto", tmp_path) as broker,
+        site(tmp_path, "north", ["n-1"], port=broker.port) as north,
+        site(tmp_path, "south", ["s-1"], port=broker.port) as south,
+    ):
+        topic, node = "flock/v1/north/obstacle/n-1/seen-", south["s-1"].node
 
-            def client():
-                return aiomqtt.Client(
-                    "127.0.0.1", node.port, identifier="screen", clean_session=False
-                )
+        def client():
+            return aiomqtt.Client("127.0.0.1", node.port, identifier="screen", clean_session=False)
 
-            async with client() as screen:
-                await screen.subscribe("flock/v1/north/obstacle/#", qos=1)
-                await north["n-1"].node.publish(f"{topic}1", obstacle())
-                await first(screen, lambda _: True)
-            async with aiomqtt.Client("127.0.0.1", node.port) as other:
-                await other.subscribe("flock/v1/north/obstacle/#", qos=1)
-                await north["n-1"].node.publish(f"{topic}2", obstacle("car"))
-                await first(other, lambda message: str(message.topic) == f"{topic}2")
-            async with client() as screen:
-                await first(screen, lambda message: str(message.topic) == f"{topic}2")
-                await screen.unsubscribe("flock/v1/north/obstacle/#")
-                await until(lambda: not wishes(south["s-1"]), "no more wishes")
-
-    asyncio.run(story())
+        async with client() as screen:
+            await screen.subscribe("flock/v1/north/obstacle/#", qos=1)
+            await north["n-1"].node.publish(f"{topic}1", obstacle())
+            await first(screen, lambda _: True)
+        async with aiomqtt.Client("127.0.0.1", node.port) as other:
+            await other.subscribe("flock/v1/north/obstacle/#", qos=1)
+            await north["n-1"].node.publish(f"{topic}2", obstacle("car"))
+            await first(other, lambda message: str(message.topic) == f"{topic}2")
+        async with client() as screen:
+            await first(screen, lambda message: str(message.topic) == f"{topic}2")
+            await screen.unsubscribe("flock/v1/north/obstacle/#")
+            await until(lambda: not wishes(south["s-1"]), "no more wishes")
 
 
 FALSE = "flock/v1/north/count/s-1/cars"
 
 
 @needs_mosquitto
-def test_programs_of_the_own_mesh_cannot_speak_for_another_site(tmp_path):
+async def test_programs_of_the_own_mesh_cannot_speak_for_another_site(tmp_path):
     """Whether or not that one is there, and however a client asks."""
 
     async def story():
@@ -265,50 +244,44 @@ def test_programs_of_the_own_mesh_cannot_speak_for_another_site(tmp_path):
                             return FALSE in got, FALSE in shown, message.payload
         raise AssertionError("the connection has ended")
 
-    assert asyncio.run(story()) == (False, False, b"true")
+    assert await story() == (False, False, b"true")
 
 
 @needs_mosquitto
-def test_mesh_without_a_gateway_may_use_any_names(tmp_path):
+async def test_mesh_without_a_gateway_may_use_any_names(tmp_path):
     """Once it has one, clients learn that what they have is not from there."""
 
-    async def story():
-        async with (
-            foreign("mosquitto", tmp_path) as broker,
-            site(tmp_path, "south", [], ["s-1"], port=0) as south,
-        ):
-            node = south["s-1"].node
-            async with aiomqtt.Client("127.0.0.1", node.port) as client:
-                await client.publish(FALSE, b"used", qos=1, retain=True)
-                await client.subscribe("flock/v1/+/count/#", qos=1)
-                before = await first(client, lambda _: True)
-                gateway = Config(
-                    device="s-2",
-                    site="south",
-                    state=str(tmp_path / "s-2"),
-                    broker=BrokerConfig(port=0),
-                    neighbour=(NeighbourConfig(name="s-1", host="127.0.0.1", port=node.port),),
-                    bridge=(backbone(broker.port),),
-                )
-                async with Device(gateway):
-                    after = await first(client, lambda _: True)
-                return before.payload, after.payload
-
-    assert asyncio.run(story()) == (b"used", b"")
+    async with (
+        foreign("mosquitto", tmp_path) as broker,
+        site(tmp_path, "south", [], ["s-1"], port=0) as south,
+    ):
+        node = south["s-1"].node
+        async with aiomqtt.Client("127.0.0.1", node.port) as client:
+            await client.publish(FALSE, b"used", qos=1, retain=True)
+            await client.subscribe("flock/v1/+/count/#", qos=1)
+            before = await first(client, lambda _: True)
+            gateway = Config(
+                device="s-2",
+                site="south",
+                state=str(tmp_path / "s-2"),
+                broker=BrokerConfig(port=0),
+                neighbour=(NeighbourConfig(name="s-1", host="127.0.0.1", port=node.port),),
+                bridge=(backbone(broker.port),),
+            )
+            async with Device(gateway):
+                after = await first(client, lambda _: True)
+            assert (before.payload, after.payload) == (b"used", b"")
 
 
-def test_only_gateways_pass_on_messages_of_other_sites(tmp_path):
+async def test_only_gateways_pass_on_messages_of_other_sites(tmp_path):
     """Neither other devices nor the programs of a gateway."""
 
-    async def story():
-        async with site(tmp_path, "south", [], ["s-1", "s-2"], port=0) as south:
-            south["s-1"]._parts.get("sites").watch("north", lambda _: None)
-            calls = Calls(south["s-2"].node, "south")
-            with pytest.raises(CallFailed, match="s-2 is not a gateway"):
-                await calls.call("s-1", "elsewhere", msgspec.msgpack.encode([]), binary=True)
-            await calls.close()
-
-    asyncio.run(story())
+    async with site(tmp_path, "south", [], ["s-1", "s-2"], port=0) as south:
+        south["s-1"]._parts.get("sites").watch("north", lambda _: None)
+        calls = Calls(south["s-2"].node, "south")
+        with pytest.raises(CallFailed, match="s-2 is not a gateway"):
+            await calls.call("s-1", "elsewhere", msgspec.msgpack.encode([]), binary=True)
+        await calls.close()
     services = (f"call/s-1/{name}/s-2/1" for name in (SERVICE, READINGS_SERVICE))
     for topic in (*services, "wanted/s-2"):
         assert not client_may_publish(f"flock/v1/south/{topic}", "s-2", None, secured=False)
@@ -317,21 +290,18 @@ def test_only_gateways_pass_on_messages_of_other_sites(tmp_path):
 
 @pytest.mark.slow
 @needs_mosquitto
-def test_new_gateway_tells_what_it_learns_of_its_site_after_it_was_asked(tmp_path):
+async def test_new_gateway_tells_what_it_learns_of_its_site_after_it_was_asked(tmp_path):
     """Its first link comes later than its connection to the broker, and brings the values as history."""
 
-    async def story():
-        async with (
-            foreign("mosquitto", tmp_path) as broker,
-            site(tmp_path, "north", [], ["n-2", "n-3"], port=broker.port) as others,
-            site(tmp_path, "north", ["n-1"], port=broker.port) as north,
-            site(tmp_path, "south", ["s-1"], port=broker.port) as south,
-            aiomqtt.Client("127.0.0.1", south["s-1"].node.port) as client,
-        ):
-            await client.subscribe("flock/v1/north/status/+", qos=1)
-            await first(client, lambda message: message.topic.matches("+/+/+/+/n-1"))
-            await until(lambda: not others["n-2"].node.joining, "a site that has a history")
-            north["n-1"].node.dial(Neighbour("n-2", "127.0.0.1", others["n-2"].node.port))
-            await first(client, lambda message: message.topic.matches("+/+/+/+/n-3"))
-
-    asyncio.run(story())
+    async with (
+        foreign("mosquitto", tmp_path) as broker,
+        site(tmp_path, "north", [], ["n-2", "n-3"], port=broker.port) as others,
+        site(tmp_path, "north", ["n-1"], port=broker.port) as north,
+        site(tmp_path, "south", ["s-1"], port=broker.port) as south,
+        aiomqtt.Client("127.0.0.1", south["s-1"].node.port) as client,
+    ):
+        await client.subscribe("flock/v1/north/status/+", qos=1)
+        await first(client, lambda message: message.topic.matches("+/+/+/+/n-1"))
+        await until(lambda: not others["n-2"].node.joining, "a site that has a history")
+        north["n-1"].node.dial(Neighbour("n-2", "127.0.0.1", others["n-2"].node.port))
+        await first(client, lambda message: message.topic.matches("+/+/+/+/n-3"))

@@ -128,10 +128,10 @@ def write_number(number):
     return lambda *_: next(writes) == number
 
 
-def each_write(operators, monkeypatch, tell):
+async def each_write(operators, monkeypatch, tell):
     """Tell a story for each write of a command, until it returns that there was no such write."""
     for number in itertools.count():
-        if not asyncio.run(tell(Story(operators, monkeypatch), write_number(number))):
+        if not await tell(Story(operators, monkeypatch), write_number(number)):
             assert number >= len(SITES)
             return
 
@@ -147,7 +147,7 @@ def each_write(operators, monkeypatch, tell):
         pytest.param("setting", "aaa", MINUTE_US, marks=pytest.mark.long),
     ],
 )
-def test_sites_end_on_one_value_wherever_a_command_stalls(
+async def test_sites_end_on_one_value_wherever_a_command_stalls(
     operators, monkeypatch, kind, own, ahead_us
 ):
     async def tell(story, is_due):
@@ -166,11 +166,11 @@ def test_sites_end_on_one_value_wherever_a_command_stalls(
         assert kind == "setting" or story.is_whole(winner)
         return "bbb" in errors
 
-    each_write(operators, monkeypatch, tell)
+    await each_write(operators, monkeypatch, tell)
 
 
 @pytest.mark.slow
-def test_killed_command_leaves_whole_files_and_the_next_one_tidies_up(operators, monkeypatch):
+async def test_killed_command_leaves_whole_files_and_the_next_one_tidies_up(operators, monkeypatch):
     async def kill():
         raise NoDevice("killed")
 
@@ -183,11 +183,11 @@ def test_killed_command_leaves_whole_files_and_the_next_one_tidies_up(operators,
         assert story.parts() == content_of(file_of("old")).count
         return error
 
-    each_write(operators, monkeypatch, tell)
+    await each_write(operators, monkeypatch, tell)
 
 
 @pytest.mark.parametrize("kind", ["model", "setting"])
-def test_values_of_all_sites_are_sent_before_any_answer(operators, monkeypatch, kind):
+async def test_values_of_all_sites_are_sent_before_any_answer(operators, monkeypatch, kind):
     story = Story(operators, monkeypatch)
 
     class Killed(Prompt):
@@ -197,31 +197,28 @@ def test_values_of_all_sites_are_sent_before_any_answer(operators, monkeypatch, 
                 await asyncio.sleep(0)
                 raise NoDevice("killed")
 
-    assert asyncio.run(story.publish(kind, story.anna, "aaa", Killed)) == "killed"
+    assert await story.publish(kind, story.anna, "aaa", Killed) == "killed"
     assert set(story.values(kind)) == {"aaa"}
 
 
-def test_late_deletion_names_the_version_that_it_has_hit(operators, monkeypatch):
+async def test_late_deletion_names_the_version_that_it_has_hit(operators, monkeypatch):
     story = Story(operators, monkeypatch)
 
-    async def tell():
-        await story.publish("model", story.cleo, "old")
-        late = interrupted(
-            lambda _, payload: not payload, lambda: story.publish("model", story.bert, "old")
-        )
-        error = await story.publish("model", story.anna, "aaa", late)
-        assert "has published version old of forecast meanwhile" in error
-        assert not await story.publish("model", story.bert, "old")
-
-    asyncio.run(tell())
+    await story.publish("model", story.cleo, "old")
+    late = interrupted(
+        lambda _, payload: not payload, lambda: story.publish("model", story.bert, "old")
+    )
+    error = await story.publish("model", story.anna, "aaa", late)
+    assert "has published version old of forecast meanwhile" in error
+    assert not await story.publish("model", story.bert, "old")
     assert (set(story.values("model")), story.is_whole("old")) == ({"old"}, True)
 
 
 @pytest.mark.parametrize("counter", [{}, {"counter": 2**53 - 1}], ids=["0.3.0", "absurd"])
-def test_list_without_a_usable_counter_blocks_nothing(operators, monkeypatch, counter):
+async def test_list_without_a_usable_counter_blocks_nothing(operators, monkeypatch, counter):
     story = Story(operators, monkeypatch)
-    asyncio.run(story.publish("model", story.cleo, "old"))
+    await story.publish("model", story.cleo, "old")
     files = json.loads(story.broker.retained[LIST])["files"]
     story.broker.retained[LIST] = json.dumps({"files": files} | counter).encode()
-    assert not asyncio.run(story.publish("model", story.anna, "aaa"))
+    assert not await story.publish("model", story.anna, "aaa")
     assert (story.is_whole("aaa"), story.parts()) == (True, content_of(file_of("aaa")).count)

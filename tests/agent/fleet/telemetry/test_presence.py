@@ -3,7 +3,9 @@
 import asyncio
 from typing import NamedTuple
 
-from flockmq.testing import LocalFleet, run
+import pytest
+
+from flockmq.testing import LocalFleet
 from flockmq_agent.contract.messages import Status, encode
 from flockmq_agent.fleet.telemetry.presence import LOST_AGAIN_NS, UNDECLARED_NS, Presence
 from flockmq_broker.mesh.limits import INCARNATION_KNOWN_MAX
@@ -94,21 +96,19 @@ def test_device_whose_answers_arrive_but_not_its_heartbeats_is_declared_only_onc
         assert times == (minute >= 1) + (minute >= 8)
 
 
-def test_rule_learns_of_a_device_that_does_not_return_from_a_power_cut():
+@pytest.mark.virtual_time
+async def test_rule_learns_of_a_device_that_does_not_return_from_a_power_cut():
     tell = {"topic": "lost/{device}", "on": "ON", "retain": True}
     rule = {"name": "lost", "when": "status/+/state", "equals": "lost", "publish": [tell]}
 
-    async def story():
-        async with LocalFleet() as fleet:
-            await fleet.add_device({"device": "kitchen", "rule": [rule]})
-            await fleet.add_device({"device": "cellar"})
-            await fleet.kill("kitchen")
-            await fleet.kill("cellar")
-            await fleet.restart("kitchen")
-            await asyncio.sleep(UNDECLARED_NS / 1e9 + 10)
-            return fleet.device("kitchen").node.retained_value("lost/cellar")
-
-    assert run(story()) == b"ON"
+    async with LocalFleet() as fleet:
+        await fleet.add_device({"device": "kitchen", "rule": [rule]})
+        await fleet.add_device({"device": "cellar"})
+        await fleet.kill("kitchen")
+        await fleet.kill("cellar")
+        await fleet.restart("kitchen")
+        await asyncio.sleep(UNDECLARED_NS / 1e9 + 10)
+        assert fleet.device("kitchen").node.retained_value("lost/cellar") == b"ON"
 
 
 def test_refutation_is_above_the_claimed_one():

@@ -1,6 +1,5 @@
 """The Open Inference Protocol over gRPC, on loopback and with certificates of the fleet."""
 
-import asyncio
 import socket
 import time
 from collections import Counter
@@ -72,37 +71,32 @@ def request(values, **changes):
     return fields | {"raw_input_contents": [values.tobytes()]} | changes
 
 
-def test_calls_on_loopback():
-    async def story():
-        server = GrpcServer(Doubles(), "127.0.0.1", 0, Anybody())
-        await server.start()
-        values = np.float32([[1, 2.5]])
-        async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
-            assert (await call(channel, "ServerLive")).live
-            assert list((await call(channel, "ServerMetadata")).extensions) == [
-                "binary_tensor_data"
-            ]
-            assert (await call(channel, "ModelReady", name="double")).ready
-            answer = await call(channel, "ModelInfer", **request(values))
-            assert answer.raw_output_contents[0] == (2 * values).tobytes()
-            assert (answer.id, answer.parameters["device"].string_param) == ("7", "a")
-            fields = request(values, raw_input_contents=[])
-            fields["inputs"][0].contents.fp32_contents.extend([1, 2.5])
-            answer = await call(channel, "ModelInfer", **fields)
-            assert answer.raw_output_contents[0] == (2 * values).tobytes()
-            for changes, code in (
-                ({"model_name": "x"}, grpc.StatusCode.NOT_FOUND),
-                ({"raw_input_contents": [b"1"]}, grpc.StatusCode.INVALID_ARGUMENT),
-            ):
-                with pytest.raises(grpc.aio.AioRpcError) as refused:
-                    await call(channel, "ModelInfer", **request(values, **changes))
-                assert refused.value.code() is code
-            other = channel.unary_unary(f"/{SERVICE}/RepositoryIndex")
-            with pytest.raises(grpc.aio.AioRpcError, match="not supported"):
-                await other(b"", timeout=DEADLINE_S)
-        await server.stop()
-
-    asyncio.run(story())
+async def test_calls_on_loopback():
+    server = GrpcServer(Doubles(), "127.0.0.1", 0, Anybody())
+    await server.start()
+    values = np.float32([[1, 2.5]])
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
+        assert (await call(channel, "ServerLive")).live
+        assert list((await call(channel, "ServerMetadata")).extensions) == ["binary_tensor_data"]
+        assert (await call(channel, "ModelReady", name="double")).ready
+        answer = await call(channel, "ModelInfer", **request(values))
+        assert answer.raw_output_contents[0] == (2 * values).tobytes()
+        assert (answer.id, answer.parameters["device"].string_param) == ("7", "a")
+        fields = request(values, raw_input_contents=[])
+        fields["inputs"][0].contents.fp32_contents.extend([1, 2.5])
+        answer = await call(channel, "ModelInfer", **fields)
+        assert answer.raw_output_contents[0] == (2 * values).tobytes()
+        for changes, code in (
+            ({"model_name": "x"}, grpc.StatusCode.NOT_FOUND),
+            ({"raw_input_contents": [b"1"]}, grpc.StatusCode.INVALID_ARGUMENT),
+        ):
+            with pytest.raises(grpc.aio.AioRpcError) as refused:
+                await call(channel, "ModelInfer", **request(values, **changes))
+            assert refused.value.code() is code
+        other = channel.unary_unary(f"/{SERVICE}/RepositoryIndex")
+        with pytest.raises(grpc.aio.AioRpcError, match="not supported"):
+            await other(b"", timeout=DEADLINE_S)
+    await server.stop()
 
 
 @pytest.mark.parametrize(
@@ -118,56 +112,47 @@ def test_calls_on_loopback():
         (b"\xff" * 1_000_000, "cannot be read"),
     ],
 )
-def test_message_that_would_take_much_memory_is_refused_before_it_is_parsed(data, text):
-    async def story():
-        server = GrpcServer(Doubles(), "127.0.0.1", 0, Anybody())
-        await server.start()
-        async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
-            with pytest.raises(grpc.aio.AioRpcError, match=text) as refused:
-                await channel.unary_unary(f"/{SERVICE}/ModelInfer")(data, timeout=DEADLINE_S)
-            assert refused.value.code() is grpc.StatusCode.INVALID_ARGUMENT
-            values = np.ones((1, 1 << 19), np.float32)  # 2 MB of raw bytes are fine
-            method = channel.unary_unary(
-                f"/{SERVICE}/ModelInfer",
-                request_serializer=message("ModelInferRequest").SerializeToString,
-            )
-            assert await method(message("ModelInferRequest")(**request(values)), timeout=DEADLINE_S)
-        await server.stop()
-
-    asyncio.run(story())
+async def test_message_that_would_take_much_memory_is_refused_before_it_is_parsed(data, text):
+    server = GrpcServer(Doubles(), "127.0.0.1", 0, Anybody())
+    await server.start()
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
+        with pytest.raises(grpc.aio.AioRpcError, match=text) as refused:
+            await channel.unary_unary(f"/{SERVICE}/ModelInfer")(data, timeout=DEADLINE_S)
+        assert refused.value.code() is grpc.StatusCode.INVALID_ARGUMENT
+        values = np.ones((1, 1 << 19), np.float32)  # 2 MB of raw bytes are fine
+        method = channel.unary_unary(
+            f"/{SERVICE}/ModelInfer",
+            request_serializer=message("ModelInferRequest").SerializeToString,
+        )
+        assert await method(message("ModelInferRequest")(**request(values)), timeout=DEADLINE_S)
+    await server.stop()
 
 
-def test_taken_port_is_reported_and_tried_again(monkeypatch):
+async def test_taken_port_is_reported_and_tried_again(monkeypatch):
     monkeypatch.setattr("flockmq_agent.http.port_opener.RETRY_S", 0.01)
 
-    async def story():
-        other = socket.create_server(("127.0.0.1", 0))
-        port = other.getsockname()[1]
-        server = GrpcServer(Doubles(), "127.0.0.1", port, Anybody())
+    other = socket.create_server(("127.0.0.1", 0))
+    port = other.getsockname()[1]
+    server = GrpcServer(Doubles(), "127.0.0.1", port, Anybody())
+    await server.start()
+    assert f"127.0.0.1:{port}: another program uses it" in server.problem
+    assert server.port == 0
+    other.close()
+    await until(lambda: server.port == port, "the port")
+    assert not server.problem
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+        assert (await call(channel, "ServerLive")).live
+    await server.stop()
+
+
+async def test_server_can_stop_while_its_port_is_taken():
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        server = GrpcServer(Doubles(), "127.0.0.1", other.getsockname()[1], Anybody())
         await server.start()
-        assert f"127.0.0.1:{port}: another program uses it" in server.problem
-        assert server.port == 0
-        other.close()
-        await until(lambda: server.port == port, "the port")
-        assert not server.problem
-        async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
-            assert (await call(channel, "ServerLive")).live
         await server.stop()
 
-    asyncio.run(story())
 
-
-def test_server_can_stop_while_its_port_is_taken():
-    async def story():
-        with socket.create_server(("127.0.0.1", 0)) as other:
-            server = GrpcServer(Doubles(), "127.0.0.1", other.getsockname()[1], Anybody())
-            await server.start()
-            await server.stop()
-
-    asyncio.run(story())
-
-
-def test_other_machines_need_a_certificate_that_is_valid_now(tmp_path):
+async def test_other_machines_need_a_certificate_that_is_valid_now(tmp_path):
     fleet = Fleet(tmp_path, now_ms=time.time_ns() // 1_000_000)  # gRPC has its own clock
     folder, trust = fleet.join("b"), fleet.trust("a")
     authority, key, own = (
@@ -175,64 +160,58 @@ def test_other_machines_need_a_certificate_that_is_valid_now(tmp_path):
     )
     named = (("grpc.ssl_target_name_override", "a"),)
 
-    async def story():
-        server = GrpcServer(Doubles(), "127.0.0.1", 0, MemberAccess(tmp_path / "a", trust))
-        await server.start()
-        at = f"127.0.0.1:{server.port}"
-        member = grpc.ssl_channel_credentials(authority, key, own)
-        async with grpc.aio.secure_channel(at, member, named) as channel:
-            assert (await call(channel, "ServerLive")).live
-            assert await call(channel, "ModelInfer", **request(np.float32([[1]])))
-            trust.adopt_revocations(fleet.revoke("b"))
-            with pytest.raises(grpc.aio.AioRpcError, match="revoked") as refused:
-                await call(channel, "ServerLive")
-            assert refused.value.code() is grpc.StatusCode.UNAUTHENTICATED
-        viewer = fleet.join("eve", Role.VIEWER)
-        files = ((viewer / name).read_bytes() for name in ("own.key", "own.pem"))
-        member = grpc.ssl_channel_credentials(authority, *files)
-        async with grpc.aio.secure_channel(at, member, named) as channel:
-            assert (await call(channel, "ServerLive")).live
-            with pytest.raises(grpc.aio.AioRpcError, match="only read") as refused:
-                await call(channel, "ModelInfer", **request(np.float32([[1]])))
-            assert refused.value.code() is grpc.StatusCode.PERMISSION_DENIED
-        stranger = grpc.ssl_channel_credentials(authority)
-        async with grpc.aio.secure_channel(at, stranger, named) as channel:
-            with pytest.raises(grpc.aio.AioRpcError):
-                await call(channel, "ServerLive")
-        await server.stop()
-
-    asyncio.run(story())
+    server = GrpcServer(Doubles(), "127.0.0.1", 0, MemberAccess(tmp_path / "a", trust))
+    await server.start()
+    at = f"127.0.0.1:{server.port}"
+    member = grpc.ssl_channel_credentials(authority, key, own)
+    async with grpc.aio.secure_channel(at, member, named) as channel:
+        assert (await call(channel, "ServerLive")).live
+        assert await call(channel, "ModelInfer", **request(np.float32([[1]])))
+        trust.adopt_revocations(fleet.revoke("b"))
+        with pytest.raises(grpc.aio.AioRpcError, match="revoked") as refused:
+            await call(channel, "ServerLive")
+        assert refused.value.code() is grpc.StatusCode.UNAUTHENTICATED
+    viewer = fleet.join("eve", Role.VIEWER)
+    files = ((viewer / name).read_bytes() for name in ("own.key", "own.pem"))
+    member = grpc.ssl_channel_credentials(authority, *files)
+    async with grpc.aio.secure_channel(at, member, named) as channel:
+        assert (await call(channel, "ServerLive")).live
+        with pytest.raises(grpc.aio.AioRpcError, match="only read") as refused:
+            await call(channel, "ModelInfer", **request(np.float32([[1]])))
+        assert refused.value.code() is grpc.StatusCode.PERMISSION_DENIED
+    stranger = grpc.ssl_channel_credentials(authority)
+    async with grpc.aio.secure_channel(at, stranger, named) as channel:
+        with pytest.raises(grpc.aio.AioRpcError):
+            await call(channel, "ServerLive")
+    await server.stop()
 
 
-def test_programs_need_a_password_where_mqtt_and_http_need_one(tmp_path, quick_hashes):
+async def test_programs_need_a_password_where_mqtt_and_http_need_one(tmp_path, quick_hashes):
     stored = hash_password(b"secret")
     path = written(tmp_path / "users", f"anna viewer {stored}", f"otto operator {stored}")
 
-    async def story():
-        node = await start("a", tmp_path, users=UsersAt(Users(path), Anonymous.REFUSED))
-        server = GrpcServer(Doubles(), "127.0.0.1", 0, ProgramAccess(node))
-        await server.start()
-        assert server.port, server.problem
-        async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
-            for name, password, code in (
-                (None, None, grpc.StatusCode.UNAUTHENTICATED),
-                ("otto", "wrong", grpc.StatusCode.UNAUTHENTICATED),
-                ("anna", "secret", grpc.StatusCode.PERMISSION_DENIED),
-                ("otto", "secret", grpc.StatusCode.OK),
-            ):
-                headers = login(name, password) if name else {}
-                metadata = tuple((key.lower(), value) for key, value in dict(headers).items())
-                method = channel.unary_unary(
-                    f"/{SERVICE}/ModelInfer",
-                    request_serializer=message("ModelInferRequest").SerializeToString,
-                )
-                asked = message("ModelInferRequest")(**request(np.float32([[1]])))
-                answering = method(asked, metadata=metadata, timeout=DEADLINE_S)
-                assert await answering.code() is code, (name, await answering.details())
-        await server.stop()
-        await node.stop()
-
-    asyncio.run(story())
+    node = await start("a", tmp_path, users=UsersAt(Users(path), Anonymous.REFUSED))
+    server = GrpcServer(Doubles(), "127.0.0.1", 0, ProgramAccess(node))
+    await server.start()
+    assert server.port, server.problem
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
+        for name, password, code in (
+            (None, None, grpc.StatusCode.UNAUTHENTICATED),
+            ("otto", "wrong", grpc.StatusCode.UNAUTHENTICATED),
+            ("anna", "secret", grpc.StatusCode.PERMISSION_DENIED),
+            ("otto", "secret", grpc.StatusCode.OK),
+        ):
+            headers = login(name, password) if name else {}
+            metadata = tuple((key.lower(), value) for key, value in dict(headers).items())
+            method = channel.unary_unary(
+                f"/{SERVICE}/ModelInfer",
+                request_serializer=message("ModelInferRequest").SerializeToString,
+            )
+            asked = message("ModelInferRequest")(**request(np.float32([[1]])))
+            answering = method(asked, metadata=metadata, timeout=DEADLINE_S)
+            assert await answering.code() is code, (name, await answering.details())
+    await server.stop()
+    await node.stop()
 
 
 @pytest.mark.slow

@@ -128,19 +128,16 @@ def test_server_is_ready_when_the_models_that_it_shares_are(ask):
     assert b == [(200, {"live": True}), (503, {"error": "the models of this device are not ready"})]
 
 
-def test_wrong_method_is_named(tmp_path):
-    async def story():
-        async with serving(tmp_path, InferenceRoutes(Segments()).add_to) as server:
-            for method, path, right in (
-                ("GET", "/v2/models/m/infer", "POST"),
-                ("GET", "/v2/models/m/versions/1/infer", "POST"),
-                ("POST", "/v2/models/m/ready", "GET,HEAD"),
-                ("POST", "/v2/health/live", "GET,HEAD"),
-            ):
-                answer = await http(server, path, method)
-                assert (answer.status, answer.headers["allow"]) == (405, right)
-
-    asyncio.run(story())
+async def test_wrong_method_is_named(tmp_path):
+    async with serving(tmp_path, InferenceRoutes(Segments()).add_to) as server:
+        for method, path, right in (
+            ("GET", "/v2/models/m/infer", "POST"),
+            ("GET", "/v2/models/m/versions/1/infer", "POST"),
+            ("POST", "/v2/models/m/ready", "GET,HEAD"),
+            ("POST", "/v2/health/live", "GET,HEAD"),
+        ):
+            answer = await http(server, path, method)
+            assert (answer.status, answer.headers["allow"]) == (405, right)
 
 
 class Segments:
@@ -158,29 +155,26 @@ class Segments:
         return InferenceResponse(name, "1", {"y": self.output}, {})
 
 
-def test_large_tensors_are_sent_as_bytes_only(tmp_path):
-    async def story():
-        async with serving(tmp_path, InferenceRoutes(Segments()).add_to) as server:
-            infer = partial(http, server, "/v2/models/m/infer", "POST")
-            for request, status, text in (
-                (b" " * (JSON_BYTES_MAX + 1), 400, "binary_data_size"),
-                (b" " * (BODY_BYTES_MAX + 1), 413, "binary_data_size"),
-                (b'{"inputs": []}', 400, "binary_data_output"),
-            ):
-                answer = await infer(body=request)
-                assert answer.status == status
-                assert text in answer.json["error"]
-            answer = await infer(headers={"Origin": "http://evil.example"})
-            assert answer.status == 403
-            assert answer.json[
-                "error"
-            ]  # refused by the HTTP server, but readable for the protocol's clients
-            request = b'{"inputs": [], "parameters": {"binary_data_output": true}}'
-            answer = await infer(body=request, headers={"Accept-Encoding": "gzip"})
-            found = gzip.decompress(answer.body)
-            assert found[int(answer.headers[LENGTH.lower()]) :] == Segments.output.tobytes()
-
-    asyncio.run(story())
+async def test_large_tensors_are_sent_as_bytes_only(tmp_path):
+    async with serving(tmp_path, InferenceRoutes(Segments()).add_to) as server:
+        infer = partial(http, server, "/v2/models/m/infer", "POST")
+        for request, status, text in (
+            (b" " * (JSON_BYTES_MAX + 1), 400, "binary_data_size"),
+            (b" " * (BODY_BYTES_MAX + 1), 413, "binary_data_size"),
+            (b'{"inputs": []}', 400, "binary_data_output"),
+        ):
+            answer = await infer(body=request)
+            assert answer.status == status
+            assert text in answer.json["error"]
+        answer = await infer(headers={"Origin": "http://evil.example"})
+        assert answer.status == 403
+        assert answer.json[
+            "error"
+        ]  # refused by the HTTP server, but readable for the protocol's clients
+        request = b'{"inputs": [], "parameters": {"binary_data_output": true}}'
+        answer = await infer(body=request, headers={"Accept-Encoding": "gzip"})
+        found = gzip.decompress(answer.body)
+        assert found[int(answer.headers[LENGTH.lower()]) :] == Segments.output.tobytes()
 
 
 def test_other_requests_end_with_the_reason(ask):

@@ -1,7 +1,5 @@
 """Programs use models with several outputs on the device that runs them, over HTTP and gRPC."""
 
-import asyncio
-
 import aiohttp
 import msgspec
 import numpy as np
@@ -25,7 +23,7 @@ pytestmark = pytest.mark.skipif(not is_installed(), reason="no ONNX Runtime")
 ROWS = [[5.1, 3.5, 1.4, 0.2], [6.3, 3.3, 6.0, 2.5]]
 
 
-def test_classifier_answers_with_all_outputs(tmp_path):
+async def test_classifier_answers_with_all_outputs(tmp_path):
     from tests.agent.inference.engine import onnx_models  # noqa: PLC0415 - it needs onnx
 
     described = VersionDescription("occupancy", "1", "a test", RolloutPolicy(), 0.0, 7.0, 1, None)
@@ -35,48 +33,45 @@ def test_classifier_answers_with_all_outputs(tmp_path):
     labels = [onnx_models.IRIS_CLASSES[number] for number in numbers]
     tensor = {"name": "float_input", "datatype": "FP32", "shape": [2, 4], "data": ROWS}
 
-    async def story():
-        stocked = msgspec.structs.replace(MODEL, directory=str(tmp_path / "models"))
-        shared = {"share": ShareConfig(), "http": HttpConfig(port=0)}
-        async with devices(tmp_path, a={"model": stocked, **shared}) as fleet:
-            (a,) = fleet.values()
-            await a.publish_model(payload(draft, 1))
-            await until(lambda: runner(a).served("occupancy").id, "the model")
-            address = f"http://127.0.0.1:{a._parts.get('http').port}"
-            async with aiohttp.ClientSession(address) as client:
-                async with client.get("/v2/models/occupancy") as answer:
-                    model = await answer.json()
-                assert model["inputs"] == [
-                    {"name": "float_input", "datatype": "FP32", "shape": [-1, 4]}
-                ]
-                assert [each["datatype"] for each in model["outputs"]] == ["BYTES", "FP32"]
-                async with client.get("/v2/models/occupancy/ready") as answer:
-                    assert answer.status == 200
-                infer = "/v2/models/occupancy/infer"
-                async with client.post(infer, json={"inputs": [tensor]}) as answer:
-                    label, probability = (await answer.json())["outputs"]
-                assert (label["name"], label["data"]) == ("output_label", labels)
-                assert probability["shape"] == [2, 3]
-                np.testing.assert_allclose(probability["data"], probabilities.ravel(), atol=1e-6)
-                wanted = {"outputs": [{"name": "output_label"}]}
-                async with client.post(infer, json={"inputs": [tensor]} | wanted) as answer:
-                    assert len((await answer.json())["outputs"]) == 1
-                for changes, reason in (
-                    ({"inputs": [tensor | {"name": "x"}]}, "inputs.x is no input of the model"),
-                    ({"inputs": [tensor], "outputs": [{"name": "y"}]}, "has no output 'y'"),
-                ):
-                    async with client.post(infer, json=changes) as answer:
-                        assert answer.status == 400
-                        assert reason in (await answer.json())["error"]
-                async with client.post(
-                    infer, data=bytes(32), headers={"Inference-Header-Content-Length": "0"}
-                ) as answer:
-                    assert "needs a request with JSON" in (await answer.json())["error"]
-
-    asyncio.run(story())
+    stocked = msgspec.structs.replace(MODEL, directory=str(tmp_path / "models"))
+    shared = {"share": ShareConfig(), "http": HttpConfig(port=0)}
+    async with devices(tmp_path, a={"model": stocked, **shared}) as fleet:
+        (a,) = fleet.values()
+        await a.publish_model(payload(draft, 1))
+        await until(lambda: runner(a).served("occupancy").id, "the model")
+        address = f"http://127.0.0.1:{a._parts.get('http').port}"
+        async with aiohttp.ClientSession(address) as client:
+            async with client.get("/v2/models/occupancy") as answer:
+                model = await answer.json()
+            assert model["inputs"] == [
+                {"name": "float_input", "datatype": "FP32", "shape": [-1, 4]}
+            ]
+            assert [each["datatype"] for each in model["outputs"]] == ["BYTES", "FP32"]
+            async with client.get("/v2/models/occupancy/ready") as answer:
+                assert answer.status == 200
+            infer = "/v2/models/occupancy/infer"
+            async with client.post(infer, json={"inputs": [tensor]}) as answer:
+                label, probability = (await answer.json())["outputs"]
+            assert (label["name"], label["data"]) == ("output_label", labels)
+            assert probability["shape"] == [2, 3]
+            np.testing.assert_allclose(probability["data"], probabilities.ravel(), atol=1e-6)
+            wanted = {"outputs": [{"name": "output_label"}]}
+            async with client.post(infer, json={"inputs": [tensor]} | wanted) as answer:
+                assert len((await answer.json())["outputs"]) == 1
+            for changes, reason in (
+                ({"inputs": [tensor | {"name": "x"}]}, "inputs.x is no input of the model"),
+                ({"inputs": [tensor], "outputs": [{"name": "y"}]}, "has no output 'y'"),
+            ):
+                async with client.post(infer, json=changes) as answer:
+                    assert answer.status == 400
+                    assert reason in (await answer.json())["error"]
+            async with client.post(
+                infer, data=bytes(32), headers={"Inference-Header-Content-Length": "0"}
+            ) as answer:
+                assert "needs a request with JSON" in (await answer.json())["error"]
 
 
-def test_texts_are_bytes_over_http_and_grpc(tmp_path):
+async def test_texts_are_bytes_over_http_and_grpc(tmp_path):
     grpc = pytest.importorskip("grpc")
     from flockmq_agent.http.kserve.grpc_messages import SERVICE, message  # noqa: PLC0415 - it needs protobuf
     from tests.agent.inference.engine import onnx_models  # noqa: PLC0415 - it needs onnx
@@ -132,7 +127,7 @@ def test_texts_are_bytes_over_http_and_grpc(tmp_path):
                 await over_grpc(a._parts.get("open inference").grpc_port), "<f4"
             ).tolist() == [33.5, -2]
 
-    asyncio.run(story())
+    await story()
 
 
 @pytest.mark.parametrize(

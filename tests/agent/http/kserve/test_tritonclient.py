@@ -37,30 +37,25 @@ async def answer(program, protocol, port):
 
 
 @pytest.mark.parametrize("protocol", ["http", "grpc"])
-def test_every_call_of_tritonclient(tmp_path, protocol):
+async def test_every_call_of_tritonclient(tmp_path, protocol):
     draft = good(tmp_path / "models")
     stocked = msgspec.structs.replace(MODEL, directory=str(tmp_path / "models"))
     http = HttpConfig(port=0, grpc_port=0)
 
-    async def story():
-        async with devices(
-            tmp_path, a={"model": stocked, "share": ShareConfig(), "http": http}
-        ) as f:
-            device = f["a"]
-            await device.publish_model(payload(draft, 1))
-            await until(lambda: runner(device).served("occupancy").id, "the model")
-            port = (
-                device._parts.get("http").port
-                if protocol == "http"
-                else device._parts.get("open inference").grpc_port
-            )
-            said = await answer(PROGRAM, protocol, port)
-            own = device._inference._own_model._client
-            values = np.float32([[0.1, 0.5, 0.2, 0.9]])
-            _, here = await own.infer_filled(lambda into: np.copyto(into, values))
-            return said, here.output.tolist()
-
-    found, expected = asyncio.run(story())
+    async with devices(tmp_path, a={"model": stocked, "share": ShareConfig(), "http": http}) as f:
+        device = f["a"]
+        await device.publish_model(payload(draft, 1))
+        await until(lambda: runner(device).served("occupancy").id, "the model")
+        port = (
+            device._parts.get("http").port
+            if protocol == "http"
+            else device._parts.get("open inference").grpc_port
+        )
+        said = await answer(PROGRAM, protocol, port)
+        own = device._inference._own_model._client
+        values = np.float32([[0.1, 0.5, 0.2, 0.9]])
+        _, here = await own.infer_filled(lambda into: np.copyto(into, values))
+        found, expected = said, here.output.tolist()
     assert found["live"]
     assert found["ready"]
     assert found["model_ready"] == [True, False]
@@ -74,7 +69,7 @@ def test_every_call_of_tritonclient(tmp_path, protocol):
 
 
 @pytest.mark.parametrize("protocol", ["http", "grpc"])
-def test_tritonclient_sends_and_gets_texts(tmp_path, protocol):
+async def test_tritonclient_sends_and_gets_texts(tmp_path, protocol):
     from onnx import TensorProto  # noqa: PLC0415 - only this test needs it
 
     from tests.agent.inference.engine import onnx_models  # noqa: PLC0415 - it needs onnx
@@ -86,20 +81,15 @@ def test_tritonclient_sends_and_gets_texts(tmp_path, protocol):
     stocked = msgspec.structs.replace(MODEL, directory=str(tmp_path / "models"))
     http = HttpConfig(port=0, grpc_port=0)
 
-    async def story():
-        async with devices(
-            tmp_path, a={"model": stocked, "share": ShareConfig(), "http": http}
-        ) as f:
-            device = f["a"]
-            await device.publish_model(payload(draft, 1))
-            await until(lambda: runner(device).served("occupancy").id, "the model")
-            port = (
-                device._parts.get("http").port
-                if protocol == "http"
-                else device._parts.get("open inference").grpc_port
-            )
-            said = await answer(TEXTS, protocol, port)
-            assert said
-            assert all(each == ["größe", ""] for each in said)
-
-    asyncio.run(story())
+    async with devices(tmp_path, a={"model": stocked, "share": ShareConfig(), "http": http}) as f:
+        device = f["a"]
+        await device.publish_model(payload(draft, 1))
+        await until(lambda: runner(device).served("occupancy").id, "the model")
+        port = (
+            device._parts.get("http").port
+            if protocol == "http"
+            else device._parts.get("open inference").grpc_port
+        )
+        said = await answer(TEXTS, protocol, port)
+        assert said
+        assert all(each == ["größe", ""] for each in said)

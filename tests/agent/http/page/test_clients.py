@@ -1,33 +1,25 @@
 """The page lists the MQTT clients of its device, and says which of them has sent a value."""
 
-import asyncio
-
 import aiomqtt
 
 from tests.agent.http.page.pages import served
 from tests.support.waiting import DEADLINE_S
 
 
-def test_page_names_clients_and_what_they_send(tmp_path):
-    async def story():
-        async with (
-            served(tmp_path) as here,
-            here.open(),
-            aiomqtt.Client("127.0.0.1", here.node.port, identifier="esp", timeout=DEADLINE_S) as board,
-        ):  # fmt: skip
-            await board.subscribe("home/#")
-            await board.publish("esp/air", b"21", qos=1)
-            here.node.clients.log_reader("hub", ["esp/#"], 60)
-            await board.publish("esp/air", b"21", qos=1)
-            _, backlogs = await here.ask("backlogs")
-            assert [(each["name"], each["messages"]) for each in backlogs["waiting"]] == [
-                ("hub", 1)
-            ]
-            _, clients = await here.ask("clients")
-            _, value = await here.ask("value", topic="esp/air")
-            return clients, value
-
-    clients, value = asyncio.run(story())
+async def test_page_names_clients_and_what_they_send(tmp_path):
+    async with (
+        served(tmp_path) as here,
+        here.open(),
+        aiomqtt.Client("127.0.0.1", here.node.port, identifier="esp", timeout=DEADLINE_S) as board,
+    ):  # fmt: skip
+        await board.subscribe("home/#")
+        await board.publish("esp/air", b"21", qos=1)
+        here.node.clients.log_reader("hub", ["esp/#"], 60)
+        await board.publish("esp/air", b"21", qos=1)
+        _, backlogs = await here.ask("backlogs")
+        assert [(each["name"], each["messages"]) for each in backlogs["waiting"]] == [("hub", 1)]
+        _, clients = await here.ask("clients")
+        _, value = await here.ask("value", topic="esp/air")
     (client,) = clients
     assert (client["name"], client["is_connected"], client["waiting"]) == ("esp", True, 0)
     assert (client["publishes"], client["subscribes"]) == ([["esp/air"], 1], [["home/#"], 1])

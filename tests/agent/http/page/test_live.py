@@ -19,12 +19,9 @@ from tests.support.waiting import DEADLINE_S, until
 IMAGE = '<img src=x onerror="alert(1)">'
 
 
-def run(story, directory, **options):
-    async def whole():
-        async with served(directory, **options) as here:
-            return await story(here)
-
-    return asyncio.run(whole())
+async def run(story, directory, **options):
+    async with served(directory, **options) as here:
+        return await story(here)
 
 
 async def frame_with(feed, section):
@@ -35,7 +32,7 @@ async def frame_with(feed, section):
             return frame
 
 
-def test_page_gets_the_fleet_and_then_what_changes(tmp_path):
+async def test_page_gets_the_fleet_and_then_what_changes(tmp_path):
     async def story(here):
         for topic, payload in (status("b"), heartbeat("b"), link("a", "b")):
             here.node.publish_nowait(topic, payload)
@@ -53,10 +50,10 @@ def test_page_gets_the_fleet_and_then_what_changes(tmp_path):
             here.node.publish_nowait(*obstacle("b", "o-1", "gone", version=2))
             assert (await frame_with(one, "obstacles"))["fleet"]["obstacles"] == {"b o-1": None}
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_devices_with_wrong_clocks_are_marked(tmp_path):
+async def test_devices_with_wrong_clocks_are_marked(tmp_path):
     async def story(here):
         now_ms = time.time_ns() // 1_000_000
         for name, at_ms in (("b", now_ms), ("c", now_ms - 7_200_000)):
@@ -67,10 +64,10 @@ def test_devices_with_wrong_clocks_are_marked(tmp_path):
             assert "ahead" not in found["b"]
             assert found["c"]["ahead"] == pytest.approx(-7_200, abs=60)
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_nothing_runs_without_a_page(tmp_path):
+async def test_nothing_runs_without_a_page(tmp_path):
     async def story(here):
         live, topics = here.page._live, here.page._requests._answers._topics
         async with here.open() as feed:
@@ -83,7 +80,7 @@ def test_nothing_runs_without_a_page(tmp_path):
         await here.node.committed()
         assert not topics._transient
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
 def test_slow_page_gets_a_full_frame_instead_of_a_queue():
@@ -95,7 +92,7 @@ def test_slow_page_gets_a_full_frame_instead_of_a_queue():
     assert not page.frames
 
 
-def test_feed_needs_a_fresh_ticket(tmp_path):
+async def test_feed_needs_a_fresh_ticket(tmp_path):
     async def story(here):
         _, reader = await here.ask("enter")
         ticket = {"ticket": reader["ticket"]}
@@ -105,10 +102,10 @@ def test_feed_needs_a_fresh_ticket(tmp_path):
             async with here.browser.get("/page/live") as without:
                 assert without.status == 403
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_feed_needs_no_password_but_ends_with_the_user(tmp_path, monkeypatch, quick_hashes):
+async def test_feed_needs_no_password_but_ends_with_the_user(tmp_path, monkeypatch, quick_hashes):
     """Apple's browsers send none when they open a WebSocket."""
     monkeypatch.setattr("flockmq_agent.http.server.CHECK_S", 0.01)
     path = written(tmp_path / "users", f"anna viewer {hash_password(b'secret')}")
@@ -126,10 +123,10 @@ def test_feed_needs_no_password_but_ends_with_the_user(tmp_path, monkeypatch, qu
                 async for _ in feed:
                     pass
 
-    run(story, tmp_path, users=UsersAt(Users(path), Anonymous.REFUSED))
+    await run(story, tmp_path, users=UsersAt(Users(path), Anonymous.REFUSED))
 
 
-def test_operator_publishes_and_sees_the_value_as_text(tmp_path):
+async def test_operator_publishes_and_sees_the_value_as_text(tmp_path):
     async def story(here):
         async with here.open():
             assert (await here.ask("publish", topic="home/note", payload=IMAGE, retained=True))[
@@ -146,10 +143,10 @@ def test_operator_publishes_and_sees_the_value_as_text(tmp_path):
                 == "somebody on this device published on home/note"
             )
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_viewer_only_reads(tmp_path):
+async def test_viewer_only_reads(tmp_path):
     async def story(here):
         _, reader = await here.ask("enter")
         assert not reader["acts"]
@@ -162,22 +159,24 @@ def test_viewer_only_reads(tmp_path):
 
     users = tmp_path / "users"
     users.touch(mode=0o600)
-    run(story, tmp_path, users=UsersAt(Users(users), Anonymous("viewer")))
+    await run(story, tmp_path, users=UsersAt(Users(users), Anonymous("viewer")))
 
 
-def test_only_a_demo_offers_drills(tmp_path):
+async def test_only_a_demo_offers_drills(tmp_path):
     async def story(here, demo):
         assert (await here.ask("drill", drill="kill", subject="b"))[0] == (204 if demo else 404)
         assert (await here.ask("drill", drill="explode"))[0] == 404
 
-    run(lambda here: story(here, demo=False), tmp_path)
+    await run(lambda here: story(here, demo=False), tmp_path)
     killed = []
-    run(lambda here: story(here, demo=True), tmp_path / "demo", drills={"kill": killed.append})
+    await run(
+        lambda here: story(here, demo=True), tmp_path / "demo", drills={"kill": killed.append}
+    )
     assert killed == ["b"]
 
 
 @pytest.mark.parametrize("encoding", ["gzip", "identity"])
-def test_browsers_keep_all_files_but_the_first(tmp_path, encoding):
+async def test_browsers_keep_all_files_but_the_first(tmp_path, encoding):
     async def story(here):
         async def load(path):
             async with here.browser.get(path, headers={"Accept-Encoding": encoding}) as answer:
@@ -196,4 +195,4 @@ def test_browsers_keep_all_files_but_the_first(tmp_path, encoding):
         async with here.browser.get("/page/earlier/main.js") as answer:
             assert answer.status == 404
 
-    run(story, tmp_path)
+    await run(story, tmp_path)

@@ -87,7 +87,7 @@ def test_questions(find, question, paths, more):
     assert found["more"] == more
 
 
-def test_results_of_models_have_rows_unless_they_are_many():
+async def test_results_of_models_have_rows_unless_they_are_many():
     world = World(SITE, "a")
     outputs = {"label": ["waste"], "odds": [{"fine": 0.1}]}
     for name, found in (("heating", outputs), ("many", {"x": [list(range(9))]})):
@@ -98,7 +98,7 @@ def test_results_of_models_have_rows_unless_they_are_many():
         }  # fmt: skip
         payload = json.dumps(result).encode()
         world.apply(Delivered("a", 1, 1, 0, topic, payload, retained=False, rebuild=False), S)
-    found = asyncio.run(find_readings(world.snapshot(), ReadingsQuery(), S))
+    found = await find_readings(world.snapshot(), ReadingsQuery(), S)
     assert found["rows"] == [
         ("inference/a/heating/outputs.label.0", "waste", 0),
         ("inference/a/heating/outputs.odds.0.fine", 0.1, 0),

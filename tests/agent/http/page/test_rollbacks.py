@@ -77,32 +77,29 @@ class Here(NamedTuple):
         return manifest.version, manifest.counter, signer
 
 
-def run(story, directory, *, operator="desk", model=None):
+async def run(story, directory, *, operator="desk", model=None):
     """Run a story with a device `a`, whose fleet has the operator `desk`."""
 
-    async def whole():
-        fleet = Fleet(directory, now_ms=wall_ms())
-        fleet.join("desk", Role.OPERATOR)
-        config = Config(
-            device="a",
-            site=SITE,
-            state=str(directory / "state"),
-            broker=BrokerConfig(port=0),
-            tls=TlsConfig(identity=str(fleet.join("a")), host="127.0.0.1", port=0),
-            http=HttpConfig(port=0, operator=operator and str(directory / operator)),
-            model=model,
-        )
-        async with (
-            Device(config) as device,
-            aiohttp.ClientSession(f"http://127.0.0.1:{device._parts.get('http').port}") as browser,
-        ):
-            await story(Here(device, fleet, browser))
-
-    asyncio.run(whole())
+    fleet = Fleet(directory, now_ms=wall_ms())
+    fleet.join("desk", Role.OPERATOR)
+    config = Config(
+        device="a",
+        site=SITE,
+        state=str(directory / "state"),
+        broker=BrokerConfig(port=0),
+        tls=TlsConfig(identity=str(fleet.join("a")), host="127.0.0.1", port=0),
+        http=HttpConfig(port=0, operator=operator and str(directory / operator)),
+        model=model,
+    )
+    async with (
+        Device(config) as device,
+        aiohttp.ClientSession(f"http://127.0.0.1:{device._parts.get('http').port}") as browser,
+    ):
+        await story(Here(device, fleet, browser))
 
 
 @pytest.mark.slow
-def test_previous_version_is_published_once_for_two_clicks(tmp_path):
+async def test_previous_version_is_published_once_for_two_clicks(tmp_path):
     """Its files are uploaded from the folder from which it was published."""
 
     async def story(here):
@@ -125,7 +122,7 @@ def test_previous_version_is_published_once_for_two_clicks(tmp_path):
         )
         assert here.current()[1] == 3
 
-    run(story, tmp_path, model=ModelConfig(name="occupancy", options={"junction": "j-1-1"}))
+    await run(story, tmp_path, model=ModelConfig(name="occupancy", options={"junction": "j-1-1"}))
 
 
 def no_folder(here):
@@ -169,7 +166,7 @@ def foreign(here):
         (foreign, "desk is not from the fleet of this device"),
     ],
 )
-def test_unusable_operator_is_reported_in_one_line(tmp_path, spoil, reason):
+async def test_unusable_operator_is_reported_in_one_line(tmp_path, spoil, reason):
     async def story(here):
         await here.publish("1", "2")
         before = here.device.node.retained_value(TOPIC)
@@ -178,10 +175,10 @@ def test_unusable_operator_is_reported_in_one_line(tmp_path, spoil, reason):
         kept = here.device.node.retained_value(TOPIC) == before
         assert kept or spoil is revoked  # the device soon drops what a revoked operator signed
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_read_only_identity_folder_is_reported_before_the_version_is_published(
+async def test_read_only_identity_folder_is_reported_before_the_version_is_published(
     tmp_path, monkeypatch
 ):
     """The systemd service can write only below its state folder."""
@@ -192,7 +189,7 @@ def test_read_only_identity_folder_is_reported_before_the_version_is_published(
         await check_refusal(here, "cannot write to .*desk/published")
         assert here.current()[:2] == ("2", 2)
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
 async def check_refusal(here, reason, **question):
@@ -204,7 +201,7 @@ async def check_refusal(here, reason, **question):
     assert here.events[-1] == ("bad", f"somebody on this device tried to roll {name} back: {text}")
 
 
-def test_model_without_an_earlier_version_is_reported_in_one_line(tmp_path):
+async def test_model_without_an_earlier_version_is_reported_in_one_line(tmp_path):
     async def story(here):
         await check_refusal(here, "has no published version of occupancy at site")
         await here.publish("1")
@@ -214,10 +211,10 @@ def test_model_without_an_earlier_version_is_reported_in_one_line(tmp_path):
         await check_refusal(here, "'../desk/#' is not the name of a model", model="../desk/#")
         assert here.current()[1] == 1
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_older_version_than_the_previous_one_is_not_published(tmp_path):
+async def test_older_version_than_the_previous_one_is_not_published(tmp_path):
     """The folder on the device may be a copy, and later versions were published elsewhere."""
 
     async def story(here):
@@ -226,11 +223,11 @@ def test_older_version_than_the_previous_one_is_not_published(tmp_path):
         await check_refusal(here, "desk lacks versions of occupancy that were pub", version="3")
         assert here.current()[:2] == ("3", 3)
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
 @pytest.mark.parametrize("publishes", [False, True])
-def test_stopping_device_publishes_as_a_whole_or_not_at_all(tmp_path, monkeypatch, publishes):
+async def test_stopping_device_publishes_as_a_whole_or_not_at_all(tmp_path, monkeypatch, publishes):
     monkeypatch.setattr(
         "flockmq_agent.http.server.STOP_S", DEADLINE_S
     )  # a busy machine answers late
@@ -261,10 +258,10 @@ def test_stopping_device_publishes_as_a_whole_or_not_at_all(tmp_path, monkeypatc
             assert (status, text) == (409, "the device stops, and nothing was published")
             assert (here.current()[:2], len(known)) == (("2", 2), 2)
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_rollback_continues_after_the_browser_has_disconnected(tmp_path, monkeypatch):
+async def test_rollback_continues_after_the_browser_has_disconnected(tmp_path, monkeypatch):
     reached, disconnected = asyncio.Event(), asyncio.Event()
 
     async def fail(*_):
@@ -287,31 +284,28 @@ def test_rollback_continues_after_the_browser_has_disconnected(tmp_path, monkeyp
         assert text.endswith("until a device has them: no device answers")
         assert here.current()[:2] == ("1", 3)
 
-    run(story, tmp_path)
+    await run(story, tmp_path)
 
 
-def test_publish_without_an_acknowledgement_ends():
+async def test_publish_without_an_acknowledgement_ends():
     """Otherwise no other rollback could begin, and the device could not stop."""
 
     async def wait(*_, **__):
         await asyncio.Event().wait()
 
-    async def story():
-        node = SimpleNamespace(device="a", publish=wait, subscribe=lambda _: None)
-        async with (
-            NodeAccess(node, Path("desk")).connect() as connection,
-            asyncio.timeout(DEADLINE_S),
-        ):
-            with pytest.raises(NoDevice, match="a has acknowledged nothing"):
-                await connection.publish("a", b"", timeout_s=0.01)
-
-    asyncio.run(story())
+    node = SimpleNamespace(device="a", publish=wait, subscribe=lambda _: None)
+    async with (
+        NodeAccess(node, Path("desk")).connect() as connection,
+        asyncio.timeout(DEADLINE_S),
+    ):
+        with pytest.raises(NoDevice, match="a has acknowledged nothing"):
+            await connection.publish("a", b"", timeout_s=0.01)
 
 
-def test_device_without_an_operator_offers_no_rollback(tmp_path):
+async def test_device_without_an_operator_offers_no_rollback(tmp_path):
     async def story(here):
         async with here.browser.post("/page/enter", json={}) as answer:
             assert not (await answer.json())["signs"]
         assert (await here.roll_back())[0] == 404
 
-    run(story, tmp_path, operator=None)
+    await run(story, tmp_path, operator=None)

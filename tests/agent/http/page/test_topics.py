@@ -1,7 +1,5 @@
 """The tree of topics: levels, searches, values and limits."""
 
-import asyncio
-
 import pytest
 
 from flockmq_agent.http.page import topics as module
@@ -45,8 +43,8 @@ def names(answer):
     return [(row["name"], row.get("topics")) for row in answer["rows"]]
 
 
-def find(topics, text, rows=10):
-    return asyncio.run(topics.find(text, rows))
+async def find(topics, text, rows=10):
+    return await topics.find(text, rows)
 
 
 def test_tree_joins_levels_that_lead_to_one(node, topics):
@@ -63,21 +61,21 @@ def test_tree_joins_levels_that_lead_to_one(node, topics):
     assert names(topics.below("flock/v1/town/", 10)) == [("a", None), ("b/c", None)]
 
 
-def test_rows_beyond_the_limit_are_counted(node, topics):
+async def test_rows_beyond_the_limit_are_counted(node, topics):
     for number in range(100):
         node.send(f"t/{number:03}")
     answer = topics.below("t/", 3)
     assert (len(answer["rows"]), answer["more"], answer["all"]) == (3, 97, 100)
-    found = find(topics, "t 09", 4)
+    found = await find(topics, "t 09", 4)
     assert (names(found)[0], found["more"]) == (("t/009", None), 7)
 
 
-def test_search_takes_words_and_filters(node, topics):
+async def test_search_takes_words_and_filters(node, topics):
     for topic in ("home/Lamp", "home/door", "garden/lamp"):
         node.send(topic)
-    assert names(find(topics, "lamp home")) == [("home/Lamp", None)]
-    assert names(find(topics, "+/lamp")) == [("garden/lamp", None)]
-    assert names(find(topics, "nothing")) == []
+    assert names(await find(topics, "lamp home")) == [("home/Lamp", None)]
+    assert names(await find(topics, "+/lamp")) == [("garden/lamp", None)]
+    assert names(await find(topics, "nothing")) == []
 
 
 def test_only_the_obstacles_of_devices_are_forgotten(node):

@@ -37,51 +37,42 @@ async def client_with_dense(**limits):
         yield client
 
 
-def test_results_equal_those_of_numpy():
-    async def scenario():
-        async with client_with_dense() as client:
-            model = client.model
-            assert model.sha256 == tiny_models.sha256(DENSE)
-            assert model.model_bytes == len(DENSE)
-            assert (model.input.shape, model.output.shape) == ((1, 4), (1, 3))
-            first = await client.infer(X)
-            second = await client.infer(X * 2)
-            assert_computes(first, X)
-            assert_computes(second, X * 2)
-            assert first.invoke_ns > 0
-            statistics = client.statistics()
-            assert statistics.inferences == 2
-            assert statistics.models_loaded == statistics.workers_started == 1
-            assert statistics.runtime in {"ai_edge_litert", "tflite_runtime"}
-        assert client.statistics().worker_pid is None
-
-    asyncio.run(scenario())
+async def test_results_equal_those_of_numpy():
+    async with client_with_dense() as client:
+        model = client.model
+        assert model.sha256 == tiny_models.sha256(DENSE)
+        assert model.model_bytes == len(DENSE)
+        assert (model.input.shape, model.output.shape) == ((1, 4), (1, 3))
+        first = await client.infer(X)
+        second = await client.infer(X * 2)
+        assert_computes(first, X)
+        assert_computes(second, X * 2)
+        assert first.invoke_ns > 0
+        statistics = client.statistics()
+        assert statistics.inferences == 2
+        assert statistics.models_loaded == statistics.workers_started == 1
+        assert statistics.runtime in {"ai_edge_litert", "tflite_runtime"}
+    assert client.statistics().worker_pid is None
 
 
-def test_client_runs_on_uvloop():
-    uvloop = pytest.importorskip("uvloop")
+@pytest.mark.event_loop("uvloop")
+async def test_client_runs_on_uvloop():
 
-    async def scenario():
-        async with client_with_dense() as client:
-            assert_computes(await client.infer(X), X)
-
-    uvloop.run(scenario())
+    async with client_with_dense() as client:
+        assert_computes(await client.infer(X), X)
 
 
 @pytest.mark.parametrize("name", ["dense_int8", "dense_uint8"])
-def test_quantised_model_takes_and_returns_float32(name):
-    async def scenario():
-        async with InferenceClient() as client:
-            info = await load(client, tiny_models.read(name))
-            assert info.input.scale == tiny_models.X_SCALE
-            output = (await client.infer(X)).output
-            assert output.dtype == np.float32
-            np.testing.assert_allclose(output, tiny_models.dense(X), atol=tiny_models.Y_SCALE)
-
-    asyncio.run(scenario())
+async def test_quantised_model_takes_and_returns_float32(name):
+    async with InferenceClient() as client:
+        info = await load(client, tiny_models.read(name))
+        assert info.input.scale == tiny_models.X_SCALE
+        output = (await client.infer(X)).output
+        assert output.dtype == np.float32
+        np.testing.assert_allclose(output, tiny_models.dense(X), atol=tiny_models.Y_SCALE)
 
 
-def test_no_inference_is_lost_while_models_are_replaced():
+async def test_no_inference_is_lost_while_models_are_replaced():
     """Each model has other shapes, so a result must belong to the model that it reports."""
 
     async def stream(client, seen, swapped):
@@ -114,7 +105,7 @@ def test_no_inference_is_lost_while_models_are_replaced():
         assert statistics.inferences_failed == statistics.workers_lost == 0
         assert statistics.models_loaded == 6
 
-    asyncio.run(scenario())
+    await scenario()
 
 
 def bad_models():
@@ -130,66 +121,54 @@ def bad_models():
 
 
 @pytest.mark.parametrize("bad", [pytest.param(m, id=name) for name, m in bad_models()])
-def test_model_that_does_not_load_is_rejected_and_the_previous_one_stays(bad):
+async def test_model_that_does_not_load_is_rejected_and_the_previous_one_stays(bad):
     """With tflite-runtime some of these crash the worker, with the same result."""
 
-    async def scenario():
-        async with client_with_dense() as client:
+    async with client_with_dense() as client:
+        with pytest.raises(ModelRejected):
+            await load(client, bad)
+        assert_computes(await client.infer(X), X)
+        assert client.model.sha256 == tiny_models.sha256(DENSE)
+        statistics = client.statistics()
+        assert (statistics.models_loaded, statistics.models_rejected) == (1, 1)
+        assert_computes(await client.infer(X), X)
+        await load(client, OTHER)
+        assert_computes(await client.infer(X), X)
+
+
+async def test_file_that_is_rejected_again_and_again_is_logged_once(caplog):
+    async with client_with_dense() as client:
+        for _ in range(3):
             with pytest.raises(ModelRejected):
-                await load(client, bad)
-            assert_computes(await client.infer(X), X)
-            assert client.model.sha256 == tiny_models.sha256(DENSE)
-            statistics = client.statistics()
-            assert (statistics.models_loaded, statistics.models_rejected) == (1, 1)
-            assert_computes(await client.infer(X), X)
-            await load(client, OTHER)
-            assert_computes(await client.infer(X), X)
-
-    asyncio.run(scenario())
-
-
-def test_file_that_is_rejected_again_and_again_is_logged_once(caplog):
-    async def scenario():
-        async with client_with_dense() as client:
-            for _ in range(3):
-                with pytest.raises(ModelRejected):
-                    await load(client, b"")
-            assert client.statistics().models_rejected == 3
-
-    asyncio.run(scenario())
+                await load(client, b"")
+        assert client.statistics().models_rejected == 3
     assert [each.levelname for each in caplog.records].count("WARNING") == 1
 
 
-def test_model_with_a_wrong_digest_is_not_sent_to_the_worker():
+async def test_model_with_a_wrong_digest_is_not_sent_to_the_worker():
     flipped = bytearray(OTHER)
     flipped[200] ^= 1
 
-    async def scenario():
-        async with client_with_dense() as client:
-            with pytest.raises(ModelRejected, match="digest"):
-                await client.load(bytes(flipped), tiny_models.sha256(OTHER))
-            assert_computes(await client.infer(X), X)
-            assert client.statistics().workers_started == 1
-
-    asyncio.run(scenario())
+    async with client_with_dense() as client:
+        with pytest.raises(ModelRejected, match="digest"):
+            await client.load(bytes(flipped), tiny_models.sha256(OTHER))
+        assert_computes(await client.infer(X), X)
+        assert client.statistics().workers_started == 1
 
 
 @pytest.mark.parametrize(
     ("limit", "reason"),
     [({"model_bytes_max": len(DENSE) - 1}, "516 bytes"), ({"tensor_bytes_max": 15}, "16 bytes")],
 )
-def test_model_over_a_limit_is_rejected(limit, reason):
-    async def scenario():
-        async with InferenceClient(InferenceLimits(**limit)) as client:
-            with pytest.raises(ModelRejected, match=reason):
-                await load(client, DENSE)
-            with pytest.raises(NoModel):
-                await client.infer(X)
-
-    asyncio.run(scenario())
+async def test_model_over_a_limit_is_rejected(limit, reason):
+    async with InferenceClient(InferenceLimits(**limit)) as client:
+        with pytest.raises(ModelRejected, match=reason):
+            await load(client, DENSE)
+        with pytest.raises(NoModel):
+            await client.infer(X)
 
 
-def test_missing_shared_memory_for_the_model_raises_no_room(monkeypatch):
+async def test_missing_shared_memory_for_the_model_raises_no_room(monkeypatch):
     def full():
         raise OSError(28, "No space left on device")
 
@@ -200,25 +179,20 @@ def test_missing_shared_memory_for_the_model_raises_no_room(monkeypatch):
         def __enter__(self):
             return self
 
-    async def scenario():
-        async with client_with_dense() as client:
-            monkeypatch.setattr(
-                "flockmq_agent.inference.engine.worker.protocol.nameless_file", full
-            )
-            with pytest.raises(NoRoom, match="No space left"):
-                await load(client, OTHER)
-            monkeypatch.setattr(
-                "flockmq_agent.inference.engine.worker.protocol.nameless_file",
-                lambda: Half(BytesIO()),
-            )
-            with pytest.raises(NoRoom, match="No space left"):
-                await load(client, OTHER)
-            assert_computes(await client.infer(X), X)
-
-    asyncio.run(scenario())
+    async with client_with_dense() as client:
+        monkeypatch.setattr("flockmq_agent.inference.engine.worker.protocol.nameless_file", full)
+        with pytest.raises(NoRoom, match="No space left"):
+            await load(client, OTHER)
+        monkeypatch.setattr(
+            "flockmq_agent.inference.engine.worker.protocol.nameless_file",
+            lambda: Half(BytesIO()),
+        )
+        with pytest.raises(NoRoom, match="No space left"):
+            await load(client, OTHER)
+        assert_computes(await client.infer(X), X)
 
 
-def test_missing_memory_for_the_tensors_raises_no_room(monkeypatch, tmp_path):
+async def test_missing_memory_for_the_tensors_raises_no_room(monkeypatch, tmp_path):
     full = tmp_path / "full"
     code = f"""
 import os
@@ -232,31 +206,25 @@ wire.reserve = reserved
 """
     on_every_start(monkeypatch, tmp_path, code)
 
-    async def scenario():
-        async with client_with_dense() as client:
-            full.touch()
-            with pytest.raises(NoRoom, match="No space left"):
-                await load(client, OTHER)
-            assert_computes(await client.infer(X), X)
-            full.unlink()
+    async with client_with_dense() as client:
+        full.touch()
+        with pytest.raises(NoRoom, match="No space left"):
             await load(client, OTHER)
+        assert_computes(await client.infer(X), X)
+        full.unlink()
+        await load(client, OTHER)
 
-    asyncio.run(scenario())
 
-
-def test_missing_memory_to_map_the_tensors_keeps_the_previous_model(monkeypatch):
+async def test_missing_memory_to_map_the_tensors_keeps_the_previous_model(monkeypatch):
     def full(*_):
         raise OSError(12, "Cannot allocate memory")
 
-    async def scenario():
-        async with client_with_dense() as client:
-            with monkeypatch.context() as patch:
-                patch.setattr("flockmq_agent.inference.engine.worker.protocol.map_tensors", full)
-                with pytest.raises(NoRoom, match="Cannot allocate memory"):
-                    await load(client, OTHER)
-            assert_computes(await client.infer(X), X)
-
-    asyncio.run(scenario())
+    async with client_with_dense() as client:
+        with monkeypatch.context() as patch:
+            patch.setattr("flockmq_agent.inference.engine.worker.protocol.map_tensors", full)
+            with pytest.raises(NoRoom, match="Cannot allocate memory"):
+                await load(client, OTHER)
+        assert_computes(await client.infer(X), X)
 
 
 @pytest.mark.parametrize(
@@ -268,60 +236,48 @@ def test_missing_memory_to_map_the_tensors_keeps_the_previous_model(monkeypatch)
         tiny_models.features(1.0, 2.0, np.inf, -np.inf),
     ],
 )
-def test_invalid_features_are_refused_before_an_inference(x):
-    async def scenario():
-        async with client_with_dense() as client:
-            with pytest.raises(InputRefused):
-                await client.infer(x)
-            assert_computes(await client.infer(X), X)
-            assert client.statistics().inferences == 1
-            assert client.statistics().inferences_failed == 0
-
-    asyncio.run(scenario())
+async def test_invalid_features_are_refused_before_an_inference(x):
+    async with client_with_dense() as client:
+        with pytest.raises(InputRefused):
+            await client.infer(x)
+        assert_computes(await client.infer(X), X)
+        assert client.statistics().inferences == 1
+        assert client.statistics().inferences_failed == 0
 
 
-def test_finite_values_with_an_infinite_sum_are_accepted():
+async def test_finite_values_with_an_infinite_sum_are_accepted():
     x = tiny_models.features(2e38, 2e38, 0.0, 0.0)
 
-    async def scenario():
-        async with client_with_dense() as client:
-            assert_computes(await client.infer(x), x)
-
-    asyncio.run(scenario())
+    async with client_with_dense() as client:
+        assert_computes(await client.infer(x), x)
 
 
-def test_fill_runs_just_before_the_inference_and_its_exception_is_raised():
-    async def scenario():
-        async with client_with_dense() as client:
+async def test_fill_runs_just_before_the_inference_and_its_exception_is_raised():
+    async with client_with_dense() as client:
 
-            def fill(into):
-                into[...] = X
-                return "made of this"
+        def fill(into):
+            into[...] = X
+            return "made of this"
 
-            filled, inference = await client.infer_filled(fill)
-            assert filled == "made of this"
-            assert_computes(inference, X)
+        filled, inference = await client.infer_filled(fill)
+        assert filled == "made of this"
+        assert_computes(inference, X)
 
-            def fail(into):
-                raise KeyError(into.shape)
+        def fail(into):
+            raise KeyError(into.shape)
 
-            with pytest.raises(KeyError):
-                await client.infer_filled(fail)
-            assert_computes(await client.infer(X), X)
-
-    asyncio.run(scenario())
+        with pytest.raises(KeyError):
+            await client.infer_filled(fail)
+        assert_computes(await client.infer(X), X)
 
 
-def test_concurrent_callers_take_turns_and_their_number_is_limited():
-    async def scenario():
-        async with client_with_dense(callers_waiting_max=3) as client:
-            inputs = [X * factor for factor in range(5)]
-            results = await asyncio.gather(*map(client.infer, inputs), return_exceptions=True)
-            assert isinstance(results[4], Busy)
-            for x, inference in zip(inputs[:4], results[:4], strict=True):
-                assert_computes(inference, x)
-
-    asyncio.run(scenario())
+async def test_concurrent_callers_take_turns_and_their_number_is_limited():
+    async with client_with_dense(callers_waiting_max=3) as client:
+        inputs = [X * factor for factor in range(5)]
+        results = await asyncio.gather(*map(client.infer, inputs), return_exceptions=True)
+        assert isinstance(results[4], Busy)
+        for x, inference in zip(inputs[:4], results[:4], strict=True):
+            assert_computes(inference, x)
 
 
 @pytest.mark.parametrize("name", ["invoke_timeout_s", "model_bytes_max"])

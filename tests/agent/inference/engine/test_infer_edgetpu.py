@@ -76,15 +76,12 @@ async def until(condition):
             await asyncio.sleep(0.01)
 
 
-def test_compiled_model_runs_on_the_delegate(tpu):
-    async def scenario():
-        async with client_for(tpu[0]) as client:
-            info = await client.load(COMPILED, tiny_models.sha256(COMPILED), Kind.EDGETPU)
-            assert info.kind is Kind.EDGETPU
-            assert tpu[0].library in info.runtime
-            np.testing.assert_array_equal(await run(client), DOUBLED)
-
-    asyncio.run(scenario())
+async def test_compiled_model_runs_on_the_delegate(tpu):
+    async with client_for(tpu[0]) as client:
+        info = await client.load(COMPILED, tiny_models.sha256(COMPILED), Kind.EDGETPU)
+        assert info.kind is Kind.EDGETPU
+        assert tpu[0].library in info.runtime
+        np.testing.assert_array_equal(await run(client), DOUBLED)
 
 
 def test_library_for_another_processor_is_not_reported_as_missing(tmp_path):
@@ -93,129 +90,102 @@ def test_library_for_another_processor_is_not_reported_as_missing(tmp_path):
     assert "cannot be loaded" in library_problem(str(library))
 
 
-def test_missing_library_is_reported():
-    async def scenario():
-        with pytest.raises(RuntimeUnavailable, match=r"libedgetpu-none\.so is not installed"):
-            await client_for(EdgeTpu("libedgetpu-none.so")).start()
-
-    asyncio.run(scenario())
+async def test_missing_library_is_reported():
+    with pytest.raises(RuntimeUnavailable, match=r"libedgetpu-none\.so is not installed"):
+        await client_for(EdgeTpu("libedgetpu-none.so")).start()
 
 
-def test_missing_edge_tpu_is_reported(tpu):
+async def test_missing_edge_tpu_is_reported(tpu):
     (tpu[1] / "unplugged").touch()
 
-    async def scenario():
-        with pytest.raises(RuntimeUnavailable, match="no Edge TPU: it cannot be opened"):
-            await client_for(tpu[0]).start()
-
-    asyncio.run(scenario())
+    with pytest.raises(RuntimeUnavailable, match="no Edge TPU: it cannot be opened"):
+        await client_for(tpu[0]).start()
 
 
-def test_compiled_model_without_the_delegate_is_rejected():
-    async def scenario():
-        async with InferenceClient() as client:
-            with pytest.raises(ModelRejected, match="edgetpu-custom-op"):
-                await client.load(COMPILED, tiny_models.sha256(COMPILED))
-
-    asyncio.run(scenario())
+async def test_compiled_model_without_the_delegate_is_rejected():
+    async with InferenceClient() as client:
+        with pytest.raises(ModelRejected, match="edgetpu-custom-op"):
+            await client.load(COMPILED, tiny_models.sha256(COMPILED))
 
 
 @pytest.mark.parametrize(
     ("wrong", "kind"),
     [("unplugged", WorkerLost), ("failing", InvokeFailed), ("hanging", WorkerLost)],
 )
-def test_failure_during_an_inference_is_reported(tpu, wrong, kind):
-    async def scenario():
-        async with InferenceClient(
-            limits_for(wrong), kinds=(Kind.EDGETPU,), edge_tpu=tpu[0]
-        ) as client:
-            await client.load(COMPILED, tiny_models.sha256(COMPILED), Kind.EDGETPU)
-            (tpu[1] / wrong).touch()
-            with pytest.raises(kind):
-                await run(client)
-
-    asyncio.run(scenario())
+async def test_failure_during_an_inference_is_reported(tpu, wrong, kind):
+    async with InferenceClient(limits_for(wrong), kinds=(Kind.EDGETPU,), edge_tpu=tpu[0]) as client:
+        await client.load(COMPILED, tiny_models.sha256(COMPILED), Kind.EDGETPU)
+        (tpu[1] / wrong).touch()
+        with pytest.raises(kind):
+            await run(client)
 
 
-def test_compiled_model_with_another_shape_is_not_used(tpu):
+async def test_compiled_model_with_another_shape_is_not_used(tpu):
     """Filling its input would fail, or fill only a part."""
 
-    async def scenario():
-        async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
-            files = {
-                Kind.TFLITE: file(tiny_models.read("dense_wide")),
-                Kind.EDGETPU: file(COMPILED),
-            }
-            shape = (await take(client, files)).input.shape
-            await until(lambda: "its file for the Edge TPU has the shapes" in client.reason)
-            assert client.in_use.kind is Kind.TFLITE
-            assert str(shape) in client.reason
-
-    asyncio.run(scenario())
+    async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
+        files = {
+            Kind.TFLITE: file(tiny_models.read("dense_wide")),
+            Kind.EDGETPU: file(COMPILED),
+        }
+        shape = (await take(client, files)).input.shape
+        await until(lambda: "its file for the Edge TPU has the shapes" in client.reason)
+        assert client.in_use.kind is Kind.TFLITE
+        assert str(shape) in client.reason
 
 
 @pytest.mark.parametrize("wrong", ["unplugged", "failing", "hanging"])
-def test_processor_takes_over_until_the_edge_tpu_works_again(tpu, wrong, monkeypatch):
+async def test_processor_takes_over_until_the_edge_tpu_works_again(tpu, wrong, monkeypatch):
     monkeypatch.setattr(failover_client, "TPU_RETRY_S", 0.1)
     monkeypatch.setattr(failover_client, "OPEN_BACKOFF_S", 0.3)
 
-    async def scenario():
-        async with FailoverClient(limits_for(wrong), edge_tpu=tpu[0], always=True) as client:
-            await take(client, same_width())
-            await until_on_tpu(client)
-            assert client.reason == ""
-            assert client.in_use.kind is Kind.EDGETPU
-            (tpu[1] / wrong).touch()
-            for _ in range(20):
-                np.testing.assert_allclose(await run(client), X + 1)
-            assert client.reason
-            (tpu[1] / wrong).unlink()
-            await until_on_tpu(client)
-            assert client.reason == ""
-
-    asyncio.run(scenario())
+    async with FailoverClient(limits_for(wrong), edge_tpu=tpu[0], always=True) as client:
+        await take(client, same_width())
+        await until_on_tpu(client)
+        assert client.reason == ""
+        assert client.in_use.kind is Kind.EDGETPU
+        (tpu[1] / wrong).touch()
+        for _ in range(20):
+            np.testing.assert_allclose(await run(client), X + 1)
+        assert client.reason
+        (tpu[1] / wrong).unlink()
+        await until_on_tpu(client)
+        assert client.reason == ""
 
 
-def test_edge_tpu_that_is_plugged_in_later_is_used(tpu, monkeypatch):
+async def test_edge_tpu_that_is_plugged_in_later_is_used(tpu, monkeypatch):
     monkeypatch.setattr(failover_client, "TPU_RETRY_S", 0.1)
     (tpu[1] / "unplugged").touch()
 
-    async def scenario():
-        async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
-            info = await take(client, same_width())
-            assert info.kind is Kind.TFLITE
-            await until(lambda: "cannot be opened" in client.reason)
-            np.testing.assert_allclose(await run(client), X + 1)
-            (tpu[1] / "unplugged").unlink()
-            await until_on_tpu(client)
-
-    asyncio.run(scenario())
+    async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
+        info = await take(client, same_width())
+        assert info.kind is Kind.TFLITE
+        await until(lambda: "cannot be opened" in client.reason)
+        np.testing.assert_allclose(await run(client), X + 1)
+        (tpu[1] / "unplugged").unlink()
+        await until_on_tpu(client)
 
 
-def test_version_without_a_compiled_model_runs_on_the_processor(tpu, monkeypatch):
+async def test_version_without_a_compiled_model_runs_on_the_processor(tpu, monkeypatch):
     monkeypatch.setattr(failover_client, "TPU_RETRY_S", 0.1)
 
-    async def scenario():
-        async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
-            await take(client, same_width())
-            await until_on_tpu(client)
-            await take(client, {Kind.TFLITE: file(DENSE)})
-            np.testing.assert_allclose(await run(client), tiny_models.dense(X), rtol=1e-6)
-            assert client.reason == "the version has no file for the Edge TPU"
-
-    asyncio.run(scenario())
+    async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
+        await take(client, same_width())
+        await until_on_tpu(client)
+        await take(client, {Kind.TFLITE: file(DENSE)})
+        np.testing.assert_allclose(await run(client), tiny_models.dense(X), rtol=1e-6)
+        assert client.reason == "the version has no file for the Edge TPU"
 
 
-def test_version_with_only_a_compiled_model_is_rejected(tpu):
-    async def scenario():
-        async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
-            with pytest.raises(ModelRejected, match="no file for the CPU"):
-                await take(client, {Kind.EDGETPU: file(COMPILED)})
-
-    asyncio.run(scenario())
+async def test_version_with_only_a_compiled_model_is_rejected(tpu):
+    async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
+        with pytest.raises(ModelRejected, match="no file for the CPU"):
+            await take(client, {Kind.EDGETPU: file(COMPILED)})
 
 
-def test_version_that_fails_its_sample_on_the_edge_tpu_stays_on_the_processor(tpu, monkeypatch):
+async def test_version_that_fails_its_sample_on_the_edge_tpu_stays_on_the_processor(
+    tpu, monkeypatch
+):
     monkeypatch.setattr(failover_client, "TPU_RETRY_S", 0.05)
     tried = []
 
@@ -223,21 +193,18 @@ def test_version_that_fails_its_sample_on_the_edge_tpu_stays_on_the_processor(tp
         tried.append(info.kind)
         return "the sample differs"
 
-    async def scenario():
-        async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
-            await take(client, same_width(), differs)
-            await until(lambda: client.reason == "the sample differs")
-            for _ in range(20):
-                np.testing.assert_allclose(await run(client), X + 1)
-                await asyncio.sleep(0.01)
-            assert tried == [Kind.EDGETPU]
-            await take(client, same_width())
-            await until_on_tpu(client)
-
-    asyncio.run(scenario())
+    async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
+        await take(client, same_width(), differs)
+        await until(lambda: client.reason == "the sample differs")
+        for _ in range(20):
+            np.testing.assert_allclose(await run(client), X + 1)
+            await asyncio.sleep(0.01)
+        assert tried == [Kind.EDGETPU]
+        await take(client, same_width())
+        await until_on_tpu(client)
 
 
-def test_exception_in_the_supervision_is_logged_and_retried(tpu, monkeypatch, caplog):
+async def test_exception_in_the_supervision_is_logged_and_retried(tpu, monkeypatch, caplog):
     monkeypatch.setattr(failover_client, "TPU_RETRY_S", 0.05)
     tried = []
 
@@ -245,30 +212,24 @@ def test_exception_in_the_supervision_is_logged_and_retried(tpu, monkeypatch, ca
         tried.append(info.kind)
         raise ZeroDivisionError("a defect")
 
-    async def scenario():
-        async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
-            await take(client, same_width(), defective)
-            await until(lambda: len(tried) > 1)
-            assert client.reason == "unexpected error: ZeroDivisionError: a defect"
-            np.testing.assert_allclose(await run(client), X + 1)
-            await take(client, same_width())
-            await until_on_tpu(client)
-            assert client.reason == ""
-
-    asyncio.run(scenario())
+    async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
+        await take(client, same_width(), defective)
+        await until(lambda: len(tried) > 1)
+        assert client.reason == "unexpected error: ZeroDivisionError: a defect"
+        np.testing.assert_allclose(await run(client), X + 1)
+        await take(client, same_width())
+        await until_on_tpu(client)
+        assert client.reason == ""
     told = [record for record in caplog.records if record.exc_info]
     assert [record.exc_info[0] for record in told] == [ZeroDivisionError]
 
 
-def test_edge_tpu_is_not_opened_when_none_is_plugged_in(monkeypatch):
+async def test_edge_tpu_is_not_opened_when_none_is_plugged_in(monkeypatch):
     monkeypatch.setattr(failover_client, "plugged_in", lambda: "")
 
-    async def scenario():
-        async with FailoverClient(edge_tpu=EdgeTpu(LIBRARY)) as client:
-            await until(lambda: client.reason == "no Edge TPU is plugged in")
-            assert client._tpu is None
-
-    asyncio.run(scenario())
+    async with FailoverClient(edge_tpu=EdgeTpu(LIBRARY)) as client:
+        await until(lambda: client.reason == "no Edge TPU is plugged in")
+        assert client._tpu is None
 
 
 def test_edge_tpu_is_found_by_usb_id_or_device_file(tmp_path):

@@ -30,89 +30,77 @@ from tests.support.waiting import DEADLINE_S
 SETTINGS = WorkerSettings((Kind.TFLITE,), 1, 1024, 0.001, EdgeTpu())
 
 
-def test_cancelled_inference_does_not_disturb_the_next():
-    async def scenario():
-        async with InferenceClient() as client, asyncio.timeout(DEADLINE_S):
-            await load(client)
-            os.kill(client.statistics().worker_pid, signal.SIGSTOP)
-            under_way = asyncio.Event()
-
-            def fill(into):
-                into[...] = 7.0
-                under_way.set()
-
-            task = asyncio.create_task(client.infer_filled(fill))
-            await under_way.wait()
-            task.cancel()
-            with pytest.raises(asyncio.CancelledError):
-                await task
-            await answers(client)
-            assert client.statistics().workers_lost == 1
-
-    asyncio.run(scenario())
-
-
-def test_stop_ends_the_current_inference_and_leaves_no_process():
-    async def scenario():
-        client = InferenceClient(InferenceLimits(stop_grace_s=0.05))
-        await client.start()
+async def test_cancelled_inference_does_not_disturb_the_next():
+    async with InferenceClient() as client, asyncio.timeout(DEADLINE_S):
         await load(client)
-        pid = client.statistics().worker_pid
-        os.kill(pid, signal.SIGSTOP)
+        os.kill(client.statistics().worker_pid, signal.SIGSTOP)
         under_way = asyncio.Event()
 
         def fill(into):
             into[...] = 7.0
             under_way.set()
 
-        first = asyncio.create_task(client.infer_filled(fill))
+        task = asyncio.create_task(client.infer_filled(fill))
         await under_way.wait()
-        second = asyncio.create_task(client.infer(X))
-        await client.stop()
-        for task in (first, second):
-            with pytest.raises(WorkerLost):
-                await task
-        with pytest.raises(ProcessLookupError):
-            os.kill(pid, 0)
-        await client.stop()
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+        await answers(client)
+        assert client.statistics().workers_lost == 1
 
-    asyncio.run(scenario())
+
+async def test_stop_ends_the_current_inference_and_leaves_no_process():
+    client = InferenceClient(InferenceLimits(stop_grace_s=0.05))
+    await client.start()
+    await load(client)
+    pid = client.statistics().worker_pid
+    os.kill(pid, signal.SIGSTOP)
+    under_way = asyncio.Event()
+
+    def fill(into):
+        into[...] = 7.0
+        under_way.set()
+
+    first = asyncio.create_task(client.infer_filled(fill))
+    await under_way.wait()
+    second = asyncio.create_task(client.infer(X))
+    await client.stop()
+    for task in (first, second):
+        with pytest.raises(WorkerLost):
+            await task
+    with pytest.raises(ProcessLookupError):
+        os.kill(pid, 0)
+    await client.stop()
 
 
 @pytest.mark.parametrize("turns", [0, 1, 2, 3])
-def test_cancelled_stop_completes(own_fork_server, turns):
+async def test_cancelled_stop_completes(own_fork_server, turns):
     """A device may stop while it ends a worker for another reason."""
 
-    async def scenario():
-        client = InferenceClient()
-        await client.start()
-        stopping = asyncio.create_task(client.stop())
-        for _ in range(turns + 1):
-            await asyncio.sleep(0)
-        stopping.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await stopping
-        assert client._memory.closed
-        assert children() == []
-
-    asyncio.run(scenario())
-
-
-def test_every_stop_waits_for_the_end(own_fork_server):
-    async def scenario():
-        client = InferenceClient()
-        await client.start()
-        first = asyncio.create_task(client.stop())
+    client = InferenceClient()
+    await client.start()
+    stopping = asyncio.create_task(client.stop())
+    for _ in range(turns + 1):
         await asyncio.sleep(0)
-        await client.stop()
-        assert client._memory.closed
-        assert children() == []
-        await first
+    stopping.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await stopping
+    assert client._memory.closed
+    assert children() == []
 
-    asyncio.run(scenario())
+
+async def test_every_stop_waits_for_the_end(own_fork_server):
+    client = InferenceClient()
+    await client.start()
+    first = asyncio.create_task(client.stop())
+    await asyncio.sleep(0)
+    await client.stop()
+    assert client._memory.closed
+    assert children() == []
+    await first
 
 
-def test_worker_ignores_signals_to_the_process_group():
+async def test_worker_ignores_signals_to_the_process_group():
     async def scenario():
         async with InferenceClient() as client, asyncio.timeout(DEADLINE_S):
             await load(client)
@@ -126,7 +114,7 @@ def test_worker_ignores_signals_to_the_process_group():
     def oom_score(pid):
         return int(Path(f"/proc/{pid}/oom_score_adj").read_text())
 
-    asyncio.run(scenario())
+    await scenario()
 
 
 @pytest.mark.parametrize("busy", [False, True])
@@ -183,45 +171,39 @@ worker.run(WorkerSettings.unpack(sys.argv[1].encode()), int(sys.argv[2]), int(sy
             assert process.wait(DEADLINE_S) == -signal.SIGALRM
 
 
-def test_restarted_client_keeps_no_memory_of_earlier_workers():
+async def test_restarted_client_keeps_no_memory_of_earlier_workers():
     def mapped():
         gc.collect()
         return Path("/proc/self/maps").read_text(encoding="utf-8").count("memfd:flockmq")
 
-    async def scenario():
-        client = FailoverClient()
-        for _ in range(3):
-            async with client:
-                files = {Kind.TFLITE: ModelFile(DENSE, tiny_models.sha256(DENSE))}
-                client.use(await client.prepare(files))
-                await client.infer_filled(lambda into: into.fill(0.5))
-        assert mapped() <= before
-        assert client.statistics().inferences == 3
-
     before = mapped()
-    asyncio.run(scenario())
+    client = FailoverClient()
+    for _ in range(3):
+        async with client:
+            files = {Kind.TFLITE: ModelFile(DENSE, tiny_models.sha256(DENSE))}
+            client.use(await client.prepare(files))
+            await client.infer_filled(lambda into: into.fill(0.5))
+    assert mapped() <= before
+    assert client.statistics().inferences == 3
 
 
 @pytest.mark.slow
-def test_no_descriptor_or_process_is_left_open(own_fork_server):
-    async def scenario():
-        for _ in range(3):
-            async with InferenceClient() as client, asyncio.timeout(DEADLINE_S):
-                await load(client)
-                await load(client, OTHER)
-                await load(client)
-                with pytest.raises(ModelRejected):
-                    await load(client, DENSE[:240])
-                await answers(client)
-                os.kill(client.statistics().worker_pid, signal.SIGKILL)
-                with pytest.raises(WorkerLost):
-                    await answers(client)
-                await answers(client)
-
+async def test_no_descriptor_or_process_is_left_open(own_fork_server):
     def held():
         gc.collect()
         return sorted(descriptors()), children()
 
     before = held()
-    asyncio.run(scenario())
+    for _ in range(3):
+        async with InferenceClient() as client, asyncio.timeout(DEADLINE_S):
+            await load(client)
+            await load(client, OTHER)
+            await load(client)
+            with pytest.raises(ModelRejected):
+                await load(client, DENSE[:240])
+            await answers(client)
+            os.kill(client.statistics().worker_pid, signal.SIGKILL)
+            with pytest.raises(WorkerLost):
+                await answers(client)
+            await answers(client)
     assert held() == before

@@ -89,63 +89,54 @@ def fork_server_pid():
     return pid
 
 
-def test_clients_share_one_fork_server_that_ends_with_the_last_client():
-    async def scenario():
-        async with FailoverClient():
-            fork_server = fork_server_pid()
-            async with InferenceClient() as first, InferenceClient() as second:
-                workers = [client.statistics().worker_pid for client in (first, second)]
-                assert len({fork_server, *workers}) == 3
-                assert children(fork_server) == sorted(workers)
-                await load(second)
-                await answers(second)
-            assert children() == [fork_server]
-            assert children(fork_server) == []
-        assert children() == []
-
-    asyncio.run(scenario())
+async def test_clients_share_one_fork_server_that_ends_with_the_last_client():
+    async with FailoverClient():
+        fork_server = fork_server_pid()
+        async with InferenceClient() as first, InferenceClient() as second:
+            workers = [client.statistics().worker_pid for client in (first, second)]
+            assert len({fork_server, *workers}) == 3
+            assert children(fork_server) == sorted(workers)
+            await load(second)
+            await answers(second)
+        assert children() == [fork_server]
+        assert children(fork_server) == []
+    assert children() == []
 
 
-def test_client_without_a_model_checks_that_workers_start_and_keeps_none():
-    async def scenario():
-        async with FailoverClient() as client:
-            assert children(fork_server_pid()) == []
-            statistics = client.statistics()
-            assert statistics.worker_pid is None
-            assert (statistics.workers_started, statistics.workers_lost) == (1, 0)
-            assert statistics.runtime in {"ai_edge_litert", "tflite_runtime"}
-
-    asyncio.run(scenario())
+async def test_client_without_a_model_checks_that_workers_start_and_keeps_none():
+    async with FailoverClient() as client:
+        assert children(fork_server_pid()) == []
+        statistics = client.statistics()
+        assert statistics.worker_pid is None
+        assert (statistics.workers_started, statistics.workers_lost) == (1, 0)
+        assert statistics.runtime in {"ai_edge_litert", "tflite_runtime"}
 
 
-def test_fork_server_has_one_thread_and_none_of_its_workers_sockets(monkeypatch, tmp_path):
+async def test_fork_server_has_one_thread_and_none_of_its_workers_sockets(monkeypatch, tmp_path):
     on_every_start(monkeypatch, tmp_path, "import warnings\nwarnings.simplefilter('error')\n")
 
-    async def scenario():
-        async with held() as fork:
-            first = await fork()
-            pid, before = fork_server_pid(), descriptors(fork_server_pid())
-            gc.collect()  # files of earlier tests
-            ours = descriptors()
-            workers = [await fork() for _ in range(3)]
-            assert threads(pid) == 1
-            # Beside what it had, a pidfd for each.
-            new = {name: what for name, what in descriptors(pid).items() if name not in before}
-            assert len(new) == 3
-            assert not [what for what in new.values() if "pidfd" not in what]
-            sockets = {what for what in descriptors(pid).values() if "socket" in what}
-            for worker in workers:
-                has = descriptors(worker.pid)
-                assert not [what for what in has.values() if "pidfd" in what]
-                (own,) = (what for what in has.values() if "socket" in what)
-                assert own not in sockets
-                sockets.add(own)
-                await worker.close()
-            assert descriptors(pid) == before
-            assert descriptors() == ours
-            await first.close()
-
-    asyncio.run(scenario())
+    async with held() as fork:
+        first = await fork()
+        pid, before = fork_server_pid(), descriptors(fork_server_pid())
+        gc.collect()  # files of earlier tests
+        ours = descriptors()
+        workers = [await fork() for _ in range(3)]
+        assert threads(pid) == 1
+        # Beside what it had, a pidfd for each.
+        new = {name: what for name, what in descriptors(pid).items() if name not in before}
+        assert len(new) == 3
+        assert not [what for what in new.values() if "pidfd" not in what]
+        sockets = {what for what in descriptors(pid).values() if "socket" in what}
+        for worker in workers:
+            has = descriptors(worker.pid)
+            assert not [what for what in has.values() if "pidfd" in what]
+            (own,) = (what for what in has.values() if "socket" in what)
+            assert own not in sockets
+            sockets.add(own)
+            await worker.close()
+        assert descriptors(pid) == before
+        assert descriptors() == ours
+        await first.close()
 
 
 def test_workers_have_no_pipe_of_a_fork_server_that_uvloop_starts():
@@ -165,156 +156,131 @@ def test_workers_have_no_pipe_of_a_fork_server_that_uvloop_starts():
 
 
 @pytest.mark.slow
-def test_fork_server_keeps_nothing_of_200_ended_workers():
-    async def scenario():
-        async with held() as fork:
-            pid = await forked(fork)
-            gc.collect()
-            before = descriptors(), descriptors(pid)
-            for _ in range(50):
-                started = await asyncio.gather(*(fork() for _ in range(4)))
-                assert len({worker.pid for worker in started}) == 4
-                await asyncio.gather(*(worker.close() for worker in started))
-            gc.collect()
-            assert (descriptors(), descriptors(pid)) == before
-            assert children(pid) == []
-            assert threads(pid) == 1
-            assert children() == [pid]
-
-    asyncio.run(scenario())
+async def test_fork_server_keeps_nothing_of_200_ended_workers():
+    async with held() as fork:
+        pid = await forked(fork)
+        gc.collect()
+        before = descriptors(), descriptors(pid)
+        for _ in range(50):
+            started = await asyncio.gather(*(fork() for _ in range(4)))
+            assert len({worker.pid for worker in started}) == 4
+            await asyncio.gather(*(worker.close() for worker in started))
+        gc.collect()
+        assert (descriptors(), descriptors(pid)) == before
+        assert children(pid) == []
+        assert threads(pid) == 1
+        assert children() == [pid]
 
 
-def test_crashed_worker_is_reported_with_its_last_output(monkeypatch, tmp_path):
+async def test_crashed_worker_is_reported_with_its_last_output(monkeypatch, tmp_path):
     on_every_start(monkeypatch, tmp_path, CRASH)
 
-    async def scenario():
-        async with held() as fork:
-            match = r"was killed by SIGSEGV \(the board is on fire\)"
-            with pytest.raises(WorkerLost, match=match):
-                await fork()
-
-    asyncio.run(scenario())
+    async with held() as fork:
+        match = r"was killed by SIGSEGV \(the board is on fire\)"
+        with pytest.raises(WorkerLost, match=match):
+            await fork()
 
 
-def test_worker_already_reaped_by_its_fork_server_can_be_killed():
-    async def scenario():
-        async with held() as fork:
-            worker = await fork()
-            os.kill(worker.pid, signal.SIGKILL)
-            # Without running the event loop, which would notice it.
-            wait_until(lambda: worker.pid not in children(fork_server_pid()), "it is reaped")
-            worker.kill("as the test says")
-            assert await worker.wait_lost() == "as the test says"
-
-    asyncio.run(scenario())
+async def test_worker_already_reaped_by_its_fork_server_can_be_killed():
+    async with held() as fork:
+        worker = await fork()
+        os.kill(worker.pid, signal.SIGKILL)
+        # Without running the event loop, which would notice it.
+        wait_until(lambda: worker.pid not in children(fork_server_pid()), "it is reaped")
+        worker.kill("as the test says")
+        assert await worker.wait_lost() == "as the test says"
 
 
 @pytest.mark.slow
-def test_workers_continue_without_their_fork_server_and_the_next_start_creates_one():
-    async def scenario():
-        async with InferenceClient() as client, InferenceClient() as other:
-            async with asyncio.timeout(DEADLINE_S):
-                await load(client)
-                await load(other)
-                lost, worker = fork_server_pid(), client.statistics().worker_pid
-                os.kill(lost, signal.SIGKILL)
-                wait_for_end(lost)
-                for _ in range(20):
-                    await answers(client)
-                assert client.statistics().worker_pid == worker
-                os.kill(worker, signal.SIGKILL)
-                with pytest.raises(WorkerLost) as caught:
-                    await answers(client)
-                assert "ended with an unknown status" in caught.value.reason
+async def test_workers_continue_without_their_fork_server_and_the_next_start_creates_one():
+    async with InferenceClient() as client, InferenceClient() as other:
+        async with asyncio.timeout(DEADLINE_S):
+            await load(client)
+            await load(other)
+            lost, worker = fork_server_pid(), client.statistics().worker_pid
+            os.kill(lost, signal.SIGKILL)
+            wait_for_end(lost)
+            for _ in range(20):
                 await answers(client)
-                assert fork_server_pid() != lost
-                assert parent(client.statistics().worker_pid) == fork_server_pid()
-                await answers(other)
-                assert other.statistics().workers_lost == 0
+            assert client.statistics().worker_pid == worker
+            os.kill(worker, signal.SIGKILL)
+            with pytest.raises(WorkerLost) as caught:
+                await answers(client)
+            assert "ended with an unknown status" in caught.value.reason
+            await answers(client)
+            assert fork_server_pid() != lost
+            assert parent(client.statistics().worker_pid) == fork_server_pid()
+            await answers(other)
+            assert other.statistics().workers_lost == 0
 
-    asyncio.run(scenario())
 
-
-def test_fork_server_that_fails_to_start_is_reported_with_its_last_output(monkeypatch, tmp_path):
+async def test_fork_server_that_fails_to_start_is_reported_with_its_last_output(
+    monkeypatch, tmp_path
+):
     code = "import os, sys\nprint('no such disk', file=sys.stderr, flush=True)\nos._exit(7)\n"
     on_every_start(monkeypatch, tmp_path, code)
 
-    async def scenario():
-        match = r"its fork server ended with status 7 \(no such disk\)"
-        with pytest.raises(WorkerLost, match=match):
-            await InferenceClient().start()
-        with pytest.raises(WorkerLost, match=match):
-            await FailoverClient().start()
-        assert children() == []
-
-    asyncio.run(scenario())
+    match = r"its fork server ended with status 7 \(no such disk\)"
+    with pytest.raises(WorkerLost, match=match):
+        await InferenceClient().start()
+    with pytest.raises(WorkerLost, match=match):
+        await FailoverClient().start()
+    assert children() == []
 
 
-def test_start_of_a_fork_server_times_out(monkeypatch, tmp_path):
+async def test_start_of_a_fork_server_times_out(monkeypatch, tmp_path):
     on_every_start(monkeypatch, tmp_path, "import time\ntime.sleep(3600)\n")
 
-    async def scenario():
-        with pytest.raises(WorkerLost, match=r"its fork server sent no reply within 0\.2 s"):
-            await InferenceClient(InferenceLimits(start_timeout_s=0.2)).start()
-        assert children() == []
-
-    asyncio.run(scenario())
+    with pytest.raises(WorkerLost, match=r"its fork server sent no reply within 0\.2 s"):
+        await InferenceClient(InferenceLimits(start_timeout_s=0.2)).start()
+    assert children() == []
 
 
 @pytest.mark.slow
-def test_stuck_fork_server_is_replaced():
-    async def scenario():
-        limits = InferenceLimits(fork_server_timeout_s=0.2, restart_backoff_s=0.001)
-        async with InferenceClient(limits) as client, asyncio.timeout(DEADLINE_S):
-            await load(client)
-            stuck = fork_server_pid()
-            os.kill(stuck, signal.SIGSTOP)
+async def test_stuck_fork_server_is_replaced():
+    limits = InferenceLimits(fork_server_timeout_s=0.2, restart_backoff_s=0.001)
+    async with InferenceClient(limits) as client, asyncio.timeout(DEADLINE_S):
+        await load(client)
+        stuck = fork_server_pid()
+        os.kill(stuck, signal.SIGSTOP)
+        await answers(client)
+        os.kill(client.statistics().worker_pid, signal.SIGKILL)
+        with pytest.raises(WorkerLost, match="ended with an unknown status"):
             await answers(client)
-            os.kill(client.statistics().worker_pid, signal.SIGKILL)
-            with pytest.raises(WorkerLost, match="ended with an unknown status"):
-                await answers(client)
-            await answers(client)
-            wait_for_end(stuck)
-            assert fork_server_pid() != stuck
-
-    asyncio.run(scenario())
+        await answers(client)
+        wait_for_end(stuck)
+        assert fork_server_pid() != stuck
 
 
-def test_failed_fork_is_reported_and_the_fork_server_continues(monkeypatch, tmp_path):
+async def test_failed_fork_is_reported_and_the_fork_server_continues(monkeypatch, tmp_path):
     full = tmp_path / "full"
     code = REFUSE.format(full=str(full))
     on_every_start(monkeypatch, tmp_path, code)
 
-    async def scenario():
-        async with held() as fork:
-            pid = await forked(fork)
-            full.touch()
-            with pytest.raises(WorkerLost, match="Resource temporarily unavailable"):
-                await fork()
-            full.unlink()
-            await (await fork()).close()
-            assert fork_server_pid() == pid
-
-    asyncio.run(scenario())
+    async with held() as fork:
+        pid = await forked(fork)
+        full.touch()
+        with pytest.raises(WorkerLost, match="Resource temporarily unavailable"):
+            await fork()
+        full.unlink()
+        await (await fork()).close()
+        assert fork_server_pid() == pid
 
 
-def test_cancelled_start_leaves_no_worker():
-    async def scenario():
-        async with held() as fork:
-            pid = await forked(fork)
-            os.kill(pid, signal.SIGSTOP)
-            starting = asyncio.create_task(fork())
-            await asyncio.sleep(0)
-            starting.cancel()
-            with pytest.raises(asyncio.CancelledError):
-                await starting
-            os.kill(pid, signal.SIGCONT)
-            await (await fork()).close()
-            while children(pid):
-                await asyncio.sleep(0.005)
-            assert threads(pid) == 1
-
-    asyncio.run(scenario())
+async def test_cancelled_start_leaves_no_worker():
+    async with held() as fork:
+        pid = await forked(fork)
+        os.kill(pid, signal.SIGSTOP)
+        starting = asyncio.create_task(fork())
+        await asyncio.sleep(0)
+        starting.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await starting
+        os.kill(pid, signal.SIGCONT)
+        await (await fork()).close()
+        while children(pid):
+            await asyncio.sleep(0.005)
+        assert threads(pid) == 1
 
 
 @pytest.mark.slow

@@ -66,36 +66,33 @@ class Bench:
         return [decision.output.item() for decision in self.decisions]
 
 
-def run(bench):
-    async def bounded():
-        async with asyncio.timeout(DEADLINE_S):
-            await bench.loop.run()
-
-    asyncio.run(bounded())
+async def run(bench):
+    async with asyncio.timeout(DEADLINE_S):
+        await bench.loop.run()
 
 
-def test_newest_reading_is_used():
+async def test_newest_reading_is_used():
     bench = Bench(ScriptedClient())
     for value in (1, 2, 3):
         bench.loop.submit_nowait((0, value))
-    run(bench)
+    await run(bench)
     assert bench.values == [6.0]
     statistics = bench.loop.statistics()
     assert (statistics.submitted, statistics.superseded, statistics.decided) == (3, 2, 1)
 
 
-def test_problem_lasts_from_the_second_failure_until_the_next_decision():
+async def test_problem_lasts_from_the_second_failure_until_the_next_decision():
     bench = Bench(ScriptedClient())
     bench.loop.refuse_nowait("KeyError: 'rms'")
     assert not bench.loop.problem, "a model that is seldom asked would have it for hours"
     bench.loop.refuse_nowait("KeyError: 'rms'")
     assert bench.loop.problem == "KeyError: 'rms'"
     bench.loop.submit_nowait((0, 1))
-    run(bench)
+    await run(bench)
     assert not bench.loop.problem
 
 
-def test_reading_that_arrives_while_waiting_for_the_worker_is_used():
+async def test_reading_that_arrives_while_waiting_for_the_worker_is_used():
     client = ScriptedClient()
     bench = Bench(client)
 
@@ -104,12 +101,12 @@ def test_reading_that_arrives_while_waiting_for_the_worker_is_used():
 
     client.before = another_comes
     bench.loop.submit_nowait((0, 1))
-    run(bench)
+    await run(bench)
     assert bench.values == [18.0]
     assert bench.loop.statistics().superseded == 1
 
 
-def test_reading_that_arrives_during_an_inference_is_used_next():
+async def test_reading_that_arrives_during_an_inference_is_used_next():
     client = ScriptedClient()
     bench = Bench(client)
 
@@ -125,12 +122,12 @@ def test_reading_that_arrives_during_an_inference_is_used_next():
     bench.loop = InferenceLoop(client, bench.fill, decide, clock=lambda: 0)
     client.after = another_comes
     bench.loop.submit_nowait((0, 1))
-    run(bench)
+    await run(bench)
     assert bench.values == [2.0, 18.0]
     assert bench.loop.statistics().superseded == 0
 
 
-def test_decision_has_its_latency_and_the_age_of_the_state():
+async def test_decision_has_its_latency_and_the_age_of_the_state():
     client = ScriptedClient()
     bench = Bench(client)
 
@@ -139,7 +136,7 @@ def test_decision_has_its_latency_and_the_age_of_the_state():
 
     client.after = time_passes
     bench.loop.submit_nowait((1_000, 1))
-    run(bench)
+    await run(bench)
     (decision,) = bench.decisions
     assert decision.captured_ns == 1_000
     assert decision.latency_ns == 250
@@ -149,7 +146,7 @@ def test_decision_has_its_latency_and_the_age_of_the_state():
 
 
 @pytest.mark.parametrize("error", [WorkerLost("died"), InputRefused("NaN"), NoModel("none")])
-def test_failed_inference_costs_one_decision_and_is_logged_once(error, caplog):
+async def test_failed_inference_costs_one_decision_and_is_logged_once(error, caplog):
     client = ScriptedClient()
     bench = Bench(client)
     attempts = []
@@ -163,14 +160,14 @@ def test_failed_inference_costs_one_decision_and_is_logged_once(error, caplog):
     client.after = fail_twice
     bench.loop.submit_nowait((0, 1))
     with caplog.at_level(logging.WARNING, "flockmq.agent.inference.loop"):
-        run(bench)
+        await run(bench)
     assert bench.values == [40.0]
     assert bench.loop.statistics().failed == 2
     assert bench.loop.statistics().last_failure == f"{type(error).__name__}: {error.reason}"
     assert len(caplog.records) == 1
 
 
-def test_unused_reading_is_superseded_by_the_next():
+async def test_unused_reading_is_superseded_by_the_next():
     client = ScriptedClient()
     bench = Bench(client)
 
@@ -181,7 +178,7 @@ def test_unused_reading_is_superseded_by_the_next():
 
     client.before = refuse_once
     bench.loop.submit_nowait((0, 1))
-    run(bench)
+    await run(bench)
     assert bench.values == [4.0]
     statistics = bench.loop.statistics()
     assert (statistics.submitted, statistics.superseded, statistics.failed) == (2, 1, 1)
@@ -193,7 +190,7 @@ MS = 1_000_000
 @pytest.mark.parametrize(
     ("age_ns", "decided", "late"), [(7 * MS, [2.0], 0), (7 * MS + 1, [4.0], 1)]
 )
-def test_reading_older_than_its_deadline_is_dropped(age_ns, decided, late):
+async def test_reading_older_than_its_deadline_is_dropped(age_ns, decided, late):
     client = ScriptedClient()
     bench = Bench(client, LoopLimits(deadline_ms=7))
 
@@ -204,7 +201,7 @@ def test_reading_older_than_its_deadline_is_dropped(age_ns, decided, late):
 
     client.before = time_passes  # another has its turn first
     bench.loop.submit_nowait((0, 1))
-    run(bench)
+    await run(bench)
     assert bench.values == decided
     statistics = bench.loop.statistics()
     assert (statistics.late, statistics.failed) == (late, 0)
@@ -214,7 +211,7 @@ def test_reading_older_than_its_deadline_is_dropped(age_ns, decided, late):
 @pytest.mark.parametrize(
     ("age_ns", "decided", "stale"), [(9 * MS, [2.0], 0), (9 * MS + 1, [4.0], 2)]
 )
-def test_no_decision_is_made_on_state_that_is_too_old(age_ns, decided, stale, caplog):
+async def test_no_decision_is_made_on_state_that_is_too_old(age_ns, decided, stale, caplog):
     client = ScriptedClient()
     bench = Bench(client, LoopLimits(state_age_max_ms=9))
     bench.state_age_ns = age_ns
@@ -227,7 +224,7 @@ def test_no_decision_is_made_on_state_that_is_too_old(age_ns, decided, stale, ca
     client.before = news_come_later
     bench.loop.submit_nowait((0, 1))
     with caplog.at_level(logging.WARNING, "flockmq.agent.inference.loop"):
-        run(bench)
+        await run(bench)
     assert bench.values == decided
     statistics = bench.loop.statistics()
     assert (statistics.stale, statistics.failed) == (stale, 0)
@@ -264,15 +261,15 @@ class FailingOver(ScriptedClient):
         return await super().infer_filled(fill)
 
 
-def test_fallback_worker_gets_the_same_reading():
+async def test_fallback_worker_gets_the_same_reading():
     bench = Bench(FailingOver())
     bench.loop.submit_nowait((0, 3))
-    run(bench)
+    await run(bench)
     assert bench.values == [6.0]
     assert bench.loop.statistics().superseded == 0
 
 
-def test_fallback_worker_gets_a_newer_reading_if_there_is_one():
+async def test_fallback_worker_gets_a_newer_reading_if_there_is_one():
     client = FailingOver()
     bench = Bench(client)
 
@@ -282,13 +279,13 @@ def test_fallback_worker_gets_a_newer_reading_if_there_is_one():
 
     client.after = another_comes
     bench.loop.submit_nowait((0, 3))
-    run(bench)
+    await run(bench)
     assert bench.values == [8.0]
     statistics = bench.loop.statistics()
     assert (statistics.submitted, statistics.superseded, statistics.decided) == (2, 1, 1)
 
 
-def test_stop_waits_for_the_current_inference():
+async def test_stop_waits_for_the_current_inference():
     client = ScriptedClient()
     bench = Bench(client)
 
@@ -298,39 +295,36 @@ def test_stop_waits_for_the_current_inference():
 
     client.after = stopped_meanwhile
     bench.loop.submit_nowait((0, 1))
-    run(bench)
+    await run(bench)
     assert bench.values == [2.0]
 
 
-def test_exception_in_fill_ends_the_loop():
+async def test_exception_in_fill_ends_the_loop():
     bench = Bench(ScriptedClient())
     bench.loop.submit_nowait("not a pair of numbers")
     with pytest.raises(ValueError, match="unpack"):
-        run(bench)
+        await run(bench)
 
 
-def test_loop_with_a_real_worker_makes_a_decision():
+async def test_loop_with_a_real_worker_makes_a_decision():
     model = tiny_models.read("dense")
     x = tiny_models.features(1.0, 2.0, 3.0, 4.0)
     decisions = []
 
-    async def scenario():
-        async with InferenceClient() as client, asyncio.timeout(DEADLINE_S):
-            await client.load(model, tiny_models.sha256(model))
+    async with InferenceClient() as client, asyncio.timeout(DEADLINE_S):
+        await client.load(model, tiny_models.sha256(model))
 
-            def fill(reading, into):
-                into[...] = x
-                return InputAge(reading, state_age_ns=0)
+        def fill(reading, into):
+            into[...] = x
+            return InputAge(reading, state_age_ns=0)
 
-            def decide(decision):
-                decisions.append(decision)
-                loop.stop_nowait()
+        def decide(decision):
+            decisions.append(decision)
+            loop.stop_nowait()
 
-            loop = InferenceLoop(client, fill, decide)
-            loop.submit_nowait(loop._clock())
-            await loop.run()
-
-    asyncio.run(scenario())
+        loop = InferenceLoop(client, fill, decide)
+        loop.submit_nowait(loop._clock())
+        await loop.run()
     (decision,) = decisions
     np.testing.assert_allclose(decision.output, tiny_models.dense(x), rtol=1e-6)
     assert decision.latency_ns > decision.invoke_ns > 0

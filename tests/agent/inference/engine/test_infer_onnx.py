@@ -1,6 +1,5 @@
 """The ONNX backend: results against numpy, rejected files, no telemetry, and workers that run both kinds of file."""
 
-import asyncio
 import os
 import random
 import subprocess
@@ -121,55 +120,44 @@ def test_broken_runtime_is_reported(monkeypatch):
         find_runtime()
 
 
-def test_one_worker_runs_both_kinds():
-    async def scenario():
-        async with InferenceClient() as client:
-            info = await client.load(DENSE, tiny_models.sha256(DENSE), Kind.ONNX)
-            assert (info.kind, info.runtime) == (Kind.ONNX, "onnxruntime")
-            np.testing.assert_allclose(
-                (await client.infer(X)).output, tiny_models.dense(X), rtol=1e-6
-            )
-            other = tiny_models.read("dense_other")
-            await client.load(other, tiny_models.sha256(other))
-            np.testing.assert_allclose(
-                (await client.infer(X)).output, tiny_models.dense_other(X), rtol=1e-6
-            )
-
-    asyncio.run(scenario())
+async def test_one_worker_runs_both_kinds():
+    async with InferenceClient() as client:
+        info = await client.load(DENSE, tiny_models.sha256(DENSE), Kind.ONNX)
+        assert (info.kind, info.runtime) == (Kind.ONNX, "onnxruntime")
+        np.testing.assert_allclose((await client.infer(X)).output, tiny_models.dense(X), rtol=1e-6)
+        other = tiny_models.read("dense_other")
+        await client.load(other, tiny_models.sha256(other))
+        np.testing.assert_allclose(
+            (await client.infer(X)).output, tiny_models.dense_other(X), rtol=1e-6
+        )
 
 
-def test_missing_memory_for_the_first_file_does_not_select_the_second(monkeypatch):
+async def test_missing_memory_for_the_first_file_does_not_select_the_second(monkeypatch):
     def full(*_):
         raise OSError(12, "Cannot allocate memory")
 
-    async def scenario():
-        async with FailoverClient() as client:
-            tflite = tiny_models.read("dense")
-            files = {
-                Kind.TFLITE: ModelFile(tflite, tiny_models.sha256(tflite)),
-                Kind.ONNX: ModelFile(b"damaged", tiny_models.sha256(b"damaged")),
-            }
-            monkeypatch.setattr("flockmq_agent.inference.engine.worker.protocol.map_tensors", full)
-            with pytest.raises(NoRoom):
-                await client.prepare(files)
-
-    asyncio.run(scenario())
+    async with FailoverClient() as client:
+        tflite = tiny_models.read("dense")
+        files = {
+            Kind.TFLITE: ModelFile(tflite, tiny_models.sha256(tflite)),
+            Kind.ONNX: ModelFile(b"damaged", tiny_models.sha256(b"damaged")),
+        }
+        monkeypatch.setattr("flockmq_agent.inference.engine.worker.protocol.map_tensors", full)
+        with pytest.raises(NoRoom):
+            await client.prepare(files)
 
 
-def test_version_whose_tflite_file_does_not_load_runs_as_onnx():
+async def test_version_whose_tflite_file_does_not_load_runs_as_onnx():
     broken = tiny_models.read("unknown_operator")
 
-    async def scenario():
-        async with FailoverClient() as client:
-            files = {
-                Kind.TFLITE: ModelFile(broken, tiny_models.sha256(broken)),
-                Kind.ONNX: ModelFile(DENSE, tiny_models.sha256(DENSE)),
-            }
-            version = await client.prepare(files)
-            assert client.in_use is None
-            client.use(version)
-            assert version.info.kind is Kind.ONNX
-            assert client.in_use == version.info
-            assert client.reason == "edge_tpu is off"
-
-    asyncio.run(scenario())
+    async with FailoverClient() as client:
+        files = {
+            Kind.TFLITE: ModelFile(broken, tiny_models.sha256(broken)),
+            Kind.ONNX: ModelFile(DENSE, tiny_models.sha256(DENSE)),
+        }
+        version = await client.prepare(files)
+        assert client.in_use is None
+        client.use(version)
+        assert version.info.kind is Kind.ONNX
+        assert client.in_use == version.info
+        assert client.reason == "edge_tpu is off"

@@ -56,20 +56,15 @@ def test_each_pixel_value_maps_to_the_nearest_integer_without_overflow(dtype):
     np.testing.assert_array_equal(seeing.seen.ravel(), np.clip(steps, bounds.min, bounds.max))
 
 
-def test_client_for_pictures_accepts_only_uint8():
-    async def scenario():
-        model, picture = tiny_models.read("dense_uint8"), np.array([PICTURES[0]], np.uint8)
-        async with InferenceClient(pixels=PIXELS) as client, asyncio.timeout(DEADLINE_S):
-            await client.load(model, tiny_models.sha256(model))
-            reported = (await client.infer(picture)).output
-            with pytest.raises(
-                InputRefused, match="the features are float32, but pixels are uint8"
-            ):
-                await client.infer(normalised(picture))
-            assert (await client.infer(picture)).output.tolist() == reported.tolist()
-            assert client.statistics().workers_lost == 0
-        async with InferenceClient() as client, asyncio.timeout(DEADLINE_S):
-            await client.load(model, tiny_models.sha256(model))
-            assert (await client.infer(normalised(picture))).output.tolist() == reported.tolist()
-
-    asyncio.run(scenario())
+async def test_client_for_pictures_accepts_only_uint8():
+    model, picture = tiny_models.read("dense_uint8"), np.array([PICTURES[0]], np.uint8)
+    async with InferenceClient(pixels=PIXELS) as client, asyncio.timeout(DEADLINE_S):
+        await client.load(model, tiny_models.sha256(model))
+        reported = (await client.infer(picture)).output
+        with pytest.raises(InputRefused, match="the features are float32, but pixels are uint8"):
+            await client.infer(normalised(picture))
+        assert (await client.infer(picture)).output.tolist() == reported.tolist()
+        assert client.statistics().workers_lost == 0
+    async with InferenceClient() as client, asyncio.timeout(DEADLINE_S):
+        await client.load(model, tiny_models.sha256(model))
+        assert (await client.infer(normalised(picture))).output.tolist() == reported.tolist()

@@ -221,15 +221,12 @@ def test_worker_that_lies_about_its_outputs_is_replaced(monkeypatch):
     run(scenario, onnx_models.classifier())
 
 
-def test_failover_client_runs_named_inputs():
+async def test_failover_client_runs_named_inputs():
     model = onnx_models.outlier_detector()
 
-    async def scenario():
-        async with FailoverClient() as client, asyncio.timeout(DEADLINE_S):
-            files = {Kind.ONNX: ModelFile(model, tiny_models.sha256(model))}
-            client.use(await client.prepare(files))
-            result = await infer(client, X=[[1, 2], [9, 5]])
-            assert result.outputs["label"].tolist() == [[1], [-1]]
-            assert result.outputs["scores"].tolist() == [[7], [-4]]
-
-    asyncio.run(scenario())
+    async with FailoverClient() as client, asyncio.timeout(DEADLINE_S):
+        files = {Kind.ONNX: ModelFile(model, tiny_models.sha256(model))}
+        client.use(await client.prepare(files))
+        result = await infer(client, X=[[1, 2], [9, 5]])
+        assert result.outputs["label"].tolist() == [[1], [-1]]
+        assert result.outputs["scores"].tolist() == [[7], [-4]]

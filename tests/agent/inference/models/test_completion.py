@@ -5,37 +5,35 @@ import asyncio
 import pytest
 
 from flockmq_broker.base.runtime.completion import run_to_completion, run_while_progressing
-from tests.broker.node.virtual import run
 
 
 @pytest.mark.parametrize("times", [1, 3])
-def test_cancelled_step_completes_and_its_result_is_undone(times):
+@pytest.mark.virtual_time
+async def test_cancelled_step_completes_and_its_result_is_undone(times):
     undone = []
 
-    async def story():
-        begun, go = asyncio.Event(), asyncio.Event()
+    begun, go = asyncio.Event(), asyncio.Event()
 
-        async def step():
-            begun.set()
-            await go.wait()
-            return "made"
+    async def step():
+        begun.set()
+        await go.wait()
+        return "made"
 
-        waiting = asyncio.create_task(run_to_completion(step(), undone.append))
-        await begun.wait()
-        for _ in range(times):
-            waiting.cancel()
-            await asyncio.wait({waiting}, timeout=0.01)
-            assert not waiting.done()
-        assert undone == []
-        go.set()
-        with pytest.raises(asyncio.CancelledError):
-            await waiting
-
-    run(story())
+    waiting = asyncio.create_task(run_to_completion(step(), undone.append))
+    await begun.wait()
+    for _ in range(times):
+        waiting.cancel()
+        await asyncio.wait({waiting}, timeout=0.01)
+        assert not waiting.done()
+    assert undone == []
+    go.set()
+    with pytest.raises(asyncio.CancelledError):
+        await waiting
     assert undone == ["made"]
 
 
-def test_step_is_cancelled_when_its_progress_stops():
+@pytest.mark.virtual_time
+async def test_step_is_cancelled_when_its_progress_stops():
     done = []
 
     async def step(rounds):
@@ -46,10 +44,7 @@ def test_step_is_cancelled_when_its_progress_stops():
             await asyncio.Event().wait()
         return "made"
 
-    async def story():
-        assert await run_while_progressing(step(30), lambda: len(done), 0.1) == "made"
-        with pytest.raises(TimeoutError):
-            await run_while_progressing(step(1), lambda: len(done), 0.1)
-        assert len(asyncio.all_tasks()) == 1
-
-    run(story())
+    assert await run_while_progressing(step(30), lambda: len(done), 0.1) == "made"
+    with pytest.raises(TimeoutError):
+        await run_while_progressing(step(1), lambda: len(done), 0.1)
+    assert len(asyncio.all_tasks()) == 1

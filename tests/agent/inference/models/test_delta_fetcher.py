@@ -42,35 +42,29 @@ async def fetch_by(fleet, *offers, at="b"):
     return fetcher.report()
 
 
-def test_only_the_delta_is_fetched_if_the_base_is_present(tmp_path):
-    async def story():
-        async with members(tmp_path, ["ab", "bc"]) as fleet:
-            for data in (TARGET, DELTA):
-                fleet["a"].store.add(data)
-            for name in "bc":
-                fleet[name].store.add(BASE)
-            for name in "bc":
-                reported = await fetch_by(fleet, offer(), at=name)
-                assert reported.applied == 1
-                assert reported.saved_bytes == len(TARGET) - len(DELTA)
-                assert reported.failed == {}
-            for name in "ab":
-                assert uploaded(fleet[name], TARGET) == 0
-                assert uploaded(fleet[name], DELTA) == len(DELTA) < 0.1 * len(TARGET)
-
-    asyncio.run(story())
+async def test_only_the_delta_is_fetched_if_the_base_is_present(tmp_path):
+    async with members(tmp_path, ["ab", "bc"]) as fleet:
+        for data in (TARGET, DELTA):
+            fleet["a"].store.add(data)
+        for name in "bc":
+            fleet[name].store.add(BASE)
+        for name in "bc":
+            reported = await fetch_by(fleet, offer(), at=name)
+            assert reported.applied == 1
+            assert reported.saved_bytes == len(TARGET) - len(DELTA)
+            assert reported.failed == {}
+        for name in "ab":
+            assert uploaded(fleet[name], TARGET) == 0
+            assert uploaded(fleet[name], DELTA) == len(DELTA) < 0.1 * len(TARGET)
 
 
-def test_full_file_is_fetched_without_the_base(tmp_path):
-    async def story():
-        async with members(tmp_path, ["ab"]) as fleet:
-            for data in (TARGET, DELTA):
-                fleet["a"].store.add(data)
-            reported = await fetch_by(fleet, offer())
-            assert (reported.applied, reported.failed) == (0, {"no base": 1})
-            assert uploaded(fleet["a"], DELTA) == 0
-
-    asyncio.run(story())
+async def test_full_file_is_fetched_without_the_base(tmp_path):
+    async with members(tmp_path, ["ab"]) as fleet:
+        for data in (TARGET, DELTA):
+            fleet["a"].store.add(data)
+        reported = await fetch_by(fleet, offer())
+        assert (reported.applied, reported.failed) == (0, {"no base": 1})
+        assert uploaded(fleet["a"], DELTA) == 0
 
 
 @pytest.mark.parametrize(
@@ -82,7 +76,7 @@ def test_full_file_is_fetched_without_the_base(tmp_path):
         ("base-decayed", "digest"),
     ],
 )
-def test_full_file_is_fetched_after_a_failed_delta(tmp_path, monkeypatch, how, reason):
+async def test_full_file_is_fetched_after_a_failed_delta(tmp_path, monkeypatch, how, reason):
     delta = DELTA
     if how == "nobody-has-it":
         monkeypatch.setattr(fetch_module, "STALE_S", 0.5)
@@ -91,23 +85,20 @@ def test_full_file_is_fetched_after_a_failed_delta(tmp_path, monkeypatch, how, r
     elif how == "another-target":
         delta = make_delta(BASE, BASE[:-1] + b"x")
 
-    async def story():
-        async with members(tmp_path, ["ab"]) as fleet:
-            fleet["a"].store.add(TARGET)
-            if how != "nobody-has-it":
-                fleet["a"].store.add(delta)
-            base = fleet["b"].store.add(BASE).sha256
-            if how == "base-decayed":
-                (tmp_path / "models-b" / base).write_bytes(bytes(len(BASE)))
-            reported = await fetch_by(fleet, offer(delta, base))
-            assert (reported.applied, reported.failed) == (0, {reason: 1})
-            assert content_of(BASE).sha256[:12] in reported.last_failure
-            assert uploaded(fleet["a"], TARGET) >= len(TARGET)
-
-    asyncio.run(story())
+    async with members(tmp_path, ["ab"]) as fleet:
+        fleet["a"].store.add(TARGET)
+        if how != "nobody-has-it":
+            fleet["a"].store.add(delta)
+        base = fleet["b"].store.add(BASE).sha256
+        if how == "base-decayed":
+            (tmp_path / "models-b" / base).write_bytes(bytes(len(BASE)))
+        reported = await fetch_by(fleet, offer(delta, base))
+        assert (reported.applied, reported.failed) == (0, {reason: 1})
+        assert content_of(BASE).sha256[:12] in reported.last_failure
+        assert uploaded(fleet["a"], TARGET) >= len(TARGET)
 
 
-def test_cancelled_fetch_waits_until_the_delta_is_applied(tmp_path, monkeypatch):
+async def test_cancelled_fetch_waits_until_the_delta_is_applied(tmp_path, monkeypatch):
     """Otherwise the next fetch of the file would write to it at the same time."""
     entered, released = threading.Event(), threading.Event()
 
@@ -118,48 +109,39 @@ def test_cancelled_fetch_waits_until_the_delta_is_applied(tmp_path, monkeypatch)
 
     monkeypatch.setattr(fetch_module, "apply_delta", slowly)
 
-    async def story():
-        async with members(tmp_path, ["ab"]) as fleet:
-            fleet["a"].store.add(DELTA)
-            fleet["b"].store.add(BASE)
-            fetcher = DeltaFetcher(fleet["b"].transfers, fleet["b"].store)
-            fetching = asyncio.create_task(fetcher.fetch(FULL, [offer()]))
-            await until(entered.is_set, "it is applied")
-            fetching.cancel()
-            for _ in range(100):
-                await asyncio.sleep(0)
-            assert not fetching.done()
-            released.set()
-            await asyncio.gather(fetching, return_exceptions=True)
-            assert fetching.cancelled()
-            assert fleet["b"].store.holds(FULL.sha256)
-
-    asyncio.run(story())
+    async with members(tmp_path, ["ab"]) as fleet:
+        fleet["a"].store.add(DELTA)
+        fleet["b"].store.add(BASE)
+        fetcher = DeltaFetcher(fleet["b"].transfers, fleet["b"].store)
+        fetching = asyncio.create_task(fetcher.fetch(FULL, [offer()]))
+        await until(entered.is_set, "it is applied")
+        fetching.cancel()
+        for _ in range(100):
+            await asyncio.sleep(0)
+        assert not fetching.done()
+        released.set()
+        await asyncio.gather(fetching, return_exceptions=True)
+        assert fetching.cancelled()
+        assert fleet["b"].store.holds(FULL.sha256)
 
 
-def test_stored_file_is_not_fetched(tmp_path):
-    async def story():
-        async with members(tmp_path, ["ab"]) as fleet:
-            fleet["b"].store.add(TARGET)
-            await fetch_by(fleet, offer())
-            assert "unicast_sent" not in fleet["b"].node.statistics().mesh.counters
-
-    asyncio.run(story())
+async def test_stored_file_is_not_fetched(tmp_path):
+    async with members(tmp_path, ["ab"]) as fleet:
+        fleet["b"].store.add(TARGET)
+        await fetch_by(fleet, offer())
+        assert "unicast_sent" not in fleet["b"].node.statistics().mesh.counters
 
 
-def test_delta_for_another_file_is_ignored(tmp_path):
-    async def story():
-        async with members(tmp_path, ["ab"]) as fleet:
-            fleet["a"].store.add(TARGET)
-            fleet["b"].store.add(BASE)
-            other = Delta(base=content_of(BASE).sha256, target="0" * 64, content=content_of(DELTA))
-            reported = await fetch_by(fleet, other)
-            assert (reported.applied, reported.failed) == (0, {})
-
-    asyncio.run(story())
+async def test_delta_for_another_file_is_ignored(tmp_path):
+    async with members(tmp_path, ["ab"]) as fleet:
+        fleet["a"].store.add(TARGET)
+        fleet["b"].store.add(BASE)
+        other = Delta(base=content_of(BASE).sha256, target="0" * 64, content=content_of(DELTA))
+        reported = await fetch_by(fleet, other)
+        assert (reported.applied, reported.failed) == (0, {})
 
 
-def test_full_file_is_fetched_if_the_deltas_result_has_another_size(tmp_path):
+async def test_full_file_is_fetched_if_the_deltas_result_has_another_size(tmp_path):
     target = BASE[:-1] + bytes([BASE[-1] ^ 1])
     delta = make_delta(BASE, target)
     output = content_of(target[:300], 300)
@@ -168,17 +150,14 @@ def test_full_file_is_fetched_if_the_deltas_result_has_another_size(tmp_path):
     )
     assert len(delta) < contradictory.size_bytes
 
-    async def story():
-        async with members(tmp_path, ["ab"]) as fleet:
-            fleet["a"].store.add(delta)
-            base = fleet["b"].store.add(BASE).sha256
-            fetcher = DeltaFetcher(fleet["b"].transfers, fleet["b"].store)
-            named = Delta(base=base, target=contradictory.sha256, content=content_of(delta))
-            fetching = asyncio.create_task(fetcher.fetch(contradictory, [named]))
-            await until(lambda: fetcher.report().failed or fetching.done(), "a verdict")
-            fetching.cancel()
-            await asyncio.gather(fetching, return_exceptions=True)
-            assert fetching.cancelled()
-            assert fetcher.report().failed == {"delta": 1}
-
-    asyncio.run(story())
+    async with members(tmp_path, ["ab"]) as fleet:
+        fleet["a"].store.add(delta)
+        base = fleet["b"].store.add(BASE).sha256
+        fetcher = DeltaFetcher(fleet["b"].transfers, fleet["b"].store)
+        named = Delta(base=base, target=contradictory.sha256, content=content_of(delta))
+        fetching = asyncio.create_task(fetcher.fetch(contradictory, [named]))
+        await until(lambda: fetcher.report().failed or fetching.done(), "a verdict")
+        fetching.cancel()
+        await asyncio.gather(fetching, return_exceptions=True)
+        assert fetching.cancelled()
+        assert fetcher.report().failed == {"delta": 1}

@@ -63,47 +63,41 @@ async def refused(it, wanted, reason, state=None):
     assert it.lost() == (0, 0)
 
 
-def test_operators_mistakes_are_refused_with_the_reason(tmp_path, models):
+async def test_operators_mistakes_are_refused_with_the_reason(tmp_path, models):
     first, other = good(models), good(models, "2", OTHER)
     for_tpu = msgspec.structs.replace(
         other, variants=(Variant(kind=Kind.EDGETPU, content=content_of(b"compiled")),)
     )
 
-    async def story():
-        async with running_follower(tmp_path, models) as it:
-            await begin(it, first, 5)
-            await refused(it, payload(other, 6, life_ms=-500), "expired", "refused")
-            await refused(it, payload(other, 4), "lower counter", "refused")
-            await refused(it, payload(for_tpu, 6), "no variant", "refused")
-            await refused(it, b"{" * 300_000, "too large")
-            await refused(it, b"nothing", "unreadable")
-            it.follower.on_manifest(payload(other, 6))
-            await it.wait_for_status("2", "active", "2")
-
-    asyncio.run(story())
+    async with running_follower(tmp_path, models) as it:
+        await begin(it, first, 5)
+        await refused(it, payload(other, 6, life_ms=-500), "expired", "refused")
+        await refused(it, payload(other, 4), "lower counter", "refused")
+        await refused(it, payload(for_tpu, 6), "no variant", "refused")
+        await refused(it, b"{" * 300_000, "too large")
+        await refused(it, b"nothing", "unreadable")
+        it.follower.on_manifest(payload(other, 6))
+        await it.wait_for_status("2", "active", "2")
 
 
-def test_unsigned_manifests_are_refused_with_the_reason(tmp_path, models):
+async def test_unsigned_manifests_are_refused_with_the_reason(tmp_path, models):
     desk = Desk(tmp_path / "fleet")
     first, other = good(models), good(models, "2", OTHER)
 
-    async def story():
-        async with running_follower(tmp_path, models, trust=desk.trust, now_ms=T_MS) as it:
-            it.follower.on_manifest(desk.signed(first, 1))
-            await it.wait_for_status("1", "active")
-            await until(lambda: it.decided, "a decision")
-            seal = desk.signed(other, 2)
-            at = seal.index(b'"signature":"') + 20
-            forged = seal[:at] + (b"A" if seal[at : at + 1] != b"A" else b"B") + seal[at + 1 :]
-            await refused(it, forged, "wrong signature")
-            await refused(it, payload(other, 2), "unsigned")
-            it.follower.on_manifest(seal)
-            await it.wait_for_status("2", "active", "2")
-
-    asyncio.run(story())
+    async with running_follower(tmp_path, models, trust=desk.trust, now_ms=T_MS) as it:
+        it.follower.on_manifest(desk.signed(first, 1))
+        await it.wait_for_status("1", "active")
+        await until(lambda: it.decided, "a decision")
+        seal = desk.signed(other, 2)
+        at = seal.index(b'"signature":"') + 20
+        forged = seal[:at] + (b"A" if seal[at : at + 1] != b"A" else b"B") + seal[at + 1 :]
+        await refused(it, forged, "wrong signature")
+        await refused(it, payload(other, 2), "unsigned")
+        it.follower.on_manifest(seal)
+        await it.wait_for_status("2", "active", "2")
 
 
-def test_manifest_refused_before_it_is_retained_is_counted_and_reported(
+async def test_manifest_refused_before_it_is_retained_is_counted_and_reported(
     tmp_path, models, monkeypatch
 ):
     """No device retains such a manifest, so the follower does not receive it."""
@@ -111,71 +105,60 @@ def test_manifest_refused_before_it_is_retained_is_counted_and_reported(
     desk = Desk(tmp_path / "fleet")
     first = good(models)
 
-    async def story():
-        async with running_follower(tmp_path, models, trust=desk.trust, now_ms=T_MS) as it:
-            it.follower.on_manifest(desk.signed(first, 1))
-            await it.wait_for_status("1", "active")
-            desk.trust.accepts("flock/v1/town/model/other", b"", 9)
-            for _ in range(2):
-                assert not desk.trust.accepts(TOPIC, payload(first, 9), 9)
-            await until(lambda: it.status.refused == {"unsigned": 2}, "that it is told")
-            assert (it.status.version, it.status.state, it.status.running) == ("1", "active", "1")
-            assert "without a valid operator signature" in it.follower.last_refused
-
-    asyncio.run(story())
+    async with running_follower(tmp_path, models, trust=desk.trust, now_ms=T_MS) as it:
+        it.follower.on_manifest(desk.signed(first, 1))
+        await it.wait_for_status("1", "active")
+        desk.trust.accepts("flock/v1/town/model/other", b"", 9)
+        for _ in range(2):
+            assert not desk.trust.accepts(TOPIC, payload(first, 9), 9)
+        await until(lambda: it.status.refused == {"unsigned": 2}, "that it is told")
+        assert (it.status.version, it.status.state, it.status.running) == ("1", "active", "1")
+        assert "without a valid operator signature" in it.follower.last_refused
 
 
-def test_failed_fetch_is_reported_with_the_reason_and_retried(tmp_path, models, monkeypatch):
+async def test_failed_fetch_is_reported_with_the_reason_and_retried(tmp_path, models, monkeypatch):
     monkeypatch.setattr(version_fetcher, "FETCH_RETRY_S", 0.05)
     first = good(models)
     missing = (Variant(kind=Kind.TFLITE, content=content_of(b"nobody has this yet" * 99)),)
     lost = msgspec.structs.replace(first, version="2", variants=missing)
 
-    async def story():
-        async with running_follower(tmp_path, models) as it:
-            await begin(it, first)
-            it.follower.on_manifest(payload(lost, 2))
-            assert (
-                "bytes from other devices" in (await it.wait_for_status("2", "missing", "1")).reason
-            )
-            for error in (
-                ContentTooLargeError("x"),
-                ContentStoreFullError("x"),
-                DiskFailed("x"),
-                ContentDamagedError("x"),
-            ):
-                it.neighbours.error = error
-                it.follower.on_manifest(payload(lost, 3 + it.follower.refused.total()))
-                reason = error.reason
-                await until(lambda r=reason: it.follower.refused[r] > 2, reason)
-                assert it.status.state == "missing"
-                assert it.status.running == "1"
-            it.neighbours.error = None
-            it.follower.on_manifest(payload(good(models, "3", OTHER), 10_000))
-            await it.wait_for_status("3", "active", "3")
-            assert it.lost() == (0, 0)
-
-    asyncio.run(story())
+    async with running_follower(tmp_path, models) as it:
+        await begin(it, first)
+        it.follower.on_manifest(payload(lost, 2))
+        assert "bytes from other devices" in (await it.wait_for_status("2", "missing", "1")).reason
+        for error in (
+            ContentTooLargeError("x"),
+            ContentStoreFullError("x"),
+            DiskFailed("x"),
+            ContentDamagedError("x"),
+        ):
+            it.neighbours.error = error
+            it.follower.on_manifest(payload(lost, 3 + it.follower.refused.total()))
+            reason = error.reason
+            await until(lambda r=reason: it.follower.refused[r] > 2, reason)
+            assert it.status.state == "missing"
+            assert it.status.running == "1"
+        it.neighbours.error = None
+        it.follower.on_manifest(payload(good(models, "3", OTHER), 10_000))
+        await it.wait_for_status("3", "active", "3")
+        assert it.lost() == (0, 0)
 
 
-def test_manifest_that_cannot_be_stored_is_retried(tmp_path, models, monkeypatch):
+async def test_manifest_that_cannot_be_stored_is_retried(tmp_path, models, monkeypatch):
     monkeypatch.setattr(follower_module, "FETCH_RETRY_S", 0.05)
     first, second = good(models), good(models, "2", OTHER)
 
-    async def story():
-        async with running_follower(tmp_path, models) as it:
-            await begin(it, first)
-            with monkeypatch.context() as full:
-                full.setattr(it.memory._file, "path", tmp_path / "nowhere" / "manifests.json")
-                it.follower.on_manifest(payload(second, 2))
-                await it.wait_for_status("2", "refused", "1")
-                await until(lambda: it.follower.refused["not stored"] > 1, "another try")
-            await it.wait_for_status("2", "active", "2")
-
-    asyncio.run(story())
+    async with running_follower(tmp_path, models) as it:
+        await begin(it, first)
+        with monkeypatch.context() as full:
+            full.setattr(it.memory._file, "path", tmp_path / "nowhere" / "manifests.json")
+            it.follower.on_manifest(payload(second, 2))
+            await it.wait_for_status("2", "refused", "1")
+            await until(lambda: it.follower.refused["not stored"] > 1, "another try")
+        await it.wait_for_status("2", "active", "2")
 
 
-def test_manifest_that_only_a_wrong_clock_made_expired_is_checked_again(
+async def test_manifest_that_only_a_wrong_clock_made_expired_is_checked_again(
     tmp_path, models, monkeypatch
 ):
     monkeypatch.setattr(follower_module, "FETCH_RETRY_S", 0.05)
@@ -185,36 +168,30 @@ def test_manifest_that_only_a_wrong_clock_made_expired_is_checked_again(
         asked.append(1)
         return Moment(time.time_ns() // 1_000_000 + 700_000, synchronised=False)
 
-    async def story():
-        async with running_follower(tmp_path, models) as it:
-            await begin(it, good(models))
-            with monkeypatch.context() as patch:
-                patch.setattr(it.follower._acceptance, "_moment", wrong)
-                await refused(it, payload(good(models, "2", OTHER), 2), "expired", "refused")
-                await until(lambda: len(asked) > 3, "that it is asked again")
-                assert it.follower.refused["expired"] == 1
-            await it.wait_for_status("2", "active", "2")
-
-    asyncio.run(story())
+    async with running_follower(tmp_path, models) as it:
+        await begin(it, good(models))
+        with monkeypatch.context() as patch:
+            patch.setattr(it.follower._acceptance, "_moment", wrong)
+            await refused(it, payload(good(models, "2", OTHER), 2), "expired", "refused")
+            await until(lambda: len(asked) > 3, "that it is asked again")
+            assert it.follower.refused["expired"] == 1
+        await it.wait_for_status("2", "active", "2")
 
 
-def test_damaged_last_good_version_is_fetched_again(tmp_path, models):
+async def test_damaged_last_good_version_is_fetched_again(tmp_path, models):
     first = good(models)
 
-    async def story():
-        async with running_follower(tmp_path, models) as it:
-            await begin(it, first)
-        path = tmp_path / "models-store" / first.variants[0].content.sha256
-        damaged = bytearray(path.read_bytes())
-        damaged[100] ^= 1
-        path.write_bytes(damaged)
-        async with running_follower(tmp_path, models) as it:
-            with_neighbours(it, DENSE)
-            status = await it.wait_for_status("1", "active", "1")
-            assert status.refused == {"decayed": 1}
-            assert path.read_bytes() == DENSE
-
-    asyncio.run(story())
+    async with running_follower(tmp_path, models) as it:
+        await begin(it, first)
+    path = tmp_path / "models-store" / first.variants[0].content.sha256
+    damaged = bytearray(path.read_bytes())
+    damaged[100] ^= 1
+    path.write_bytes(damaged)
+    async with running_follower(tmp_path, models) as it:
+        with_neighbours(it, DENSE)
+        status = await it.wait_for_status("1", "active", "1")
+        assert status.refused == {"decayed": 1}
+        assert path.read_bytes() == DENSE
 
 
 @asynccontextmanager
@@ -247,108 +224,94 @@ async def beginning_late(tmp_path, models, monkeypatch):
         yield it, back.set
 
 
-def test_last_good_version_runs_once_its_files_arrive(tmp_path, models, monkeypatch):
-    async def story():
-        async with beginning_late(tmp_path, models, monkeypatch) as (it, come_back):
-            come_back()
-            await it.wait_for_status("2", "failed", "1")
-            await until(lambda: it.decided, "a decision")
-
-    asyncio.run(story())
+async def test_last_good_version_runs_once_its_files_arrive(tmp_path, models, monkeypatch):
+    async with beginning_late(tmp_path, models, monkeypatch) as (it, come_back):
+        come_back()
+        await it.wait_for_status("2", "failed", "1")
+        await until(lambda: it.decided, "a decision")
 
 
-def test_last_good_version_runs_while_a_newer_one_waits_for_canaries(tmp_path, models, monkeypatch):
+async def test_last_good_version_runs_while_a_newer_one_waits_for_canaries(
+    tmp_path, models, monkeypatch
+):
     monkeypatch.setattr(canary_selection, "SETTLE_NS", 600_000_000_000)
     third = good(models, "3", OTHER, rollout=RolloutPolicy(canary_share=0.01))
 
-    async def story():
-        async with beginning_late(tmp_path, models, monkeypatch) as (it, come_back):
-            it.follower.on_manifest(payload(third, 3))
-            await it.wait_for_status("3", "waiting", None)
-            come_back()
-            await it.wait_for_status("3", "waiting", "1")
-            await until(lambda: it.decided, "a decision")
-
-    asyncio.run(story())
+    async with beginning_late(tmp_path, models, monkeypatch) as (it, come_back):
+        it.follower.on_manifest(payload(third, 3))
+        await it.wait_for_status("3", "waiting", None)
+        come_back()
+        await it.wait_for_status("3", "waiting", "1")
+        await until(lambda: it.decided, "a decision")
 
 
-def test_last_good_version_runs_after_a_newer_one_was_rolled_back(
+async def test_last_good_version_runs_after_a_newer_one_was_rolled_back(
     tmp_path, models, faults, monkeypatch
 ):
     third = package(models, "3", faulty("later"), OTHER, rollout=WATCHED)
 
-    async def story():
-        async with beginning_late(tmp_path, models, monkeypatch) as (it, come_back):
-            it.follower.on_manifest(payload(third, 3))
-            await it.wait_for_status("3", "watched", "3")
-            come_back()
-            (faults / "fail").touch()
-            await it.wait_for_status("3", "rolled-back", "1")
-            decided = len(it.decided)
-            it.loop.submit_nowait(time.monotonic_ns())  # the last reading was lost
-            await until(lambda: len(it.decided) > decided, "a decision")
-
-    asyncio.run(story())
+    async with beginning_late(tmp_path, models, monkeypatch) as (it, come_back):
+        it.follower.on_manifest(payload(third, 3))
+        await it.wait_for_status("3", "watched", "3")
+        come_back()
+        (faults / "fail").touch()
+        await it.wait_for_status("3", "rolled-back", "1")
+        decided = len(it.decided)
+        it.loop.submit_nowait(time.monotonic_ns())  # the last reading was lost
+        await until(lambda: len(it.decided) > decided, "a decision")
 
 
-def test_last_good_version_does_not_replace_one_that_was_faster(tmp_path, models, monkeypatch):
+async def test_last_good_version_does_not_replace_one_that_was_faster(
+    tmp_path, models, monkeypatch
+):
     third = good(models, "3", OTHER, rollout=WATCHED)
 
-    async def story():
-        async with beginning_late(tmp_path, models, monkeypatch) as (it, come_back):
-            loaded, go, prepare = asyncio.Event(), asyncio.Event(), it.client.prepare
+    async with beginning_late(tmp_path, models, monkeypatch) as (it, come_back):
+        loaded, go, prepare = asyncio.Event(), asyncio.Event(), it.client.prepare
 
-            async def slowly(files, *others):
-                version = await prepare(files, *others)
-                if files[Kind.TFLITE].data == DENSE:
-                    loaded.set()
-                    await go.wait()
-                return version
+        async def slowly(files, *others):
+            version = await prepare(files, *others)
+            if files[Kind.TFLITE].data == DENSE:
+                loaded.set()
+                await go.wait()
+            return version
 
-            monkeypatch.setattr(it.client, "prepare", slowly)
-            come_back()
-            await until(loaded.is_set, "that it is loaded")
-            it.follower.on_manifest(payload(third, 3))
-            await it.wait_for_status("3", "watched", "3")
-            go.set()
-            await until(lambda: len(workers(it)) == 1, "the other one's worker ends")
-            assert it.follower.active.manifest.version == "3"
-
-    asyncio.run(story())
+        monkeypatch.setattr(it.client, "prepare", slowly)
+        come_back()
+        await until(loaded.is_set, "that it is loaded")
+        it.follower.on_manifest(payload(third, 3))
+        await it.wait_for_status("3", "watched", "3")
+        go.set()
+        await until(lambda: len(workers(it)) == 1, "the other one's worker ends")
+        assert it.follower.active.manifest.version == "3"
 
 
-def test_last_good_version_that_does_not_load_is_tried_once(tmp_path, models, monkeypatch):
+async def test_last_good_version_that_does_not_load_is_tried_once(tmp_path, models, monkeypatch):
     third = good(models, "3", DENSE + b"-")
 
     async def rejects(*_):
         raise ModelRejected("as the test says")
 
-    async def story():
-        async with beginning_late(tmp_path, models, monkeypatch) as (it, come_back):
-            with monkeypatch.context() as patch:
-                patch.setattr(it.client, "prepare", rejects)
-                come_back()
-                await until(lambda: it.status.refused.get("does not load"), "that it is told")
-                assert (it.status.version, it.status.state) == ("2", "failed")
-            it.follower.on_manifest(payload(third, 3))
-            await it.wait_for_status("3", "active", "3")
-            assert it.status.refused["does not load"] == 1
-
-    asyncio.run(story())
+    async with beginning_late(tmp_path, models, monkeypatch) as (it, come_back):
+        with monkeypatch.context() as patch:
+            patch.setattr(it.client, "prepare", rejects)
+            come_back()
+            await until(lambda: it.status.refused.get("does not load"), "that it is told")
+            assert (it.status.version, it.status.state) == ("2", "failed")
+        it.follower.on_manifest(payload(third, 3))
+        await it.wait_for_status("3", "active", "3")
+        assert it.status.refused["does not load"] == 1
 
 
-def test_last_good_version_is_retried_if_no_worker_starts(tmp_path, models, monkeypatch):
+async def test_last_good_version_is_retried_if_no_worker_starts(tmp_path, models, monkeypatch):
     monkeypatch.setattr(trial_runner, "WORKER_RETRY_S", 0.05)
     monkeypatch.setattr(FailoverClient, "prepare", prepare := Refusing(FailoverClient.prepare))
 
-    async def story():
-        async with beginning_late(tmp_path, models, monkeypatch) as (it, come_back):
-            prepare.times = 3
-            come_back()
-            await it.wait_for_status("2", "failed", "1")
-            assert prepare.times == 0
-
-    asyncio.run(story())
+    async with beginning_late(tmp_path, models, monkeypatch) as (it, come_back):
+        prepare.times = 3
+        come_back()
+        await it.wait_for_status("2", "failed", "1")
+        assert prepare.times == 0
 
 
 class Refusing:
@@ -378,7 +341,7 @@ def with_neighbours(it, data):
     it.neighbours.fetch = fetch
 
 
-def test_running_version_continues_when_the_disk_fills_up(tmp_path, models, monkeypatch):
+async def test_running_version_continues_when_the_disk_fills_up(tmp_path, models, monkeypatch):
     first = good(models)
     large = os.urandom(400_000)
     variants = (Variant(kind=Kind.TFLITE, content=content_of(large)),)
@@ -392,43 +355,35 @@ def test_running_version_continues_when_the_disk_fills_up(tmp_path, models, monk
             raise DiskFailed(os.strerror(errno.ENOSPC))
         write(partial, index, data)
 
-    async def story():
-        async with running_follower(tmp_path, models) as it:
-            await begin(it, first)
-            with_neighbours(it, large)
-            monkeypatch.setattr(PartialFile, "write", full)
-            await refused(it, payload(second, 2), "disk", "missing")
-            assert len(written) == 7
-
-    asyncio.run(story())
+    async with running_follower(tmp_path, models) as it:
+        await begin(it, first)
+        with_neighbours(it, large)
+        monkeypatch.setattr(PartialFile, "write", full)
+        await refused(it, payload(second, 2), "disk", "missing")
+        assert len(written) == 7
 
 
-def test_trial_is_recorded_only_once_there_is_a_worker(tmp_path, models, monkeypatch):
+async def test_trial_is_recorded_only_once_there_is_a_worker(tmp_path, models, monkeypatch):
     """Each record wears the SD card."""
     monkeypatch.setattr(trial_runner, "WORKER_RETRY_S", 0.01)
     recorded = []
 
-    async def story():
-        async with running_follower(tmp_path, models) as it:
-            start_trial = it.memory.start_trial
+    async with running_follower(tmp_path, models) as it:
+        start_trial = it.memory.start_trial
 
-            def record(*trial):
-                recorded.append(worker.times)
-                return start_trial(*trial)
+        def record(*trial):
+            recorded.append(worker.times)
+            return start_trial(*trial)
 
-            monkeypatch.setattr(it.memory, "start_trial", record)
-            monkeypatch.setattr(
-                FailoverClient, "_worker", worker := Refusing(FailoverClient._worker)
-            )
-            worker.times = 3
-            it.follower.on_manifest(payload(good(models), 1))
-            await it.wait_for_status("1", "active", "1")
-
-    asyncio.run(story())
+        monkeypatch.setattr(it.memory, "start_trial", record)
+        monkeypatch.setattr(FailoverClient, "_worker", worker := Refusing(FailoverClient._worker))
+        worker.times = 3
+        it.follower.on_manifest(payload(good(models), 1))
+        await it.wait_for_status("1", "active", "1")
     assert recorded == [0]
 
 
-def test_regular_checks_continue_after_an_unexpected_error(tmp_path, models, monkeypatch):
+async def test_regular_checks_continue_after_an_unexpected_error(tmp_path, models, monkeypatch):
     """Such as a lack of threads, which ends by itself."""
     monkeypatch.setattr(follower_module, "FETCH_RETRY_S", 0.005)
     it = FollowerHarness(tmp_path, models)
@@ -443,18 +398,15 @@ def test_regular_checks_continue_after_an_unexpected_error(tmp_path, models, mon
     async def fetch_compiled(_):
         return fail_once("files", {})
 
-    async def story():
-        follower = it.follower
-        monkeypatch.setattr(follower._files, "fetch_compiled", fetch_compiled)
-        monkeypatch.setattr(
-            follower._acceptance, "has_expired", lambda _: fail_once("expired", result=True)
-        )
-        version = SimpleNamespace(compiled=None)
-        follower._switcher._current = SimpleNamespace(accepted=object(), version=version)
-        follower._expired = object()
-        task = asyncio.create_task(follower.run())
-        await until(lambda: min(asked["files"], asked["expired"]) > 1, "another check of each")
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-
-    asyncio.run(story())
+    follower = it.follower
+    monkeypatch.setattr(follower._files, "fetch_compiled", fetch_compiled)
+    monkeypatch.setattr(
+        follower._acceptance, "has_expired", lambda _: fail_once("expired", result=True)
+    )
+    version = SimpleNamespace(compiled=None)
+    follower._switcher._current = SimpleNamespace(accepted=object(), version=version)
+    follower._expired = object()
+    task = asyncio.create_task(follower.run())
+    await until(lambda: min(asked["files"], asked["expired"]) > 1, "another check of each")
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)

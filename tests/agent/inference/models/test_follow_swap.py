@@ -1,6 +1,5 @@
 """Versions that are tried and then used or rejected, with real workers and without a mesh."""
 
-import asyncio
 import errno
 import os
 import signal
@@ -34,28 +33,25 @@ from tests.agent.inference.models.follow import (
 from tests.support.waiting import DEADLINE_S, until
 
 
-def test_versions_are_replaced_without_losing_a_reading(tmp_path, models):
+async def test_versions_are_replaced_without_losing_a_reading(tmp_path, models):
     first = good(models)
     drafts = [good(models, str(n), (OTHER, DENSE)[n % 2]) for n in range(2, 8)]
 
-    async def story():
-        async with running_follower(tmp_path, models) as it:
-            await begin(it, first)
-            for counter, draft in enumerate(drafts, 2):
-                it.follower.on_manifest(payload(draft, counter))
-                await it.wait_for_status(draft.version, "active", draft.version)
-                decided = len(it.decided)
-                await until(lambda d=decided: len(it.decided) > d + 1, "a decision by it")
-                assert it.follower.version_of(it.decided[-1].model.sha256) == draft.version
-            assert it.lost() == (0, 0)
-            await until(lambda: len(workers(it)) == 1, "the workers of earlier versions end")
-            assert it.client.statistics().workers_lost == 0
-            assert it.client.statistics().models_loaded == 7
-
-    asyncio.run(story())
+    async with running_follower(tmp_path, models) as it:
+        await begin(it, first)
+        for counter, draft in enumerate(drafts, 2):
+            it.follower.on_manifest(payload(draft, counter))
+            await it.wait_for_status(draft.version, "active", draft.version)
+            decided = len(it.decided)
+            await until(lambda d=decided: len(it.decided) > d + 1, "a decision by it")
+            assert it.follower.version_of(it.decided[-1].model.sha256) == draft.version
+        assert it.lost() == (0, 0)
+        await until(lambda: len(workers(it)) == 1, "the workers of earlier versions end")
+        assert it.client.statistics().workers_lost == 0
+        assert it.client.statistics().models_loaded == 7
 
 
-def test_trial_starts_after_a_random_delay_if_other_devices_are_alive(
+async def test_trial_starts_after_a_random_delay_if_other_devices_are_alive(
     tmp_path, models, monkeypatch
 ):
     first, second, third = good(models), good(models, "2", OTHER), good(models, "3")
@@ -68,20 +64,17 @@ def test_trial_starts_after_a_random_delay_if_other_devices_are_alive(
 
     monkeypatch.setattr(trial_runner, "SystemRandom", AtOnce)
 
-    async def story():
-        async with running_follower(tmp_path, models) as it:
-            it.fleet = FleetStatus({"other"}, {})
-            await begin(it, first)
-            assert drawn == []
-            it.follower.on_manifest(payload(second, 2))
-            await it.wait_for_status("2", "active", "2")
-            assert drawn == [(0.0, trial_runner.TRIAL_DELAY_MAX_S)]
-            it.fleet = FleetStatus(frozenset(), {})
-            it.follower.on_manifest(payload(third, 3))
-            await it.wait_for_status("3", "active", "3")
-            assert len(drawn) == 1
-
-    asyncio.run(story())
+    async with running_follower(tmp_path, models) as it:
+        it.fleet = FleetStatus({"other"}, {})
+        await begin(it, first)
+        assert drawn == []
+        it.follower.on_manifest(payload(second, 2))
+        await it.wait_for_status("2", "active", "2")
+        assert drawn == [(0.0, trial_runner.TRIAL_DELAY_MAX_S)]
+        it.fleet = FleetStatus(frozenset(), {})
+        it.follower.on_manifest(payload(third, 3))
+        await it.wait_for_status("3", "active", "3")
+        assert len(drawn) == 1
 
 
 @pytest.mark.slow
@@ -101,7 +94,7 @@ def test_trial_starts_after_a_random_delay_if_other_devices_are_alive(
         ("gives another shape", "wrong shape"),
     ],
 )
-def test_version_that_fails_its_trial_is_not_used(
+async def test_version_that_fails_its_trial_is_not_used(
     tmp_path, models, faults, monkeypatch, what, reason
 ):
     monkeypatch.setattr(trial_runner, "LATE_TRIES_MAX", 0)
@@ -118,32 +111,29 @@ def test_version_that_fails_its_trial_is_not_used(
     hangs = {"load_timeout_s": 3, "invoke_timeout_s": 3} if what.startswith("hang") else {}
     limits = InferenceLimits(**hangs)
 
-    async def story():
-        async with running_follower(tmp_path, models, limits=limits) as it:
-            await begin(it, first)
-            pid = it.client.statistics().worker_pid
-            it.follower.on_manifest(payload(second, 2))
-            status = await it.wait_for_status("2", "failed")
-            assert status.reason.startswith(reason)
-            assert status.refused == {reason: 1}
-            assert status.running == "1"
-            decided = len(it.decided)
-            await until(lambda: len(it.decided) > decided + 9, "decisions")
-            assert it.client.statistics().worker_pid == pid
-            assert it.lost() == (0, 0)
-            assert {it.follower.version_of(each.model.sha256) for each in it.decided} == {"1"}
-            await until(lambda: workers(it) == [pid], "its worker ends")
-            again = it.follower._topic_payload
-        async with running_follower(tmp_path, models, limits=limits) as it:
-            it.follower.on_manifest(again)
-            assert (await it.wait_for_status("2", "failed", "1")).reason == status.reason
-            assert it.client.statistics().models_loaded == 1
-            assert it.client.statistics().models_rejected == 0
-
-    asyncio.run(story())
+    async with running_follower(tmp_path, models, limits=limits) as it:
+        await begin(it, first)
+        pid = it.client.statistics().worker_pid
+        it.follower.on_manifest(payload(second, 2))
+        status = await it.wait_for_status("2", "failed")
+        assert status.reason.startswith(reason)
+        assert status.refused == {reason: 1}
+        assert status.running == "1"
+        decided = len(it.decided)
+        await until(lambda: len(it.decided) > decided + 9, "decisions")
+        assert it.client.statistics().worker_pid == pid
+        assert it.lost() == (0, 0)
+        assert {it.follower.version_of(each.model.sha256) for each in it.decided} == {"1"}
+        await until(lambda: workers(it) == [pid], "its worker ends")
+        again = it.follower._topic_payload
+    async with running_follower(tmp_path, models, limits=limits) as it:
+        it.follower.on_manifest(again)
+        assert (await it.wait_for_status("2", "failed", "1")).reason == status.reason
+        assert it.client.statistics().models_loaded == 1
+        assert it.client.statistics().models_rejected == 0
 
 
-def test_late_version_is_tried_again_with_more_time(tmp_path, models, monkeypatch):
+async def test_late_version_is_tried_again_with_more_time(tmp_path, models, monkeypatch):
     monkeypatch.setattr(trial_runner, "WORKER_RETRY_S", 0.05)
     first, second = good(models), good(models, "2", OTHER)
     prepare, tries = FailoverClient.prepare, []
@@ -156,21 +146,18 @@ def test_late_version_is_tried_again_with_more_time(tmp_path, models, monkeypatc
 
     monkeypatch.setattr(FailoverClient, "prepare", late)
 
-    async def story():
-        async with running_follower(tmp_path, models) as it:
-            it.follower.on_manifest(payload(first, 1))
-            status = await it.wait_for_status("1", "failed")
-            assert status.reason == "no reply: the worker sent no reply within 30 s"
-            assert ("1", "waiting") in it.states
-            assert tries == [0, 1, 2]
-            it.follower.on_manifest(payload(second, 2))
-            await it.wait_for_status("2", "active", "2")
-            assert tries == [0, 1, 2, 0]
-
-    asyncio.run(story())
+    async with running_follower(tmp_path, models) as it:
+        it.follower.on_manifest(payload(first, 1))
+        status = await it.wait_for_status("1", "failed")
+        assert status.reason == "no reply: the worker sent no reply within 30 s"
+        assert ("1", "waiting") in it.states
+        assert tries == [0, 1, 2]
+        it.follower.on_manifest(payload(second, 2))
+        await it.wait_for_status("2", "active", "2")
+        assert tries == [0, 1, 2, 0]
 
 
-def test_version_is_retried_if_there_was_no_memory_to_load_it(tmp_path, models, monkeypatch):
+async def test_version_is_retried_if_there_was_no_memory_to_load_it(tmp_path, models, monkeypatch):
     monkeypatch.setattr(trial_runner, "MEMORY_RETRY_S", 0.05)
     nameless_file, files = wire.nameless_file, []
 
@@ -180,45 +167,39 @@ def test_version_is_retried_if_there_was_no_memory_to_load_it(tmp_path, models, 
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         return nameless_file()
 
-    async def story():
-        async with running_follower(tmp_path, models) as it:
-            monkeypatch.setattr(wire, "nameless_file", once)
-            it.follower.on_manifest(payload(good(models), 1))
-            await it.wait_for_status("1", "active", "1")
-            assert ("1", "waiting") in it.states
-            assert any("not enough memory for the model" in status.reason for status in it.statuses)
-            assert not it.follower.refused
-
-    asyncio.run(story())
+    async with running_follower(tmp_path, models) as it:
+        monkeypatch.setattr(wire, "nameless_file", once)
+        it.follower.on_manifest(payload(good(models), 1))
+        await it.wait_for_status("1", "active", "1")
+        assert ("1", "waiting") in it.states
+        assert any("not enough memory for the model" in status.reason for status in it.statuses)
+        assert not it.follower.refused
 
 
-def test_version_is_retried_if_memory_runs_out_during_its_trial(
+async def test_version_is_retried_if_memory_runs_out_during_its_trial(
     tmp_path, models, faults, monkeypatch
 ):
     monkeypatch.setattr(trial_runner, "MEMORY_RETRY_S", 600)
     first, second = good(models), package(models, "2", faulty("hang at sample"), OTHER)
 
-    async def story():
-        async with running_follower(tmp_path, models) as it:
-            await begin(it, first)
-            it.follower.on_manifest(payload(second, 2))
-            await until(lambda: len(it.client._clients) == 2, "a second worker")
-            tried = it.client._clients[1]
-            await until(lambda: tried.model and tried._worker._reply, "the sample runs")
-            os.kill(tried._worker.pid, signal.SIGKILL)
-            status = await it.wait_for_status("2", "waiting", "1")
-            assert "memory runs out" in status.reason
-
-    asyncio.run(story())
+    async with running_follower(tmp_path, models) as it:
+        await begin(it, first)
+        it.follower.on_manifest(payload(second, 2))
+        await until(lambda: len(it.client._clients) == 2, "a second worker")
+        tried = it.client._clients[1]
+        await until(lambda: tried.model and tried._worker._reply, "the sample runs")
+        os.kill(tried._worker.pid, signal.SIGKILL)
+        status = await it.wait_for_status("2", "waiting", "1")
+        assert "memory runs out" in status.reason
 
 
-def test_running_version_stays_protected_on_a_slow_disk(tmp_path, models, monkeypatch):
+async def test_running_version_stays_protected_on_a_slow_disk(tmp_path, models, monkeypatch):
     """The previous version became proven earlier, but this is stored later."""
     first, second = good(models), good(models, "2", OTHER)
     third = good(models, "3", DENSE + b"-")
     go, asked, kept = threading.Event(), [], []
 
-    async def story():
+    try:
         async with running_follower(tmp_path, models) as it:
             await begin(it, first)
             await until(lambda: it.store.protected, "that it is kept")
@@ -239,14 +220,11 @@ def test_running_version_stays_protected_on_a_slow_disk(tmp_path, models, monkey
             go.set()
             await until(lambda: len(kept) == 2, "that both are kept")
             assert third.variants[0].content.sha256 in it.store.protected[0]
-
-    try:
-        asyncio.run(story())
     finally:
         go.set()
 
 
-def test_version_runs_on_the_processor_until_its_file_for_the_edge_tpu_arrives(
+async def test_version_runs_on_the_processor_until_its_file_for_the_edge_tpu_arrives(
     tmp_path, models, monkeypatch
 ):
     monkeypatch.setattr(version_fetcher, "COMPILED_STALE_S", 0.05)
@@ -256,34 +234,30 @@ def test_version_runs_on_the_processor_until_its_file_for_the_edge_tpu_arrives(
     absent = Variant(kind=Kind.EDGETPU, content=content_of(b"nobody has this"))
     first = msgspec.structs.replace(first, variants=(*first.variants, absent))
 
-    async def story():
-        async with running_follower(tmp_path, models) as it:
-            await begin(it, first)
-        async with running_follower(tmp_path, models) as it:  # after a restart, too
-            await it.wait_for_status("1", "active", "1")
-            kept = it.store.protected[0]
-            it.store.add(b"nobody has this")  # as if a neighbour had it now
-            await until(lambda: it.store.protected[0] != kept, "that the file is used")
-            assert it.store.protected[0] == (*kept, absent.content.sha256)
-            assert it.client._tpu_file.data == b"nobody has this"
-
-    asyncio.run(story())
+    async with running_follower(tmp_path, models) as it:
+        await begin(it, first)
+    async with running_follower(tmp_path, models) as it:  # after a restart, too
+        await it.wait_for_status("1", "active", "1")
+        kept = it.store.protected[0]
+        it.store.add(b"nobody has this")  # as if a neighbour had it now
+        await until(lambda: it.store.protected[0] != kept, "that the file is used")
+        assert it.store.protected[0] == (*kept, absent.content.sha256)
+        assert it.client._tpu_file.data == b"nobody has this"
 
 
-def test_version_that_did_not_fit_device_toml_is_tried_again_after_a_restart(tmp_path, models):
+async def test_version_that_did_not_fit_device_toml_is_tried_again_after_a_restart(
+    tmp_path, models
+):
     """Its reader adds the missing input to device.toml, which the version before does not take."""
     first, second = good(models), payload(good(models, "2", WIDE), 2)
 
-    async def story():
-        async with running_follower(tmp_path, models) as it:
-            await begin(it, first)
-            it.misfit = "inputs.x has 4 values, but the model takes 6"
-            it.follower.on_manifest(second)
-            status = await it.wait_for_status("2", "failed", "1")
-            assert status.reason.startswith("wrong shape: it takes ")
-        assert not any(trial.boots for trial in it.memory._history.begun.values())
-        async with running_follower(tmp_path, models) as it:
-            it.follower.on_manifest(second)
-            await it.wait_for_status("2", "active", "2")
-
-    asyncio.run(story())
+    async with running_follower(tmp_path, models) as it:
+        await begin(it, first)
+        it.misfit = "inputs.x has 4 values, but the model takes 6"
+        it.follower.on_manifest(second)
+        status = await it.wait_for_status("2", "failed", "1")
+        assert status.reason.startswith("wrong shape: it takes ")
+    assert not any(trial.boots for trial in it.memory._history.begun.values())
+    async with running_follower(tmp_path, models) as it:
+        it.follower.on_manifest(second)
+        await it.wait_for_status("2", "active", "2")

@@ -1,6 +1,5 @@
 """Files of labels: in manifests and packages, and on their way to devices."""
 
-import asyncio
 import dataclasses
 import json
 
@@ -68,55 +67,49 @@ def test_package_has_the_file_of_labels(tmp_path):
     assert "labels" not in json.loads((tmp_path / "occupancy-2" / PACKAGE_FILE).read_bytes())
 
 
-def test_devices_fetch_labels_before_they_use_a_version(tmp_path):
+async def test_devices_fetch_labels_before_they_use_a_version(tmp_path):
     models = tmp_path / "models"
     first, second = labels(1), labels(2)
     drafts = [labelled(models, "1", first), labelled(models, "2", second)]
     lost = msgspec.structs.replace(drafts[0], version="3", labels_file=content_of(b"nobody's"))
 
-    async def story():
-        async with pair(tmp_path, models) as (a, b):
-            store = b._inference.models.library._store
-            # The second version has the same model, and other labels.
-            for counter, (draft, data) in enumerate(zip(drafts, (first, second), strict=True), 1):
-                await a.publish_model(payload(draft, counter))
-                await until(running(b, draft.version), f"version {draft.version}")
-                assert store.read(draft.labels.sha256) == data
-                name = draft.labels.sha256
-                await until(
-                    lambda name=name: any(name in running for running in store.protected[:1]),
-                    "protection",
-                )
-            await a.publish_model(payload(lost, 3))
-            await until(lambda: state(b)["state"] == "missing", "labels that nobody has")
-            assert state(b)["version"] == "2"
-
-    asyncio.run(story())
+    async with pair(tmp_path, models) as (a, b):
+        store = b._inference.models.library._store
+        # The second version has the same model, and other labels.
+        for counter, (draft, data) in enumerate(zip(drafts, (first, second), strict=True), 1):
+            await a.publish_model(payload(draft, counter))
+            await until(running(b, draft.version), f"version {draft.version}")
+            assert store.read(draft.labels.sha256) == data
+            name = draft.labels.sha256
+            await until(
+                lambda name=name: any(name in running for running in store.protected[:1]),
+                "protection",
+            )
+        await a.publish_model(payload(lost, 3))
+        await until(lambda: state(b)["state"] == "missing", "labels that nobody has")
+        assert state(b)["version"] == "2"
 
 
-def test_labels_are_not_left_to_a_device_of_an_earlier_release(tmp_path, monkeypatch):
+async def test_labels_are_not_left_to_a_device_of_an_earlier_release(tmp_path, monkeypatch):
     """It does not know the field, so no device could fetch them from it."""
     models = tmp_path / "models"
     sent = payload(labelled(models, "1", labels(1)), 1)
     manifest = read_manifest(manifest_in(read_envelope(sent)))
 
-    async def story():
-        async with one(tmp_path) as (a, at):
-            told = await fetch_retained(at, [])
-            receiver = a._inference.models._uploads
-            check = receiver._check
+    async with one(tmp_path) as (a, at):
+        told = await fetch_retained(at, [])
+        receiver = a._inference.models._uploads
+        check = receiver._check
 
-            def as_before(data):
-                known = check(data)
-                plain = msgspec.structs.replace(known.manifest, labels_file=msgspec.UNSET)
-                return dataclasses.replace(known, manifest=plain)
+        def as_before(data):
+            known = check(data)
+            plain = msgspec.structs.replace(known.manifest, labels_file=msgspec.UNSET)
+            return dataclasses.replace(known, manifest=plain)
 
-            package = read_package(models / "occupancy-1")
-            with monkeypatch.context() as patch:
-                patch.setattr(receiver, "_check", as_before)
-                with pytest.raises(NoDevice, match="a runs an earlier release"):
-                    await upload(at, told, sent, manifest, package)
-            assert (await upload(at, told, sent, manifest, package)).device == "a"
-            assert a._inference.models.library._store.holds(manifest.labels.sha256)
-
-    asyncio.run(story())
+        package = read_package(models / "occupancy-1")
+        with monkeypatch.context() as patch:
+            patch.setattr(receiver, "_check", as_before)
+            with pytest.raises(NoDevice, match="a runs an earlier release"):
+                await upload(at, told, sent, manifest, package)
+        assert (await upload(at, told, sent, manifest, package)).device == "a"
+        assert a._inference.models.library._store.holds(manifest.labels.sha256)

@@ -1,13 +1,11 @@
 """Writes that a full disk did not take are repeated, the newest of each name."""
 
-import asyncio
-
 from flockmq_agent.core.signed_documents import deferred_writes
 from flockmq_broker.base.errors import SecretUnusable
 from tests.support.waiting import until
 
 
-def test_writes_are_repeated_until_the_disk_takes_them(monkeypatch, caplog):
+async def test_writes_are_repeated_until_the_disk_takes_them(monkeypatch, caplog):
     monkeypatch.setattr(deferred_writes, "RETRY_S", 0.001)
     disk = {"is_full": True, "tries": 0}
 
@@ -26,5 +24,5 @@ def test_writes_are_repeated_until_the_disk_takes_them(monkeypatch, caplog):
         await until(lambda: (disk.get("good"), disk.get("bad")) == (3, 2), "what was written")
         late.close()
 
-    asyncio.run(story())
+    await story()
     assert "bad is lost, until the disk can be written: No space left on device" in caplog.text

@@ -37,54 +37,45 @@ def put(store, seed, size=100_000):
     return name
 
 
-def test_files_of_the_running_and_the_previous_version_are_never_evicted(tmp_path):
-    async def story():
-        own, store = library(tmp_path, limit_bytes=550_000)
-        first, second = (put(store, 1), put(store, 2)), (put(store, 3), put(store, 4))
-        await own.protect(*first)
-        await own.protect(*second)
-        for seed in range(10, 20):
-            put(ContentStore(tmp_path / "store", 550_000), seed)
-        again, store = library(tmp_path, limit_bytes=550_000)
-        assert all(store.holds(name) for name in (*first, *second))
-        await again.protect(second[0])  # after a restart, and without the Edge TPU
-        assert store.protected == (second, first)
-        third = put(store, 30)
-        await again.protect(third)
-        assert store.protected == ((third,), second)
-        put(store, 31)
-        put(store, 32)
-        assert [store.holds(name) for name in first] == [False, False]
-        assert all(store.holds(name) for name in (third, *second))
-
-    asyncio.run(story())
+async def test_files_of_the_running_and_the_previous_version_are_never_evicted(tmp_path):
+    own, store = library(tmp_path, limit_bytes=550_000)
+    first, second = (put(store, 1), put(store, 2)), (put(store, 3), put(store, 4))
+    await own.protect(*first)
+    await own.protect(*second)
+    for seed in range(10, 20):
+        put(ContentStore(tmp_path / "store", 550_000), seed)
+    again, store = library(tmp_path, limit_bytes=550_000)
+    assert all(store.holds(name) for name in (*first, *second))
+    await again.protect(second[0])  # after a restart, and without the Edge TPU
+    assert store.protected == (second, first)
+    third = put(store, 30)
+    await again.protect(third)
+    assert store.protected == ((third,), second)
+    put(store, 31)
+    put(store, 32)
+    assert [store.holds(name) for name in first] == [False, False]
+    assert all(store.holds(name) for name in (third, *second))
 
 
-def test_file_for_a_later_edge_tpu_is_added_to_its_version(tmp_path):
-    async def story():
-        own, store = library(tmp_path)
-        await own.protect("a" * 64)
-        await own.protect("b" * 64)
-        await own.protect("b" * 64, "c" * 64)
-        assert store.protected == (("b" * 64, "c" * 64), ("a" * 64,))
-        await own.protect("a" * 64)
-        assert store.protected == (("a" * 64,), ("b" * 64, "c" * 64))
-
-    asyncio.run(story())
+async def test_file_for_a_later_edge_tpu_is_added_to_its_version(tmp_path):
+    own, store = library(tmp_path)
+    await own.protect("a" * 64)
+    await own.protect("b" * 64)
+    await own.protect("b" * 64, "c" * 64)
+    assert store.protected == (("b" * 64, "c" * 64), ("a" * 64,))
+    await own.protect("a" * 64)
+    assert store.protected == (("a" * 64,), ("b" * 64, "c" * 64))
 
 
-def test_stages_are_protected_beside_both_versions(tmp_path):
-    async def story():
-        own, store = library(tmp_path)
-        await own.protect_stages("5" * 64)  # before any version has proved itself
-        await own.protect("a" * 64)
-        assert store.protected == (("a" * 64,), (), ("5" * 64,))
-        await asyncio.gather(own.protect("b" * 64), own.protect_stages("5" * 64, "6" * 64))
-        assert store.protected == (("b" * 64,), ("a" * 64,), ("5" * 64, "6" * 64))
-        await own.protect_stages()
-        assert store.protected == (("b" * 64,), ("a" * 64,))
-
-    asyncio.run(story())
+async def test_stages_are_protected_beside_both_versions(tmp_path):
+    own, store = library(tmp_path)
+    await own.protect_stages("5" * 64)  # before any version has proved itself
+    await own.protect("a" * 64)
+    assert store.protected == (("a" * 64,), (), ("5" * 64,))
+    await asyncio.gather(own.protect("b" * 64), own.protect_stages("5" * 64, "6" * 64))
+    assert store.protected == (("b" * 64,), ("a" * 64,), ("5" * 64, "6" * 64))
+    await own.protect_stages()
+    assert store.protected == (("b" * 64,), ("a" * 64,))
 
 
 def packages(directory, *, old=True):
@@ -101,7 +92,7 @@ def packages(directory, *, old=True):
 
 
 @pytest.mark.parametrize("step", ["read", "make_available"])
-def test_cancelled_copy_from_the_folder_completes_first(tmp_path, step):
+async def test_cancelled_copy_from_the_folder_completes_first(tmp_path, step):
     """Otherwise two threads would write the same file."""
     made, files = packages(tmp_path)
     content = made.variant(Kind.TFLITE).content
@@ -113,24 +104,21 @@ def test_cancelled_copy_from_the_folder_completes_first(tmp_path, step):
             assert released.wait(DEADLINE_S)
             return add(self, data, chunk_bytes)
 
-    async def story():
-        store = Slow(tmp_path / "store")
-        copying = getattr(ModelLibrary(files, store, None), step)(content)
-        task = asyncio.ensure_future(copying)
-        await until(entered.is_set, "it is copied")
-        task.cancel()
-        for _ in range(100):
-            await asyncio.sleep(0)
-        assert not task.done()
-        released.set()
-        await asyncio.gather(task, return_exceptions=True)
-        assert task.cancelled()
-        assert store.holds(content.sha256)
-
-    asyncio.run(story())
+    store = Slow(tmp_path / "store")
+    copying = getattr(ModelLibrary(files, store, None), step)(content)
+    task = asyncio.ensure_future(copying)
+    await until(entered.is_set, "it is copied")
+    task.cancel()
+    for _ in range(100):
+        await asyncio.sleep(0)
+    assert not task.done()
+    released.set()
+    await asyncio.gather(task, return_exceptions=True)
+    assert task.cancelled()
+    assert store.holds(content.sha256)
 
 
-def test_folder_is_not_scanned_in_the_event_loop(tmp_path):
+async def test_folder_is_not_scanned_in_the_event_loop(tmp_path):
     """A slow SD card would delay urgent messages."""
     made, _ = packages(tmp_path)
     scanned = []
@@ -140,48 +128,40 @@ def test_folder_is_not_scanned_in_the_event_loop(tmp_path):
             scanned.append(threading.current_thread())
             return super()._scan()
 
-    async def story():
-        files = Recorded(str(tmp_path / "models"))
-        scanned.clear()
-        transfers = SimpleNamespace(fetch=AsyncMock(side_effect=DiskFailed("nobody has it")))
-        absent = content_of(b"nobody has this")
-        with pytest.raises(DiskFailed):
-            await ModelLibrary(files, ContentStore(tmp_path / "s"), transfers).read(
-                absent, made.deltas
-            )
-        assert scanned
-        assert threading.current_thread() not in scanned
-
-    asyncio.run(story())
+    files = Recorded(str(tmp_path / "models"))
+    scanned.clear()
+    transfers = SimpleNamespace(fetch=AsyncMock(side_effect=DiskFailed("nobody has it")))
+    absent = content_of(b"nobody has this")
+    with pytest.raises(DiskFailed):
+        await ModelLibrary(files, ContentStore(tmp_path / "s"), transfers).read(absent, made.deltas)
+    assert scanned
+    assert threading.current_thread() not in scanned
 
 
-def test_deltas_and_bases_in_package_folders_are_used_between_neighbours(tmp_path):
+async def test_deltas_and_bases_in_package_folders_are_used_between_neighbours(tmp_path):
     """One device has the version and its delta in its folder, the other only the previous version."""
 
-    async def story():
-        made, files = packages(tmp_path, old=False)
-        (tmp_path / "b").mkdir()
-        (tmp_path / "before").rename(tmp_path / "b" / "1")
-        content = made.variant(Kind.TFLITE).content
-        async with graph(tmp_path / "nodes", ["ab"]) as nodes:
-            a, b = (Member(nodes[name], tmp_path / "nodes") for name in "ab")
-            publisher = ModelLibrary(files, a.store, a.transfers)
-            assert await publisher.read(content, made.deltas) == NEW
-            other = ModelLibrary(PackageFolder(str(tmp_path / "b")), b.store, b.transfers)
-            async with asyncio.timeout(DEADLINE_S):
-                assert await other.read(content, made.deltas) == NEW
-            assert other.report().deltas.applied == 1
-            assert other.report().fetching == {}
-            assert content.sha256 not in a.transfers.uploaded
-            assert b.store.holds(content_of(OLD).sha256)
-            for each in (a, b):
-                await each.transfers.close()
-                await each.calls.close()
-
-    asyncio.run(story())
+    made, files = packages(tmp_path, old=False)
+    (tmp_path / "b").mkdir()
+    (tmp_path / "before").rename(tmp_path / "b" / "1")
+    content = made.variant(Kind.TFLITE).content
+    async with graph(tmp_path / "nodes", ["ab"]) as nodes:
+        a, b = (Member(nodes[name], tmp_path / "nodes") for name in "ab")
+        publisher = ModelLibrary(files, a.store, a.transfers)
+        assert await publisher.read(content, made.deltas) == NEW
+        other = ModelLibrary(PackageFolder(str(tmp_path / "b")), b.store, b.transfers)
+        async with asyncio.timeout(DEADLINE_S):
+            assert await other.read(content, made.deltas) == NEW
+        assert other.report().deltas.applied == 1
+        assert other.report().fetching == {}
+        assert content.sha256 not in a.transfers.uploaded
+        assert b.store.holds(content_of(OLD).sha256)
+        for each in (a, b):
+            await each.transfers.close()
+            await each.calls.close()
 
 
-def test_damaged_file_in_the_folder_is_fetched_from_a_neighbour(tmp_path):
+async def test_damaged_file_in_the_folder_is_fetched_from_a_neighbour(tmp_path):
     made, files = packages(tmp_path, old=False)
     content, delta = made.variant(Kind.TFLITE).content, made.deltas[0].content
     files.packages[0].paths[Kind.TFLITE].write_bytes(b"damaged")
@@ -191,11 +171,8 @@ def test_damaged_file_in_the_folder_is_fetched_from_a_neighbour(tmp_path):
         assert wanted == content
         store.add(NEW, content.chunk_bytes)
 
-    async def story():
-        own = ModelLibrary(files, store, SimpleNamespace(fetch=fetch))
-        assert not await own.make_available(content), "an operator may upload it"
-        assert await own.read(content, made.deltas, lambda: told.append("decayed")) == NEW
-        assert told == ["decayed"]
-        assert store.holds(delta.sha256), "neighbours can fetch the other files"
-
-    asyncio.run(story())
+    own = ModelLibrary(files, store, SimpleNamespace(fetch=fetch))
+    assert not await own.make_available(content), "an operator may upload it"
+    assert await own.read(content, made.deltas, lambda: told.append("decayed")) == NEW
+    assert told == ["decayed"]
+    assert store.holds(delta.sha256), "neighbours can fetch the other files"

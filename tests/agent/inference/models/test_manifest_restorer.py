@@ -94,7 +94,9 @@ def test_fleet_agrees_on_one_version_in_any_order_of_arrival(tmp_path, seed):
     assert {device.protect for device in devices} == {newest[1]}
 
 
-def test_operator_who_loses_a_counter_conflict_sees_the_winning_version(tmp_path, monkeypatch):
+async def test_operator_who_loses_a_counter_conflict_sees_the_winning_version(
+    tmp_path, monkeypatch
+):
     models = tmp_path / "models"
     counts, late = payload(good(models, "1"), 1), good(models, "2", OTHER)
     days, now_ms = 1, wall_ms()
@@ -123,7 +125,7 @@ def test_operator_who_loses_a_counter_conflict_sees_the_winning_version(tmp_path
                     publish, str(models / "occupancy-2"), at, PublishSettings(days, upload=False)
                 )
 
-    asyncio.run(story())
+    await story()
 
 
 def test_status_shows_the_current_version_and_the_own_one_that_it_replaced(
@@ -143,25 +145,22 @@ def test_status_shows_the_current_version_and_the_own_one_that_it_replaced(
         assert ("it replaced version ours, which" in said) is gave_way
 
 
-def test_devices_with_different_versions_agree_once_they_are_linked(tmp_path, monkeypatch):
+async def test_devices_with_different_versions_agree_once_they_are_linked(tmp_path, monkeypatch):
     monkeypatch.setattr(restorer, "PAUSE_S", 0.001)
     models = tmp_path / "models"
     counts, other = rivals(good(models, "1"), good(models, "2", OTHER), 1)
 
-    async def story():
-        async with (
-            one(tmp_path, "a", models=models) as (a, _),
-            one(tmp_path, "b", models=models) as (b, at),
-        ):
-            await a.publish_model(counts)
-            await until(running(a, "1"), "version 1")
-            await b.publish_model(other)
-            await until(running(b, "2"), "version 2")
-            a.node.dial(Neighbour("b", at.host, at.port))
-            await until(running(b, "1"), "that both run version 1")
-            assert state(a)["version"] == "1"
-            topic = f"flock/v1/{a.world.site}/model/occupancy"
-            for each in (a, b):
-                await until(lambda e=each: e.node.retained_value(topic) == counts, "it stands")
-
-    asyncio.run(story())
+    async with (
+        one(tmp_path, "a", models=models) as (a, _),
+        one(tmp_path, "b", models=models) as (b, at),
+    ):
+        await a.publish_model(counts)
+        await until(running(a, "1"), "version 1")
+        await b.publish_model(other)
+        await until(running(b, "2"), "version 2")
+        a.node.dial(Neighbour("b", at.host, at.port))
+        await until(running(b, "1"), "that both run version 1")
+        assert state(a)["version"] == "1"
+        topic = f"flock/v1/{a.world.site}/model/occupancy"
+        for each in (a, b):
+            await until(lambda e=each: e.node.retained_value(topic) == counts, "it stands")

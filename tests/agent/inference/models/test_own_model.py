@@ -33,7 +33,7 @@ def shown(each):
 
 
 @pytest.mark.parametrize("part", [InferenceLoop, ModelFollower])
-def test_bug_in_one_part_of_inference_ends_the_other_is_reported_and_both_begin_anew(
+async def test_bug_in_one_part_of_inference_ends_the_other_is_reported_and_both_begin_anew(
     tmp_path, monkeypatch, caplog, part
 ):
     defect, going = asyncio.Event(), []
@@ -65,69 +65,55 @@ def test_bug_in_one_part_of_inference_ends_the_other_is_reported_and_both_begin_
     monkeypatch.setattr(other, "run", goes_on)
     draft = good(tmp_path / "models")
 
-    async def story():
-        async with one(tmp_path, models=tmp_path / "models") as (each, _):
-            await each.publish_model(payload(draft, 1))
-            await until(running(each, "1"), "version 1")
-            assert ended(each) == ""
-            assert "has ended because of a bug" not in shown(each)
-            may_start.clear()
-            defect.set()
-            await until(lambda: ended(each), "that it is told")
-            assert ended(each) == "RuntimeError: as the test says"
-            assert "inference has ended because of a bug: RuntimeError: as the test says" in shown(
-                each
-            )
-            assert going[-1] == "ended"
-            await until(lambda: each.report()["worker"]["pid"] is None, "the worker's end")
-            assert each.report()["models"]["occupancy"]["version"] is None
-            told = each.world.snapshot().model_status["a", "occupancy"]
-            assert (told.version, told.state, told.running) == ("1", "rolled-back", None)
-            assert (
-                told.reason
-                == "inference has ended because of a bug: RuntimeError: as the test says"
-            )
-            await each.node.publish("still", b"here", qos=1)
-            defect.clear()
-            may_start.set()
-            await until(running(each, "1"), "that it runs again")
-            assert ended(each) == ""
-            assert "inference" in {problem.get("about") for problem in each.report()["problems"]}
-            _, result = await each._inference._own_model._client.infer_filled(lambda x: x.fill(0))
-            assert result.output.size
-
-    asyncio.run(story())
+    async with one(tmp_path, models=tmp_path / "models") as (each, _):
+        await each.publish_model(payload(draft, 1))
+        await until(running(each, "1"), "version 1")
+        assert ended(each) == ""
+        assert "has ended because of a bug" not in shown(each)
+        may_start.clear()
+        defect.set()
+        await until(lambda: ended(each), "that it is told")
+        assert ended(each) == "RuntimeError: as the test says"
+        assert "inference has ended because of a bug: RuntimeError: as the test says" in shown(each)
+        assert going[-1] == "ended"
+        await until(lambda: each.report()["worker"]["pid"] is None, "the worker's end")
+        assert each.report()["models"]["occupancy"]["version"] is None
+        told = each.world.snapshot().model_status["a", "occupancy"]
+        assert (told.version, told.state, told.running) == ("1", "rolled-back", None)
+        assert told.reason == "inference has ended because of a bug: RuntimeError: as the test says"
+        await each.node.publish("still", b"here", qos=1)
+        defect.clear()
+        may_start.set()
+        await until(running(each, "1"), "that it runs again")
+        assert ended(each) == ""
+        assert "inference" in {problem.get("about") for problem in each.report()["problems"]}
+        _, result = await each._inference._own_model._client.infer_filled(lambda x: x.fill(0))
+        assert result.output.size
     assert "as the test says" in caplog.text
 
 
-def test_first_version_that_the_features_do_not_fit_is_rejected(tmp_path):
+async def test_first_version_that_the_features_do_not_fit_is_rejected(tmp_path):
     """Before the first observation it is accepted, as in the other tests, since features may need one."""
     draft = good(tmp_path / "models")
 
-    async def story():
-        async with one(tmp_path, models=tmp_path / "models") as (each, _):
-            counts = (0,) * 4
-            reading = JunctionReading(
-                tick_s=1.0, phase=0, standing=counts, vehicles=counts, speed_mps=(0.0,) * 4, at_ms=1
-            )
-            each._inference.observe(Observation(time.monotonic_ns(), reading))
-            await each.publish_model(payload(draft, 1))
-            await until(lambda: state(each), "a result")
-            assert state(each)["state"] == "failed"
-            assert state(each)["reason"].startswith("wrong shape: it takes (1, 4): ")
-
-    asyncio.run(story())
+    async with one(tmp_path, models=tmp_path / "models") as (each, _):
+        counts = (0,) * 4
+        reading = JunctionReading(
+            tick_s=1.0, phase=0, standing=counts, vehicles=counts, speed_mps=(0.0,) * 4, at_ms=1
+        )
+        each._inference.observe(Observation(time.monotonic_ns(), reading))
+        await each.publish_model(payload(draft, 1))
+        await until(lambda: state(each), "a result")
+        assert state(each)["state"] == "failed"
+        assert state(each)["reason"].startswith("wrong shape: it takes (1, 4): ")
 
 
-def test_unpublished_model_is_logged(tmp_path, monkeypatch, caplog):
+async def test_unpublished_model_is_logged(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr("flockmq_agent.inference.local.pipeline.PUBLISHED_WITHIN_S", 0.0)
     good(tmp_path / "models")
 
-    async def story():
-        async with one(tmp_path, models=tmp_path / "models"):
-            await until(lambda: "`flockmq model publish FOLDER`" in caplog.text, "the warning")
-
-    asyncio.run(story())
+    async with one(tmp_path, models=tmp_path / "models"):
+        await until(lambda: "`flockmq model publish FOLDER`" in caplog.text, "the warning")
 
 
 def test_small_outputs_are_not_rounded_to_0():

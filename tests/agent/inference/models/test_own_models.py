@@ -73,31 +73,28 @@ async def run_version(each, draft, counter=1):
     await until(lambda: each.report()["models"].get("own", {}).get("version") == version, version)
 
 
-def test_settings_alone_run_a_classifier_on_readings(tmp_path):
+async def test_settings_alone_run_a_classifier_on_readings(tmp_path):
     draft = packed(tmp_path / "models", onnx_models.classifier())
     inputs = {"float_input": ["sensor/a/flower/sepal", "sensor/a/flower/petal"]}
 
-    async def story():
-        async with device(tmp_path, inputs=inputs) as each:
-            await run_version(each, draft)
-            await each.node.publish(TOPIC, json.dumps({"sepal": FLOWER[:2], "petal": FLOWER[2:]}))
-            await until(lambda: result(each), "a result")
-            (number,), (probabilities,) = onnx_models.classifier_results(np.array([FLOWER]))
-            outputs = result(each).outputs
-            assert outputs["output_label"] == [onnx_models.IRIS_CLASSES[number]]
-            (published,) = outputs["output_probability"]
-            assert list(published) == onnx_models.IRIS_CLASSES
-            np.testing.assert_allclose(list(published.values()), probabilities, atol=1e-6)
-            assert result(each).forecast == pytest.approx(probabilities, abs=1e-3)
+    async with device(tmp_path, inputs=inputs) as each:
+        await run_version(each, draft)
+        await each.node.publish(TOPIC, json.dumps({"sepal": FLOWER[:2], "petal": FLOWER[2:]}))
+        await until(lambda: result(each), "a result")
+        (number,), (probabilities,) = onnx_models.classifier_results(np.array([FLOWER]))
+        outputs = result(each).outputs
+        assert outputs["output_label"] == [onnx_models.IRIS_CLASSES[number]]
+        (published,) = outputs["output_probability"]
+        assert list(published) == onnx_models.IRIS_CLASSES
+        np.testing.assert_allclose(list(published.values()), probabilities, atol=1e-6)
+        assert result(each).forecast == pytest.approx(probabilities, abs=1e-3)
 
-            for reading, reason in (
-                ({"sepal": FLOWER, "petal": 1}, "inputs.float_input has 5 values, but the model"),
-                ({"sepal": 1, "petal": "long"}, 'sensor/a/flower/petal is text, "long", but the'),
-            ):
-                await each.node.publish(TOPIC, json.dumps(reading))
-                await until(lambda reason=reason: reason in failure(each), reason)
-
-    asyncio.run(story())
+        for reading, reason in (
+            ({"sepal": FLOWER, "petal": 1}, "inputs.float_input has 5 values, but the model"),
+            ({"sepal": 1, "petal": "long"}, 'sensor/a/flower/petal is text, "long", but the'),
+        ):
+            await each.node.publish(TOPIC, json.dumps(reading))
+            await until(lambda reason=reason: reason in failure(each), reason)
 
 
 def test_texts_and_windows_come_from_readings(tmp_path):
@@ -138,58 +135,49 @@ def test_texts_and_windows_come_from_readings(tmp_path):
     asyncio.run(vibration())
 
 
-def test_features_with_fill_refuse_text(tmp_path):
+async def test_features_with_fill_refuse_text(tmp_path):
     draft = packed(tmp_path / "models", onnx_models.door())
 
-    async def story():
-        async with device(tmp_path, "flockmq.examples.occupancy_features:make") as each:
-            await each.publish_model(payload(draft, 1))
-            await until(lambda: each.report()["models"].get("own", {}).get("version"), "a version")
-            each._inference.observe(Observation(time.monotonic_ns(), SimpleNamespace(standing=[1])))
-            await until(lambda: "the features need inputs()" in failure(each), "the reason")
-
-    asyncio.run(story())
+    async with device(tmp_path, "flockmq.examples.occupancy_features:make") as each:
+        await each.publish_model(payload(draft, 1))
+        await until(lambda: each.report()["models"].get("own", {}).get("version"), "a version")
+        each._inference.observe(Observation(time.monotonic_ns(), SimpleNamespace(standing=[1])))
+        await until(lambda: "the features need inputs()" in failure(each), "the reason")
 
 
-def test_only_a_version_that_breaks_working_settings_is_rejected(tmp_path):
+async def test_only_a_version_that_breaks_working_settings_is_rejected(tmp_path):
     classifier = packed(tmp_path / "models", onnx_models.classifier())
     outliers = packed(tmp_path / "models", onnx_models.outlier_detector(), "2")
     reason = "inputs.X is no input of the model; write float_input"
 
-    async def story():
-        async with device(tmp_path, inputs={"X": ["sensor/a/flower/x"]}) as each:
-            await run_version(each, classifier)
-            await each.node.publish(TOPIC, json.dumps({"x": [1, 2]}))
-            await until(lambda: reason in failure(each), reason)
-            await run_version(each, outliers, 2)
-            await each.node.publish(TOPIC, json.dumps({"x": [1, 2]}))
-            await until(lambda: result(each), "a result")
-            await each.publish_model(payload(classifier, 3))
-            await until(lambda: each.report()["models"]["own"]["state"] == "failed", "a result")
-            status = each.report()["models"]["own"]
-            assert status["version"] == "2"
-            assert reason in status["reason"]
-
-    asyncio.run(story())
+    async with device(tmp_path, inputs={"X": ["sensor/a/flower/x"]}) as each:
+        await run_version(each, classifier)
+        await each.node.publish(TOPIC, json.dumps({"x": [1, 2]}))
+        await until(lambda: reason in failure(each), reason)
+        await run_version(each, outliers, 2)
+        await each.node.publish(TOPIC, json.dumps({"x": [1, 2]}))
+        await until(lambda: result(each), "a result")
+        await each.publish_model(payload(classifier, 3))
+        await until(lambda: each.report()["models"]["own"]["state"] == "failed", "a result")
+        status = each.report()["models"]["own"]
+        assert status["version"] == "2"
+        assert reason in status["reason"]
 
 
-def test_model_that_uses_its_own_result_does_not_run_for_ever(tmp_path):
+async def test_model_that_uses_its_own_result_does_not_run_for_ever(tmp_path):
     draft = packed(tmp_path / "models", onnx_models.outlier_detector())
     paths = ["sensor/a/flower/x", "inference/a/own/outputs.scores.0"]
 
-    async def story():
-        async with device(tmp_path, inputs={"X": paths}) as each:
-            await run_version(each, draft)
-            submitted = []
-            loop = each._inference._own_model._loop
-            loop.submit_nowait = submitted.append
-            topic = f"flock/v1/{SITE}/inference/a/own"
-            await each.node.publish(topic, json.dumps({"outputs": {"scores": [1]}}))
-            await each.node.publish(TOPIC, json.dumps({"x": 1}))
-            await until(lambda: submitted, "the reading")
-            assert len(submitted) == 1
-
-    asyncio.run(story())
+    async with device(tmp_path, inputs={"X": paths}) as each:
+        await run_version(each, draft)
+        submitted = []
+        loop = each._inference._own_model._loop
+        loop.submit_nowait = submitted.append
+        topic = f"flock/v1/{SITE}/inference/a/own"
+        await each.node.publish(topic, json.dumps({"outputs": {"scores": [1]}}))
+        await each.node.publish(TOPIC, json.dumps({"x": 1}))
+        await until(lambda: submitted, "the reading")
+        assert len(submitted) == 1
 
 
 class Batches:
@@ -207,19 +195,16 @@ class Batches:
         return 0
 
 
-def test_features_of_a_program_give_batches_by_name(tmp_path, monkeypatch):
+async def test_features_of_a_program_give_batches_by_name(tmp_path, monkeypatch):
     module = SimpleNamespace(make=lambda device, options: Batches())
     monkeypatch.setitem(sys.modules, "batches", module)
     draft = packed(tmp_path / "models", onnx_models.outlier_detector())
 
-    async def story():
-        async with device(tmp_path, "batches:make") as each:
-            await run_version(each, draft)
-            each._inference.observe(Observation(time.monotonic_ns(), [[1, 2], [9, 5]]))
-            await until(lambda: result(each), "a result")
-            assert result(each).outputs == {"label": [[1], [-1]], "scores": [[7.0], [-4.0]]}
-
-    asyncio.run(story())
+    async with device(tmp_path, "batches:make") as each:
+        await run_version(each, draft)
+        each._inference.observe(Observation(time.monotonic_ns(), [[1, 2], [9, 5]]))
+        await until(lambda: result(each), "a result")
+        assert result(each).outputs == {"label": [[1], [-1]], "scores": [[7.0], [-4.0]]}
 
 
 def test_packages_describe_tensors_and_compare_a_sample(tmp_path):
@@ -265,20 +250,17 @@ def test_models_with_several_outputs_cannot_be_cut():
         open_file(onnx_models.classifier(), "own.onnx")
 
 
-def test_others_are_told_why_they_cannot_ask(tmp_path):
+async def test_others_are_told_why_they_cannot_ask(tmp_path):
     draft = packed(tmp_path / "models", onnx_models.classifier())
     toml = tmp_path / "device.toml"
     toml.write_text(
         f'device = "a"\nsite = "{SITE}"\n[broker]\nport = 0\n[share]\nunsigned = true\nmodels = ["own"]\n[ask]\n'
     )
 
-    async def story():
-        async with Device(load(toml)) as each:
-            await each.node.publish(f"flock/v1/{SITE}/model/own", payload(draft, 1))
-            with pytest.raises(NoAnswer, match="own cannot be asked: devices share only models"):
-                await each.infer("own", [[1, 2, 3, 4]])
-
-    asyncio.run(story())
+    async with Device(load(toml)) as each:
+        await each.node.publish(f"flock/v1/{SITE}/model/own", payload(draft, 1))
+        with pytest.raises(NoAnswer, match="own cannot be asked: devices share only models"):
+            await each.infer("own", [[1, 2, 3, 4]])
 
 
 def test_outputs_are_published_completely_or_not_at_all():

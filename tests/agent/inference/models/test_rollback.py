@@ -114,7 +114,7 @@ def test_rollback_to_a_version_that_no_device_has_seen_is_possible(tmp_path, mon
     assert desk.roll_back() == "1"
 
 
-def test_rollback_without_an_answer_says_how_to_repeat_it_safely():
+async def test_rollback_without_an_answer_says_how_to_repeat_it_safely():
     """The version may be published already, and a second plain rollback would return to the bad one."""
 
     class Access:
@@ -133,7 +133,7 @@ def test_rollback_without_an_answer_says_how_to_repeat_it_safely():
     earlier = (SignedVersion(manifest(version="1"), b"", b"", Signer(None, {})), None, None)
     prepared = PreparedRollback(Access(), earlier, 1.0, None, "")
     with pytest.raises(NoDevice) as told:
-        asyncio.run(prepared.publish())
+        await prepared.publish()
     assert str(told.value) == (
         "the broker closed the connection; version 1 may be published all the same, so repeat this with "
         "`flockmq model rollback forecast --to 1`: without --to, it could return to the version that you replace"

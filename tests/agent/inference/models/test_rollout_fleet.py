@@ -89,55 +89,49 @@ def reason(each):
 
 
 @pytest.mark.slow
-def test_other_devices_follow_when_the_canaries_are_healthy(tmp_path, monkeypatch):
+async def test_other_devices_follow_when_the_canaries_are_healthy(tmp_path, monkeypatch):
     monkeypatch.setattr(canary_gate, "CHECK_INTERVAL_S", 0.05)
     models = tmp_path / "models"
     rollout = RolloutPolicy(canary_share=0.25, health_window_s=1.0)
     second = good(models, "2", OTHER, rollout=rollout)
 
-    async def story():
-        async with fleet(tmp_path, models) as (devices, told):
-            await devices[2].publish_model(payload(second, 2))
-            async with readings(devices[0]):
-                for each in devices:
-                    await until(lambda e=each: state(e) == ("2", "active"), "version 2")
-            assert {name for name, *said in told if said == ["2", "waiting"]} == set(NAMES)
-            at = [name for name, *said in told if said == ["2", "watched"]]
-            proved = told.index((at[0], "2", "active"))
-            others = [told.index((name, "2", "watched")) for name in at[1:]]
-            assert len(at) == 4
-            assert all(proved < began for began in others)
-
-    asyncio.run(story())
+    async with fleet(tmp_path, models) as (devices, told):
+        await devices[2].publish_model(payload(second, 2))
+        async with readings(devices[0]):
+            for each in devices:
+                await until(lambda e=each: state(e) == ("2", "active"), "version 2")
+        assert {name for name, *said in told if said == ["2", "waiting"]} == set(NAMES)
+        at = [name for name, *said in told if said == ["2", "watched"]]
+        proved = told.index((at[0], "2", "active"))
+        others = [told.index((name, "2", "watched")) for name in at[1:]]
+        assert len(at) == 4
+        assert all(proved < began for began in others)
 
 
 @pytest.mark.slow
-def test_bad_version_stays_on_its_canaries_and_the_next_one_is_used(tmp_path, monkeypatch):
+async def test_bad_version_stays_on_its_canaries_and_the_next_one_is_used(tmp_path, monkeypatch):
     monkeypatch.setattr(canary_gate, "CHECK_INTERVAL_S", 0.05)
     models = tmp_path / "models"
     rollout = RolloutPolicy(canary_share=0.25, health_window_s=1.0)
     second = package(models, "2", OTHER, DENSE, rollout=rollout)  # its sample is another's
 
-    async def story():
-        async with fleet(tmp_path, models) as (devices, told):
-            await devices[1].publish_model(payload(second, 2))
-            held = [("1", "held")] * 3
-            await until(
-                lambda: sorted(map(state, devices)) == [("1", "failed"), *held], "three hold it"
-            )
-            (canary,) = {name for name, *said in told if said == ["2", "failed"]}
-            for each in devices:
-                assert reason(each).startswith(("sample: ", f"failed on {canary}: sample: "))
-            # An operator's rollback frees all of them at once.
-            await devices[3].publish_model(payload(good(models), 3))
-            for each in devices:
-                await until(lambda e=each: state(e) == ("1", "active"), "version 1")
-
-    asyncio.run(story())
+    async with fleet(tmp_path, models) as (devices, told):
+        await devices[1].publish_model(payload(second, 2))
+        held = [("1", "held")] * 3
+        await until(
+            lambda: sorted(map(state, devices)) == [("1", "failed"), *held], "three hold it"
+        )
+        (canary,) = {name for name, *said in told if said == ["2", "failed"]}
+        for each in devices:
+            assert reason(each).startswith(("sample: ", f"failed on {canary}: sample: "))
+        # An operator's rollback frees all of them at once.
+        await devices[3].publish_model(payload(good(models), 3))
+        for each in devices:
+            await until(lambda e=each: state(e) == ("1", "active"), "version 1")
 
 
 @pytest.mark.slow
-def test_canary_without_inferences_releases_no_version(tmp_path, monkeypatch):
+async def test_canary_without_inferences_releases_no_version(tmp_path, monkeypatch):
     """The version fails on real readings, which come only after its health window."""
     monkeypatch.setattr(canary_gate, "CHECK_INTERVAL_S", 0.05)
     monkeypatch.setattr(follower, "IDLE_CHECK_S", 0.3)
@@ -147,36 +141,30 @@ def test_canary_without_inferences_releases_no_version(tmp_path, monkeypatch):
     rollout = RolloutPolicy(canary_share=0.25, health_window_s=0.1)
     second = package(models, "2", faulty("later"), OTHER, rollout=rollout)
 
-    async def story():
-        async with fleet(tmp_path, models) as (devices, told):
-            await devices[1].publish_model(payload(second, 2))
-            idle = ("2", "watched", IDLE)
+    async with fleet(tmp_path, models) as (devices, told):
+        await devices[1].publish_model(payload(second, 2))
+        idle = ("2", "watched", IDLE)
+        await until(
+            lambda: idle in [(*state(each), reason(each)) for each in devices], "an idle canary"
+        )
+        expected = [("1", "waiting")] * 3 + [("2", "watched")]
+        await until(lambda: sorted(map(state, devices)) == expected, "three that wait")
+        (faults / "fail").touch()
+        async with readings(devices[0]):
+            held = [("1", "held")] * 3
             await until(
-                lambda: idle in [(*state(each), reason(each)) for each in devices], "an idle canary"
+                lambda: sorted(map(state, devices)) == [*held, ("1", "rolled-back")],
+                "three hold it",
             )
-            expected = [("1", "waiting")] * 3 + [("2", "watched")]
-            await until(lambda: sorted(map(state, devices)) == expected, "three that wait")
-            (faults / "fail").touch()
-            async with readings(devices[0]):
-                held = [("1", "held")] * 3
-                await until(
-                    lambda: sorted(map(state, devices)) == [*held, ("1", "rolled-back")],
-                    "three hold it",
-                )
-            assert len({name for name, *said in told if said == ["2", "watched"]}) == 1
-
-    asyncio.run(story())
+        assert len({name for name, *said in told if said == ["2", "watched"]}) == 1
 
 
-def test_device_with_an_empty_folder_gets_versions_from_its_neighbour(tmp_path, caplog):
+async def test_device_with_an_empty_folder_gets_versions_from_its_neighbour(tmp_path, caplog):
     """People copy the settings of the first device, whose folder has the packages."""
     models = tmp_path / "models"
     first = good(models)
 
-    async def story():
-        async with pair(tmp_path, models, tmp_path / "none") as (a, b):
-            await a.publish_model(payload(first, 1))
-            await until(running(b, "1"), "version 1 at the neighbour")
-
-    asyncio.run(story())
+    async with pair(tmp_path, models, tmp_path / "none") as (a, b):
+        await a.publish_model(payload(first, 1))
+        await until(running(b, "1"), "version 1 at the neighbour")
     assert "none contains no model package, so versions come from other devices" in caplog.text

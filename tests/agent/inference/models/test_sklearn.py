@@ -1,6 +1,5 @@
 """Models that scikit-learn has trained give, on readings, exactly what ONNX Runtime gives alone."""
 
-import asyncio
 import json
 import subprocess
 import time
@@ -75,21 +74,21 @@ def same(found, model, rows):
     assert len({outputs[label].item() for outputs in found}) == 2
 
 
-def test_pipeline_on_text_and_numbers(trained):
+async def test_pipeline_on_text_and_numbers(trained):
     folder, readings = trained
     model = (folder / "door.onnx").read_bytes()
     types = {"state": str, "room": str, "weekday": np.int64, "celsius": "f4", "ppm": "f4"}
-    found = asyncio.run(results(model, {n: f"sensor/a/own/{n}" for n in types}, readings["door"]))
+    found = await results(model, {n: f"sensor/a/own/{n}" for n in types}, readings["door"])
     rows = [
         [np.array([[row[name]]], kind) for name, kind in types.items()] for row in readings["door"]
     ]
     same(found, model, rows)
 
 
-def test_isolation_forest_on_a_window(trained):
+async def test_isolation_forest_on_a_window(trained):
     folder, readings = trained
     model = (folder / "pump.onnx").read_bytes()
     inputs = {"X": {"last": WINDOW, "of": ["sensor/a/own/x", "sensor/a/own/y"]}}
-    found = asyncio.run(results(model, inputs, readings["pump"]))
+    found = await results(model, inputs, readings["pump"])
     values = np.array([[row["x"], row["y"]] for row in readings["pump"]], np.float32)
     same(found, model, [[values[at : at + WINDOW].reshape(1, -1)] for at in range(1_000)])

@@ -17,32 +17,29 @@ from flockmq_agent.inference.models.rollout.trial import (
 from tests.agent.inference.models.manifests import manifest
 
 
-def test_cancelled_measurement_waits_for_the_current_inference():
+async def test_cancelled_measurement_waits_for_the_current_inference():
     ended = []
 
-    async def story():
-        begun, go = asyncio.Event(), asyncio.Event()
+    begun, go = asyncio.Event(), asyncio.Event()
 
-        class Serving:
-            async def infer(self, _):
-                begun.set()
-                try:
-                    await go.wait()
-                except asyncio.CancelledError:
-                    ended.append("cut short")  # which costs the worker
-                    raise
-                ended.append("whole")
-                return SimpleNamespace(invoke_ns=1)
+    class Serving:
+        async def infer(self, _):
+            begun.set()
+            try:
+                await go.wait()
+            except asyncio.CancelledError:
+                ended.append("cut short")  # which costs the worker
+                raise
+            ended.append("whole")
+            return SimpleNamespace(invoke_ns=1)
 
-        info = SimpleNamespace(input=TensorInfo((1, 4), "float32"), inputs=())
-        measuring = asyncio.create_task(inference_ns(Serving(), info, 3))
-        await begun.wait()
-        measuring.cancel()
-        asyncio.get_running_loop().call_later(0.01, go.set)
-        with pytest.raises(asyncio.CancelledError):
-            await measuring
-
-    asyncio.run(story())
+    info = SimpleNamespace(input=TensorInfo((1, 4), "float32"), inputs=())
+    measuring = asyncio.create_task(inference_ns(Serving(), info, 3))
+    await begun.wait()
+    measuring.cancel()
+    asyncio.get_running_loop().call_later(0.01, go.set)
+    with pytest.raises(asyncio.CancelledError):
+        await measuring
     assert ended == ["whole"]
 
 
@@ -105,33 +102,30 @@ def virtual(monkeypatch):
     monkeypatch.setattr(trial.asyncio, "to_thread", at_once)
 
 
-def refused(trials, threads, compute_ms, times_as_slow):
+async def refused(trials, threads, compute_ms, times_as_slow):
     """Return how many trials reject a version as slow beside one that takes `compute_ms`."""
 
-    async def story():
-        count = 0
-        for seed in range(trials):
-            random = Random(seed)
-            new = loaded(random, threads, compute_ms * times_as_slow)
-            try:
-                await run_trial(new, MANIFEST, loaded(random, threads, compute_ms), lambda _: "")
-            except VersionRejectedError as error:
-                count += error.reason == "slow"
-        return count
-
-    return asyncio.run(story())
+    count = 0
+    for seed in range(trials):
+        random = Random(seed)
+        new = loaded(random, threads, compute_ms * times_as_slow)
+        try:
+            await run_trial(new, MANIFEST, loaded(random, threads, compute_ms), lambda _: "")
+        except VersionRejectedError as error:
+            count += error.reason == "slow"
+    return count
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("compute_ms", [1, 5, 10, 40])
 @pytest.mark.parametrize("threads", [0, 12, 24])
-def test_version_of_equal_speed_is_accepted_on_a_busy_machine(virtual, threads, compute_ms):
-    assert refused(300, threads, compute_ms, 1) <= 1
+async def test_version_of_equal_speed_is_accepted_on_a_busy_machine(virtual, threads, compute_ms):
+    assert await refused(300, threads, compute_ms, 1) <= 1
 
 
-def test_single_measurement_would_refuse_good_versions(virtual, monkeypatch):
+async def test_single_measurement_would_refuse_good_versions(virtual, monkeypatch):
     monkeypatch.setattr(trial, "ROUNDS_MAX", 1)
-    assert refused(300, 24, 5, 1) > 5
+    assert await refused(300, 24, 5, 1) > 5
 
 
 @pytest.mark.slow
@@ -139,19 +133,19 @@ def test_single_measurement_would_refuse_good_versions(virtual, monkeypatch):
     ("threads", "compute_ms", "times_as_slow", "share"),
     [(0, 10, 2, 0.0), (0, 10, 5, 1.0), (12, 10, 6, 0.98), (24, 10, 6, 0.98), (24, 40, 5, 0.98)],
 )
-def test_only_a_version_slower_than_its_limit_is_refused(
+async def test_only_a_version_slower_than_its_limit_is_refused(
     virtual, threads, compute_ms, times_as_slow, share
 ):
-    count = refused(200, threads, compute_ms, times_as_slow)
+    count = await refused(200, threads, compute_ms, times_as_slow)
     assert (count >= share * 200) if share else count == 0
 
 
-def test_failure_of_the_running_version_does_not_reject_the_new_one(virtual):
+async def test_failure_of_the_running_version_does_not_reject_the_new_one(virtual):
     new, runs = loaded(Random(1), 0, 90), loaded(Random(1), 0, 1)
 
     async def fails(_):
         raise InvokeFailed("as the test says")
 
     runs.client.infer = fails
-    assert asyncio.run(run_trial(new, MANIFEST, runs, lambda _: "")) is None
+    assert await run_trial(new, MANIFEST, runs, lambda _: "") is None
     assert new.client.inferences == 1 + trial.INFERENCES

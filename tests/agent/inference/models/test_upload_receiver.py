@@ -88,46 +88,40 @@ async def give(at, found, counter=1):
         )
 
 
-def test_new_package_is_uploaded_to_one_device_and_then_used(tmp_path):
+async def test_new_package_is_uploaded_to_one_device_and_then_used(tmp_path):
     found = on_the_desk(tmp_path / "desk")
 
-    async def story():
-        async with one(tmp_path) as (a, at):
-            sent = await give(at, found)
-            sizes = [variant.content.size_bytes for variant in found.draft.variants]
-            assert sent == UploadResult("a", sum(sizes))
-            assert all(store_of(a).holds(sha256) for sha256 in found.files)
-            assert (await give(at, found)).sent_bytes == 0
-            await publish_retained(at, TOPIC, signed(found, 1)[0])
-            await until(running(a, "1"), "version 1")
-
-    asyncio.run(story())
+    async with one(tmp_path) as (a, at):
+        sent = await give(at, found)
+        sizes = [variant.content.size_bytes for variant in found.draft.variants]
+        assert sent == UploadResult("a", sum(sizes))
+        assert all(store_of(a).holds(sha256) for sha256 in found.files)
+        assert (await give(at, found)).sent_bytes == 0
+        await publish_retained(at, TOPIC, signed(found, 1)[0])
+        await until(running(a, "1"), "version 1")
 
 
-def test_only_missing_files_and_deltas_are_uploaded(tmp_path):
+async def test_only_missing_files_and_deltas_are_uploaded(tmp_path):
     first = on_the_desk(tmp_path / "desk", big=True)
     changed = bytearray(BIG)
     changed[1_000:1_100] = bytes(100)
 
-    async def story():
-        async with one(tmp_path) as (a, at):
-            await give(at, first)
-            second = on_the_desk(tmp_path / "desk", "2", base=first)
-            contents = {Kind.TFLITE: second.read(Kind.TFLITE), Kind.EDGETPU: bytes(changed)}
-            variants = tuple(Variant(kind=k, content=content_of(d)) for k, d in contents.items())
-            made = msgspec.structs.replace(second.draft, version="2", variants=variants, deltas=())
-            made, deltas = add_deltas(made, make_deltas(made, contents, [first]))
-            write_package(tmp_path / "desk" / "2", made, contents, deltas)
-            (delta,) = made.deltas
-            done = await give(at, read_package(tmp_path / "desk" / "2"), 2)
-            assert done == UploadResult("a", delta.content.size_bytes)
-            assert store_of(a).read(content_of(bytes(changed)).sha256) == changed
-
-    asyncio.run(story())
+    async with one(tmp_path) as (a, at):
+        await give(at, first)
+        second = on_the_desk(tmp_path / "desk", "2", base=first)
+        contents = {Kind.TFLITE: second.read(Kind.TFLITE), Kind.EDGETPU: bytes(changed)}
+        variants = tuple(Variant(kind=k, content=content_of(d)) for k, d in contents.items())
+        made = msgspec.structs.replace(second.draft, version="2", variants=variants, deltas=())
+        made, deltas = add_deltas(made, make_deltas(made, contents, [first]))
+        write_package(tmp_path / "desk" / "2", made, contents, deltas)
+        (delta,) = made.deltas
+        done = await give(at, read_package(tmp_path / "desk" / "2"), 2)
+        assert done == UploadResult("a", delta.content.size_bytes)
+        assert store_of(a).read(content_of(bytes(changed)).sha256) == changed
 
 
 @pytest.mark.slow
-def test_files_of_stages_reach_a_device_that_asks_for_them(tmp_path):
+async def test_files_of_stages_reach_a_device_that_asks_for_them(tmp_path):
     """It is two links away from the device that got them, and runs none of them before."""
     whole = on_the_desk(tmp_path / "desk", big=False)
     taken, given = whole.draft.inputs[0], whole.draft.outputs[0]
@@ -137,127 +131,110 @@ def test_files_of_stages_reach_a_device_that_asks_for_them(tmp_path):
     write_package(whole.folder, made, {Kind.TFLITE: whole.read(Kind.TFLITE)}, stages=files)
     found = read_package(whole.folder)
 
-    async def story():
-        async with (
-            one(tmp_path) as (a, at_a),
-            one(tmp_path, "b", neighbours=(to("a", at_a),), follows=None) as (_, at_b),
-            one(tmp_path, "c", neighbours=(to("b", at_b),)) as (c, _),
-        ):
-            await give(at_a, found)
-            assert all(store_of(a).holds(sha256) for sha256 in files)
-            await publish_retained(at_a, TOPIC, signed(found, 1)[0])
-            await until(running(c, "1"), "version 1")
-            assert not store_of(c).holds(stages[1].id)
-            library = c._inference.models.library
-            assert await library.read(stages[1].variants[0].content) == b"tell"
-
-    asyncio.run(story())
+    async with (
+        one(tmp_path) as (a, at_a),
+        one(tmp_path, "b", neighbours=(to("a", at_a),), follows=None) as (_, at_b),
+        one(tmp_path, "c", neighbours=(to("b", at_b),)) as (c, _),
+    ):
+        await give(at_a, found)
+        assert all(store_of(a).holds(sha256) for sha256 in files)
+        await publish_retained(at_a, TOPIC, signed(found, 1)[0])
+        await until(running(c, "1"), "version 1")
+        assert not store_of(c).holds(stages[1].id)
+        library = c._inference.models.library
+        assert await library.read(stages[1].variants[0].content) == b"tell"
 
 
-def test_interrupted_upload_continues(tmp_path, monkeypatch):
+async def test_interrupted_upload_continues(tmp_path, monkeypatch):
     found = on_the_desk(tmp_path / "desk")
     content = found.draft.variant(Kind.EDGETPU).content
 
-    async def story():
-        async with one(tmp_path) as (a, at):
-            half = asyncio.Event()
-            write = PartialFile.write
+    async with one(tmp_path) as (a, at):
+        half = asyncio.Event()
+        write = PartialFile.write
 
-            def wrote(partial, index, data):
-                write(partial, index, data)
-                if partial.content == content and partial.have.bit_count() > content.count // 2:
-                    half.set()
+        def wrote(partial, index, data):
+            write(partial, index, data)
+            if partial.content == content and partial.have.bit_count() > content.count // 2:
+                half.set()
 
-            with monkeypatch.context() as patch:
-                patch.setattr(PartialFile, "write", wrote)
-                patch.setattr(model_upload, "WINDOW", 1)
-                giving = asyncio.create_task(give(at, found))
-                await half.wait()
-                giving.cancel()
-                await asyncio.gather(giving, return_exceptions=True)
-            assert not store_of(a).holds(content.sha256)
-            again = await give(at, found)
-            assert 0 < again.sent_bytes < 0.6 * content.size_bytes
-            assert store_of(a).read(content.sha256) == BIG
-
-    asyncio.run(story())
+        with monkeypatch.context() as patch:
+            patch.setattr(PartialFile, "write", wrote)
+            patch.setattr(model_upload, "WINDOW", 1)
+            giving = asyncio.create_task(give(at, found))
+            await half.wait()
+            giving.cancel()
+            await asyncio.gather(giving, return_exceptions=True)
+        assert not store_of(a).holds(content.sha256)
+        again = await give(at, found)
+        assert 0 < again.sent_bytes < 0.6 * content.size_bytes
+        assert store_of(a).read(content.sha256) == BIG
 
 
 @pytest.mark.parametrize("why", ["unsigned", "expired", "lower counter", "another model's"])
-def test_files_of_a_refused_manifest_are_not_stored(tmp_path, why):
+async def test_files_of_a_refused_manifest_are_not_stored(tmp_path, why):
     found = on_the_desk(tmp_path / "desk")
 
-    async def story():
-        async with one(tmp_path, unsigned=why != "unsigned") as (a, at):
-            sent, manifest = signed(found, 3)
-            if why == "expired":
-                sent = payload(found.draft, 3, life_ms=-500)
-            elif why == "lower counter":
-                await publish_retained(at, TOPIC, payload(found.draft, 4))
-                await until(lambda: state(a), "the higher one")
-            elif why == "another model's":
-                sent = payload(msgspec.structs.replace(found.draft, name="other"), 3)
-            told = await fetch_retained(at, [])
-            with pytest.raises(NoDevice, match=f"a refuses the version: {why}"):
-                await upload(at, told, sent, manifest, found)
-            assert not any(store_of(a).holds(content.sha256) for content in manifest.contents)
-
-    asyncio.run(story())
+    async with one(tmp_path, unsigned=why != "unsigned") as (a, at):
+        sent, manifest = signed(found, 3)
+        if why == "expired":
+            sent = payload(found.draft, 3, life_ms=-500)
+        elif why == "lower counter":
+            await publish_retained(at, TOPIC, payload(found.draft, 4))
+            await until(lambda: state(a), "the higher one")
+        elif why == "another model's":
+            sent = payload(msgspec.structs.replace(found.draft, name="other"), 3)
+        told = await fetch_retained(at, [])
+        with pytest.raises(NoDevice, match=f"a refuses the version: {why}"):
+            await upload(at, told, sent, manifest, found)
+        assert not any(store_of(a).holds(content.sha256) for content in manifest.contents)
 
 
-def test_wrong_bytes_are_rejected_from_any_sender(tmp_path):
+async def test_wrong_bytes_are_rejected_from_any_sender(tmp_path):
     found = on_the_desk(tmp_path / "desk", big=False)
     content = found.draft.variant(Kind.TFLITE).content
     sent, _ = signed(found, 1)
 
-    async def story():
-        async with one(tmp_path) as (a, at):
-            b = await start("b", tmp_path, [a.node])
-            await until(lambda: a.node.statistics().mesh.peers, "a link")
-            transfers = transfers_of(a)
-            for node, calls in ((b, Calls(b, SITE)), (a.node, transfers._calls)):
-                assert (await offer(calls, sent)).wanted == (content.sha256,)
-                await until(transfers.progress, "a pull")
-                name = transfer_id(content.sha256)
-                topic = chunk_topic(site=SITE, to="a", sender=node.device, transfer=name)
-                for chunk in (encode_chunk(0, 0, 1, bytes(10)), b"junk"):
-                    node.publish_nowait(topic, chunk)
-                await until(
-                    lambda: transfers.progress()[content.sha256].counted.wrong == 1, "wrong bytes"
-                )
-            assert await give(at, found) == UploadResult("a", content.size_bytes)
-            await b.stop()
-
-    asyncio.run(story())
+    async with one(tmp_path) as (a, at):
+        b = await start("b", tmp_path, [a.node])
+        await until(lambda: a.node.statistics().mesh.peers, "a link")
+        transfers = transfers_of(a)
+        for node, calls in ((b, Calls(b, SITE)), (a.node, transfers._calls)):
+            assert (await offer(calls, sent)).wanted == (content.sha256,)
+            await until(transfers.progress, "a pull")
+            name = transfer_id(content.sha256)
+            topic = chunk_topic(site=SITE, to="a", sender=node.device, transfer=name)
+            for chunk in (encode_chunk(0, 0, 1, bytes(10)), b"junk"):
+                node.publish_nowait(topic, chunk)
+            await until(
+                lambda: transfers.progress()[content.sha256].counted.wrong == 1, "wrong bytes"
+            )
+        assert await give(at, found) == UploadResult("a", content.size_bytes)
+        await b.stop()
 
 
 @pytest.mark.parametrize("follows", [None, "another"])
-def test_upload_reaches_a_following_device_through_others(tmp_path, follows):
+async def test_upload_reaches_a_following_device_through_others(tmp_path, follows):
     """The operator is connected to a device with another model or none, two links away."""
     found = on_the_desk(tmp_path / "desk")
     sizes = [variant.content.size_bytes for variant in found.draft.variants]
 
-    async def story():
-        async with (
-            one(tmp_path) as (a, at_a),
-            one(tmp_path, "b", neighbours=(to("a", at_a),), follows=None) as (_, at_b),
-            one(tmp_path, "c", neighbours=(to("b", at_b),), follows=follows) as (c, at_c),
-        ):
-            await until(lambda: c.report()["peers"].get("a"), "a is heard")
-            assert await give(at_c, found) == UploadResult("a", sum(sizes))
-            assert all(store_of(a).holds(sha256) for sha256 in found.files)
-            await publish_retained(at_c, TOPIC, signed(found, 1)[0])
-            await until(running(a, "1"), "version 1")
-            # Again, now that it is known who follows it; nothing is here to be handed over.
-            asked = await fetch_retained(
-                at_c, ["flock/v1/+/model-status/+/+", "flock/v1/+/status/+"]
-            )
-            assert await upload(at_c, asked, *signed(found, 2), None) == UploadResult("a", 0, 0)
-            asked = await fetch_retained(at_c, ["flock/v1/+/status/+"])
-            more = on_the_desk(tmp_path / "desk", "2", "dense_other.tflite")
-            assert await upload(at_c, asked, *signed(more, 2), None) == UploadResult("a", 0, 1)
-
-    asyncio.run(story())
+    async with (
+        one(tmp_path) as (a, at_a),
+        one(tmp_path, "b", neighbours=(to("a", at_a),), follows=None) as (_, at_b),
+        one(tmp_path, "c", neighbours=(to("b", at_b),), follows=follows) as (c, at_c),
+    ):
+        await until(lambda: c.report()["peers"].get("a"), "a is heard")
+        assert await give(at_c, found) == UploadResult("a", sum(sizes))
+        assert all(store_of(a).holds(sha256) for sha256 in found.files)
+        await publish_retained(at_c, TOPIC, signed(found, 1)[0])
+        await until(running(a, "1"), "version 1")
+        # Again, now that it is known who follows it; nothing is here to be handed over.
+        asked = await fetch_retained(at_c, ["flock/v1/+/model-status/+/+", "flock/v1/+/status/+"])
+        assert await upload(at_c, asked, *signed(found, 2), None) == UploadResult("a", 0, 0)
+        asked = await fetch_retained(at_c, ["flock/v1/+/status/+"])
+        more = on_the_desk(tmp_path / "desk", "2", "dense_other.tflite")
+        assert await upload(at_c, asked, *signed(more, 2), None) == UploadResult("a", 0, 1)
 
 
 NEXT = {
@@ -269,21 +246,18 @@ NEXT = {
 
 
 @pytest.mark.parametrize("why", NEXT)
-def test_next_device_is_used_if_the_first_refuses(tmp_path, monkeypatch, why):
+async def test_next_device_is_used_if_the_first_refuses(tmp_path, monkeypatch, why):
     found = on_the_desk(tmp_path / "desk")
     sizes = [variant.content.size_bytes for variant in found.draft.variants]
 
-    async def story():
-        async with one(tmp_path) as (a, at):
-            ail(a, why, monkeypatch)
-            monkeypatch.setattr(device_calls, "PROBE_S", DEADLINE_S)  # b may be busy
-            with pytest.raises(NoDevice, match=NEXT[why]):
-                await give(at, found)
-            async with one(tmp_path, "b", neighbours=(to("a", at),)):
-                await until(lambda: a.report()["peers"].get("b"), "b is heard")
-                assert await give(at, found) == UploadResult("b", sum(sizes))
-
-    asyncio.run(story())
+    async with one(tmp_path) as (a, at):
+        ail(a, why, monkeypatch)
+        monkeypatch.setattr(device_calls, "PROBE_S", DEADLINE_S)  # b may be busy
+        with pytest.raises(NoDevice, match=NEXT[why]):
+            await give(at, found)
+        async with one(tmp_path, "b", neighbours=(to("a", at),)):
+            await until(lambda: a.report()["peers"].get("b"), "b is heard")
+            assert await give(at, found) == UploadResult("b", sum(sizes))
 
 
 def ail(device, why, monkeypatch):
@@ -320,44 +294,35 @@ async def silence(_):
     await asyncio.Event().wait()
 
 
-def test_manifests_on_invalid_topics_are_ignored(tmp_path, capsys):
+async def test_manifests_on_invalid_topics_are_ignored(tmp_path, capsys):
     """Any client may have published there."""
     found = on_the_desk(tmp_path / "desk")
     sent, _ = signed(found, 1)
     strange = ("flock/v1/TOWN/model/occupancy", f"flock/v1/{SITE}/model/[b]x")
 
-    async def story():
-        async with one(tmp_path) as (_, at):
-            for topic in strange:
-                await publish_retained(at, topic, sent)
-            await asyncio.to_thread(list_models, at)
-
-    asyncio.run(story())
+    async with one(tmp_path) as (_, at):
+        for topic in strange:
+            await publish_retained(at, topic, sent)
+        await asyncio.to_thread(list_models, at)
     assert "no models" in capsys.readouterr().out
 
 
-def test_model_without_a_following_device_is_reported_in_one_line(tmp_path):
+async def test_model_without_a_following_device_is_reported_in_one_line(tmp_path):
     found = on_the_desk(tmp_path / "desk")
 
-    async def story():
-        async with one(tmp_path, follows=None) as (_, at):
-            with pytest.raises(NoDevice, match="a does not follow occupancy, and no other device"):
-                await give(at, found)
-
-    asyncio.run(story())
+    async with one(tmp_path, follows=None) as (_, at):
+        with pytest.raises(NoDevice, match="a does not follow occupancy, and no other device"):
+            await give(at, found)
 
 
-def test_device_that_does_not_answer_is_reported_in_one_line(tmp_path, monkeypatch):
+async def test_device_that_does_not_answer_is_reported_in_one_line(tmp_path, monkeypatch):
     found = on_the_desk(tmp_path / "desk")
     monkeypatch.setattr(device_calls, "ANSWER_S", 0.3)
 
-    async def story():
-        async with one(tmp_path) as (_, at):
-            told = (await fetch_retained(at, []))._replace(device="nobody")
-            with pytest.raises(NoDevice, match=r"nobody does not answer through "):
-                await upload(at, told, *signed(found, 1), found)
-
-    asyncio.run(story())
+    async with one(tmp_path) as (_, at):
+        told = (await fetch_retained(at, []))._replace(device="nobody")
+        with pytest.raises(NoDevice, match=r"nobody does not answer through "):
+            await upload(at, told, *signed(found, 1), found)
 
 
 @pytest.mark.parametrize(
@@ -375,7 +340,7 @@ def test_device_that_does_not_answer_is_reported_in_one_line(tmp_path, monkeypat
     ],
     ids=["something else", "escapes", "unsigned", "no identities", "another model's", "expired"],
 )
-def test_unexpected_reply_is_reported_in_one_line(tmp_path, monkeypatch, answer, told):
+async def test_unexpected_reply_is_reported_in_one_line(tmp_path, monkeypatch, answer, told):
     found = on_the_desk(tmp_path / "desk")
 
     async def take(*_):
@@ -383,31 +348,25 @@ def test_unexpected_reply_is_reported_in_one_line(tmp_path, monkeypatch, answer,
 
     monkeypatch.setattr(UploadReceiver, "_take", take)
 
-    async def story():
-        async with one(tmp_path) as (_, at):
-            with pytest.raises(NoDevice, match=told):
-                await give(at, found)
-
-    asyncio.run(story())
+    async with one(tmp_path) as (_, at):
+        with pytest.raises(NoDevice, match=told):
+            await give(at, found)
 
 
-def test_offer_without_uploaded_chunks_times_out(tmp_path, monkeypatch, caplog):
+async def test_offer_without_uploaded_chunks_times_out(tmp_path, monkeypatch, caplog):
     sent, _ = signed(on_the_desk(tmp_path / "desk", big=False), 1)
     monkeypatch.setattr(handover_module, "OFFER_IDLE_S", 0.1)
 
-    async def story():
-        async with one(tmp_path) as (a, _):
-            transfers = transfers_of(a)
-            assert (await offer(transfers._calls, sent)).wanted
-            await until(lambda: "the upload failed" in caplog.text, "its end")
-            told = await offer(transfers._calls, sent)
-            assert "no chunk arrived for 0.1 s" in told.refused
-            assert not (await offer(transfers._calls, sent)).refused
-
-    asyncio.run(story())
+    async with one(tmp_path) as (a, _):
+        transfers = transfers_of(a)
+        assert (await offer(transfers._calls, sent)).wanted
+        await until(lambda: "the upload failed" in caplog.text, "its end")
+        told = await offer(transfers._calls, sent)
+        assert "no chunk arrived for 0.1 s" in told.refused
+        assert not (await offer(transfers._calls, sent)).refused
 
 
-def test_new_offer_replaces_the_current_one():
+async def test_new_offer_replaces_the_current_one():
     fetching = []
 
     class Elsewhere:
@@ -428,24 +387,21 @@ def test_new_offer_replaces_the_current_one():
     def check_manifest(sent):
         return SimpleNamespace(manifest=SimpleNamespace(contents=(content_of(sent),), deltas=()))
 
-    async def story():
-        served = {}
-        calls = SimpleNamespace(serve=served.__setitem__)
-        handover = UploadReceiver(calls, "a", Elsewhere(), check_manifest)
+    served = {}
+    calls = SimpleNamespace(serve=served.__setitem__)
+    handover = UploadReceiver(calls, "a", Elsewhere(), check_manifest)
 
-        async def offered(sent):
-            return await served[SERVICE](Request("a", "1", sent))
+    async def offered(sent):
+        return await served[SERVICE](Request("a", "1", sent))
 
-        await offered(b"first")
-        await until(lambda: len(fetching) == 1, "a fetch")
-        await asyncio.gather(offered(b"second"), offered(b"third"))
-        await handover.close()
-        assert fetching == []
-
-    asyncio.run(story())
+    await offered(b"first")
+    await until(lambda: len(fetching) == 1, "a fetch")
+    await asyncio.gather(offered(b"second"), offered(b"third"))
+    await handover.close()
+    assert fetching == []
 
 
-def test_exception_during_an_upload_is_logged(caplog):
+async def test_exception_during_an_upload_is_logged(caplog):
     class Defective:
         def allow_upload_from(self, _):
             pass
@@ -459,12 +415,9 @@ def test_exception_during_an_upload_is_logged(caplog):
     def check_manifest(sent):
         return SimpleNamespace(manifest=SimpleNamespace(contents=(content_of(sent),), deltas=()))
 
-    async def story():
-        served = {}
-        calls = SimpleNamespace(serve=served.__setitem__)
-        handover = UploadReceiver(calls, "a", Defective(), check_manifest)
-        await served[SERVICE](Request("a", "1", b"first"))
-        await until(lambda: "ZeroDivisionError: a defect" in caplog.text, "that it is told")
-        await handover.close()
-
-    asyncio.run(story())
+    served = {}
+    calls = SimpleNamespace(serve=served.__setitem__)
+    handover = UploadReceiver(calls, "a", Defective(), check_manifest)
+    await served[SERVICE](Request("a", "1", b"first"))
+    await until(lambda: "ZeroDivisionError: a defect" in caplog.text, "that it is told")
+    await handover.close()

@@ -123,84 +123,72 @@ async def harness(tmp_path, make, first, error=0.0):
 
 
 @pytest.mark.parametrize("make", [make_filled, make_named])
-def test_version_with_worse_forecasts_is_rolled_back(tmp_path, make):
+async def test_version_with_worse_forecasts_is_rolled_back(tmp_path, make):
     models = tmp_path / "models"
     first, second = good(models), good(models, "2", OTHER, rollout=WATCHED)
 
-    async def story():
-        async with harness(tmp_path, make, first) as it:
-            await it.publish(second)
-            while state(it.device)["state"] == "watched":
-                await it.observe()
-            assert state(it.device)["state"] == "rolled-back"
-            assert state(it.device)["version"] == "1"
-            assert state(it.device)["refused"] == {"worse results": 1}
-            assert it.error_of("1") == 0 < it.error_of("2")
-            await until(lambda: it.published().state == "rolled-back", "the published status")
-            assert it.published().errors == state(it.device)["errors"]
-
-    asyncio.run(story())
+    async with harness(tmp_path, make, first) as it:
+        await it.publish(second)
+        while state(it.device)["state"] == "watched":
+            await it.observe()
+        assert state(it.device)["state"] == "rolled-back"
+        assert state(it.device)["version"] == "1"
+        assert state(it.device)["refused"] == {"worse results": 1}
+        assert it.error_of("1") == 0 < it.error_of("2")
+        await until(lambda: it.published().state == "rolled-back", "the published status")
+        assert it.published().errors == state(it.device)["errors"]
 
 
 @pytest.mark.slow
-def test_equally_good_version_is_kept(tmp_path):
+async def test_equally_good_version_is_kept(tmp_path):
     models = tmp_path / "models"
     first = good(models, "1", OTHER)
     second = package(models, "2", faulty("none"), OTHER, rollout=WATCHED)
 
-    async def story():
-        async with harness(tmp_path, make_filled, first, error=1.0) as it:
-            await it.publish(second)
-            measured = it.own_model._features
-            truth, measured.truth = measured.truth, (float("nan"),) * 3
+    async with harness(tmp_path, make_filled, first, error=1.0) as it:
+        await it.publish(second)
+        measured = it.own_model._features
+        truth, measured.truth = measured.truth, (float("nan"),) * 3
+        await it.observe()
+        measured.truth = truth
+        while it.own_model.follower.compared is not None:
             await it.observe()
-            measured.truth = truth
-            while it.own_model.follower.compared is not None:
-                await it.observe()
-            assert state(it.device)["state"] == "watched"
-            assert it.error_of("1") == pytest.approx(1, abs=0.01)
-            assert it.error_of("2") == it.error_of("1")
-
-    asyncio.run(story())
+        assert state(it.device)["state"] == "watched"
+        assert it.error_of("1") == pytest.approx(1, abs=0.01)
+        assert it.error_of("2") == it.error_of("1")
 
 
 @pytest.mark.parametrize(
     "truth", [2.5, "much", [1.0, None, 2.0], [[1.0, 2.0, 3.0]], [1.7e308] * 3, None]
 )
-def test_odd_measured_values_do_not_end_inference(tmp_path, truth):
+async def test_odd_measured_values_do_not_end_inference(tmp_path, truth):
     first = good(tmp_path / "models")
 
-    async def story():
-        async with harness(tmp_path, make_filled, first) as it:
-            right, it.own_model._features.truth = it.own_model._features.truth, truth
-            for _ in range(5):
-                if truth == "much":  # the features failed, so there is no forecast
-                    it.own_model.observe(Observation(time.monotonic_ns(), it, None))
-                else:
-                    await it.observe()
-            it.own_model._features.truth = right
-            for _ in range(10):
+    async with harness(tmp_path, make_filled, first) as it:
+        right, it.own_model._features.truth = it.own_model._features.truth, truth
+        for _ in range(5):
+            if truth == "much":  # the features failed, so there is no forecast
+                it.own_model.observe(Observation(time.monotonic_ns(), it, None))
+            else:
                 await it.observe()
-            assert it.device.report()["worker"]["ended"] == ""
-            assert it.error_of("1") < 10
+        it.own_model._features.truth = right
+        for _ in range(10):
+            await it.observe()
+        assert it.device.report()["worker"]["ended"] == ""
+        assert it.error_of("1") < 10
 
-    asyncio.run(story())
 
-
-def test_odd_inputs_do_not_end_inference_while_versions_are_compared(tmp_path):
+async def test_odd_inputs_do_not_end_inference_while_versions_are_compared(tmp_path):
     models = tmp_path / "models"
     first, second = good(models), good(models, "2", OTHER, rollout=WATCHED)
 
-    async def story():
-        async with harness(tmp_path, make_named, first) as it:
-            await it.publish(second)
-            it.own_model._features.odd = [[1.0, 2.0], [3.0]]
-            it.own_model.observe(Observation(time.monotonic_ns(), it, None))
-            await until(lambda: it.device.report()["worker"]["failed"], "the refused input")
-            await it.observe()
-            assert it.device.report()["worker"]["ended"] == ""
-
-    asyncio.run(story())
+    async with harness(tmp_path, make_named, first) as it:
+        await it.publish(second)
+        it.own_model._features.odd = [[1.0, 2.0], [3.0]]
+        it.own_model.observe(Observation(time.monotonic_ns(), it, None))
+        await until(lambda: it.device.report()["worker"]["failed"], "the refused input")
+        await it.observe()
+        assert it.device.report()["worker"]["ended"] == ""
 
 
 class Client:
@@ -214,7 +202,7 @@ class Client:
         return None, SimpleNamespace(output=self.output)
 
 
-def compare(*, horizon_s=30.0, on_edge_tpu=False, seconds=0, start_s=0):
+async def compare(*, horizon_s=30.0, on_edge_tpu=False, seconds=0, start_s=0):
     """Run version 1, then compare version 2 with it on values that never change; return both errors."""
     versions = [
         SimpleNamespace(manifest=SimpleNamespace(version=name, variants=name)) for name in "12"
@@ -224,35 +212,32 @@ def compare(*, horizon_s=30.0, on_edge_tpu=False, seconds=0, start_s=0):
     follower = SimpleNamespace(active=versions[0], compared=None)
     errors = VersionErrors(horizon_s, by_name=False, follower=follower)
 
-    async def story():
-        running = asyncio.create_task(errors.run())
-        for second in range(start_s + seconds):
-            if second == start_s:
-                follower.active = versions[1]
-                follower.compared = ComparedVersions("2", "1", clients, comparison)
-            version = follower.active.manifest.version
-            errors.came(float(second), [0.0])
-            errors.save_input(np.zeros(1))
-            served = 9.0 if on_edge_tpu else clients[version].output[0]
-            errors.add_forecast(version, float(second), [0.0], [served], on_edge_tpu=on_edge_tpu)
-            await asyncio.sleep(0)
-        running.cancel()
-
-    asyncio.run(story())
+    running = asyncio.create_task(errors.run())
+    for second in range(start_s + seconds):
+        if second == start_s:
+            follower.active = versions[1]
+            follower.compared = ComparedVersions("2", "1", clients, comparison)
+        version = follower.active.manifest.version
+        errors.came(float(second), [0.0])
+        errors.save_input(np.zeros(1))
+        served = 9.0 if on_edge_tpu else clients[version].output[0]
+        errors.add_forecast(version, float(second), [0.0], [served], on_edge_tpu=on_edge_tpu)
+        await asyncio.sleep(0)
+    running.cancel()
     return comparison
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("start_s", [0, 400, 1_000])
 @pytest.mark.parametrize("horizon_s", [30.0, 900.0])
-def test_versions_with_long_horizons_are_compared(horizon_s, start_s):
-    found = compare(horizon_s=horizon_s, start_s=start_s, seconds=round(16 * horizon_s))
+async def test_versions_with_long_horizons_are_compared(horizon_s, start_s):
+    found = await compare(horizon_s=horizon_s, start_s=start_s, seconds=round(16 * horizon_s))
     assert found.worse == "its mean error is 2, up from 1 with the previous version"
 
 
-def test_both_versions_are_compared_on_the_processor():
+async def test_both_versions_are_compared_on_the_processor():
     """An Edge TPU has a file of its own."""
-    found = compare(on_edge_tpu=True, seconds=600)
+    found = await compare(on_edge_tpu=True, seconds=600)
     assert found.worse == "its mean error is 2, up from 1 with the previous version"
 
 

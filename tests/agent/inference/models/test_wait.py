@@ -1,7 +1,5 @@
 """Waiting until devices run a version, until it is clear that they will not, or until the time is up."""
 
-import asyncio
-
 import msgspec
 import pytest
 
@@ -22,38 +20,33 @@ STATUS = msgspec.json.encode(
 """Published on a topic without a valid device."""
 
 
-def story(tmp_path, devices, wait_s, *, off_by=0.0):
+async def story(tmp_path, devices, wait_s, *, off_by=0.0):
     """Publish a version that the only device has in its folder, and wait for it."""
 
-    async def publish_and_wait():
-        models = tmp_path / "models"
-        draft = good(models)
-        expected = tuple(value + off_by for value in draft.sample.expected)
-        sample = msgspec.structs.replace(draft.sample, expected=expected)
-        async with one(tmp_path, models=models) as (_, at):
-            await publish_retained(
-                at, f"flock/v1/NOWHERE/model-status/{draft.name}/{draft.name}", STATUS
-            )
-            await publish_retained(
-                at, TOPIC, payload(msgspec.structs.replace(draft, sample=sample), 1)
-            )
-            return await wait_for_version(at, "occupancy", devices, wait_s)
-
-    return asyncio.run(publish_and_wait())
+    models = tmp_path / "models"
+    draft = good(models)
+    expected = tuple(value + off_by for value in draft.sample.expected)
+    sample = msgspec.structs.replace(draft.sample, expected=expected)
+    async with one(tmp_path, models=models) as (_, at):
+        await publish_retained(
+            at, f"flock/v1/NOWHERE/model-status/{draft.name}/{draft.name}", STATUS
+        )
+        await publish_retained(at, TOPIC, payload(msgspec.structs.replace(draft, sample=sample), 1))
+        return await wait_for_version(at, "occupancy", devices, wait_s)
 
 
-def test_wait_ends_when_enough_devices_run_the_version(tmp_path):
-    assert story(tmp_path, 1, 30) == 1
+async def test_wait_ends_when_enough_devices_run_the_version(tmp_path):
+    assert await story(tmp_path, 1, 30) == 1
 
 
-def test_too_few_devices_in_time_is_an_error(tmp_path):
+async def test_too_few_devices_in_time_is_an_error(tmp_path):
     with pytest.raises(
         ModelUnusable, match=r"version 1 of occupancy is published, and \d of 2 devices run it"
     ):
-        story(tmp_path, 2, 0.7)
+        await story(tmp_path, 2, 0.7)
 
 
-def test_wait_ends_early_for_a_version_that_failed(tmp_path, monkeypatch):
+async def test_wait_ends_early_for_a_version_that_failed(tmp_path, monkeypatch):
     monkeypatch.setattr(model_wait, "GIVE_UP_S", 0.2)
     with pytest.raises(ModelUnusable, match=r"0 of 1 devices run it; a: 1 failed ."):
-        story(tmp_path, 1, 50, off_by=9.0)
+        await story(tmp_path, 1, 50, off_by=9.0)

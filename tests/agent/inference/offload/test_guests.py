@@ -34,23 +34,20 @@ from tests.support.waiting import until
         (False, OutputNotFinite("infinity"), 1),
     ],
 )
-def test_extreme_input_of_others_does_not_roll_a_version_back(guests, error, failures):
+async def test_extreme_input_of_others_does_not_roll_a_version_back(guests, error, failures):
     async def infer_filled(fill):
         raise error
 
-    async def story():
-        client, counted = FailoverClient(foreign_inputs=guests), []
-        worker = SimpleNamespace(infer_filled=infer_filled)
-        client.use(SimpleNamespace(client=worker, compiled=None, info=None))
-        client.watcher = SimpleNamespace(add_failure=counted.append)
-        with pytest.raises(InvokeFailed):
-            await client.infer_filled(None)
-        assert len(counted) == failures
-
-    asyncio.run(story())
+    client, counted = FailoverClient(foreign_inputs=guests), []
+    worker = SimpleNamespace(infer_filled=infer_filled)
+    client.use(SimpleNamespace(client=worker, compiled=None, info=None))
+    client.watcher = SimpleNamespace(add_failure=counted.append)
+    with pytest.raises(InvokeFailed):
+        await client.infer_filled(None)
+    assert len(counted) == failures
 
 
-def test_second_worker_follows_new_manifests_and_survives_a_lack_of_resources(monkeypatch):
+async def test_second_worker_follows_new_manifests_and_survives_a_lack_of_resources(monkeypatch):
     monkeypatch.setattr(second_worker, "CHECK_S", 0)
     monkeypatch.setattr(second_worker, "RETRY_S", 0)
 
@@ -58,23 +55,20 @@ def test_second_worker_follows_new_manifests_and_survives_a_lack_of_resources(mo
         manifest = SimpleNamespace(name="m", version=version, deltas=())
         return SimpleNamespace(variant=variant, manifest=manifest)
 
-    async def story():
-        problems, main = [OSError("no processes left")], [accepted("file", "1")]
-        client = SimpleNamespace(use=lambda _: None)
-        second = SecondWorker(client, None, lambda: main[0])
+    problems, main = [OSError("no processes left")], [accepted("file", "1")]
+    client = SimpleNamespace(use=lambda _: None)
+    second = SecondWorker(client, None, lambda: main[0])
 
-        async def load(wanted, late_tries):
-            if problems:
-                raise problems.pop()
+    async def load(wanted, late_tries):
+        if problems:
+            raise problems.pop()
 
-        second._load = load
-        running = asyncio.ensure_future(second.run())
-        await until(lambda: second.running, "the first version")
-        main[0] = accepted("file", "2")
-        await until(lambda: second.running.manifest.version == "2", "the same file as 2")
-        running.cancel()
-
-    asyncio.run(story())
+    second._load = load
+    running = asyncio.ensure_future(second.run())
+    await until(lambda: second.running, "the first version")
+    main[0] = accepted("file", "2")
+    await until(lambda: second.running.manifest.version == "2", "the same file as 2")
+    running.cancel()
 
 
 def test_unsigned_versions_of_others_models_do_not_open_the_own_one():

@@ -31,7 +31,7 @@ def package(models, name, data):
     return draft
 
 
-def run(tmp_path, ask, others, story):
+async def run(tmp_path, ask, others, story):
     """Run a story with a device that asks as `ask` says, and one that shares other models."""
     models = tmp_path / "models"
     drafts = {"occupancy": good(models)}
@@ -39,26 +39,23 @@ def run(tmp_path, ask, others, story):
     stocked = msgspec.structs.replace(MODEL, directory=str(models))
     shared = [name for name in others if name != ask.gate]
 
-    async def started():
-        tables = {
-            "large": {"model": stocked, "share": ShareConfig(models=shared, unsigned=True)},
-            "small": {"model": stocked, "ask": ask},
-        }
-        async with devices(tmp_path, **tables) as fleet:
-            large, small = fleet.values()
-            for name, draft in drafts.items():
-                topic = model_topic(site=SITE, name=name)
-                await large.node.publish(topic, payload(draft, 1))
-            for name in shared:
-                await offered(small, name, "large")
-            own = small._inference._own_model
-            await until(lambda: own.follower.active, "the small model")
-            await story(small, inputs(drafts["occupancy"], 20))
-
-    asyncio.run(started())
+    tables = {
+        "large": {"model": stocked, "share": ShareConfig(models=shared, unsigned=True)},
+        "small": {"model": stocked, "ask": ask},
+    }
+    async with devices(tmp_path, **tables) as fleet:
+        large, small = fleet.values()
+        for name, draft in drafts.items():
+            topic = model_topic(site=SITE, name=name)
+            await large.node.publish(topic, payload(draft, 1))
+        for name in shared:
+            await offered(small, name, "large")
+        own = small._inference._own_model
+        await until(lambda: own.follower.active, "the small model")
+        await story(small, inputs(drafts["occupancy"], 20))
 
 
-def test_larger_model_answers_where_the_small_one_is_least_sure(tmp_path):
+async def test_larger_model_answers_where_the_small_one_is_least_sure(tmp_path):
     async def story(small, values):
         kinds = [(await answers(small, each)).provenance[:3] for each in values]
         asked = [each for each in kinds if each == ("large", "7", "full")]
@@ -66,10 +63,10 @@ def test_larger_model_answers_where_the_small_one_is_least_sure(tmp_path):
         assert len(asked) <= len(values) / 4 + 1
 
     ask = AskConfig(deadline_ms=PATIENT_MS, teacher="teacher", teacher_share=0.25)
-    run(tmp_path, ask, {"teacher": OTHER}, story)
+    await run(tmp_path, ask, {"teacher": OTHER}, story)
 
 
-def test_gate_weighs_experts_and_leaves_out_one_that_is_late(tmp_path):
+async def test_gate_weighs_experts_and_leaves_out_one_that_is_late(tmp_path):
     async def story(small, values):
         await until(lambda: runner(small).served("gate").id, "the gate")
         half = np.full((1, 4), 0.5, np.float32)
@@ -97,4 +94,4 @@ def test_gate_weighs_experts_and_leaves_out_one_that_is_late(tmp_path):
 
     experts = {"gate": DENSE, "east": DENSE, "middle": OTHER, "west": OTHER}
     ask = AskConfig(deadline_ms=PATIENT_MS, gate="gate", experts=("east", "middle", "west"))
-    run(tmp_path, ask, experts, story)
+    await run(tmp_path, ask, experts, story)

@@ -150,21 +150,21 @@ def known(made):
     return made.helpers._known["b"]
 
 
-def test_stage_that_must_run_here_is_never_sent_to_others(device):
+async def test_stage_that_must_run_here_is_never_sent_to_others(device):
     made = device(Model("encode"))
     with pytest.raises(
         JobRefusedError
     ) as refused:  # `see` has just been replaced by another version
-        asyncio.run(made.runner.run(job("see", "encode", here=1)))
+        await made.runner.run(job("see", "encode", here=1))
     assert refused.value.failure == "unknown"
     assert made.calls.asked == []
 
 
-def test_others_are_asked_while_the_own_version_does_not_run(device):
+async def test_others_are_asked_while_the_own_version_does_not_run(device):
     missing = Model("m")
     missing.id, missing.expected_ms = "", 0.0
     made = device(missing)
-    assert asyncio.run(made.runner.run(job(model="m"))).steps[0].device == "b"
+    assert (await made.runner.run(job(model="m"))).steps[0].device == "b"
 
 
 def test_others_are_asked_if_the_own_queue_is_full(device):
@@ -181,23 +181,23 @@ def test_others_are_asked_if_the_own_queue_is_full(device):
         asyncio.run(device(full, others=()).runner.run(job(model="m", own=False)))
 
 
-def test_stage_that_is_not_shared_does_not_run_for_others(device):
+async def test_stage_that_is_not_shared_does_not_run_for_others(device):
     made = device(Model("encode"), Model("decide", "it is not in models of [share]"), others=())
-    assert len(asyncio.run(made.runner.run(job("encode", "decide"))).steps) == 2
+    assert len((await made.runner.run(job("encode", "decide"))).steps) == 2
     with pytest.raises(JobRefusedError) as refused:
-        asyncio.run(made.runner.run(job("encode", "decide", own=False, here=1)))
+        await made.runner.run(job("encode", "decide", own=False, here=1))
     assert refused.value.failure == "unknown"
 
 
-def test_only_the_device_that_needs_the_decision_publishes_it(device):
+async def test_only_the_device_that_needs_the_decision_publishes_it(device):
     for at, topics in (("light", []), ("a", ["flock/v1/site/inference/a/decide"])):
         made = device(Model("decide"), others=())
         purpose = DelegatedDecision(at=at, tick_s=0.0, horizon_s=0.0, state_age_ms=0.0)
-        asyncio.run(made.runner.run(job("decide", purpose=purpose)))
+        await made.runner.run(job("decide", purpose=purpose))
         assert made.here.published == topics
 
 
-def test_latency_counts_the_way_to_a_device_that_only_shares(device):
+async def test_latency_counts_the_way_to_a_device_that_only_shares(device):
     last = Model("decide")
     last.id = "0" * 64
     made = device(last, others=())
@@ -212,19 +212,19 @@ def test_latency_counts_the_way_to_a_device_that_only_shares(device):
         purpose=DelegatedDecision(at="a", tick_s=0.0, horizon_s=0.0, state_age_ms=0.0),
     )
     call = SimpleNamespace(sender="c", payload=join(asked, PACKED.data))
-    asyncio.run(made.calls.handler(call))
+    await made.calls.handler(call)
     assert [each.latency_ms for each in made.here.messages] == [pytest.approx(120.0)]
 
 
-def test_refused_input_leaves_no_request_open(device):
+async def test_refused_input_leaves_no_request_open(device):
     made = device()
     made.calls.answer = InferenceAnswer(failure="invalid", reason="NaN")
     with pytest.raises(JobRefusedError):
-        asyncio.run(made.runner.run_remotely(job("m")))
+        await made.runner.run_remotely(job("m"))
     assert known(made).in_flight == 0
 
 
-def test_answer_of_another_device_is_unpacked_once(device, monkeypatch):
+async def test_answer_of_another_device_is_unpacked_once(device, monkeypatch):
     unpacked = []
 
     def count(data, form):
@@ -232,30 +232,30 @@ def test_answer_of_another_device_is_unpacked_once(device, monkeypatch):
         return unpack(data, form)
 
     monkeypatch.setattr("flockmq_agent.inference.offload.wire.tensors.unpack", count)
-    result = asyncio.run(device().runner.run_remotely(job("m")))
+    result = await device().runner.run_remotely(job("m"))
     assert result.values().tolist() == [[1, 2]]
     assert len(unpacked) == 1
 
 
-def test_device_that_answers_with_another_shape_counts_as_failed(device):
+async def test_device_that_answers_with_another_shape_counts_as_failed(device):
     made = device()
     with pytest.raises(JobRefusedError, match="shape"):
-        asyncio.run(made.runner.run_remotely(job("m", output_shape=(1, 3))))
+        await made.runner.run_remotely(job("m", output_shape=(1, 3)))
     assert known(made).failures == 1
 
 
-def test_device_is_not_blamed_for_a_deadline_that_was_too_short(device):
+async def test_device_is_not_blamed_for_a_deadline_that_was_too_short(device):
     made = device()
     made.calls.answer = CallTimeout("b", "infer", "not acknowledged")
     with pytest.raises(JobRefusedError) as refused:
-        asyncio.run(made.runner.run_remotely(job("m")))
+        await made.runner.run_remotely(job("m"))
     assert refused.value.failure == "late"
     assert not known(made).failures
     assert not known(made).in_flight
 
 
 @pytest.mark.parametrize(("is_timed", "failures"), [(True, 1), (False, 0)])
-def test_device_is_not_blamed_for_a_slow_model_whose_time_nobody_knows(
+async def test_device_is_not_blamed_for_a_slow_model_whose_time_nobody_knows(
     device, monkeypatch, is_timed, failures
 ):
     made = device()
@@ -263,23 +263,23 @@ def test_device_is_not_blamed_for_a_slow_model_whose_time_nobody_knows(
     monkeypatch.setattr(made.runner, "ranked", lambda _, __, without: [] if without else found)
     made.calls.silent = {"b"}
     with pytest.raises(JobRefusedError, match="no answer within 500 ms"):
-        asyncio.run(made.runner.run_remotely(job("m", left_s=0.5)))
+        await made.runner.run_remotely(job("m", left_s=0.5))
     assert known(made).failures == failures
 
 
-def test_device_is_not_blamed_for_the_next_one_in_the_chain(device):
+async def test_device_is_not_blamed_for_the_next_one_in_the_chain(device):
     gateway = device(Model("encode"), others=("light",))
     gateway.calls.answer = Unreachable("light", "infer")
     with pytest.raises(JobRefusedError) as refused:
-        asyncio.run(gateway.runner.run(job("encode", "decide", own=False, here=1)))
+        await gateway.runner.run(job("encode", "decide", own=False, here=1))
     camera = device()
     camera.calls.answer = refused.value.answer()
     with pytest.raises(JobRefusedError):
-        asyncio.run(camera.runner.run_remotely(job("encode", "decide")))
+        await camera.runner.run_remotely(job("encode", "decide"))
     assert not known(camera).failures
 
 
-def test_noise_protects_what_programs_send_through_the_device_too(device):
+async def test_noise_protects_what_programs_send_through_the_device_too(device):
     class Noise:
         protected = 0
 
@@ -289,13 +289,13 @@ def test_noise_protects_what_programs_send_through_the_device_too(device):
 
     noise = Noise()
     made = device(Model("encode"), privacy=noise)
-    asyncio.run(made.runner.run_remotely(job("m", own=False)))
+    await made.runner.run_remotely(job("m", own=False))
     assert noise.protected == 1
     # The device that sent this one has protected it.
     asked = InferenceRequest(tensor=FORM, left_ms=1_000.0, stages=("0" * 64, "1" * 64))
     made.runner._served[0].id = "0" * 64
     call = SimpleNamespace(sender="c", payload=join(asked, PACKED.data))
-    asyncio.run(made.calls.handler(call))
+    await made.calls.handler(call)
     assert len(made.calls.asked) == 2
     assert noise.protected == 1
 
@@ -303,28 +303,28 @@ def test_noise_protects_what_programs_send_through_the_device_too(device):
 @pytest.mark.parametrize(
     "values", [[[1, 2, 3]], [[1], [1, 2]], "text", [[1, np.nan]], [[1, 10**400]], [[1, 1e300]]]
 )
-def test_input_that_does_not_fit_is_refused_here(device, values):
+async def test_input_that_does_not_fit_is_refused_here(device, values):
     made = device()
     tensor = SimpleNamespace(shape=(1, 2), dtype="float32", scale=0.0, zero_point=0)
     published = SimpleNamespace(manifest=lambda _: SimpleNamespace(plain=True, inputs=[tensor]))
     with pytest.raises(NoAnswer):
-        asyncio.run(SharedModels(published, made.runner).infer("m", values, deadline_ms=1_000))
+        await SharedModels(published, made.runner).infer("m", values, deadline_ms=1_000)
     assert made.calls.asked == []
 
 
 @pytest.mark.parametrize(("here", "others"), [((), ("b", "c")), (("m",), ("b",))])
-def test_silent_device_leaves_time_for_another_or_this_one(device, here, others):
+async def test_silent_device_leaves_time_for_another_or_this_one(device, here, others):
     made = device(*map(Model, here), others=others)
     made.calls.silent = {"b"}
-    result = asyncio.run(made.runner.run(job("m", left_s=0.5, own=False)))
+    result = await made.runner.run(job("m", left_s=0.5, own=False))
     assert len(result.steps) == 1
     assert known(made).failures == 1
     assert not any(made.calls.rerouted), "it need not come back if it is lost"
 
 
-def test_very_long_deadline_is_the_longest_of_a_call(device):
+async def test_very_long_deadline_is_the_longest_of_a_call(device):
     made = device()
-    asyncio.run(made.runner.run_remotely(job("0" * 64, left_s=1e6)))
+    await made.runner.run_remotely(job("0" * 64, left_s=1e6))
     ((_, body),) = made.calls.asked
     request, _ = split(body, InferenceRequest)
     assert request.left_ms == 600_000

@@ -62,12 +62,9 @@ class Worker:
         return SimpleNamespace(manifest=manifest)
 
 
-def run(story):
-    async def whole():
-        worker = Worker()
-        await story(ServedModel("a", "m", "", worker, worker.accepted, 4, shared=True), worker)
-
-    asyncio.run(whole())
+async def run(story):
+    worker = Worker()
+    await story(ServedModel("a", "m", "", worker, worker.accepted, 4, shared=True), worker)
 
 
 def ask(served, value=0, form=INT8, left_s=LATER_S, *, own=False):
@@ -80,7 +77,7 @@ def first(answer):
     return float(unpack(packed.data, packed.form)[0, 0])
 
 
-def test_caller_that_gives_up_does_not_stop_the_worker():
+async def test_caller_that_gives_up_does_not_stop_the_worker():
     async def story(served, worker):
         worker.may_run.clear()
         gone = asyncio.ensure_future(ask(served))
@@ -95,11 +92,11 @@ def test_caller_that_gives_up_does_not_stop_the_worker():
         assert first(await other) == 6.0
         assert served.waiting == 0
 
-    run(story)
+    await run(story)
 
 
 @pytest.mark.parametrize("own", [False, True])
-def test_caller_is_told_at_its_deadline_and_the_worker_goes_on(own):
+async def test_caller_is_told_at_its_deadline_and_the_worker_goes_on(own):
     async def story(served, worker):
         worker.may_run.clear()
         with pytest.raises(JobRefusedError) as refused:
@@ -110,10 +107,10 @@ def test_caller_is_told_at_its_deadline_and_the_worker_goes_on(own):
         worker.may_run.set()
         assert first(await ask(served, 5, own=own)) == 6.0
 
-    run(story)
+    await run(story)
 
 
-def test_answer_of_the_version_before_is_not_kept_for_the_new_one():
+async def test_answer_of_the_version_before_is_not_kept_for_the_new_one():
     async def story(served, worker):
         worker.may_run.clear()
         old = asyncio.ensure_future(ask(served))
@@ -126,20 +123,20 @@ def test_answer_of_the_version_before_is_not_kept_for_the_new_one():
         assert first(await new) == 11.0
         assert first(await ask(served)) == 2.0
 
-    run(story)
+    await run(story)
 
 
-def test_same_integers_with_another_scale_are_another_input():
+async def test_same_integers_with_another_scale_are_another_input():
     async def story(served, worker):
         assert first(await ask(served, 3)) == 4.0
         assert first(await ask(served, 3, WireTensorInfo((1, 2), "int8", 0.5))) == 2.5
         assert first(await ask(served, 3, WireTensorInfo((1, 2), "int8", 1.0, 1))) == 3.0
 
-    run(story)
+    await run(story)
 
 
 @pytest.mark.parametrize("shape", [(1, 2), (3, 2), (1, 5)])
-def test_request_during_a_change_of_versions_is_to_be_sent_again(shape):
+async def test_request_during_a_change_of_versions_is_to_be_sent_again(shape):
     async def story(served, worker):
         worker.may_run.clear()
         before = asyncio.ensure_future(ask(served))
@@ -153,11 +150,11 @@ def test_request_during_a_change_of_versions_is_to_be_sent_again(shape):
             await waiting
         assert refused.value.failure == "busy"
 
-    run(story)
+    await run(story)
 
 
 @pytest.mark.parametrize("quick", [1, 0], ids=["later", "from the start"])
-def test_model_that_was_slow_for_a_while_is_used_again(monkeypatch, quick):
+async def test_model_that_was_slow_for_a_while_is_used_again(monkeypatch, quick):
     clock = SimpleNamespace(now_s=1_000.0, monotonic=lambda: clock.now_s)
     monkeypatch.setattr("flockmq_agent.inference.offload.serving.served_model.time", clock)
     monkeypatch.setattr("flockmq_agent.inference.offload.serving.worker_queue.time", clock)
@@ -184,10 +181,10 @@ def test_model_that_was_slow_for_a_while_is_used_again(monkeypatch, quick):
         clock.now_s += 120.0
         assert first(await ask_by(10, 0.1)) == 11.0
 
-    run(story)
+    await run(story)
 
 
-def test_caller_learns_that_the_worker_was_lost():
+async def test_caller_learns_that_the_worker_was_lost():
     async def story(served, worker):
         async def infer_filled(fill):
             raise WorkerLost("was killed by SIGKILL")
@@ -196,10 +193,10 @@ def test_caller_learns_that_the_worker_was_lost():
         with pytest.raises(JobRefusedError, match="failed: the worker of m was killed by SIGKILL"):
             await ask(served)
 
-    run(story)
+    await run(story)
 
 
-def test_input_that_makes_the_output_infinite_is_at_fault_itself():
+async def test_input_that_makes_the_output_infinite_is_at_fault_itself():
     """Otherwise its sender would leave this device alone, and other programs with it."""
 
     async def story(served, worker):
@@ -211,4 +208,4 @@ def test_input_that_makes_the_output_infinite_is_at_fault_itself():
             await ask(served)
         assert refused.value.failure == "invalid"
 
-    run(story)
+    await run(story)

@@ -181,11 +181,11 @@ class Starting(Runner):
         return ["b"] if self.heard_after < 0 else []
 
 
-def test_device_that_has_just_started_waits_until_it_knows_who_runs_a_model():
+async def test_device_that_has_just_started_waits_until_it_knows_who_runs_a_model():
     published = SimpleNamespace(manifest=lambda _: MANIFEST)
     models = SharedModels(published, Starting())
-    assert asyncio.run(models.infer("m", [[1, 2]], deadline_ms=60_000)).device == "b"
+    assert (await models.infer("m", [[1, 2]], deadline_ms=60_000)).device == "b"
     for joining, why in (True, "has just started, and knows none yet"), (False, "no version of m"):
         nothing = SimpleNamespace(manifest=lambda _: None, joining=joining)
         with pytest.raises(NoAnswer, match=why):
-            asyncio.run(SharedModels(nothing, Starting()).infer("m", [[1, 2]], deadline_ms=1))
+            await SharedModels(nothing, Starting()).infer("m", [[1, 2]], deadline_ms=1)

@@ -33,52 +33,43 @@ DRAFT = PackageFolder().package("forecaster", "2").draft
 CAMERA = msgspec.structs.replace(MODEL, name="forecaster")
 
 
-def test_three_devices_give_the_answer_of_the_whole_model_where_it_is_needed(tmp_path):
+async def test_three_devices_give_the_answer_of_the_whole_model_where_it_is_needed(tmp_path):
     see, encode, forecast = (stage.id for stage in DRAFT.stages)
 
     def shares(stage):
         return {"model": None, "share": ShareConfig(models=(f"forecaster/{stage}",), unsigned=True)}
 
-    async def story():
-        tables = {
-            "camera": {
-                "model": CAMERA,
-                "ask": AskConfig(stages=("see",), decide_at="light", deadline_ms=PATIENT_MS),
-            },
-            "gateway": shares("encode"),
-            "light": shares("forecast"),
-        }
-        async with devices(tmp_path, **tables) as fleet:
-            camera, gateway, light = fleet.values()
-            await camera.publish_model(payload(DRAFT, 1))
-            await offered(camera, encode, "gateway")
-            await offered(gateway, forecast, "light")
-            await until(lambda: runner(camera).served(see), "the first stage, on the camera")
-            assert (
-                light.world.snapshot().model_status["light", "forecaster-forecast"].version == "2"
-            )
-            own = camera._inference._own_model._client
-            for values in inputs(DRAFT, 5):
-                result = await answers(camera, values)
-                _, here = await own.infer_filled(
-                    lambda into, values=values: np.copyto(into, values)
-                )
-                assert (result.output == here.output).all()
-                assert result.provenance[:2] == ("light", "2")
-                assert result.provenance.published
-            decided = light.world.snapshot().inferences["light", "forecaster"].message
-            assert decided.forecast == tuple(
-                round(float(value), 3) for value in here.output.ravel()
-            )
-            assert 0 < decided.latency_ms < PATIENT_MS
-
-            # The whole model answers on the camera if the gateway is gone.
-            gateway._inference.calls.serve("infer", lambda _: 1 / 0, binary=True)
+    tables = {
+        "camera": {
+            "model": CAMERA,
+            "ask": AskConfig(stages=("see",), decide_at="light", deadline_ms=PATIENT_MS),
+        },
+        "gateway": shares("encode"),
+        "light": shares("forecast"),
+    }
+    async with devices(tmp_path, **tables) as fleet:
+        camera, gateway, light = fleet.values()
+        await camera.publish_model(payload(DRAFT, 1))
+        await offered(camera, encode, "gateway")
+        await offered(gateway, forecast, "light")
+        await until(lambda: runner(camera).served(see), "the first stage, on the camera")
+        assert light.world.snapshot().model_status["light", "forecaster-forecast"].version == "2"
+        own = camera._inference._own_model._client
+        for values in inputs(DRAFT, 5):
             result = await answers(camera, values)
+            _, here = await own.infer_filled(lambda into, values=values: np.copyto(into, values))
             assert (result.output == here.output).all()
-            assert result.provenance is None
+            assert result.provenance[:2] == ("light", "2")
+            assert result.provenance.published
+        decided = light.world.snapshot().inferences["light", "forecaster"].message
+        assert decided.forecast == tuple(round(float(value), 3) for value in here.output.ravel())
+        assert 0 < decided.latency_ms < PATIENT_MS
 
-    asyncio.run(story())
+        # The whole model answers on the camera if the gateway is gone.
+        gateway._inference.calls.serve("infer", lambda _: 1 / 0, binary=True)
+        result = await answers(camera, values)
+        assert (result.output == here.output).all()
+        assert result.provenance is None
 
 
 class SlowStage:

@@ -84,43 +84,32 @@ async def answer_soon(result, after=3):
         ("own", answer_soon(InferenceError("refused")), "own"),
     ],
 )
-def test_whoever_can_answer_does(own, others, answer):
-    async def story():
-        task = asyncio.ensure_future(answer_soon(own, 10))
-        question = SimpleNamespace(due_s=time.monotonic(), own_ms=1.0, own=lambda: task)
-        assert await answer_with_fallback(question, others) == answer
-
-    asyncio.run(story())
+async def test_whoever_can_answer_does(own, others, answer):
+    task = asyncio.ensure_future(answer_soon(own, 10))
+    question = SimpleNamespace(due_s=time.monotonic(), own_ms=1.0, own=lambda: task)
+    assert await answer_with_fallback(question, others) == answer
 
 
 @pytest.mark.parametrize(("own_ms", "runs"), [(0.0, 1), (1.0, 0)])
-def test_own_model_runs_at_once_until_its_time_is_known(own_ms, runs):
+async def test_own_model_runs_at_once_until_its_time_is_known(own_ms, runs):
     """Otherwise it would begin too late if others do not answer."""
 
-    async def story():
-        ran = []
-        question = SimpleNamespace(
-            due_s=time.monotonic() + 9, own_ms=own_ms, own=lambda: ran.append(1)
-        )
-        assert await answer_with_fallback(question, answer_soon("others")) == "others"
-        assert len(ran) == runs
-
-    asyncio.run(story())
+    ran = []
+    question = SimpleNamespace(due_s=time.monotonic() + 9, own_ms=own_ms, own=lambda: ran.append(1))
+    assert await answer_with_fallback(question, answer_soon("others")) == "others"
+    assert len(ran) == runs
 
 
-def test_own_model_that_is_too_slow_for_the_deadline_runs_only_if_nobody_answers():
-    async def story():
-        ran = []
-        question = SimpleNamespace(
-            due_s=time.monotonic() + 60, own_ms=90_000.0, own=lambda: ran.append(1)
-        )
-        assert await answer_with_fallback(question, answer_soon("others")) == "others"
-        assert not ran
-
-    asyncio.run(story())
+async def test_own_model_that_is_too_slow_for_the_deadline_runs_only_if_nobody_answers():
+    ran = []
+    question = SimpleNamespace(
+        due_s=time.monotonic() + 60, own_ms=90_000.0, own=lambda: ran.append(1)
+    )
+    assert await answer_with_fallback(question, answer_soon("others")) == "others"
+    assert not ran
 
 
-def test_slow_own_model_runs_once_a_minute_to_show_whether_it_is_quick_again(monkeypatch):
+async def test_slow_own_model_runs_once_a_minute_to_show_whether_it_is_quick_again(monkeypatch):
     clock = SimpleNamespace(now_s=1_000.0, monotonic=lambda: clock.now_s)
     monkeypatch.setattr("flockmq_agent.inference.offload.client.time", clock)
     ran = []
@@ -144,18 +133,15 @@ def test_slow_own_model_runs_once_a_minute_to_show_whether_it_is_quick_again(mon
     def fill(into):
         into[...] = 0
 
-    async def story():
-        origin = SimpleNamespace(captured_ns=0)
-        client = OffloadingClient(Own(), lambda: "a manifest", Others(), 100, lambda _: origin)
-        for _ in range(150):
-            await client.infer_filled(fill)
-            clock.now_s += 1
-        assert len(ran) == 3
-
-    asyncio.run(story())
+    origin = SimpleNamespace(captured_ns=0)
+    client = OffloadingClient(Own(), lambda: "a manifest", Others(), 100, lambda _: origin)
+    for _ in range(150):
+        await client.infer_filled(fill)
+        clock.now_s += 1
+    assert len(ran) == 3
 
 
-def test_inputs_by_name_are_asked_of_others_one_row_at_a_time():
+async def test_inputs_by_name_are_asked_of_others_one_row_at_a_time():
     row = TensorInfo((1, 2), "float32", name="x", open=(0,))
 
     class Own:
@@ -168,19 +154,16 @@ def test_inputs_by_name_are_asked_of_others_one_row_at_a_time():
         async def answer(self, question):
             return question.values.tolist()
 
-    async def story():
-        origin = SimpleNamespace(captured_ns=0)
-        client = OffloadingClient(Own(), lambda: "a manifest", Others(), 100, lambda _: origin)
-        assert await client.infer_named(lambda into: into.update(x=[1, 2])) == (None, [[1, 2]])
-        with pytest.raises(InputRefused, match="other devices take one row at a time"):
-            await client.infer_named(lambda into: into.update(x=[[1, 2], [3, 4]]))
-        alone = OffloadingClient(Own(), lambda: None, Others(), 100, lambda _: origin)
-        assert await alone.infer_named(lambda into: into.update(x=[1, 2])) == (None, "own")
-
-    asyncio.run(story())
+    origin = SimpleNamespace(captured_ns=0)
+    client = OffloadingClient(Own(), lambda: "a manifest", Others(), 100, lambda _: origin)
+    assert await client.infer_named(lambda into: into.update(x=[1, 2])) == (None, [[1, 2]])
+    with pytest.raises(InputRefused, match="other devices take one row at a time"):
+        await client.infer_named(lambda into: into.update(x=[[1, 2], [3, 4]]))
+    alone = OffloadingClient(Own(), lambda: None, Others(), 100, lambda _: origin)
+    assert await alone.infer_named(lambda into: into.update(x=[1, 2])) == (None, "own")
 
 
-def test_experts_are_heard_although_the_own_model_is_slow():
+async def test_experts_are_heard_although_the_own_model_is_slow():
     class Answer(NamedTuple):
         output: np.ndarray
 
@@ -197,68 +180,59 @@ def test_experts_are_heard_although_the_own_model_is_slow():
         due_s=time.monotonic() + 60, own_ms=60_000.0, job=Asked, result=lambda answer: answer
     )
     experts = ExpertsPlan(SimpleNamespace(run=run), "gate", ["east"], 1)
-    assert asyncio.run(experts._ask(question)).output == 7.0
+    assert (await experts._ask(question)).output == 7.0
 
 
-def test_device_that_may_be_right_is_not_blamed():
+async def test_device_that_may_be_right_is_not_blamed():
     """Two devices that are each off by the tolerance differ by twice as much."""
 
-    async def story():
-        outputs = dict(zip("abc", answers(0.0, 0.02, 0.15), strict=True))
-        blamed = []
+    outputs = dict(zip("abc", answers(0.0, 0.02, 0.15), strict=True))
+    blamed = []
 
-        async def ask(helper, job):
-            for _ in range(10 if helper.device == "c" else 1):
-                await asyncio.sleep(0)
-            return helper.device
-
-        def result(device):
-            return SimpleNamespace(output=outputs[device], _replace=SimpleNamespace)
-
-        own = asyncio.ensure_future(answer_soon(result("a"), 0))
-        question = SimpleNamespace(
-            manifest=SimpleNamespace(sample=SimpleNamespace(tolerance=0.1)),
-            own=lambda: own,
-            job=lambda _: None,
-            result=result,
-        )
-        helpers = SimpleNamespace(on_wrong_answer=lambda device, _: blamed.append(device))
-        voting = VotingPlan(SimpleNamespace(ask=ask), helpers, 3, "vote")
-        others = [SimpleNamespace(device=device) for device in "bc"]
-        await voting._vote(question, "m", others)
-        while voting._votes:
+    async def ask(helper, job):
+        for _ in range(10 if helper.device == "c" else 1):
             await asyncio.sleep(0)
+        return helper.device
+
+    def result(device):
+        return SimpleNamespace(output=outputs[device], _replace=SimpleNamespace)
+
+    own = asyncio.ensure_future(answer_soon(result("a"), 0))
+    question = SimpleNamespace(
+        manifest=SimpleNamespace(sample=SimpleNamespace(tolerance=0.1)),
+        own=lambda: own,
+        job=lambda _: None,
+        result=result,
+    )
+    helpers = SimpleNamespace(on_wrong_answer=lambda device, _: blamed.append(device))
+    voting = VotingPlan(SimpleNamespace(ask=ask), helpers, 3, "vote")
+    others = [SimpleNamespace(device=device) for device in "bc"]
+    await voting._vote(question, "m", others)
+    while voting._votes:
         await asyncio.sleep(0)
-        assert blamed == []
+    await asyncio.sleep(0)
+    assert blamed == []
 
-    asyncio.run(story())
 
+async def test_model_with_another_shape_meanwhile_costs_one_decision():
+    async def infer_filled(fill):
+        return fill(np.empty((1, 3), np.float32)), None
 
-def test_model_with_another_shape_meanwhile_costs_one_decision():
-    async def story():
-        async def infer_filled(fill):
-            return fill(np.empty((1, 3), np.float32)), None
-
-        own = SimpleNamespace(infer_filled=infer_filled)
-        client = OffloadingClient(own, None, None, 100, None)
-        with pytest.raises(InputRefused):
-            await client._run(np.zeros((1, 2), np.float32))
-
-    asyncio.run(story())
+    own = SimpleNamespace(infer_filled=infer_filled)
+    client = OffloadingClient(own, None, None, 100, None)
+    with pytest.raises(InputRefused):
+        await client._run(np.zeros((1, 2), np.float32))
 
 
 @pytest.mark.parametrize("doubt", [lambda _: 1 / 0, lambda _: float("nan"), lambda _: None])
-def test_features_that_cannot_tell_their_doubt_cost_no_decision(doubt):
+async def test_features_that_cannot_tell_their_doubt_cost_no_decision(doubt):
     class Student:
         output = np.float32([1])
 
         def _replace(self, *, provenance):
             return provenance.kind
 
-    async def story():
-        own = asyncio.ensure_future(answer_soon(Student(), 0))
-        question = SimpleNamespace(manifest=SimpleNamespace(version="1"), own=lambda: own)
-        plan = StudentFirstPlan("a", None, "teacher", 1.0, doubt)
-        assert await plan.answer(question) == "student"
-
-    asyncio.run(story())
+    own = asyncio.ensure_future(answer_soon(Student(), 0))
+    question = SimpleNamespace(manifest=SimpleNamespace(version="1"), own=lambda: own)
+    plan = StudentFirstPlan("a", None, "teacher", 1.0, doubt)
+    assert await plan.answer(question) == "student"

@@ -15,8 +15,8 @@ from tests.support.waiting import DEADLINE_S
 LATER_S = 3600.0
 
 
-def run(story):
-    asyncio.run(story())
+async def run(story):
+    await story()
 
 
 async def use(queue, order, name, *, own=False, due_s=None):
@@ -26,7 +26,7 @@ async def use(queue, order, name, *, own=False, due_s=None):
     queue.end()
 
 
-def test_own_requests_come_before_those_of_others():
+async def test_own_requests_come_before_those_of_others():
     async def story():
         queue, order = WorkerQueue(8), []
         await queue.take(time.monotonic() + LATER_S, own=False)
@@ -40,10 +40,10 @@ def test_own_requests_come_before_those_of_others():
         assert order == ["A", "B", "a", "b"]
         assert queue.waiting == 0
 
-    run(story)
+    await run(story)
 
 
-def test_too_many_others_are_refused_and_own_requests_never():
+async def test_too_many_others_are_refused_and_own_requests_never():
     async def story():
         queue, order = WorkerQueue(1), []
         await queue.take(time.monotonic() + LATER_S, own=False)
@@ -57,10 +57,10 @@ def test_too_many_others_are_refused_and_own_requests_never():
         await asyncio.gather(*waiting)
         assert order == ["A", "A", "A", "a"]
 
-    run(story)
+    await run(story)
 
 
-def test_request_after_its_deadline_never_begins():
+async def test_request_after_its_deadline_never_begins():
     async def story():
         queue, order = WorkerQueue(8), []
         with pytest.raises(QueueDeadlineError):
@@ -77,10 +77,10 @@ def test_request_after_its_deadline_never_begins():
         await good
         assert order == ["good"]
 
-    run(story)
+    await run(story)
 
 
-def test_cancelled_request_passes_its_turn_on():
+async def test_cancelled_request_passes_its_turn_on():
     async def story():
         queue, order = WorkerQueue(8), []
         await queue.take(time.monotonic() + LATER_S, own=True)
@@ -93,10 +93,10 @@ def test_cancelled_request_passes_its_turn_on():
         assert order == ["c"]
         assert queue.waiting == 0
 
-    run(story)
+    await run(story)
 
 
-def test_number_of_own_requests_that_wait_is_limited(monkeypatch):
+async def test_number_of_own_requests_that_wait_is_limited(monkeypatch):
     monkeypatch.setattr("flockmq_agent.inference.offload.serving.worker_queue.OWN_WAITING_MAX", 0)
 
     async def story():
@@ -105,10 +105,10 @@ def test_number_of_own_requests_that_wait_is_limited(monkeypatch):
         with pytest.raises(WorkerQueueFullError):
             await queue.take(time.monotonic() + LATER_S, own=True)
 
-    run(story)
+    await run(story)
 
 
-def test_cancelled_requests_leave_their_places_to_others():
+async def test_cancelled_requests_leave_their_places_to_others():
     async def story():
         queue, order = WorkerQueue(1), []
         await queue.take(time.monotonic() + LATER_S, own=True)
@@ -123,10 +123,10 @@ def test_cancelled_requests_leave_their_places_to_others():
         await other
         assert order == ["other"]
 
-    run(story)
+    await run(story)
 
 
-def test_late_request_that_is_cancelled_passes_no_turn_on():
+async def test_late_request_that_is_cancelled_passes_no_turn_on():
     async def story():
         queue = WorkerQueue(8)
         await queue.take(time.monotonic() + LATER_S, own=True)
@@ -147,10 +147,10 @@ def test_late_request_that_is_cancelled_passes_no_turn_on():
         queue.end()
         await second
 
-    run(story)
+    await run(story)
 
 
-def test_request_stops_waiting_at_its_deadline():
+async def test_request_stops_waiting_at_its_deadline():
     async def story():
         queue = WorkerQueue(8)
         await queue.take(time.monotonic() + LATER_S, own=True)
@@ -159,4 +159,4 @@ def test_request_stops_waiting_at_its_deadline():
                 await queue.take(time.monotonic() + 0.01, own=False)
         assert queue.waiting == 1
 
-    run(story)
+    await run(story)

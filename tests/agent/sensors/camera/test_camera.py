@@ -67,28 +67,25 @@ class Yard:
         self._ended.set()
 
 
-def watch(sensor, story):
+async def watch(sensor, story):
     """Run `story(next_where)`; `await next_where(condition)` returns the next observation that fits."""
 
-    async def bounded():
-        async with asyncio.timeout(DEADLINE_S), aclosing(sensor.observations()) as observations:
+    async with asyncio.timeout(DEADLINE_S), aclosing(sensor.observations()) as observations:
 
-            async def next_where(condition):
-                async for observation in observations:
-                    if condition(observation):
-                        return observation
-                raise AssertionError("the camera has ended")
+        async def next_where(condition):
+            async for observation in observations:
+                if condition(observation):
+                    return observation
+            raise AssertionError("the camera has ended")
 
-            await story(next_where)
-
-    asyncio.run(bounded())
+        await story(next_where)
 
 
 def seen(count):
     return lambda observation: len(observation.sightings) == count
 
 
-def test_standing_thing_is_an_obstacle_until_it_leaves(labels):
+async def test_standing_thing_is_an_obstacle_until_it_leaves(labels):
     yard = Yard((1, 0, RED))
     chosen = options(labels=labels, gone_ms=0, heights_m={"person": 1.8}, view_deg=90.0)
     sensor = CameraSensor(chosen, yard.source.open)
@@ -111,20 +108,20 @@ def test_standing_thing_is_an_obstacle_until_it_leaves(labels):
         yard.things = ()
         assert (await next_where(seen(0))).reading.vehicles == (0, 0, 0)
 
-    watch(sensor, story)
+    await watch(sensor, story)
 
 
-def test_observations_use_newer_frames():
+async def test_observations_use_newer_frames():
     sensor = CameraSensor(options(), Yard((0, 0, RED)).source.open)
 
     async def story(next_where):
         moments = [(await next_where(lambda _: True)).captured_ns for _ in range(10)]
         assert moments == sorted(set(moments))
 
-    watch(sensor, story)
+    await watch(sensor, story)
 
 
-def test_things_keep_their_id_after_the_camera_was_unplugged():
+async def test_things_keep_their_id_after_the_camera_was_unplugged():
     picture, pulled = scene((2, 2, RED)), threading.Event()
 
     def look():
@@ -147,10 +144,10 @@ def test_things_keep_their_id_after_the_camera_was_unplugged():
         assert after.id == before.id
         assert sensor.report().counters["lost"] == 4
 
-    watch(sensor, story)
+    await watch(sensor, story)
 
 
-def test_model_runs_on_the_processor_while_the_edge_tpu_is_away(tpu, monkeypatch):
+async def test_model_runs_on_the_processor_while_the_edge_tpu_is_away(tpu, monkeypatch):
     """The thing in the picture keeps its id all the time."""
     edge_tpu, trouble = tpu
     monkeypatch.setattr(shared_worker, "EdgeTpu", lambda: edge_tpu)
@@ -175,18 +172,18 @@ def test_model_runs_on_the_processor_while_the_edge_tpu_is_away(tpu, monkeypatch
         await on(edge_tpu.library)
         assert sensor.report().counters["failed"] == 0
 
-    watch(sensor, story)
+    await watch(sensor, story)
 
 
-def test_doctor_leaves_the_edge_tpu_to_the_running_device(monkeypatch):
+async def test_doctor_leaves_the_edge_tpu_to_the_running_device(monkeypatch):
     asked = []
     monkeypatch.setattr(failover_client, "plugged_in", lambda: asked.append("USB"))
     chosen = options(edge_tpu_model=str(MODELS / "detector_edgetpu.tflite"))
-    asyncio.run(CameraSensor(chosen, Scripted().open).check_model())
+    await CameraSensor(chosen, Scripted().open).check_model()
     assert not asked
 
 
-def test_report_contains_no_secret(caplog):
+async def test_report_contains_no_secret(caplog):
     source = Scripted(OSError(ADDRESS), [scene()])
     sensor = CameraSensor(options(), source.open)
     reports = [sensor.report()]
@@ -196,7 +193,7 @@ def test_report_contains_no_secret(caplog):
         await until(lambda: sensor.report().last_problem == "it is unplugged", "it is away")
         reports.append(sensor.report())
 
-    watch(sensor, story)
+    await watch(sensor, story)
     assert [report.state for report in reports] == ["starting", "away"]
     assert reports[1].source == "rtsp://192.0.2.40"
     assert reports[1].last_problem == "it is unplugged"
@@ -204,7 +201,7 @@ def test_report_contains_no_secret(caplog):
     assert SECRET not in json.dumps(reports) + caplog.text
 
 
-def test_camera_whose_model_decides_nothing_is_away(monkeypatch):
+async def test_camera_whose_model_decides_nothing_is_away(monkeypatch):
     monkeypatch.setattr("flockmq_agent.sensors.camera.sensor.BLIND_S", 0.2)
     yard = Yard()
     fill = CameraSensor._fill
@@ -216,19 +213,16 @@ def test_camera_whose_model_decides_nothing_is_away(monkeypatch):
     monkeypatch.setattr(CameraSensor, "_fill", fill_slowly)
     sensor = CameraSensor(options(deadline_ms=1), yard.source.open)
 
-    async def story():
-        async with aclosing(sensor.observations()) as observations:
-            waiting = asyncio.ensure_future(anext(observations))
-            await until(lambda: sensor.report().counters.get("frames"), "frames")
-            await until(lambda: sensor.report().state == "away", "its state")
-            assert sensor.report().last_problem
-            waiting.cancel()
-            await asyncio.gather(waiting, return_exceptions=True)
-
-    asyncio.run(story())
+    async with aclosing(sensor.observations()) as observations:
+        waiting = asyncio.ensure_future(anext(observations))
+        await until(lambda: sensor.report().counters.get("frames"), "frames")
+        await until(lambda: sensor.report().state == "away", "its state")
+        assert sensor.report().last_problem
+        waiting.cancel()
+        await asyncio.gather(waiting, return_exceptions=True)
 
 
-def test_camera_waits_for_memory_for_its_model(monkeypatch):
+async def test_camera_waits_for_memory_for_its_model(monkeypatch):
     monkeypatch.setattr(shared_worker, "START_AGAIN_S", 0.01)
     nameless_file, asked = wire.nameless_file, []
 
@@ -246,11 +240,11 @@ def test_camera_waits_for_memory_for_its_model(monkeypatch):
         await next_where(lambda _: True)
         yard.end()
 
-    watch(sensor, story)
+    await watch(sensor, story)
     assert len(asked) == 5
 
 
-def test_camera_gives_a_late_model_more_time(monkeypatch):
+async def test_camera_gives_a_late_model_more_time(monkeypatch):
     monkeypatch.setattr(shared_worker, "START_AGAIN_S", 0.01)
     prepare, tries = FailoverClient.prepare, []
 
@@ -267,7 +261,7 @@ def test_camera_gives_a_late_model_more_time(monkeypatch):
         await next_where(lambda _: True)
         yard.end()
 
-    watch(CameraSensor(options(), yard.source.open), story)
+    await watch(CameraSensor(options(), yard.source.open), story)
     assert tries == [0, 1, 2]
 
 
@@ -275,14 +269,14 @@ def test_camera_gives_a_late_model_more_time(monkeypatch):
     ("model", "reason"),
     [("dense", "TFLite_Detection_PostProcess"), ("unknown_operator", "does not load")],
 )
-def test_model_that_is_not_a_detector_is_explained(model, reason):
+async def test_model_that_is_not_a_detector_is_explained(model, reason):
     sensor = CameraSensor(options(model=str(MODELS / f"{model}.tflite")), Scripted().open)
 
     async def story(next_where):
         await next_where(lambda _: True)
 
     with pytest.raises(SensorError, match=reason):
-        watch(sensor, story)
+        await watch(sensor, story)
 
 
 @pytest.mark.parametrize(
@@ -332,7 +326,7 @@ def shown(report):
     return out.getvalue()
 
 
-def test_device_publishes_what_its_camera_sees(tmp_path, monkeypatch, labels):
+async def test_device_publishes_what_its_camera_sees(tmp_path, monkeypatch, labels):
     yard = Yard((0, 3, GREEN))
     path = tmp_path / "device.toml"
     path.write_text('device = "lot-1"\n[broker]\nport = 0\n[sensor]\nfactory = "yard:make"\n')
@@ -340,21 +334,18 @@ def test_device_publishes_what_its_camera_sees(tmp_path, monkeypatch, labels):
     module.make = lambda *_: CameraSensor(options(labels=labels), yard.source.open)
     monkeypatch.setitem(sys.modules, "yard", module)
 
-    async def story():
-        async with looking(path) as (device, heard):
-            obstacle = json.loads(heard[OBSTACLE])
-            assert (obstacle["kind"], obstacle["state"]) == ("car", "present")
-            assert obstacle["approach"] == "right"
-            assert obstacle["ttl_ms"] == 10_000
-            assert json.loads(heard["flock/v1/home/sensor/lot-1/junction"])["vehicles"] == [0, 0, 1]
-            assert device.report()["sensor"]["state"] == "delivering"
-            text = shown(device.report())
-            assert "sensor rtsp://192.0.2.40: delivering (frames " in text
-            assert SECRET not in text
-            yard.things = ()
-            await until(lambda: json.loads(heard[OBSTACLE])["state"] == "gone", "it is gone")
-
-    asyncio.run(story())
+    async with looking(path) as (device, heard):
+        obstacle = json.loads(heard[OBSTACLE])
+        assert (obstacle["kind"], obstacle["state"]) == ("car", "present")
+        assert obstacle["approach"] == "right"
+        assert obstacle["ttl_ms"] == 10_000
+        assert json.loads(heard["flock/v1/home/sensor/lot-1/junction"])["vehicles"] == [0, 0, 1]
+        assert device.report()["sensor"]["state"] == "delivering"
+        text = shown(device.report())
+        assert "sensor rtsp://192.0.2.40: delivering (frames " in text
+        assert SECRET not in text
+        yard.things = ()
+        await until(lambda: json.loads(heard[OBSTACLE])["state"] == "gone", "it is gone")
 
 
 def test_kinds_and_heights_ignore_case(labels):

@@ -24,23 +24,20 @@ def short_pauses(monkeypatch):
     monkeypatch.setattr(capture, "PAUSE_MAX_S", 0.004)
 
 
-def run(source, story, *, frames_per_s=1e6, hang_s=20.0):
+async def run(source, story, *, frames_per_s=1e6, hang_s=20.0):
     """Run `story(capture, frames)` with a capture."""
     frames = []
 
-    async def bounded():
-        async with asyncio.timeout(DEADLINE_S):
-            camera = Capture("yard", source.open, frames_per_s, frames.append, hang_s=hang_s)
-            camera.start()
-            try:
-                await story(camera, frames)
-            finally:
-                await camera.close()
-
-    asyncio.run(bounded())
+    async with asyncio.timeout(DEADLINE_S):
+        camera = Capture("yard", source.open, frames_per_s, frames.append, hang_s=hang_s)
+        camera.start()
+        try:
+            await story(camera, frames)
+        finally:
+            await camera.close()
 
 
-def test_frames_have_their_time_of_capture():
+async def test_frames_have_their_time_of_capture():
     done = threading.Event()
     source = Scripted([PICTURE, held(done)])
 
@@ -51,11 +48,11 @@ def test_frames_have_their_time_of_capture():
         assert camera.statistics().state == "delivering"
         done.set()
 
-    run(source, story)
+    await run(source, story)
     assert source.closed == source.opened
 
 
-def test_newest_frame_replaces_older_ones_while_the_device_is_busy():
+async def test_newest_frame_replaces_older_ones_while_the_device_is_busy():
     first, second, third = (scene((0, column, (255, 0, 0))) for column in range(3))
     all_given, done = threading.Event(), threading.Event()
 
@@ -72,10 +69,10 @@ def test_newest_frame_replaces_older_ones_while_the_device_is_busy():
         assert camera.statistics().superseded == 2
         done.set()
 
-    run(source, story)
+    await run(source, story)
 
 
-def test_skipped_frames_are_not_decoded():
+async def test_skipped_frames_are_not_decoded():
     passed, done = threading.Event(), threading.Event()
 
     def say_so():
@@ -90,11 +87,11 @@ def test_skipped_frames_are_not_decoded():
         assert len(frames) == source.made == 1
         done.set()
 
-    run(source, story, frames_per_s=0.001)
+    await run(source, story, frames_per_s=0.001)
 
 
 @pytest.mark.parametrize("camera_fps", [5, 12, 30])
-def test_unsteady_camera_delivers_the_configured_rate(monkeypatch, camera_fps):
+async def test_unsteady_camera_delivers_the_configured_rate(monkeypatch, camera_fps):
     moments, random = [], Random(1)
 
     def tick():
@@ -111,10 +108,10 @@ def test_unsteady_camera_delivers_the_configured_rate(monkeypatch, camera_fps):
         await until(lambda: source.closed, "the end of the stream")
         assert 95 <= source.made <= 101
 
-    run(source, story, frames_per_s=5)
+    await run(source, story, frames_per_s=5)
 
 
-def test_stream_that_ends_is_reopened(caplog):
+async def test_stream_that_ends_is_reopened(caplog):
     stream = [PICTURE] * 2
     source = Scripted(stream, stream, SourceLost("no answer"), stream)
 
@@ -126,13 +123,13 @@ def test_stream_that_ends_is_reopened(caplog):
         assert statistics.opened == 3
         assert statistics.frames + statistics.superseded == 6
 
-    run(source, story)
+    await run(source, story)
     said = [record.getMessage() for record in caplog.records]
     assert said.count("camera yard is silent: it is unplugged; trying again") == 1
     assert said.count("camera yard is silent: it delivers no more frames; trying again") == 3
 
 
-def test_recording_restarts_without_a_warning(caplog):
+async def test_recording_restarts_without_a_warning(caplog):
     done = threading.Event()
     source = Scripted([PICTURE], [PICTURE], [PICTURE, held(done)], period_s=0.001)
 
@@ -142,11 +139,11 @@ def test_recording_restarts_without_a_warning(caplog):
             assert camera.statistics().lost == 0
         done.set()
 
-    run(source, story)
+    await run(source, story)
     assert not [text for record in caplog.records if "any more" in (text := record.getMessage())]
 
 
-def test_address_of_a_single_picture_is_read_again_without_a_warning(caplog):
+async def test_address_of_a_single_picture_is_read_again_without_a_warning(caplog):
     done = threading.Event()
     source = Scripted([PICTURE], [PICTURE], [PICTURE], [PICTURE, held(done)])
 
@@ -158,10 +155,10 @@ def test_address_of_a_single_picture_is_read_again_without_a_warning(caplog):
         done.set()
 
     with caplog.at_level(logging.INFO, "flockmq.agent.sensors.camera.capture.reader"):
-        run(source, story)
+        await run(source, story)
 
 
-def test_camera_that_repeats_one_picture_is_away_until_another_comes(monkeypatch, caplog):
+async def test_camera_that_repeats_one_picture_is_away_until_another_comes(monkeypatch, caplog):
     monkeypatch.setattr(capture, "FROZEN_S", 0.05)
     pictures = itertools.cycle([PICTURE, scene((0, 2, (255, 0, 0)))])
     moves = threading.Event()
@@ -183,11 +180,11 @@ def test_camera_that_repeats_one_picture_is_away_until_another_comes(monkeypatch
         moves.set()
         await until(lambda: camera.statistics().state == "delivering", "another picture")
 
-    run(source, story)
+    await run(source, story)
     assert caplog.text.count("has not changed") == 1
 
 
-def test_recording_may_repeat_one_picture(monkeypatch):
+async def test_recording_may_repeat_one_picture(monkeypatch):
     monkeypatch.setattr(capture, "FROZEN_S", 0)
     source = Scripted(*[[PICTURE] * 3] * 9_999, period_s=0.001)
 
@@ -195,20 +192,20 @@ def test_recording_may_repeat_one_picture(monkeypatch):
         await until(lambda: len(frames) > 5, "frames")
         assert not camera.statistics().lost
 
-    run(source, story)
+    await run(source, story)
 
 
-def test_recording_without_a_frame_is_reported():
+async def test_recording_without_a_frame_is_reported():
     source = Scripted([], period_s=0.04)
 
     async def story(camera, frames):
         await until(lambda: camera.statistics().lost, "it is told")
         assert camera.statistics().last_problem in {"it delivers no frames", "it is unplugged"}
 
-    run(source, story)
+    await run(source, story)
 
 
-def test_damaged_frames_are_counted_and_skipped():
+async def test_damaged_frames_are_counted_and_skipped():
     done = threading.Event()
     source = Scripted([None, None, PICTURE, held(done)])
 
@@ -217,10 +214,10 @@ def test_damaged_frames_are_counted_and_skipped():
         assert camera.statistics().damaged == 2
         done.set()
 
-    run(source, story)
+    await run(source, story)
 
 
-def test_exception_of_a_driver_is_handled_without_its_text(caplog):
+async def test_exception_of_a_driver_is_handled_without_its_text(caplog):
     done = threading.Event()
     source = Scripted([ValueError("rtsp://anna:secret@camera/")], [PICTURE, held(done)])
 
@@ -229,11 +226,11 @@ def test_exception_of_a_driver_is_handled_without_its_text(caplog):
         assert camera.statistics().last_problem == "its driver raised ValueError"
         done.set()
 
-    run(source, story)
+    await run(source, story)
     assert "secret" not in caplog.text
 
 
-def test_blocked_driver_is_abandoned_and_the_camera_recovers():
+async def test_blocked_driver_is_abandoned_and_the_camera_recovers():
     stuck = threading.Event()
     before, late, after = (scene((0, column, (255, 0, 0))) for column in range(3))
 
@@ -259,10 +256,10 @@ def test_blocked_driver_is_abandoned_and_the_camera_recovers():
         await until(lambda: source.closed, "the first thread has let go")
         assert not any(frame.picture is late for frame in frames)
 
-    run(source, story, hang_s=0.5)
+    await run(source, story, hang_s=0.5)
 
 
-def test_number_of_blocked_threads_is_limited():
+async def test_number_of_blocked_threads_is_limited():
     stuck = [threading.Event() for _ in range(ABANDONED_MAX + 2)]
     source = Scripted(*([held(event)] for event in stuck))
 
@@ -274,10 +271,10 @@ def test_number_of_blocked_threads_is_limited():
         for event in stuck:
             event.set()
 
-    run(source, story, hang_s=0.1)
+    await run(source, story, hang_s=0.1)
 
 
-def test_blocked_camera_is_away_even_if_no_thread_can_replace_it():
+async def test_blocked_camera_is_away_even_if_no_thread_can_replace_it():
     stuck = [threading.Event() for _ in range(ABANDONED_MAX + 1)]
     *first, last = ([held(event)] for event in stuck)
     source = Scripted(*first, [PICTURE, *last])
@@ -288,4 +285,4 @@ def test_blocked_camera_is_away_even_if_no_thread_can_replace_it():
         for event in stuck:
             event.set()
 
-    run(source, story, hang_s=0.1)
+    await run(source, story, hang_s=0.1)

@@ -39,24 +39,21 @@ def shop(tmp_path):
     }
 
 
-def observe(options, name, until):
+async def observe(options, name, until):
     """Return the observations of a camera until a condition holds for one."""
 
-    async def story():
-        camera = make("shop", options)
-        camera.take_name(name)
-        seen = []
-        async with asyncio.timeout(DEADLINE_S), aclosing(camera.observations()) as observations:
-            async for observation in observations:
-                seen.append(observation)
-                if until(observation):
-                    return seen
-        raise AssertionError("it ended")
-
-    return asyncio.run(story())
+    camera = make("shop", options)
+    camera.take_name(name)
+    seen = []
+    async with asyncio.timeout(DEADLINE_S), aclosing(camera.observations()) as observations:
+        async for observation in observations:
+            seen.append(observation)
+            if until(observation):
+                return seen
+    raise AssertionError("it ended")
 
 
-def test_film_of_two_crossings_is_counted(shop, tmp_path):
+async def test_film_of_two_crossings_is_counted(shop, tmp_path):
     way = [(0.7, y) for y in np.linspace(0.45, 0.95, 16)]
     film(tmp_path / "door.avi", [*way, *[None] * 4, *way[::-1], *[None] * 8], fps=40)
     options = shop | {"zones": {"till": TILL}, "lines": {"entry": LINE}, "frames_per_s": 240.0}
@@ -65,7 +62,7 @@ def test_film_of_two_crossings_is_counted(shop, tmp_path):
     def both(observation):
         return observation.reading["lines"]["entry"]["out"] == 1
 
-    seen = observe(options, "door", both)
+    seen = await observe(options, "door", both)
     assert [number for each in seen for _, number in each.counts] == [1, -1]
     assert seen[-1].reading["lines"] == {"entry": {"in": 1, "out": 1}}
     assert {each.reading["person"] for each in seen} == {0, 1}
@@ -73,18 +70,18 @@ def test_film_of_two_crossings_is_counted(shop, tmp_path):
     assert any(sighting.zones == ("till",) for each in seen for sighting in each.sightings)
 
 
-def test_camera_without_a_name_also_counts_for_programs_that_know_junctions(shop, tmp_path):
+async def test_camera_without_a_name_also_counts_for_programs_that_know_junctions(shop, tmp_path):
     film(tmp_path / "door.avi", [(0.7, 0.8)] * 20, fps=40)
-    seen = observe(shop | {"frames_per_s": 240.0}, "", lambda each: each.name == "junction")
+    seen = await observe(shop | {"frames_per_s": 240.0}, "", lambda each: each.name == "junction")
     assert [each.name for each in seen[-2:]] == ["objects", "junction"]
     assert seen[-1].reading.vehicles == (0, 0, 1)
     assert seen[-1].reading.speed_mps == ()
 
 
-def test_masked_figure_is_not_seen(shop, tmp_path):
+async def test_masked_figure_is_not_seen(shop, tmp_path):
     film(tmp_path / "door.avi", [(0.7, 0.8)] * 20, fps=40)
     options = shop | {"masks": [TILL], "frames_per_s": 240.0, "frames_min": 1}
-    assert observe(options, "door", lambda _: True)[0].reading == {"person": 0}
+    assert (await observe(options, "door", lambda _: True))[0].reading == {"person": 0}
 
 
 def detect(tmp_path, options, *arguments):

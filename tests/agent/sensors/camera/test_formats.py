@@ -1,7 +1,5 @@
 """Detection models of each format, as ONNX files that return known objects."""
 
-import asyncio
-
 import msgspec
 import numpy as np
 import pytest
@@ -54,25 +52,24 @@ def camera_model(tmp_path):
     return write
 
 
-def look(detector, picture, score_min=0.5):
+async def look(detector, picture, score_min=0.5):
     """Return what a detector finds in a picture, RGB."""
 
-    async def ask():
-        try:
-            await detector.start()
-            _, result = await detector.infer_filled(lambda into: detector.model.fill(picture, into))
-        finally:
-            await detector.stop()
-        frame = Frame(picture, 0, aspect=picture.shape[1] / picture.shape[0])
-        return detector.model.read(result.outputs, result.model.input.shape, frame, score_min)
-
-    return asyncio.run(ask())
+    try:
+        await detector.start()
+        _, result = await detector.infer_filled(lambda into: detector.model.fill(picture, into))
+    finally:
+        await detector.stop()
+    frame = Frame(picture, 0, aspect=picture.shape[1] / picture.shape[0])
+    return detector.model.read(result.outputs, result.model.input.shape, frame, score_min)
 
 
 @pytest.mark.parametrize("format_", GRAPHS)
 @pytest.mark.parametrize("size", [(80, 160), (400, 800)])
-def test_known_objects_are_found_in_each_format(camera_model, format_, size):
-    check_known(look(camera_model(GRAPHS[format_](), format_), np.zeros((*size, 3), np.uint8)))
+async def test_known_objects_are_found_in_each_format(camera_model, format_, size):
+    check_known(
+        await look(camera_model(GRAPHS[format_](), format_), np.zeros((*size, 3), np.uint8))
+    )
 
 
 def check_known(found, things=THINGS):
@@ -95,45 +92,49 @@ def check_known(found, things=THINGS):
     ],
     ids=["YOLOv5 up to v6.1", "dual YOLOv9", "RT-DETR of Ultralytics", "before", "two classes"],
 )
-def test_known_objects_are_found_in_files_with_other_outputs(camera_model, format_, data, things):
-    check_known(look(camera_model(data, format_), np.zeros((80, 160, 3), np.uint8)), things)
+async def test_known_objects_are_found_in_files_with_other_outputs(
+    camera_model, format_, data, things
+):
+    check_known(await look(camera_model(data, format_), np.zeros((80, 160, 3), np.uint8)), things)
 
 
-def test_rtdetr_that_is_taken_for_a_yolo_is_reported(camera_model, caplog):
+async def test_rtdetr_that_is_taken_for_a_yolo_is_reported(camera_model, caplog):
     """Both may have an output (1, boxes, 6)."""
     picture = np.zeros((80, 160, 3), np.uint8)
-    look(camera_model(GRAPHS["yolo-end2end"](), "yolo-end2end"), picture)
+    await look(camera_model(GRAPHS["yolo-end2end"](), "yolo-end2end"), picture)
     assert "RT-DETR" not in caplog.text
-    look(camera_model(rtdetr_yolo(), "yolo-end2end"), picture)
+    await look(camera_model(rtdetr_yolo(), "yolo-end2end"), picture)
     assert 'probably an RT-DETR; set format = "rtdetr"' in caplog.text
 
 
-def test_masks_of_a_yolo_are_no_classes(camera_model):
+async def test_masks_of_a_yolo_are_no_classes(camera_model):
     data = detection_model(
         {"output0": yolo_values(classes=35), "output1": np.zeros((1, 32, 24, 40), np.float32)}
     )
     with pytest.raises(SensorError, match=r"yolo has one output"):
-        look(camera_model(data, "yolo", labels=()), np.zeros((80, 160, 3), np.uint8))
+        await look(camera_model(data, "yolo", labels=()), np.zeros((80, 160, 3), np.uint8))
 
 
-def test_coco_names_that_begin_with_a_person_fit_a_pretrained_rfdetr(camera_model):
+async def test_coco_names_that_begin_with_a_person_fit_a_pretrained_rfdetr(camera_model):
     """It has 91 columns, of which the first is no class."""
     things = [THINGS[0]._replace(kind=1), THINGS[1]._replace(kind=90)]
     names = ("person", *(f"class {number}" for number in range(2, 90)), "toothbrush")
     detector = camera_model(rfdetr(things, columns=91), "rfdetr", labels=names, kinds=["person"])
-    assert [each.kind for each in look(detector, np.zeros((80, 160, 3), np.uint8))] == ["person"]
+    assert [each.kind for each in await look(detector, np.zeros((80, 160, 3), np.uint8))] == [
+        "person"
+    ]
 
 
-def test_names_that_are_off_by_one_in_a_trained_rfdetr_are_reported(camera_model, caplog):
+async def test_names_that_are_off_by_one_in_a_trained_rfdetr_are_reported(camera_model, caplog):
     """Models trained with rfdetr up to 1.4.3 count from 1."""
     things = [THINGS[0]._replace(kind=1), THINGS[1]._replace(kind=3)]
     picture = np.zeros((80, 160, 3), np.uint8)
-    look(camera_model(rfdetr(), "rfdetr"), picture)
+    await look(camera_model(rfdetr(), "rfdetr"), picture)
     assert "off by one" not in caplog.text
-    look(camera_model(rfdetr(things), "rfdetr", labels=NAMES), picture)
+    await look(camera_model(rfdetr(things), "rfdetr", labels=NAMES), picture)
     assert "number them from 1, as in `1 person`" in caplog.text
     numbered = [f"{number} {name}" for number, name in enumerate(NAMES, 1)]
-    found = look(camera_model(rfdetr(things), "rfdetr", labels=numbered), picture)
+    found = await look(camera_model(rfdetr(things), "rfdetr", labels=numbered), picture)
     assert [each.kind for each in found] == ["person", "dog"]
 
 
@@ -183,39 +184,41 @@ def test_fractions_of_pixels_are_rounded_as_in_training(camera_model, format_, r
 @pytest.mark.parametrize(
     ("format_", "top", "rows"), [("yolo", 21, 54), ("yolox", 0, 107 * 160 / 319)]
 )
-def test_boxes_count_fractions_of_pixels_as_the_makers_do(camera_model, format_, top, rows):
+async def test_boxes_count_fractions_of_pixels_as_the_makers_do(camera_model, format_, top, rows):
     """YOLO does not count those of a picture of 319 x 107 pixels, which fills 160 x 53.7. YOLOX does."""
-    found = look(camera_model(GRAPHS[format_](), format_), np.zeros((107, 319, 3), np.uint8))
+    found = await look(camera_model(GRAPHS[format_](), format_), np.zeros((107, 319, 3), np.uint8))
     _, above, _, below = corners("top left" if format_ == "yolox" else "centred")[0]
     edges = [(above - top) / rows, (below - top) / rows]
     assert [found[0].box[0], found[0].box[2]] == pytest.approx(np.clip(edges, 0, 1), abs=1e-5)
 
 
-def test_last_column_of_rfdetr_is_a_class_if_labels_name_it(camera_model):
+async def test_last_column_of_rfdetr_is_a_class_if_labels_name_it(camera_model):
     """As in its files for COCO, which have 91 columns for the numbers 0 to 90."""
     data = rfdetr([THINGS[0]._replace(kind=3)])
     detector = camera_model(data, "rfdetr", labels=(*NAMES, "toothbrush"))
-    found = look(detector, np.zeros((80, 160, 3), np.uint8))
+    found = await look(detector, np.zeros((80, 160, 3), np.uint8))
     assert [each.kind for each in found] == ["toothbrush"]
 
 
-def test_rfdetr_may_have_the_output_names_of_hugging_face(camera_model):
+async def test_rfdetr_may_have_the_output_names_of_hugging_face(camera_model):
     data = rtdetr(classes=4)
-    found = look(camera_model(data, "rfdetr"), np.zeros((80, 160, 3), np.uint8))
+    found = await look(camera_model(data, "rfdetr"), np.zeros((80, 160, 3), np.uint8))
     assert [each.kind for each in found] == [NAMES[thing.kind] for thing in THINGS]
 
 
-def test_objects_of_one_class_that_overlap_little_are_all_found(camera_model):
+async def test_objects_of_one_class_that_overlap_little_are_all_found(camera_model):
     things = [Known(0, 0.9, (0.1, 0.1, 0.4, 0.9)), Known(0, 0.8, (0.25, 0.1, 0.55, 0.9))]
-    assert len(look(camera_model(yolo(things), "yolo"), np.zeros((80, 160, 3), np.uint8))) == 2
+    assert (
+        len(await look(camera_model(yolo(things), "yolo"), np.zeros((80, 160, 3), np.uint8))) == 2
+    )
 
 
-def test_picture_size_that_the_file_leaves_open_is_asked_for(camera_model):
+async def test_picture_size_that_the_file_leaves_open_is_asked_for(camera_model):
     data = yolo(size=("height", "width"))
     with pytest.raises(SensorError, match=r"size of its pictures open; add size = \[640, 640\]"):
         camera_model(data, "yolo")
     detector = camera_model(data, "yolo", size=[WIDTH, HEIGHT])
-    assert len(look(detector, np.zeros((80, 160, 3), np.uint8))) == len(THINGS)
+    assert len(await look(detector, np.zeros((80, 160, 3), np.uint8))) == len(THINGS)
     with pytest.raises(
         SensorError, match=r"takes pictures of \[160, 96\], not \[96, 160\]; remove size"
     ):
@@ -239,10 +242,10 @@ def test_fixed_picture_size_of_a_yolo_stays():
         as_detector(data, Format.YOLO, (WIDTH, 90))
 
 
-def test_labels_come_from_the_file_if_there_are_no_others(camera_model):
+async def test_labels_come_from_the_file_if_there_are_no_others(camera_model):
     data = yolo(metadata={"names": "{0: 'person', 1: 'car', 2: 'dog'}"})
     detector = camera_model(data, "yolo", labels=(), kinds=["dog"])
-    assert [each.kind for each in look(detector, np.zeros((80, 160, 3), np.uint8))] == ["dog"]
+    assert [each.kind for each in await look(detector, np.zeros((80, 160, 3), np.uint8))] == ["dog"]
 
 
 @pytest.mark.parametrize(
@@ -253,10 +256,10 @@ def test_labels_come_from_the_file_if_there_are_no_others(camera_model):
         (("", *NAMES), True),
     ],
 )
-def test_names_that_begin_at_one_are_reported_if_the_model_has_no_number_of_classes(
+async def test_names_that_begin_at_one_are_reported_if_the_model_has_no_number_of_classes(
     camera_model, caplog, labels, is_odd
 ):
-    look(
+    await look(
         camera_model(GRAPHS["yolo-end2end"](), "yolo-end2end", labels=labels),
         np.zeros((80, 160, 3), np.uint8),
     )
@@ -292,9 +295,9 @@ def test_file_that_is_no_model_is_explained(camera_model, format_, data):
         ("yolo", GRAPHS["dfine"](), NAMES, r'set format = "dfine"'),
     ],
 )
-def test_model_of_another_format_is_explained(camera_model, format_, data, labels, reason):
+async def test_model_of_another_format_is_explained(camera_model, format_, data, labels, reason):
     with pytest.raises(SensorError, match=reason) as error:
-        look(camera_model(data, format_, labels=labels), np.zeros((80, 160, 3), np.uint8))
+        await look(camera_model(data, format_, labels=labels), np.zeros((80, 160, 3), np.uint8))
     assert "model.onnx" in str(error.value)
 
 
@@ -305,11 +308,11 @@ def test_onnx_file_without_a_format_and_tflite_file_with_one_are_explained(camer
         camera_model(DETECTOR.read_bytes(), "yolo")
 
 
-def test_weights_beside_the_file_are_found(camera_model, tmp_path):
+async def test_weights_beside_the_file_are_found(camera_model, tmp_path):
     import onnx  # noqa: PLC0415 - the helpers import only parts of it
 
     made = onnx.load_model_from_string(yolo())
     path = tmp_path / "external.onnx"
     onnx.save_model(made, path, save_as_external_data=True, size_threshold=0, location="w.data")
     detector = camera_model(b"", "yolo", model=str(path))
-    assert len(look(detector, np.zeros((80, 160, 3), np.uint8))) == len(THINGS)
+    assert len(await look(detector, np.zeros((80, 160, 3), np.uint8))) == len(THINGS)

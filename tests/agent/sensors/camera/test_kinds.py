@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from flockmq.testing import LocalFleet, run
+from flockmq.testing import LocalFleet
 from flockmq_agent.sensors.camera.detection.detections import Detection, detections_of
 from flockmq_agent.sensors.camera.detection.formats import FORMATS, Format
 from flockmq_agent.sensors.camera.options import Options
@@ -86,23 +86,21 @@ class Gate(CameraSensor):
 
 
 @pytest.mark.parametrize("field", ["dog", "zones.gate.dog"])
-def test_alert_ends_if_its_kind_has_left_while_the_device_was_off(field):
+@pytest.mark.virtual_time
+async def test_alert_ends_if_its_kind_has_left_while_the_device_was_off(field):
     rule = {"name": "dog", "when": f"sensor/yard/objects/{field}", "above": 0}
     camera = Gate(Detection("dog", 0.9, (0.1, 0.1, 0.9, 0.4)))
 
-    async def story():
-        async with LocalFleet() as fleet:
+    async with LocalFleet() as fleet:
 
-            async def states():
-                await asyncio.sleep(20)
-                alerts = fleet.device("yard").world.snapshot().alerts
-                return [each.message.state for each in alerts.values()]
+        async def states():
+            await asyncio.sleep(20)
+            alerts = fleet.device("yard").world.snapshot().alerts
+            return [each.message.state for each in alerts.values()]
 
-            await fleet.add_device({"device": "yard", "rule": [rule]}, sensor=camera)
-            assert await states() == ["on"]
-            await fleet.kill("yard")
-            camera.__init__()
-            await fleet.restart("yard")
-            assert await states() == ["off"]
-
-    run(story())
+        await fleet.add_device({"device": "yard", "rule": [rule]}, sensor=camera)
+        assert await states() == ["on"]
+        await fleet.kill("yard")
+        camera.__init__()
+        await fleet.restart("yard")
+        assert await states() == ["off"]

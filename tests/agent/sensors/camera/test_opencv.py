@@ -1,6 +1,5 @@
 """Files, absent cameras and streams, read by OpenCV."""
 
-import asyncio
 import contextlib
 import http.server
 import json
@@ -196,7 +195,7 @@ def test_stream_delivers_its_frames_before_it_ends():
     assert pictures[0][24, 24, 0] > 200
 
 
-def test_device_publishes_obstacles_from_a_file(video, tmp_path):
+async def test_device_publishes_obstacles_from_a_file(video, tmp_path):
     path = tmp_path / "device.toml"
     path.write_text(
         f"""
@@ -209,10 +208,7 @@ options = {{ source = "{video}", model = "{DETECTOR}", frames_min = 2, frames_pe
 """
     )
 
-    async def story():
-        async with looking(path) as (device, heard):
-            assert json.loads(heard[OBSTACLE])["kind"] == "class-0"
-            report = device.report()["sensor"]
-            assert report["source"] == str(video)
-
-    asyncio.run(story())
+    async with looking(path) as (device, heard):
+        assert json.loads(heard[OBSTACLE])["kind"] == "class-0"
+        report = device.report()["sensor"]
+        assert report["source"] == str(video)

@@ -1,6 +1,5 @@
 """A Raspberry Pi's camera module, with a stand-in for picamera2."""
 
-import asyncio
 import contextlib
 import sys
 from pathlib import Path
@@ -123,7 +122,7 @@ def test_picamera2_for_another_numpy_is_explained(monkeypatch, tmp_path):
         make("lot-1", {"source": "picamera", "model": str(DETECTOR)})
 
 
-def test_device_publishes_what_its_camera_module_sees(bench, tmp_path, monkeypatch):
+async def test_device_publishes_what_its_camera_module_sees(bench, tmp_path, monkeypatch):
     """Without OpenCV, and again after the camera was silent."""
     monkeypatch.setitem(sys.modules, "cv2", None)
     monkeypatch.setattr(capture, "PAUSE_S", 0.01)
@@ -139,15 +138,12 @@ options = {{ source = "picamera", model = "{DETECTOR}", frames_per_s = 50.0 }}
 """
     )
 
-    async def story():
-        async with looking(path) as (device, heard):
-            assert OBSTACLE in heard
-            monkeypatch.setattr("flockmq_agent.sensors.camera.capture.picamera.SILENT_S", 0.01)
-            picture, bench.cameras[0] = bench.cameras[0], None
-            await until(lambda: device.report()["sensor"]["state"] == "away", "it is silent")
-            bench.cameras[0] = picture
-            await until(lambda: device.report()["sensor"]["state"] == "delivering", "it is back")
-            assert device.report()["sensor"]["source"] == "picamera:0"
-
-    asyncio.run(story())
+    async with looking(path) as (device, heard):
+        assert OBSTACLE in heard
+        monkeypatch.setattr("flockmq_agent.sensors.camera.capture.picamera.SILENT_S", 0.01)
+        picture, bench.cameras[0] = bench.cameras[0], None
+        await until(lambda: device.report()["sensor"]["state"] == "away", "it is silent")
+        bench.cameras[0] = picture
+        await until(lambda: device.report()["sensor"]["state"] == "delivering", "it is back")
+        assert device.report()["sensor"]["source"] == "picamera:0"
     assert bench.opened == []

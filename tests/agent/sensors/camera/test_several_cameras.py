@@ -37,32 +37,29 @@ def worker_of(sensor):
     return sensor._detector.runner._client.statistics()
 
 
-def test_four_cameras_have_one_worker_which_ends_with_the_last():
-    async def story():
-        cameras = [camera(picture) for picture in PICTURES]
-        seen = [[] for _ in cameras]
-        tasks = [asyncio.create_task(watch(*each)) for each in zip(cameras, seen, strict=True)]
-        await until(lambda: all(len(each) > 5 for each in seen), "pictures of all")
-        assert [set(each) for each in seen] == [{1}, {2}, {0}, {1}]
-        assert len({worker_of(each).worker_pid for each in cameras}) == 1
-        for number, task in enumerate(tasks):
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
-            for others in seen[number + 1 :]:
-                so_far = len(others)
-                await until(lambda: len(others) > so_far + 3, "the others go on")  # noqa: B023 - awaited at once
-        assert worker_of(cameras[0]).worker_pid is None
-        again = asyncio.create_task(watch(cameras[0], seen[0]))
-        so_far = len(seen[0])
-        await until(lambda: len(seen[0]) > so_far, "it starts again")
-        again.cancel()
-        await asyncio.gather(again, return_exceptions=True)
-
-    asyncio.run(story())
+async def test_four_cameras_have_one_worker_which_ends_with_the_last():
+    cameras = [camera(picture) for picture in PICTURES]
+    seen = [[] for _ in cameras]
+    tasks = [asyncio.create_task(watch(*each)) for each in zip(cameras, seen, strict=True)]
+    await until(lambda: all(len(each) > 5 for each in seen), "pictures of all")
+    assert [set(each) for each in seen] == [{1}, {2}, {0}, {1}]
+    assert len({worker_of(each).worker_pid for each in cameras}) == 1
+    for number, task in enumerate(tasks):
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+        for others in seen[number + 1 :]:
+            so_far = len(others)
+            await until(lambda: len(others) > so_far + 3, "the others go on")  # noqa: B023 - awaited at once
+    assert worker_of(cameras[0]).worker_pid is None
+    again = asyncio.create_task(watch(cameras[0], seen[0]))
+    so_far = len(seen[0])
+    await until(lambda: len(seen[0]) > so_far, "it starts again")
+    again.cancel()
+    await asyncio.gather(again, return_exceptions=True)
 
 
-def test_log_tells_cameras_of_one_recorder_apart(caplog):
-    async def story():
+async def test_log_tells_cameras_of_one_recorder_apart(caplog):
+    with caplog.at_level(logging.INFO, "flockmq.agent.sensors.camera.capture.reader"):
         cameras = [camera(picture) for picture in PICTURES[:2]]
         for name, each in zip(("door", "yard"), cameras, strict=True):
             each.take_name(name)
@@ -72,9 +69,6 @@ def test_log_tells_cameras_of_one_recorder_apart(caplog):
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-
-    with caplog.at_level(logging.INFO, "flockmq.agent.sensors.camera.capture.reader"):
-        asyncio.run(story())
     assert sorted(record.getMessage() for record in caplog.records) == [
         "camera door (http://192.0.2.40) delivers",
         "camera yard (http://192.0.2.40) delivers",
@@ -106,28 +100,22 @@ def test_program_may_end_its_event_loop_before_its_cameras():
     gc.collect()  # now, since later tests do not ignore the warning
 
 
-def test_all_cameras_say_that_their_model_cannot_be_used(tmp_path):
+async def test_all_cameras_say_that_their_model_cannot_be_used(tmp_path):
     path = tmp_path / "broken.tflite"
     path.write_bytes(DETECTOR.read_bytes()[:-100])
 
-    async def story():
-        cameras = [camera(PICTURES[0], model=str(path)) for _ in range(2)]
-        ended = await asyncio.gather(*(watch(each, []) for each in cameras), return_exceptions=True)
-        assert [type(each) for each in ended] == [SensorError, SensorError]
-        assert "cannot be used" in str(ended[1])
-
-    asyncio.run(story())
+    cameras = [camera(PICTURES[0], model=str(path)) for _ in range(2)]
+    ended = await asyncio.gather(*(watch(each, []) for each in cameras), return_exceptions=True)
+    assert [type(each) for each in ended] == [SensorError, SensorError]
+    assert "cannot be used" in str(ended[1])
 
 
 @pytest.mark.parametrize("stops_first", [0, 1])
-def test_camera_may_stop_while_the_model_starts(stops_first):
-    async def story():
-        cameras, seen = [camera(picture) for picture in PICTURES[:2]], [[], []]
-        tasks = [asyncio.create_task(watch(*each)) for each in zip(cameras, seen, strict=True)]
-        await asyncio.sleep(0)
-        tasks.pop(stops_first).cancel()
-        await until(lambda: seen[1 - stops_first], "a picture of the other")
-        tasks[0].cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-
-    asyncio.run(story())
+async def test_camera_may_stop_while_the_model_starts(stops_first):
+    cameras, seen = [camera(picture) for picture in PICTURES[:2]], [[], []]
+    tasks = [asyncio.create_task(watch(*each)) for each in zip(cameras, seen, strict=True)]
+    await asyncio.sleep(0)
+    tasks.pop(stops_first).cancel()
+    await until(lambda: seen[1 - stops_first], "a picture of the other")
+    tasks[0].cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)

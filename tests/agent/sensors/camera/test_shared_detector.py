@@ -109,20 +109,17 @@ def test_shared_detector_needs_no_settings(tmp_path, format_):
     asyncio.run(story())
 
 
-def test_own_model_answers_if_nobody_else_does():
+async def test_own_model_answers_if_nobody_else_does():
     sensor = camera(model=str(DETECTOR))
     sensor.use(SimpleNamespace(manifest=lambda _: None))
 
-    async def story():
-        async with asyncio.timeout(DEADLINE_S), aclosing(sensor.observations()) as observations:
-            observation = await anext(observations)
-            assert observation.reading.vehicles == (0, 0, 1)
-            assert sensor.report().runs_on.startswith("ai_edge_litert")
-
-    asyncio.run(story())
+    async with asyncio.timeout(DEADLINE_S), aclosing(sensor.observations()) as observations:
+        observation = await anext(observations)
+        assert observation.reading.vehicles == (0, 0, 1)
+        assert sensor.report().runs_on.startswith("ai_edge_litert")
 
 
-def test_others_are_asked_while_the_own_model_cannot_start(monkeypatch, caplog):
+async def test_others_are_asked_while_the_own_model_cannot_start(monkeypatch, caplog):
     described = VersionDescription("objects", "1", "a test", RolloutPolicy(), 0.0, 1.0, 1, None)
     published, _ = pack(described, [("detector.tflite", DETECTOR.read_bytes())])
 
@@ -137,47 +134,41 @@ def test_others_are_asked_while_the_own_model_cannot_start(monkeypatch, caplog):
     sensor = camera(model=str(DETECTOR))
     sensor.use(SimpleNamespace(manifest=lambda _: published))
 
-    async def story():
-        async with asyncio.timeout(DEADLINE_S):
-            assert await sensor._detector.start() == (SIDE, SIDE)
-            await until(lambda: len(tries) > 5, "more tries")
-            await sensor._detector.stop()
-        assert len(asyncio.all_tasks()) == 1
-
-    asyncio.run(story())
+    async with asyncio.timeout(DEADLINE_S):
+        assert await sensor._detector.start() == (SIDE, SIDE)
+        await until(lambda: len(tries) > 5, "more tries")
+        await sensor._detector.stop()
+    assert len(asyncio.all_tasks()) == 1
     assert caplog.text.count("no inference for now") == 1
 
 
-def test_failure_of_the_own_model_is_logged_while_others_answer(monkeypatch, caplog):
+async def test_failure_of_the_own_model_is_logged_while_others_answer(monkeypatch, caplog):
     described = VersionDescription("objects", "1", "a test", RolloutPolicy(), 0.0, 1.0, 1, None)
     published, _ = pack(described, [("detector.tflite", DETECTOR.read_bytes())])
     sensor = camera(model=str(DETECTOR))
     sensor.use(SimpleNamespace(manifest=lambda _: published))
     own = sensor._detector._own
 
-    async def story():
-        fails = asyncio.Event()
+    fails = asyncio.Event()
 
-        async def start():
-            own.runner.problem = "no memory"
-            await fails.wait()
-            raise SensorError("the model cannot be used")
+    async def start():
+        own.runner.problem = "no memory"
+        await fails.wait()
+        raise SensorError("the model cannot be used")
 
-        monkeypatch.setattr(own, "start", start)
-        assert await sensor._detector.start() == (SIDE, SIDE)
-        fails.set()
-        await until(lambda: "the model cannot be used" in caplog.text, "a line in the log")
-        await sensor._detector.stop()
-
-    asyncio.run(story())
+    monkeypatch.setattr(own, "start", start)
+    assert await sensor._detector.start() == (SIDE, SIDE)
+    fails.set()
+    await until(lambda: "the model cannot be used" in caplog.text, "a line in the log")
+    await sensor._detector.stop()
 
 
-def test_device_that_asks_nobody_is_told_what_to_add():
+async def test_device_that_asks_nobody_is_told_what_to_add():
     async def story():
         await anext(camera().observations())
 
     with pytest.raises(SensorError, match=r"add \[ask\]"):
-        asyncio.run(story())
+        await story()
 
 
 def test_picture_of_another_size_is_resized():

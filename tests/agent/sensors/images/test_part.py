@@ -80,41 +80,38 @@ async def listed(device):
 
 
 @pytest.mark.parametrize("access", ["", "device", "fleet"])
-def test_pictures_go_only_where_their_owner_allows(tmp_path, video, monkeypatch, access):
+async def test_pictures_go_only_where_their_owner_allows(tmp_path, video, monkeypatch, access):
     monkeypatch.setattr(device_pictures, "POLL_S", 0.05)
     monkeypatch.setattr(device_pictures, "SEND_S", 0.1)
     monkeypatch.setattr(device_pictures, "HOLD_S", 0.1)
 
-    async def story():
-        async with fleet(tmp_path, video, access) as (shop, desk, heard):
-            seen = lambda: desk.world.snapshot().all_readings.get(("shop", "door"))  # noqa: E731 - a condition
-            await until(seen, "a reading of the camera")
-            if not access:
-                assert await get(shop, "/pictures/door") == (404, b"the")
-                assert not (tmp_path / "shop" / "pictures").exists()
-                assert await listed(shop) == {"cameras": [], "kept": []}
-                assert shop._parts.get("pictures") is None  # so nothing can be published
-                assert not heard
-                return
-            await until(lambda: [*(tmp_path / "shop").glob("pictures/*.jpg")], "a kept picture")
-            assert await get(shop, "/pictures/door") == (200, JPEG)
-            assert await get(shop, "/pictures/shop/door") == (200, JPEG)
-            [kept] = (await listed(shop))["kept"]
-            assert await get(shop, f"/pictures/{kept['name']}") == (200, JPEG)
-            through_proxies = [{"Host": PROXY}, {"X-Forwarded-For": "192.0.2.7"}]
-            statuses = [(await get(shop, "/pictures/door", **one))[0] for one in through_proxies]
-            if access == "device":
-                assert statuses == [403, 403]
-                await asyncio.sleep(3 * device_pictures.SEND_S)  # nothing can be waited for
-                assert not heard
-                assert await get(desk, "/pictures/shop/door") == (404, b"sho")
-                return
-            assert statuses == [200, 200]
-            await until(lambda: heard, "a picture on the mesh")
-            assert {message.topic for message in heard} == {"flock/v1/town/picture/shop/door"}
-            assert len(heard[0].payload) <= 32 * 1024
-            assert await get(desk, "/pictures/shop/door") == (200, JPEG)
-            [camera] = (await listed(desk))["cameras"]
-            assert (camera["device"], camera["sensor"]) == ("shop", "door")
-
-    asyncio.run(story())
+    async with fleet(tmp_path, video, access) as (shop, desk, heard):
+        seen = lambda: desk.world.snapshot().all_readings.get(("shop", "door"))  # noqa: E731 - a condition
+        await until(seen, "a reading of the camera")
+        if not access:
+            assert await get(shop, "/pictures/door") == (404, b"the")
+            assert not (tmp_path / "shop" / "pictures").exists()
+            assert await listed(shop) == {"cameras": [], "kept": []}
+            assert shop._parts.get("pictures") is None  # so nothing can be published
+            assert not heard
+            return
+        await until(lambda: [*(tmp_path / "shop").glob("pictures/*.jpg")], "a kept picture")
+        assert await get(shop, "/pictures/door") == (200, JPEG)
+        assert await get(shop, "/pictures/shop/door") == (200, JPEG)
+        [kept] = (await listed(shop))["kept"]
+        assert await get(shop, f"/pictures/{kept['name']}") == (200, JPEG)
+        through_proxies = [{"Host": PROXY}, {"X-Forwarded-For": "192.0.2.7"}]
+        statuses = [(await get(shop, "/pictures/door", **one))[0] for one in through_proxies]
+        if access == "device":
+            assert statuses == [403, 403]
+            await asyncio.sleep(3 * device_pictures.SEND_S)  # nothing can be waited for
+            assert not heard
+            assert await get(desk, "/pictures/shop/door") == (404, b"sho")
+            return
+        assert statuses == [200, 200]
+        await until(lambda: heard, "a picture on the mesh")
+        assert {message.topic for message in heard} == {"flock/v1/town/picture/shop/door"}
+        assert len(heard[0].payload) <= 32 * 1024
+        assert await get(desk, "/pictures/shop/door") == (200, JPEG)
+        [camera] = (await listed(desk))["cameras"]
+        assert (camera["device"], camera["sensor"]) == ("shop", "door")

@@ -1,6 +1,5 @@
 """Readings from what MQTT clients publish."""
 
-import asyncio
 import contextlib
 import json
 import time
@@ -70,15 +69,12 @@ def state(device):
     return device.report()["sensors"]["house"]
 
 
-def test_documented_payloads_give_as_many_readings(tmp_path):
-    async def story():
-        async with Device(config(tmp_path, *EVERYTHING)) as device, client(device) as board:
-            for topic, payload, *_ in SHOWN:
-                await board.publish(topic, payload)
-            await until(lambda: len(readings(device)) == len(SHOWN), "all readings")
-            return readings(device), state(device)
-
-    found, report = asyncio.run(story())
+async def test_documented_payloads_give_as_many_readings(tmp_path):
+    async with Device(config(tmp_path, *EVERYTHING)) as device, client(device) as board:
+        for topic, payload, *_ in SHOWN:
+            await board.publish(topic, payload)
+        await until(lambda: len(readings(device)) == len(SHOWN), "all readings")
+        found, report = readings(device), state(device)
     assert found["house-bedroom"] == {"temperature": 27.34, "humidity": 44.72}
     assert found["house-0x00158d00036c1821"]["pressure"] == 1000.6
     assert found["house-probe-cellar-temperature"] == {"value": 18.7}
@@ -88,21 +84,18 @@ def test_documented_payloads_give_as_many_readings(tmp_path):
     assert not report["last_problem"]
 
 
-def test_bad_payloads_are_explained_and_others_go_on(tmp_path, caplog):
+async def test_bad_payloads_are_explained_and_others_go_on(tmp_path, caplog):
     mapped = {"topic": "esp/+", "name": "{1}"}
 
-    async def story():
-        async with Device(config(tmp_path, mapped)) as device, client(device) as board:
-            assert "has published on esp/+ since the start" in state(device)["last_problem"]
-            for name in ("A_B", "a b", "a b"):
-                await board.publish(f"esp/{name}", "1")
-            await board.publish("esp/broken", "{")
-            await board.publish("esp/+-".replace("+", "!"), "1")
-            await board.publish("esp/fine", "2")
-            await until(lambda: "house-fine" in readings(device), "the last one")
-            assert state(device)["counters"] == {"readings": 2, "messages": 6, "refused": 4}
-
-    asyncio.run(story())
+    async with Device(config(tmp_path, mapped)) as device, client(device) as board:
+        assert "has published on esp/+ since the start" in state(device)["last_problem"]
+        for name in ("A_B", "a b", "a b"):
+            await board.publish(f"esp/{name}", "1")
+        await board.publish("esp/broken", "{")
+        await board.publish("esp/+-".replace("+", "!"), "1")
+        await board.publish("esp/fine", "2")
+        await until(lambda: "house-fine" in readings(device), "the last one")
+        assert state(device)["counters"] == {"readings": 2, "messages": 6, "refused": 4}
     said = [record.message for record in caplog.records if "problem with" in record.message]
     assert [text.removeprefix("problem with ") for text in said] == [
         "esp/a b: the reading a-b comes from esp/A_B already; give one of them another name",
@@ -112,67 +105,58 @@ def test_bad_payloads_are_explained_and_others_go_on(tmp_path, caplog):
     assert "esp/broken: it is no valid JSON" in said[1]
 
 
-def test_only_the_device_of_the_client_gives_readings(tmp_path):
+async def test_only_the_device_of_the_client_gives_readings(tmp_path):
     """Both have the same settings, as two gateways of one house would."""
     mapped = {"topic": "esp/+", "name": "{1}"}
 
-    async def story():
-        async with (
-            Device(config(tmp_path, mapped)) as here,
-            Device(config(tmp_path, mapped, device="other", neighbours=[here])) as other,
-            client(here) as board,
-        ):
-            await until(here.node.has_neighbours, "a link")
-            await board.publish("esp/a", "1", qos=1)
-            await board.publish("esp/b", "1", qos=1)
-            await until(lambda: len(readings(other)) == 2, "the readings of the other")
-            assert readings(other, of="other") == {}
-
-    asyncio.run(story())
+    async with (
+        Device(config(tmp_path, mapped)) as here,
+        Device(config(tmp_path, mapped, device="other", neighbours=[here])) as other,
+        client(here) as board,
+    ):
+        await until(here.node.has_neighbours, "a link")
+        await board.publish("esp/a", "1", qos=1)
+        await board.publish("esp/b", "1", qos=1)
+        await until(lambda: len(readings(other)) == 2, "the readings of the other")
+        assert readings(other, of="other") == {}
 
 
-def test_values_from_before_a_restart_give_no_reading(tmp_path):
+async def test_values_from_before_a_restart_give_no_reading(tmp_path):
     mapped = {"topic": "esp/+", "name": "{1}"}
 
-    async def story():
-        async with Device(config(tmp_path, mapped)) as device, client(device) as board:
-            await board.publish("esp/old", "1", qos=1, retain=True)
-            await until(lambda: "house-old" in readings(device), "its reading")
-        async with Device(config(tmp_path, mapped)) as device, client(device) as board:
-            assert device.node.retained_value("esp/old") == b"1"
-            await board.publish("esp/new", "1", qos=1, retain=True)
-            await until(lambda: "house-new" in readings(device), "the new one")
-            assert readings(device).keys() == {"house-new"}
-            await board.publish("esp/old", "2", qos=1, retain=True)
-            await until(lambda: "house-old" in readings(device), "a new value")
-
-    asyncio.run(story())
+    async with Device(config(tmp_path, mapped)) as device, client(device) as board:
+        await board.publish("esp/old", "1", qos=1, retain=True)
+        await until(lambda: "house-old" in readings(device), "its reading")
+    async with Device(config(tmp_path, mapped)) as device, client(device) as board:
+        assert device.node.retained_value("esp/old") == b"1"
+        await board.publish("esp/new", "1", qos=1, retain=True)
+        await until(lambda: "house-new" in readings(device), "the new one")
+        assert readings(device).keys() == {"house-new"}
+        await board.publish("esp/old", "2", qos=1, retain=True)
+        await until(lambda: "house-old" in readings(device), "a new value")
 
 
 @needs_mosquitto
-def test_old_values_at_the_broker_of_a_bridge_give_no_reading(tmp_path):
-    async def story():
-        async with contextlib.AsyncExitStack() as stack:
-            mosquitto = await stack.enter_async_context(foreign("mosquitto", tmp_path))
-            outside = aiomqtt.Client("127.0.0.1", mosquitto.port, timeout=DEADLINE_S)
-            board = await stack.enter_async_context(outside)
-            await board.publish("esp/old", "1", qos=1, retain=True)
-            bridge = BridgeConfig(
-                name="plant",
-                host="127.0.0.1",
-                port=mosquitto.port,
-                inward=(CrossingConfig(filter="esp/#"),),
-            )
-            settings = config(tmp_path, {"topic": "esp/+", "name": "{1}"}, bridge=(bridge,))
-            device = await stack.enter_async_context(Device(settings))
-            await until(lambda: device.node.retained_value("esp/old") == b"1", "the old value")
-            await until(lambda: not device.node._bridges[0]._inward.may_repeat, "all old values")
-            await board.publish("esp/new", "1", qos=1, retain=True)
-            await until(lambda: "house-new" in readings(device), "the new one")
-            assert readings(device).keys() == {"house-new"}
-            assert not device.node.old_values
-
-    asyncio.run(story())
+async def test_old_values_at_the_broker_of_a_bridge_give_no_reading(tmp_path):
+    async with contextlib.AsyncExitStack() as stack:
+        mosquitto = await stack.enter_async_context(foreign("mosquitto", tmp_path))
+        outside = aiomqtt.Client("127.0.0.1", mosquitto.port, timeout=DEADLINE_S)
+        board = await stack.enter_async_context(outside)
+        await board.publish("esp/old", "1", qos=1, retain=True)
+        bridge = BridgeConfig(
+            name="plant",
+            host="127.0.0.1",
+            port=mosquitto.port,
+            inward=(CrossingConfig(filter="esp/#"),),
+        )
+        settings = config(tmp_path, {"topic": "esp/+", "name": "{1}"}, bridge=(bridge,))
+        device = await stack.enter_async_context(Device(settings))
+        await until(lambda: device.node.retained_value("esp/old") == b"1", "the old value")
+        await until(lambda: not device.node._bridges[0]._inward.may_repeat, "all old values")
+        await board.publish("esp/new", "1", qos=1, retain=True)
+        await until(lambda: "house-new" in readings(device), "the new one")
+        assert readings(device).keys() == {"house-new"}
+        assert not device.node.old_values
 
 
 @pytest.mark.parametrize(
@@ -346,7 +330,7 @@ def test_notations_that_are_remembered_are_limited(monkeypatch):
     assert given(sensor) == [{"kw": 1.25}, {"kw": "1,250"}]
 
 
-def test_readings_that_nobody_takes_are_dropped(monkeypatch):
+async def test_readings_that_nobody_takes_are_dropped(monkeypatch):
     sensor = make("a", {"readings": [{"topic": "#", "name": "{1}"}]})
     for number in range(mqtt.WAITING_MAX + 5):
         sensor.on_client_message(0, "x/y", b"%d" % number)
@@ -359,7 +343,7 @@ def test_readings_that_nobody_takes_are_dropped(monkeypatch):
                 return found
         return None
 
-    found = asyncio.run(newest())
+    found = await newest()
     assert (found[0].name, found[0].reading) == ("x-y", {"value": 5})
     assert found[0].captured_ns <= time.monotonic_ns()
     assert sensor.report().counters["dropped"] == 5
@@ -402,41 +386,35 @@ def test_topic_that_gives_a_name_does_not_depend_on_who_comes_first(order):
     assert "a/b_1: the reading b-1 comes from a/b 1 already" in sensor.report().last_problem
 
 
-def test_reading_that_two_sensors_give_is_named(tmp_path):
+async def test_reading_that_two_sensors_give_is_named(tmp_path):
     """The 2 of door, and the sensor door-2."""
 
-    async def story():
-        settings = config(tmp_path, {"topic": "first/+", "name": "{1}"})
-        first = settings.sensor[0]
-        second = replace(
-            first, name="house-2", options={"readings": [{"topic": "second/+", "name": "{1}"}]}
-        )
-        settings = replace(settings, sensor=(first, second))
-        async with Device(settings) as device, client(device) as board:
-            await board.publish("first/2-x", "1", qos=1)
-            await until(lambda: readings(device).get("house-2-x") == {"value": 1}, "the first")
-            await board.publish("second/x", "2", qos=1)
-            await until(lambda: readings(device).get("house-2-x") == {"value": 2}, "the second")
-            await board.publish("first/2-x", "3", qos=1)
-            await board.publish("first/3", "3", qos=1)
-            await until(lambda: "house-3" in readings(device), "the next one")
-            assert readings(device)["house-2-x"] == {"value": 2}
-            assert "comes from the sensor house-2 already" in state(device)["last_problem"]
-
-    asyncio.run(story())
+    settings = config(tmp_path, {"topic": "first/+", "name": "{1}"})
+    first = settings.sensor[0]
+    second = replace(
+        first, name="house-2", options={"readings": [{"topic": "second/+", "name": "{1}"}]}
+    )
+    settings = replace(settings, sensor=(first, second))
+    async with Device(settings) as device, client(device) as board:
+        await board.publish("first/2-x", "1", qos=1)
+        await until(lambda: readings(device).get("house-2-x") == {"value": 1}, "the first")
+        await board.publish("second/x", "2", qos=1)
+        await until(lambda: readings(device).get("house-2-x") == {"value": 2}, "the second")
+        await board.publish("first/2-x", "3", qos=1)
+        await board.publish("first/3", "3", qos=1)
+        await until(lambda: "house-3" in readings(device), "the next one")
+        assert readings(device)["house-2-x"] == {"value": 2}
+        assert "comes from the sensor house-2 already" in state(device)["last_problem"]
 
 
-def test_name_that_is_too_long_with_that_of_the_sensor_is_shortened(tmp_path):
-    async def story():
-        settings = config(tmp_path, {"topic": "zigbee2mqtt/+", "name": "{1}"})
-        async with Device(settings) as device, client(device) as board:
-            for room in ("first", "second"):
-                topic = f"zigbee2mqtt/{room}_floor_living_room_temperature"
-                await board.publish(topic, "1", qos=1)
-            await until(lambda: len(readings(device)) == 2, "both readings")
-            assert sorted(readings(device)) == [
-                "house-first-flo-bubum5-mperature",
-                "house-second-fl-yrtn7i-mperature",
-            ]
-
-    asyncio.run(story())
+async def test_name_that_is_too_long_with_that_of_the_sensor_is_shortened(tmp_path):
+    settings = config(tmp_path, {"topic": "zigbee2mqtt/+", "name": "{1}"})
+    async with Device(settings) as device, client(device) as board:
+        for room in ("first", "second"):
+            topic = f"zigbee2mqtt/{room}_floor_living_room_temperature"
+            await board.publish(topic, "1", qos=1)
+        await until(lambda: len(readings(device)) == 2, "both readings")
+        assert sorted(readings(device)) == [
+            "house-first-flo-bubum5-mperature",
+            "house-second-fl-yrtn7i-mperature",
+        ]

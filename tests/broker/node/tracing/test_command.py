@@ -8,7 +8,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from flockmq.testing import run
 from flockmq_agent.cli.commands.messages.trace import trace
 from flockmq_agent.cli.connection.connect import Target
 from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
@@ -48,25 +47,22 @@ async def text_of(node):
     return out.getvalue()
 
 
-def test_every_device_is_asked_or_explained(tmp_path):
-    async def scenario():
-        async with site(tmp_path, "town", (), "abc", port=0) as devices:
-            a = devices["a"].node
-            broker = await start("old", tmp_path, [a])
-            await until(lambda: established(a) == {"b", "c", "old"}, "the links")
-            with closed_port() as port:
-                a.dial(Neighbour("off", "127.0.0.1", port))
-                await devices["c"].stop()
-                await until(lambda: "off" in a.statistics().dial_failures, "a failed attempt")
-                await until(lambda: established(a) == {"b", "old"}, "the end of a link")
-                async with client5(SimpleNamespace(broker=devices["b"].node), "panel") as panel:
-                    await panel.subscribe((LAMP, 1))
-                    await a.publish(LAMP, b"on", qos=1)
-                    told, text = await traced(a), await text_of(devices["b"].node)
-            await broker.stop()
-        return told, text
-
-    told, text = run(scenario())
+@pytest.mark.virtual_time
+async def test_every_device_is_asked_or_explained(tmp_path):
+    async with site(tmp_path, "town", (), "abc", port=0) as devices:
+        a = devices["a"].node
+        broker = await start("old", tmp_path, [a])
+        await until(lambda: established(a) == {"b", "c", "old"}, "the links")
+        with closed_port() as port:
+            a.dial(Neighbour("off", "127.0.0.1", port))
+            await devices["c"].stop()
+            await until(lambda: "off" in a.statistics().dial_failures, "a failed attempt")
+            await until(lambda: established(a) == {"b", "old"}, "the end of a link")
+            async with client5(SimpleNamespace(broker=devices["b"].node), "panel") as panel:
+                await panel.subscribe((LAMP, 1))
+                await a.publish(LAMP, b"on", qos=1)
+                told, text = await traced(a), await text_of(devices["b"].node)
+        await broker.stop()
     assert {name: each.get("state", "silent") for name, each in told.items()} == {
         "a": "answered",
         "b": "answered",
@@ -86,68 +82,60 @@ def test_every_device_is_asked_or_explained(tmp_path):
         assert re.search(line, text, re.IGNORECASE), text
 
 
-def test_broker_without_an_agent_is_named(tmp_path):
-    async def scenario():
-        node = await start("a", tmp_path)
-        with pytest.raises(NoDevice, match="choose one started by `flockmq run`"):
-            await traced(node)
-        await node.stop()
-
-    run(scenario())
+@pytest.mark.virtual_time
+async def test_broker_without_an_agent_is_named(tmp_path):
+    node = await start("a", tmp_path)
+    with pytest.raises(NoDevice, match="choose one started by `flockmq run`"):
+        await traced(node)
+    await node.stop()
 
 
 def test_topic_is_checked_first():
     assert_one_line(run_cli("trace", "home/#"), "topic name has a wildcard")
 
 
-def test_restricted_client_sees_no_traces():
+@pytest.mark.virtual_time
+async def test_restricted_client_sees_no_traces():
     """A plugin decides what it may read, and traces tell about other topics."""
 
     async def allow(*_):
         return True
 
-    async def scenario():
-        access = TopicAccess(allow, 10)
-        question = call_topic(site="s", to="a", service=SERVICE, sender="a", call="1")
-        answer = reply_topic(site="s", to="a", sender="a", call=f"{CALL}1")
-        other = reply_topic(site="s", to="a", sender="a", call="1")
-        return [
-            await access.decide(*each)
-            for each in ((PUBLISH, question), (RECEIVE, answer), (RECEIVE, other))
-        ]
-
-    assert run(scenario()) == [False, False, True]
+    access = TopicAccess(allow, 10)
+    question = call_topic(site="s", to="a", service=SERVICE, sender="a", call="1")
+    answer = reply_topic(site="s", to="a", sender="a", call=f"{CALL}1")
+    other = reply_topic(site="s", to="a", sender="a", call="1")
+    assert [
+        await access.decide(*each)
+        for each in ((PUBLISH, question), (RECEIVE, answer), (RECEIVE, other))
+    ] == [False, False, True]
 
 
-def test_viewer_is_told_that_it_may_not_trace(tmp_path):
-    async def scenario():
-        config = Config(
-            device="a",
-            site="town",
-            state=str(tmp_path / "a"),
-            broker=BrokerConfig(port=0),
-            users=UsersConfig(str(written(tmp_path / "users")), anonymous="viewer"),
-        )
-        async with Device(config) as device:
-            with pytest.raises(
-                NotAcceptedError, match="lets only operators and its own programs trace"
-            ):
-                await traced(device.node)
-
-    run(scenario())
+@pytest.mark.virtual_time
+async def test_viewer_is_told_that_it_may_not_trace(tmp_path):
+    config = Config(
+        device="a",
+        site="town",
+        state=str(tmp_path / "a"),
+        broker=BrokerConfig(port=0),
+        users=UsersConfig(str(written(tmp_path / "users")), anonymous="viewer"),
+    )
+    async with Device(config) as device:
+        with pytest.raises(
+            NotAcceptedError, match="lets only operators and its own programs trace"
+        ):
+            await traced(device.node)
 
 
-def test_readings_of_messages_count(tmp_path):
+@pytest.mark.virtual_time
+async def test_readings_of_messages_count(tmp_path):
     """A device makes readings of what its own clients publish."""
 
-    async def scenario():
-        async with site(tmp_path, "town", (), "ab", port=0, sensor=LAMPS) as devices:
-            a, b = (devices[each].node for each in "ab")
-            await until(lambda: established(a) == {"b"}, "the link")
-            await b.publish(LAMP, b"1", qos=1)
-            await until(lambda: any(a._mesh.last_arrivals(LAMP)), "the message")
-            return await traced(b)
-
-    told = run(scenario())
+    async with site(tmp_path, "town", (), "ab", port=0, sensor=LAMPS) as devices:
+        a, b = (devices[each].node for each in "ab")
+        await until(lambda: established(a) == {"b"}, "the link")
+        await b.publish(LAMP, b"1", qos=1)
+        await until(lambda: any(a._mesh.last_arrivals(LAMP)), "the message")
+        told = await traced(b)
     assert told["b"]["answer"]["gets"] == ["the device itself"]
     assert "elsewhere" in {each["why"] for each in told["a"]["answer"]["reasons"]}

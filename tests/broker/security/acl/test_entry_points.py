@@ -7,7 +7,6 @@ from flockmq_broker.mqtt.user_properties.alert import AlertMark
 from flockmq_broker.security.acl.rights import RIGHTS, ClientKind, Right
 from flockmq_broker.topics.contract import TABLE, classify
 from tests.broker.security.acl.entry_points import WAYS, Doors
-from tests.broker.security.identity.nodes import run
 
 SITE = "flock/v1/town"
 OWN = (
@@ -53,21 +52,19 @@ def test_every_class_of_topics_is_tried():
     [pytest.param(w, marks=[] if w.user == "eve" else pytest.mark.slow) for w in WAYS],
     ids=str,
 )
-def test_client_has_the_same_rights_at_every_door(tmp_path, quick_hashes, way):
+@pytest.mark.event_loop("uvloop")
+async def test_client_has_the_same_rights_at_every_door(tmp_path, quick_hashes, way):
     doors = Doors(tmp_path, secured=way.kind is not ClientKind.ALONE)
     rights = RIGHTS[way.kind]
     allowed = {topic for topic, needed in NEEDED.items() if needed in rights}
 
-    async def story():
-        async with doors.open():
-            assert await doors.publish(way, NEEDED) == allowed
-            assert await doors.publish_on_page(way, NEEDED) == allowed
-            assert await doors.leave_wills(way, NEEDED) == allowed
-            # Whoever may write alerts may also send what belongs to one.
-            expected = {"home/lamp"} if Right.ALERTS in rights else set()
-            assert await doors.publish(way, ["home/lamp"], MARK) == expected
-            assert await doors.leave_wills(way, ["home/lamp"], MARK) == expected
-            others = {Right.READ, Right.INFER, Right.MANAGE}
-            assert await doors.rights_on_page(way) == others & rights
-
-    run(story())
+    async with doors.open():
+        assert await doors.publish(way, NEEDED) == allowed
+        assert await doors.publish_on_page(way, NEEDED) == allowed
+        assert await doors.leave_wills(way, NEEDED) == allowed
+        # Whoever may write alerts may also send what belongs to one.
+        expected = {"home/lamp"} if Right.ALERTS in rights else set()
+        assert await doors.publish(way, ["home/lamp"], MARK) == expected
+        assert await doors.leave_wills(way, ["home/lamp"], MARK) == expected
+        others = {Right.READ, Right.INFER, Right.MANAGE}
+        assert await doors.rights_on_page(way) == others & rights

@@ -12,7 +12,6 @@ from flockmq_broker.security.identity.member import Role
 from tests.agent.http.servers import login
 from tests.broker.security.acl.entry_points import PASSWORD, WAYS, Doors
 from tests.broker.security.identity.fleet import T_MS, Fleet
-from tests.broker.security.identity.nodes import run
 
 pytest.importorskip("grpc", reason="needs grpcio, from flockmq[grpc]")
 
@@ -59,7 +58,8 @@ def test_member_has_the_rights_of_the_table_and_is_let_in_as_elsewhere(tmp_path,
 
 
 @pytest.mark.parametrize("way", [way for way in WAYS if not way.certificate], ids=str)
-def test_program_or_user_has_the_rights_of_the_table(tmp_path, quick_hashes, way):
+@pytest.mark.event_loop("uvloop")
+async def test_program_or_user_has_the_rights_of_the_table(tmp_path, quick_hashes, way):
     doors = Doors(tmp_path, secured=way.kind is not ClientKind.ALONE)
     headers = login(way.user, PASSWORD) if way.user else {}
     metadata = [(name.lower(), value) for name, value in headers.items()]
@@ -75,6 +75,6 @@ def test_program_or_user_has_the_rights_of_the_table(tmp_path, quick_hashes, way
                 return error.reason
         return None
 
-    assert run(story()) is (
+    assert await story() is (
         None if Right.INFER in RIGHTS[way.kind] else InferenceErrorCode.FORBIDDEN
     )

@@ -26,78 +26,67 @@ def fleet(tmp_path):
     return made
 
 
-def run_status(fleet, tmp_path, *, expected=None, reports="a", tls=None):
+async def run_status(fleet, tmp_path, *, expected=None, reports="a", tls=None):
     """Run `flockmq status` for device `a`, whose report names device `reports`; return the messages it sent."""
 
-    async def story():
-        async with running(("a", tmp_path, tls or fleet.tls("a"))) as (a,):
-            report = {"device": reports, "incarnation": 1, "uptime_s": 1.0}
-            await a.publish(NODE_TOPIC, json.dumps(report).encode(), retained=True)
-            target = Target("127.0.0.1", a.link_port, FleetTls(fleet.trust("desk"), expected))
-            await status(target, as_json=True)
-            return a.statistics().broker.counters.messages_out
-
-    return run(story(), asyncio.new_event_loop)
+    async with running(("a", tmp_path, tls or fleet.tls("a"))) as (a,):
+        report = {"device": reports, "incarnation": 1, "uptime_s": 1.0}
+        await a.publish(NODE_TOPIC, json.dumps(report).encode(), retained=True)
+        target = Target("127.0.0.1", a.link_port, FleetTls(fleet.trust("desk"), expected))
+        await status(target, as_json=True)
+        return a.statistics().broker.counters.messages_out
 
 
 @pytest.mark.parametrize("expected", [None, "a"])
-def test_expected_device_is_accepted(fleet, tmp_path, capsys, expected):
+async def test_expected_device_is_accepted(fleet, tmp_path, capsys, expected):
     assert (
-        run_status(fleet, tmp_path, expected=expected) == 2
+        await run_status(fleet, tmp_path, expected=expected) == 2
     )  # the report, and the version of its broker
     assert json.loads(capsys.readouterr().out)["device"] == "a"
 
 
-def test_unexpected_device_of_the_fleet_is_refused(fleet, tmp_path):
+async def test_unexpected_device_of_the_fleet_is_refused(fleet, tmp_path):
     with pytest.raises(NoDevice, match=r"a at 127.0.0.1, expected device b: wrong name.*--expect"):
-        run_status(fleet, tmp_path, expected="b")
+        await run_status(fleet, tmp_path, expected="b")
 
 
-def test_report_of_another_device_is_refused(fleet, tmp_path, capsys):
+async def test_report_of_another_device_is_refused(fleet, tmp_path, capsys):
     with pytest.raises(NoDevice, match=r"certificate on .* belongs to a, but the report to b"):
-        run_status(fleet, tmp_path, reports="b")
+        await run_status(fleet, tmp_path, reports="b")
     assert capsys.readouterr().out == ""
 
 
-def test_revoked_device_is_refused(fleet, tmp_path):
+async def test_revoked_device_is_refused(fleet, tmp_path):
     tls = fleet.tls("a")
     desk = fleet.trust("desk")
     desk.adopt_revocations(fleet.revoke("a"))
     with pytest.raises(NoDevice, match=r"is not accepted: device a at 127.0.0.1: revoked"):
-        run_status(fleet, tmp_path, tls=tls)
+        await run_status(fleet, tmp_path, tls=tls)
 
 
-def test_client_with_a_revoked_certificate_is_told_how_to_renew_it(fleet, tmp_path):
+async def test_client_with_a_revoked_certificate_is_told_how_to_renew_it(fleet, tmp_path):
     tls = fleet.tls("a")
     tls.trust.adopt_revocations(fleet.revoke("desk"))
 
-    async def story():
-        async with running(("a", tmp_path, tls)) as (a,):
-            folder = tmp_path / "desk"
-            target = Target(
-                "127.0.0.1", a.link_port, FleetTls(fleet.trust("desk")), identity=folder
-            )
-            with pytest.raises(NoDevice, match=f"the certificate in {folder}.*fleet renew --out"):
-                async with connect(target):
-                    pass
-
-    run(story(), asyncio.new_event_loop)
-
-
-@pytest.mark.slow
-def test_password_is_checked_on_tls_connections_too(fleet, tmp_path):
-    users = UsersAt(Users(written(tmp_path / "users", f"anna viewer {STORED}")))
-
-    async def story():
-        async with running(("a", tmp_path, fleet.tls("a")), users=users) as (a,):
-            target = Target("127.0.0.1", a.link_port, FleetTls(fleet.trust("desk"), "a"))
-            with pytest.raises(NoDevice, match="wrong user name or password"):
-                async with connect(target._replace(login=Login("anna", (b"wrong",)))):
-                    pass
+    async with running(("a", tmp_path, tls)) as (a,):
+        folder = tmp_path / "desk"
+        target = Target("127.0.0.1", a.link_port, FleetTls(fleet.trust("desk")), identity=folder)
+        with pytest.raises(NoDevice, match=f"the certificate in {folder}.*fleet renew --out"):
             async with connect(target):
                 pass
 
-    run(story(), asyncio.new_event_loop)
+
+@pytest.mark.slow
+async def test_password_is_checked_on_tls_connections_too(fleet, tmp_path):
+    users = UsersAt(Users(written(tmp_path / "users", f"anna viewer {STORED}")))
+
+    async with running(("a", tmp_path, fleet.tls("a")), users=users) as (a,):
+        target = Target("127.0.0.1", a.link_port, FleetTls(fleet.trust("desk"), "a"))
+        with pytest.raises(NoDevice, match="wrong user name or password"):
+            async with connect(target._replace(login=Login("anna", (b"wrong",)))):
+                pass
+        async with connect(target):
+            pass
 
 
 @pytest.mark.parametrize("role", [Role.OPERATOR, Role.VIEWER])

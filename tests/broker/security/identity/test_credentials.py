@@ -7,7 +7,6 @@ import threading
 from types import SimpleNamespace
 
 import pytest
-import uvloop
 
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.node.node import Node
@@ -83,26 +82,25 @@ def fleet(tmp_path):
     return Fleet(tmp_path)
 
 
-def test_renewed_certificate_is_applied(fleet, tmp_path):
+@pytest.mark.event_loop("uvloop")
+async def test_renewed_certificate_is_applied(fleet, tmp_path):
     """Links made with the old certificate stay."""
     a, b = Member(fleet, "a", tmp_path), Member(fleet, "b", tmp_path)
     before = a.trust.certificate
     pem = fleet.renew("a", T_MS + DAY_MS)
 
-    async def story():
-        async with running(a, b):
-            await linked(a, b)
-            topic = certificate_topic(site="home", device="a")
-            await b.node.publish(topic, pem_payload(pem))
-            await until(lambda: a.trust.certificate != before, "the new one")
-            assert established(a.node) == {"b"}
-
-    uvloop.run(story())
+    async with running(a, b):
+        await linked(a, b)
+        topic = certificate_topic(site="home", device="a")
+        await b.node.publish(topic, pem_payload(pem))
+        await until(lambda: a.trust.certificate != before, "the new one")
+        assert established(a.node) == {"b"}
     assert a.trust.certificate.not_after_ms == before.not_after_ms + DAY_MS
     assert fleet.trust("a").certificate == a.trust.certificate  # also after a restart
 
 
-def test_invalid_certificate_changes_nothing(fleet, tmp_path):
+@pytest.mark.event_loop("uvloop")
+async def test_invalid_certificate_changes_nothing(fleet, tmp_path):
     (tmp_path / "x").mkdir()
     other = Fleet(tmp_path / "x")
     fleet.join("b")
@@ -116,12 +114,9 @@ def test_invalid_certificate_changes_nothing(fleet, tmp_path):
     payloads += [b"nonsense", b'{"pem":"nonsense"}', b'{"pem":"\\ud800"}', b"[]", b"\xff"]
     payloads += [b'{"more":' + b"[" * 100_000]
 
-    async def story():
-        async with running(a):
-            for payload in payloads:
-                await a.node.publish(certificate_topic(site="home", device="a"), payload)
-
-    uvloop.run(story())
+    async with running(a):
+        for payload in payloads:
+            await a.node.publish(certificate_topic(site="home", device="a"), payload)
     assert a.trust.certificate == before
     assert a.credentials.refused == len(payloads)
     assert fleet.trust("a").certificate == before
@@ -134,7 +129,8 @@ def test_invalid_certificate_changes_nothing(fleet, tmp_path):
         ("read_authority", FileNotFoundError(2, "No such file or directory")),
     ],
 )
-def test_certificate_is_stored_once_the_identity_folder_can_be_used(
+@pytest.mark.event_loop("uvloop")
+async def test_certificate_is_stored_once_the_identity_folder_can_be_used(
     fleet, tmp_path, monkeypatch, function, error
 ):
     """A full disk does not keep it from being used before."""
@@ -146,17 +142,14 @@ def test_certificate_is_stored_once_the_identity_folder_can_be_used(
     def fail(*_, **__):
         raise error
 
-    async def story():
-        async with running(a):
-            with monkeypatch.context() as patch:
-                patch.setattr(f"flockmq_broker.security.trust.{function}", fail)
-                await a.node.publish(certificate_topic(site="home", device="a"), pem_payload(pem))
-                await until(lambda: a.credentials.refused, "the failure")
-                assert (a.trust.certificate != before) == (function == "write_file")
-            await until(lambda: fleet.trust("a").certificate != before, "the new certificate")
-            assert a.trust.certificate != before
-
-    uvloop.run(story())
+    async with running(a):
+        with monkeypatch.context() as patch:
+            patch.setattr(f"flockmq_broker.security.trust.{function}", fail)
+            await a.node.publish(certificate_topic(site="home", device="a"), pem_payload(pem))
+            await until(lambda: a.credentials.refused, "the failure")
+            assert (a.trust.certificate != before) == (function == "write_file")
+        await until(lambda: fleet.trust("a").certificate != before, "the new certificate")
+        assert a.trust.certificate != before
 
 
 def test_certificates_after_the_renewed_one_are_not_stored(fleet):
@@ -185,40 +178,37 @@ def test_certificate_of_a_replaced_device_is_ignored(fleet):
     assert not fleet.trust("a").adopt_certificate(old)
 
 
-def test_revoked_device_is_disconnected_by_all_neighbours(fleet, tmp_path):
+@pytest.mark.event_loop("uvloop")
+async def test_revoked_device_is_disconnected_by_all_neighbours(fleet, tmp_path):
     a, b, c = (Member(fleet, name, tmp_path) for name in "abc")
 
-    async def story():
-        async with running(a, b, c):
-            await linked(a, b)
-            await linked(b, c)
-            await a.node.publish(REVOCATION, pem_payload(fleet.revoke("c")))
-            await until(lambda: b.statistics.revoked == 1, "the list")
-            await until(lambda: not established(c.node), "c to be alone")
-            assert established(b.node) == {"a"}
-
-    uvloop.run(story())
+    async with running(a, b, c):
+        await linked(a, b)
+        await linked(b, c)
+        await a.node.publish(REVOCATION, pem_payload(fleet.revoke("c")))
+        await until(lambda: b.statistics.revoked == 1, "the list")
+        await until(lambda: not established(c.node), "c to be alone")
+        assert established(b.node) == {"a"}
 
 
-def test_device_that_was_offline_receives_revocations(fleet, tmp_path):
+@pytest.mark.event_loop("uvloop")
+async def test_device_that_was_offline_receives_revocations(fleet, tmp_path):
     a, b = Member(fleet, "a", tmp_path), Member(fleet, "b", tmp_path)
     fleet.join("c")
 
-    async def story():
-        async with running(a):
-            await a.node.publish(REVOCATION, pem_payload(fleet.revoke("c")))
-            await b.start()
-            try:
-                await linked(b, a)
-                await until(lambda: b.statistics.revoked == 1, "the list")
-            finally:
-                await b.stop()
-
-    uvloop.run(story())
+    async with running(a):
+        await a.node.publish(REVOCATION, pem_payload(fleet.revoke("c")))
+        await b.start()
+        try:
+            await linked(b, a)
+            await until(lambda: b.statistics.revoked == 1, "the list")
+        finally:
+            await b.stop()
     assert fleet.trust("b").statistics().revocations == 1  # after a restart
 
 
-def test_newest_revocation_list_is_published_again(fleet, tmp_path, monkeypatch):
+@pytest.mark.event_loop("uvloop")
+async def test_newest_revocation_list_is_published_again(fleet, tmp_path, monkeypatch):
     """Anything else on the topic is replaced by the newest list."""
     monkeypatch.setattr("flockmq_broker.services.credentials.CHECK_S", 0.01)
     a, b = Member(fleet, "a", tmp_path), Member(fleet, "b", tmp_path)
@@ -226,27 +216,24 @@ def test_newest_revocation_list_is_published_again(fleet, tmp_path, monkeypatch)
     fleet.join("d")
     first, second = fleet.revoke("c"), fleet.revoke("d")
 
-    async def story():
-        async with running(a, b):
-            await linked(a, b)
-            await a.node.publish(REVOCATION, pem_payload(second))
-            await until(lambda: b.statistics.revoked == 2, "the list")
-            for payload in (pem_payload(first), b"nonsense", b'{"more":' + b"[" * 100_000, b""):
-                await b.node.publish(REVOCATION, payload)
-                await until(
-                    lambda: (
-                        a.node.retained_value(REVOCATION)
-                        == b.node.retained_value(REVOCATION)
-                        == pem_payload(second)
-                    ),
-                    "the newest list",
-                )
-            assert a.statistics.revoked == b.statistics.revoked == 2
-
-    uvloop.run(story())
+    async with running(a, b):
+        await linked(a, b)
+        await a.node.publish(REVOCATION, pem_payload(second))
+        await until(lambda: b.statistics.revoked == 2, "the list")
+        for payload in (pem_payload(first), b"nonsense", b'{"more":' + b"[" * 100_000, b""):
+            await b.node.publish(REVOCATION, payload)
+            await until(
+                lambda: (
+                    a.node.retained_value(REVOCATION)
+                    == b.node.retained_value(REVOCATION)
+                    == pem_payload(second)
+                ),
+                "the newest list",
+            )
+        assert a.statistics.revoked == b.statistics.revoked == 2
 
 
-def test_failure_to_store_certificates_is_logged(fleet, tmp_path, monkeypatch, caplog):
+async def test_failure_to_store_certificates_is_logged(fleet, tmp_path, monkeypatch, caplog):
     a = Member(fleet, "a", tmp_path)
 
     class Unsaved:
@@ -258,17 +245,14 @@ def test_failure_to_store_certificates_is_logged(fleet, tmp_path, monkeypatch, c
     def refused(_):
         raise RuntimeError("can't start new thread")
 
-    async def story():
-        async with running(a):
-            with monkeypatch.context() as patch:
-                patch.setattr(threading.Thread, "start", refused)
-                await a.credentials._save_signers(Unsaved())
-
-    asyncio.run(story())
+    async with running(a):
+        with monkeypatch.context() as patch:
+            patch.setattr(threading.Thread, "start", refused)
+            await a.credentials._save_signers(Unsaved())
     assert "a: cannot store certificates of other devices: can't start new thread" in caplog.text
 
 
-def test_certificates_of_signers_are_read_once_and_one_at_a_time(fleet):
+async def test_certificates_of_signers_are_read_once_and_one_at_a_time(fleet):
     """Those of 1,000 devices take a quarter of a second, or some on a Pi, and the event loop must go on."""
     topics = {name: certificate_topic(site="home", device=name) for name in "abc"}
     retained = {topic: pem_payload(name.encode()) for name, topic in topics.items()}
@@ -290,18 +274,18 @@ def test_certificates_of_signers_are_read_once_and_one_at_a_time(fleet):
     seals = SimpleNamespace(adopt_key=None, signers=Signers())
     credentials = CredentialUpdater(node, fleet.tls("a").trust, "home", seals)
 
-    async def story():
-        for _ in range(2):
-            await credentials._adopt_signers()
-        assert read == [b"b", b"c"], "its own is applied elsewhere"
-        retained[topics["c"]] = pem_payload(b"renewed")
+    for _ in range(2):
         await credentials._adopt_signers()
-        assert read == [b"b", b"c", b"renewed"]
+    assert read == [b"b", b"c"], "its own is applied elsewhere"
+    retained[topics["c"]] = pem_payload(b"renewed")
+    await credentials._adopt_signers()
+    assert read == [b"b", b"c", b"renewed"]
 
-    asyncio.run(story())
 
-
-def test_neighbours_clocks_count_only_if_the_own_is_behind_the_newest_certificate(fleet, tmp_path):
+@pytest.mark.event_loop("uvloop")
+async def test_neighbours_clocks_count_only_if_the_own_is_behind_the_newest_certificate(
+    fleet, tmp_path
+):
     a = Member(fleet, "a", tmp_path)
     signed_ms = a.trust.certificate.not_before_ms
     for wall_ms, expected_ms in ((0, signed_ms), (T_MS + DAY_MS, T_MS + DAY_MS)):
@@ -318,4 +302,4 @@ def test_neighbours_clocks_count_only_if_the_own_is_behind_the_newest_certificat
             return times
 
     later_ms = T_MS + 20 * DAY_MS
-    assert uvloop.run(story()) == [later_ms, later_ms, signed_ms, T_MS + DAY_MS]
+    assert await story() == [later_ms, later_ms, signed_ms, T_MS + DAY_MS]

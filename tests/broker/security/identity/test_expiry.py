@@ -14,7 +14,7 @@ from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services.credentials import CredentialUpdater
 from tests.broker.node.fleet import Listener, established
 from tests.broker.security.identity.fleet import T_MS, Fleet
-from tests.broker.security.identity.nodes import run, running
+from tests.broker.security.identity.nodes import running
 from tests.support.waiting import until
 
 LEFT_ALONE_DAYS = 1_800
@@ -30,7 +30,8 @@ def clock_after(days):
 
 
 @pytest.mark.parametrize("strength", ["mac", "signed"])
-def test_fleet_that_was_left_alone_for_five_years_goes_on(fleet, tmp_path, strength):
+@pytest.mark.event_loop("uvloop")
+async def test_fleet_that_was_left_alone_for_five_years_goes_on(fleet, tmp_path, strength):
     """Its devices restart, link, and believe each other, and a person can read."""
     late = clock_after(LEFT_ALONE_DAYS)
     fleet.join("desk", Role.OPERATOR)
@@ -39,15 +40,12 @@ def test_fleet_that_was_left_alone_for_five_years_goes_on(fleet, tmp_path, stren
         tls = fleet.tls(name, late)
         members.append((name, tmp_path, tls._replace(seals=tls.trust.seals(strength))))
 
-    async def story():
-        async with running(*members) as (a, b):
-            listener = Listener(b)
-            a.dial(Neighbour("b", "127.0.0.1", b.link_port))
-            await until(lambda: established(a) and established(b), "a link")
-            await a.publish("t", b"still here", qos=1)
-            await until(lambda: listener.payloads("t"), "the message")
-
-    run(story())
+    async with running(*members) as (a, b):
+        listener = Listener(b)
+        a.dial(Neighbour("b", "127.0.0.1", b.link_port))
+        await until(lambda: established(a) and established(b), "a link")
+        await a.publish("t", b"still here", qos=1)
+        await until(lambda: listener.payloads("t"), "the message")
     trust = members[0][2].trust
     assert trust.standing(fleet.trust("desk").certificate) == "good"
     assert (trust.statistics().graced, trust.expiring()) == (0, ())
@@ -138,7 +136,10 @@ def test_authority_is_announced_until_the_device_has_its_renewed_certificate(fle
     assert fleet.trust("a", clock_after(days)).expiring() == (), "also after a restart"
 
 
-def test_log_names_what_expires_at_once_and_then_once_a_day(fleet, tmp_path, monkeypatch, caplog):
+@pytest.mark.event_loop("uvloop")
+async def test_log_names_what_expires_at_once_and_then_once_a_day(
+    fleet, tmp_path, monkeypatch, caplog
+):
     monkeypatch.setattr("flockmq_broker.services.credentials.CHECK_S", 0.01)
     fleet.join("a", days=60)
     now = [53.99]
@@ -147,18 +148,15 @@ def test_log_names_what_expires_at_once_and_then_once_a_day(fleet, tmp_path, mon
     def said():
         return caplog.text.count("a: the certificate of device a expires")
 
-    async def story():
-        async with running(("a", tmp_path, tls)) as (node,):
-            keeping = asyncio.ensure_future(CredentialUpdater(node, tls.trust, "home").run())
-            await asyncio.sleep(0)  # it has looked once on this day
-            assert not said()
-            now[0] = 54.01
-            await until(lambda: said() == 1, "a warning")
-            now[0] += 1
-            await until(lambda: said() == 2, "one of the next day")
-            keeping.cancel()
-
-    run(story())
+    async with running(("a", tmp_path, tls)) as (node,):
+        keeping = asyncio.ensure_future(CredentialUpdater(node, tls.trust, "home").run())
+        await asyncio.sleep(0)  # it has looked once on this day
+        assert not said()
+        now[0] = 54.01
+        await until(lambda: said() == 1, "a warning")
+        now[0] += 1
+        await until(lambda: said() == 2, "one of the next day")
+        keeping.cancel()
     metrics = {family.name: family.samples for family in identity_metrics(tls.trust)}
     assert [sample.value for sample in metrics["flockmq_expiring_certificates"]] == [1]
 

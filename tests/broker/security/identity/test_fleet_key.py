@@ -7,7 +7,6 @@ import json
 import stat
 
 import pytest
-import uvloop
 
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.mesh.wire.bundle import Header
@@ -316,7 +315,8 @@ async def running_chain(*members):
             await member.stop()
 
 
-def test_relay_forwards_tagged_bundles_and_a_new_key(fleet, tmp_path):
+@pytest.mark.event_loop("uvloop")
+async def test_relay_forwards_tagged_bundles_and_a_new_key(fleet, tmp_path):
     a, r, b = (Member(fleet, name, tmp_path) for name in "arb")
     pem = rotate_key(fleet)
     messages = {
@@ -325,52 +325,43 @@ def test_relay_forwards_tagged_bundles_and_a_new_key(fleet, tmp_path):
         "any/topic": b"kept",
     }
 
-    async def story():
-        async with running_chain(a, r, b):
-            for topic, payload in messages.items():
-                await a.node.publish(topic, payload, qos=1)
-            await until(lambda: {*messages.values()} <= {*b.payloads}, "all messages")
-            assert b.seals.signers.names() == ["a", "b"]
-            await r.node.publish(TOPIC, pem_payload(pem))
-            await until(lambda: all(m.seals.statistics().fleet_key == 2 for m in (a, r, b)), "keys")
-            await a.node.publish("any/topic", b"under the new key", qos=1)
-            await until(lambda: b"under the new key" in b.payloads, "the message")
-            for member in (a, r, b):
-                assert not member.counters().get("tags_refused")
-                assert not member.counters().get("bad_frames")
-
-    uvloop.run(story())
+    async with running_chain(a, r, b):
+        for topic, payload in messages.items():
+            await a.node.publish(topic, payload, qos=1)
+        await until(lambda: {*messages.values()} <= {*b.payloads}, "all messages")
+        assert b.seals.signers.names() == ["a", "b"]
+        await r.node.publish(TOPIC, pem_payload(pem))
+        await until(lambda: all(m.seals.statistics().fleet_key == 2 for m in (a, r, b)), "keys")
+        await a.node.publish("any/topic", b"under the new key", qos=1)
+        await until(lambda: b"under the new key" in b.payloads, "the message")
+        for member in (a, r, b):
+            assert not member.counters().get("tags_refused")
+            assert not member.counters().get("bad_frames")
 
 
-def test_newest_key_notice_is_published_again(fleet, tmp_path, monkeypatch):
+@pytest.mark.event_loop("uvloop")
+async def test_newest_key_notice_is_published_again(fleet, tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_broker.services.credentials.CHECK_S", 0.01)
     a, b = Member(fleet, "a", tmp_path), Member(fleet, "b", tmp_path)
     first, second = rotate_key(fleet), rotate_key(fleet)
 
-    async def story():
-        async with running_chain(a, b):
-            await a.node.publish(TOPIC, pem_payload(second))
-            await until(lambda: b.seals.statistics().fleet_key == 3, "the key")
-            for payload in (pem_payload(first), b"nonsense", b""):
-                await b.node.publish(TOPIC, payload)
-                await until(
-                    lambda: a.node.retained_value(TOPIC) == pem_payload(second), "the newest"
-                )
-            assert a.seals.statistics().fleet_key == b.seals.statistics().fleet_key == 3
-
-    uvloop.run(story())
+    async with running_chain(a, b):
+        await a.node.publish(TOPIC, pem_payload(second))
+        await until(lambda: b.seals.statistics().fleet_key == 3, "the key")
+        for payload in (pem_payload(first), b"nonsense", b""):
+            await b.node.publish(TOPIC, payload)
+            await until(lambda: a.node.retained_value(TOPIC) == pem_payload(second), "the newest")
+        assert a.seals.statistics().fleet_key == b.seals.statistics().fleet_key == 3
 
 
-def test_device_without_tags_is_disconnected_with_a_reason(fleet, tmp_path):
+@pytest.mark.event_loop("uvloop")
+async def test_device_without_tags_is_disconnected_with_a_reason(fleet, tmp_path):
     a, b = Member(fleet, "a", tmp_path), Member(fleet, "b", tmp_path)
     a.tls = a.tls._replace(seals=None)
 
-    async def story():
-        async with running_chain(a, b):
-            for number in range(20):
-                await a.node.publish("any/topic", b"%d" % number, qos=1)
-            await until(lambda: b.node.statistics().closed_links, "the link to end")
-            assert "has no tag" in b.node.statistics().closed_links["a"]
-            assert not [payload for payload in b.payloads if payload.isdigit()]
-
-    uvloop.run(story())
+    async with running_chain(a, b):
+        for number in range(20):
+            await a.node.publish("any/topic", b"%d" % number, qos=1)
+        await until(lambda: b.node.statistics().closed_links, "the link to end")
+        assert "has no tag" in b.node.statistics().closed_links["a"]
+        assert not [payload for payload in b.payloads if payload.isdigit()]

@@ -15,7 +15,6 @@ from pathlib import Path
 
 import msgspec
 import pytest
-import uvloop
 from rich.console import Console
 
 from flockmq_agent.cli.commands.status.summary import render
@@ -191,84 +190,75 @@ def link(one, other):
 @pytest.mark.parametrize(
     "strength", [TagStrength.MAC, pytest.param(TagStrength.SIGNED, marks=pytest.mark.slow)]
 )
-def test_messages_in_the_name_of_another_device_are_refused(tmp_path, strength):
+@pytest.mark.event_loop("uvloop")
+async def test_messages_in_the_name_of_another_device_are_refused(tmp_path, strength):
     """The links are x - b - c, and x is dishonest."""
 
-    async def story():
-        async with Scene(tmp_path, strength) as scene:
-            b, c = await scene.honest("b"), await scene.honest("c")
-            link(b, c)
-            x = await scene.insider("x", b)
-            await b.node.publish(COUNT_OF_B, b"5")
-            await b.node.publish(STATUS_OF_B, status("up", "b"))
-            messages = [(OWN, "1"), (OF_B, "2"), (COUNT_OF_B, "9"), (COUNT_OF_B, ""), (OWN, "3")]
-            await x.run("publish", messages)
-            await x.run("publish", [(STATUS_OF_B, status("up", "x").decode()), (OWN, "4")])
-            for device in (b, c):
-                await until(
-                    lambda d=device: len(d.listener.payloads(OWN)) == 3, "the allowed messages"
-                )
-                assert device.listener.payloads(OWN) == [b"1", b"3", b"4"]
-                assert device.listener.payloads(OF_B) == []
-                await until(
-                    lambda d=device: d.mesh.refused_messages.get("x") == 4, "the refused messages"
-                )
-                assert device.node.retained_value(COUNT_OF_B) == b"5"
-                assert device.node.retained_value(STATUS_OF_B) == status("up", "b")
-                assert (
-                    "may not write to the topic\n   x 4, the last: flock/v1/town/"
-                    in status_text(device)
-                )
-            await x.run("publish", [(STATUS_OF_B, status("lost", "x").decode())])
-            for device in (b, c):
-                await until(
-                    lambda d=device: d.node.retained_value(STATUS_OF_B) == status("lost", "x"),
-                    "the loss of b, which x may report",
-                )
-            assert c.bad_frames("b") == b.bad_frames("c") == 0, (
-                "the forwarding neighbour is not blamed"
+    async with Scene(tmp_path, strength) as scene:
+        b, c = await scene.honest("b"), await scene.honest("c")
+        link(b, c)
+        x = await scene.insider("x", b)
+        await b.node.publish(COUNT_OF_B, b"5")
+        await b.node.publish(STATUS_OF_B, status("up", "b"))
+        messages = [(OWN, "1"), (OF_B, "2"), (COUNT_OF_B, "9"), (COUNT_OF_B, ""), (OWN, "3")]
+        await x.run("publish", messages)
+        await x.run("publish", [(STATUS_OF_B, status("up", "x").decode()), (OWN, "4")])
+        for device in (b, c):
+            await until(lambda d=device: len(d.listener.payloads(OWN)) == 3, "the allowed messages")
+            assert device.listener.payloads(OWN) == [b"1", b"3", b"4"]
+            assert device.listener.payloads(OF_B) == []
+            await until(
+                lambda d=device: d.mesh.refused_messages.get("x") == 4, "the refused messages"
             )
-            assert b.bad_frames("x") == (4 if strength is TagStrength.SIGNED else 1)
-            assert not b.mesh.counters.get("gaps")
-
-    uvloop.run(story())
+            assert device.node.retained_value(COUNT_OF_B) == b"5"
+            assert device.node.retained_value(STATUS_OF_B) == status("up", "b")
+            assert "may not write to the topic\n   x 4, the last: flock/v1/town/" in status_text(
+                device
+            )
+        await x.run("publish", [(STATUS_OF_B, status("lost", "x").decode())])
+        for device in (b, c):
+            await until(
+                lambda d=device: d.node.retained_value(STATUS_OF_B) == status("lost", "x"),
+                "the loss of b, which x may report",
+            )
+        assert c.bad_frames("b") == b.bad_frames("c") == 0, "the forwarding neighbour is not blamed"
+        assert b.bad_frames("x") == (4 if strength is TagStrength.SIGNED else 1)
+        assert not b.mesh.counters.get("gaps")
 
 
 @pytest.mark.slow
-def test_only_operators_can_publish_model_versions(tmp_path):
+@pytest.mark.event_loop("uvloop")
+async def test_only_operators_can_publish_model_versions(tmp_path):
     """The links are x - b - c. The operator publishes through b, and x through c, its own plain port, and the mesh."""
 
-    async def story():
-        async with Scene(tmp_path, TagStrength.MAC) as scene:
-            scene.fleet.join("desk", Role.OPERATOR)
-            key = ModelKey(scene.fleet.directory / "desk", int(time.time() * 1000))
-            signed = key.sign(version(2))
-            b, c = await scene.honest("b"), await scene.honest("c")
-            link(b, c)
-            x = await scene.insider("x", b)
-            for who, device, payload in (("desk", b, signed), ("x", c, version(3))):
-                tls = client_context(scene.fleet, who)
-                reader, writer = await asyncio.open_connection("127.0.0.1", device.port, ssl=tls)
-                writer.write(packets.encode_connect(f"client-{who}", 0))
-                assert (await reader.readexactly(4))[3] == 0
-                writer.write(packets.encode_publish(MODEL, payload, 1, packet_id=1))
-                assert await reader.readexactly(4) == b"\x40\x02\x00\x01"
-                writer.close()
-            await until(lambda: c.node.retained_value(MODEL) == signed, "the operator's version")
-            assert c.node.statistics().broker.counters.last_forbidden == f"{MODEL} by device x"
-            await x.publish(MODEL, version(4))
-            altered = signed.replace(b'"', b"'", 1)
-            await x.run("publish", [(MODEL, version(5).decode(), 5), (MODEL, altered.decode(), 6)])
-            await x.publish("after", b"all messages")
-            for device in (b, c):
-                await until(lambda d=device: d.listener.payloads("after"), "the last message")
-                await until(
-                    lambda d=device: d.mesh.refused_messages.get("x") == 2, "the refused versions"
-                )
-                assert [m.payload for m in device.listener.received if m.topic == MODEL] == [signed]
-                assert device.node.retained_value(MODEL) == signed
-
-    uvloop.run(story())
+    async with Scene(tmp_path, TagStrength.MAC) as scene:
+        scene.fleet.join("desk", Role.OPERATOR)
+        key = ModelKey(scene.fleet.directory / "desk", int(time.time() * 1000))
+        signed = key.sign(version(2))
+        b, c = await scene.honest("b"), await scene.honest("c")
+        link(b, c)
+        x = await scene.insider("x", b)
+        for who, device, payload in (("desk", b, signed), ("x", c, version(3))):
+            tls = client_context(scene.fleet, who)
+            reader, writer = await asyncio.open_connection("127.0.0.1", device.port, ssl=tls)
+            writer.write(packets.encode_connect(f"client-{who}", 0))
+            assert (await reader.readexactly(4))[3] == 0
+            writer.write(packets.encode_publish(MODEL, payload, 1, packet_id=1))
+            assert await reader.readexactly(4) == b"\x40\x02\x00\x01"
+            writer.close()
+        await until(lambda: c.node.retained_value(MODEL) == signed, "the operator's version")
+        assert c.node.statistics().broker.counters.last_forbidden == f"{MODEL} by device x"
+        await x.publish(MODEL, version(4))
+        altered = signed.replace(b'"', b"'", 1)
+        await x.run("publish", [(MODEL, version(5).decode(), 5), (MODEL, altered.decode(), 6)])
+        await x.publish("after", b"all messages")
+        for device in (b, c):
+            await until(lambda d=device: d.listener.payloads("after"), "the last message")
+            await until(
+                lambda d=device: d.mesh.refused_messages.get("x") == 2, "the refused versions"
+            )
+            assert [m.payload for m in device.listener.received if m.topic == MODEL] == [signed]
+            assert device.node.retained_value(MODEL) == signed
 
 
 # A dishonest relay.
@@ -284,107 +274,101 @@ async def relayed(directory, strength):
 
 @pytest.mark.slow
 @BOTH
-def test_relay_that_alters_messages_is_disconnected_and_none_is_lost(tmp_path, strength):
-    async def story():
-        async with relayed(tmp_path, strength) as (a, b, r):
-            await r.run("alter", "true")
-            payloads = [b"true %d" % number for number in range(10)]
-            for payload in payloads:
-                await a.node.publish("t", payload, qos=1)
-            await until(lambda: b.node.statistics().closed_links.get("r"), "the link to end")
-            assert "its body does not match its tag" in b.node.statistics().closed_links["r"]
-            assert "link to r closed: too many bad frames" in status_text(b)
-            assert b.listener.payloads("t") == []
-            link(b, a)
-            await until(
-                lambda: len(b.listener.payloads("t")) == 10, "all messages, from their origin"
-            )
-            assert b.listener.payloads("t") == payloads
-
-    uvloop.run(story())
+@pytest.mark.event_loop("uvloop")
+async def test_relay_that_alters_messages_is_disconnected_and_none_is_lost(tmp_path, strength):
+    async with relayed(tmp_path, strength) as (a, b, r):
+        await r.run("alter", "true")
+        payloads = [b"true %d" % number for number in range(10)]
+        for payload in payloads:
+            await a.node.publish("t", payload, qos=1)
+        await until(lambda: b.node.statistics().closed_links.get("r"), "the link to end")
+        assert "its body does not match its tag" in b.node.statistics().closed_links["r"]
+        assert "link to r closed: too many bad frames" in status_text(b)
+        assert b.listener.payloads("t") == []
+        link(b, a)
+        await until(lambda: len(b.listener.payloads("t")) == 10, "all messages, from their origin")
+        assert b.listener.payloads("t") == payloads
 
 
 @pytest.mark.slow
 @BOTH
-def test_forged_messages_are_accepted_only_under_mac_and_without_authority(tmp_path, strength):
+@pytest.mark.event_loop("uvloop")
+async def test_forged_messages_are_accepted_only_under_mac_and_without_authority(
+    tmp_path, strength
+):
     """Under `mac` a relay can forge messages outside `control`; under `signed` it can forge none."""
 
-    async def story():
-        async with relayed(tmp_path, strength) as (a, b, r):
-            await a.node.publish(STATUS_OF_A, status("up", "a"))
-            await until(lambda: b.node.retained_value(STATUS_OF_A), "the true status")
-            await a.node.publish("t", b"true", qos=1)
-            await until(lambda: b.listener.payloads("t"), "the true message")
+    async with relayed(tmp_path, strength) as (a, b, r):
+        await a.node.publish(STATUS_OF_A, status("up", "a"))
+        await until(lambda: b.node.retained_value(STATUS_OF_A), "the true status")
+        await a.node.publish("t", b"true", qos=1)
+        await until(lambda: b.listener.payloads("t"), "the true message")
 
-            def forged(topic, payload, priority, origin="a", *, retained=False):
-                return {
-                    "topic": topic, "payload": payload, "priority": priority, "origin": origin,
-                    "retained": retained, "to": "b",
-                }  # fmt: skip
+        def forged(topic, payload, priority, origin="a", *, retained=False):
+            return {
+                "topic": topic, "payload": payload, "priority": priority, "origin": origin,
+                "retained": retained, "to": "b",
+            }  # fmt: skip
 
-            false = status("down", "a").decode()
-            await r.run("forge_bundle", forged(STATUS_OF_A, false, 0, retained=True))
-            await until(lambda: b.bad_frames("r") == 1, "the refusal of a signature by r")
-            await r.run("forge_bundle", forged(STATUS_OF_A, false, 2, retained=True))
-            await until(lambda: b.bad_frames("r") == 2, "the refusal of a status in another lane")
-            await r.run("forge_bundle", forged("t", "false", 2))
-            await r.run("forge_bundle", forged("new", "origin", 2, "nobody"))
-            await r.run(
-                "forge_retained", {"topic": COUNT_OF_A, "payload": "9", "origin": "a", "to": "b"}
-            )
-            await r.run(
-                "forge_retained", {"topic": COUNT_OF_A, "payload": "9", "origin": "r", "to": "b"}
-            )
-            await r.run("publish", [("t", "own")])
-            await until(lambda: b"own" in b.listener.payloads("t"), "the message of r itself")
-            assert b.node.retained_value(STATUS_OF_A) == status("up", "a")
-            if strength is TagStrength.SIGNED:
-                assert b.listener.payloads("t") == [b"true", b"own"]
-                assert b.listener.payloads("new") == []
-                assert b.node.retained_value(COUNT_OF_A) is None
-                assert b.bad_frames("r") == 4
-                await a.node.publish("t", b"still true", qos=1)
-                await until(lambda: b"still true" in b.listener.payloads("t"), "the next message")
-            else:  # documents what `mac` does not prevent
-                assert b.listener.payloads("t") == [b"true", b"false", b"own"]
-                assert b.listener.payloads("new") == [b"origin"]
-                assert b.node.retained_value(COUNT_OF_A) == b"9"
-                assert b.mesh.refused_messages == {"r": 1}
-                for payload in (b"lost, since the forged one has its place", b"later"):
-                    await a.node.publish("t", payload, qos=1)
-                await until(lambda: b"later" in b.listener.payloads("t"), "the next message")
-                assert b.listener.payloads("t") == [b"true", b"false", b"own", b"later"]
-
-    uvloop.run(story())
+        false = status("down", "a").decode()
+        await r.run("forge_bundle", forged(STATUS_OF_A, false, 0, retained=True))
+        await until(lambda: b.bad_frames("r") == 1, "the refusal of a signature by r")
+        await r.run("forge_bundle", forged(STATUS_OF_A, false, 2, retained=True))
+        await until(lambda: b.bad_frames("r") == 2, "the refusal of a status in another lane")
+        await r.run("forge_bundle", forged("t", "false", 2))
+        await r.run("forge_bundle", forged("new", "origin", 2, "nobody"))
+        await r.run(
+            "forge_retained", {"topic": COUNT_OF_A, "payload": "9", "origin": "a", "to": "b"}
+        )
+        await r.run(
+            "forge_retained", {"topic": COUNT_OF_A, "payload": "9", "origin": "r", "to": "b"}
+        )
+        await r.run("publish", [("t", "own")])
+        await until(lambda: b"own" in b.listener.payloads("t"), "the message of r itself")
+        assert b.node.retained_value(STATUS_OF_A) == status("up", "a")
+        if strength is TagStrength.SIGNED:
+            assert b.listener.payloads("t") == [b"true", b"own"]
+            assert b.listener.payloads("new") == []
+            assert b.node.retained_value(COUNT_OF_A) is None
+            assert b.bad_frames("r") == 4
+            await a.node.publish("t", b"still true", qos=1)
+            await until(lambda: b"still true" in b.listener.payloads("t"), "the next message")
+        else:  # documents what `mac` does not prevent
+            assert b.listener.payloads("t") == [b"true", b"false", b"own"]
+            assert b.listener.payloads("new") == [b"origin"]
+            assert b.node.retained_value(COUNT_OF_A) == b"9"
+            assert b.mesh.refused_messages == {"r": 1}
+            for payload in (b"lost, since the forged one has its place", b"later"):
+                await a.node.publish("t", payload, qos=1)
+            await until(lambda: b"later" in b.listener.payloads("t"), "the next message")
+            assert b.listener.payloads("t") == [b"true", b"false", b"own", b"later"]
 
 
 @pytest.mark.slow
 @BOTH
-def test_repeated_bundles_are_duplicates_also_after_a_restart(tmp_path, strength):
-    async def story():
-        async with relayed(tmp_path, strength) as (a, b, r):
-            for payload in (b"1", b"2"):
-                await a.node.publish("fresh", payload)
-                await a.node.publish("t", payload, qos=1)
-                await a.node.publish(COUNT_OF_A, payload)
-                await a.node.publish(STATUS_OF_A, status("up" if payload == b"2" else "down", "a"))
-                await until(lambda p=payload: p in b.listener.payloads("t"), "the message")
-            await until(lambda: b.listener.payloads("fresh") == [b"1", b"2"], "the fresh messages")
-            up = status("up", "a")
-            await until(lambda: b.node.retained_value(STATUS_OF_A) == up, "the last message")
-            before = b.mesh.counters.get("duplicates", 0)
-            await r.run("repeat", {"to": "b", "times": 3})
-            await until(
-                lambda: b.mesh.counters.get("duplicates", 0) >= before + 3 * 8, "the duplicates"
-            )
-            assert b.listener.payloads("t") == b.listener.payloads("fresh") == [b"1", b"2"]
-            await b.restart()
-            await until(lambda: "r" in established(b.node), "the new link")
-            await r.run("repeat", {"to": "b", "times": 3})
-            await a.node.publish("t", b"3", qos=1)
-            await until(lambda: b.listener.payloads("t", rebuild=False), "the new message")
-            assert b.listener.payloads("t", rebuild=False) == [b"3"]
-            assert b.node.retained_value(COUNT_OF_A) == b"2"
-            assert b.node.retained_value(STATUS_OF_A) == status("up", "a")
-
-    uvloop.run(story())
+@pytest.mark.event_loop("uvloop")
+async def test_repeated_bundles_are_duplicates_also_after_a_restart(tmp_path, strength):
+    async with relayed(tmp_path, strength) as (a, b, r):
+        for payload in (b"1", b"2"):
+            await a.node.publish("fresh", payload)
+            await a.node.publish("t", payload, qos=1)
+            await a.node.publish(COUNT_OF_A, payload)
+            await a.node.publish(STATUS_OF_A, status("up" if payload == b"2" else "down", "a"))
+            await until(lambda p=payload: p in b.listener.payloads("t"), "the message")
+        await until(lambda: b.listener.payloads("fresh") == [b"1", b"2"], "the fresh messages")
+        up = status("up", "a")
+        await until(lambda: b.node.retained_value(STATUS_OF_A) == up, "the last message")
+        before = b.mesh.counters.get("duplicates", 0)
+        await r.run("repeat", {"to": "b", "times": 3})
+        await until(
+            lambda: b.mesh.counters.get("duplicates", 0) >= before + 3 * 8, "the duplicates"
+        )
+        assert b.listener.payloads("t") == b.listener.payloads("fresh") == [b"1", b"2"]
+        await b.restart()
+        await until(lambda: "r" in established(b.node), "the new link")
+        await r.run("repeat", {"to": "b", "times": 3})
+        await a.node.publish("t", b"3", qos=1)
+        await until(lambda: b.listener.payloads("t", rebuild=False), "the new message")
+        assert b.listener.payloads("t", rebuild=False) == [b"3"]
+        assert b.node.retained_value(COUNT_OF_A) == b"2"
+        assert b.node.retained_value(STATUS_OF_A) == status("up", "a")

@@ -2,12 +2,14 @@
 
 import asyncio
 
+import pytest
+
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.server.links.link import Neighbour
 from tests.broker.node.fleet import Listener
 from tests.broker.security.identity.fleet import Fleet
-from tests.broker.security.identity.nodes import client_context, run, running
+from tests.broker.security.identity.nodes import client_context, running
 from tests.broker.server.clients.client5 import Client5
 from tests.support.waiting import until
 
@@ -22,7 +24,8 @@ async def with_will(port, topic, context=None):
     return writer
 
 
-def test_wills_of_a_revoked_client_and_of_a_revoked_neighbour_are_dropped(tmp_path):
+@pytest.mark.event_loop("uvloop")
+async def test_wills_of_a_revoked_client_and_of_a_revoked_neighbour_are_dropped(tmp_path):
     fleet, members = Fleet(tmp_path, now_ms=wall_ms()), []
     for name in ("a", "b"):
         tls = fleet.tls(name)
@@ -31,27 +34,24 @@ def test_wills_of_a_revoked_client_and_of_a_revoked_neighbour_are_dropped(tmp_pa
     own.seals.add_certificate(other.seals.certificate(other.seals.signers.own_number))
     thief, honest = (client_context(fleet, name, Role.OPERATOR) for name in ("bert", "anna"))
 
-    async def story():
-        async with running(*members) as (a, b):
-            heard, copies = Listener(a), a._broker._will_copies
-            a.dial(Neighbour("b", "127.0.0.1", b.link_port))
-            sockets = [
-                await with_will(b.port, "door/back"),
-                await with_will(a.link_port, "door/front", thief),
-                await with_will(a.link_port, "door/side", honest),
-            ]
-            await until(
-                lambda: any(each.copies for each in copies._neighbours.values()),
-                "the copy of a will",
-            )
-            fleet.revoke("b")
-            own.trust.adopt_revocations(fleet.revoke("bert"))
-            a.judge_again()
-            assert not copies._neighbours
-            await until(lambda: not a._broker._router.is_connected("c@bert"), "the thief's end")
-            for each in sockets:
-                each.transport.abort()
-            await until(lambda: heard.payloads("door/side"), "the will of the other one")
-            assert not heard.payloads("door/front")
-
-    run(story())
+    async with running(*members) as (a, b):
+        heard, copies = Listener(a), a._broker._will_copies
+        a.dial(Neighbour("b", "127.0.0.1", b.link_port))
+        sockets = [
+            await with_will(b.port, "door/back"),
+            await with_will(a.link_port, "door/front", thief),
+            await with_will(a.link_port, "door/side", honest),
+        ]
+        await until(
+            lambda: any(each.copies for each in copies._neighbours.values()),
+            "the copy of a will",
+        )
+        fleet.revoke("b")
+        own.trust.adopt_revocations(fleet.revoke("bert"))
+        a.judge_again()
+        assert not copies._neighbours
+        await until(lambda: not a._broker._router.is_connected("c@bert"), "the thief's end")
+        for each in sockets:
+            each.transport.abort()
+        await until(lambda: heard.payloads("door/side"), "the will of the other one")
+        assert not heard.payloads("door/front")

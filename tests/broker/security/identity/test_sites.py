@@ -1,6 +1,5 @@
 """Devices of several sites under one authority."""
 
-import asyncio
 import time
 
 import pytest
@@ -286,7 +285,7 @@ def test_device_without_a_site_is_no_user_of_a_site_of_its_name(fleet):
     assert user(fleet.create_identity_folder("south")) == "device"
 
 
-def test_program_uses_the_site_that_its_certificate_names(tmp_path):
+async def test_program_uses_the_site_that_its_certificate_names(tmp_path):
     """So its certificate is renewed like those of the site's devices."""
     now_ms, folder = time.time_ns() // 1_000_000, tmp_path / "kitchen"
     Authority.create(tmp_path / "ca", "town", now_ms)
@@ -296,11 +295,8 @@ def test_program_uses_the_site_that_its_certificate_names(tmp_path):
         )
         renewed = authority.renew("plant/kitchen", now_ms, days=20).pem.encode()
 
-    async def story():
-        where = {"port": 0, "tls_host": "127.0.0.1", "tls_port": 0}
-        async with flockmq.Node("kitchen", identity=folder, **where) as node:
-            topic = certificate_topic(site="plant", device="kitchen")
-            await node.publish(topic, pem_payload(renewed))
-            await until(lambda: renewed in (folder / "own.pem").read_bytes(), "the new certificate")
-
-    asyncio.run(story())
+    where = {"port": 0, "tls_host": "127.0.0.1", "tls_port": 0}
+    async with flockmq.Node("kitchen", identity=folder, **where) as node:
+        topic = certificate_topic(site="plant", device="kitchen")
+        await node.publish(topic, pem_payload(renewed))
+        await until(lambda: renewed in (folder / "own.pem").read_bytes(), "the new certificate")

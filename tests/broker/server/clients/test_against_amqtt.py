@@ -188,13 +188,10 @@ async def test_embedded_broker_passes(scenario: Scenario) -> None:
 @pytest.mark.filterwarnings(
     "ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning"
 )
-def test_stock_amqtt_fails(scenario: Scenario, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stock_amqtt_fails(scenario: Scenario, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(harness, "DEADLINE_S", PATIENCE_S)
 
-    async def fail() -> None:
-        async with stock() as node:
-            with pytest.raises((AssertionError, EOFError, ConnectionError, TimeoutError)):
-                await scenario(node)
-
-    asyncio.run(fail())
+    async with stock() as node:
+        with pytest.raises((AssertionError, EOFError, ConnectionError, TimeoutError)):
+            await scenario(node)
     gc.collect()  # the sockets that stock amqtt leaves open, while their warnings are ignored

@@ -245,25 +245,22 @@ def test_mqttjs_logs_in_with_name_and_password(tmp_path, quick_hashes):
         assert found == {"nobody": 5, "wrong": 4, "right": 0}
 
 
-def test_aiomqtt_2_in_mqtt5(places):
+async def test_aiomqtt_2_in_mqtt5(places):
     here, there = (place.port for place in places)
     new = {"protocol": aiomqtt.ProtocolVersion.V5, "timeout": DEADLINE_S}
 
-    async def scenario():
-        async with (
-            asyncio.timeout(DEADLINE_S),
-            aiomqtt.Client("127.0.0.1", here, **new) as publisher,
-            aiomqtt.Client("127.0.0.1", there, **new) as subscriber,
-        ):
-            for qos in (0, 1, 2):
-                await subscriber.subscribe(f"q{qos}/#", qos=qos)
-                sent = properties("PUBLISH", **PASSED_ON)
-                await publisher.publish(f"q{qos}/x", b"payload", qos, properties=sent)
-                got = await anext(subscriber.messages)
-                assert (str(got.topic), got.payload, got.qos) == (f"q{qos}/x", b"payload", qos)
-                assert values(got.properties) == PASSED_ON
-
-    asyncio.run(scenario())
+    async with (
+        asyncio.timeout(DEADLINE_S),
+        aiomqtt.Client("127.0.0.1", here, **new) as publisher,
+        aiomqtt.Client("127.0.0.1", there, **new) as subscriber,
+    ):
+        for qos in (0, 1, 2):
+            await subscriber.subscribe(f"q{qos}/#", qos=qos)
+            sent = properties("PUBLISH", **PASSED_ON)
+            await publisher.publish(f"q{qos}/x", b"payload", qos, properties=sent)
+            got = await anext(subscriber.messages)
+            assert (str(got.topic), got.payload, got.qos) == (f"q{qos}/x", b"payload", qos)
+            assert values(got.properties) == PASSED_ON
 
 
 def mosquitto_client(kind: str, place: Place, *arguments: str) -> subprocess.Popen[str]:

@@ -7,7 +7,6 @@ import struct
 
 import pytest
 
-from flockmq.testing import run
 from flockmq_broker.mqtt import packets
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
@@ -182,45 +181,44 @@ async def says_online(node, board) -> None:
 
 
 @pytest.mark.parametrize("is_online", [False, True])
-def test_board_that_has_another_client_id_after_a_restart_is_not_shown_as_lost(is_online) -> None:
-    async def story() -> None:
-        async with (
-            running() as node,
-            client(node, "board-1", will=WILL),
-            restart(node) as again,
-            client(again, "board-2", will=WILL) as board,
-        ):
-            if is_online:
-                await says_online(again, board)
-            own_bytes = len(WILL[0]) + len(WILL[1])
-            await until(lambda: again.broker._router.wills.size_bytes == own_bytes, "the old will")
-            assert (PUBLISHED in again.published) is not is_online
-
-    run(story())  # on virtual time, since the board must be quicker than the will
+@pytest.mark.virtual_time
+async def test_board_that_has_another_client_id_after_a_restart_is_not_shown_as_lost(
+    is_online,
+) -> None:
+    # on virtual time, since the board must be quicker than the will
+    async with (
+        running() as node,
+        client(node, "board-1", will=WILL),
+        restart(node) as again,
+        client(again, "board-2", will=WILL) as board,
+    ):
+        if is_online:
+            await says_online(again, board)
+        own_bytes = len(WILL[0]) + len(WILL[1])
+        await until(lambda: again.broker._router.wills.size_bytes == own_bytes, "the old will")
+        assert (PUBLISHED in again.published) is not is_online
 
 
 @pytest.mark.parametrize("end", ["closed", "silent", "reset"])
-def test_board_whose_old_connection_is_half_open_is_not_shown_as_lost(end) -> None:
+@pytest.mark.virtual_time
+async def test_board_whose_old_connection_is_half_open_is_not_shown_as_lost(end) -> None:
     """A board that has restarted resets it when anything is sent. Who closes it is another one, whose will counts."""
     is_silent = end == "silent"
 
-    async def story() -> None:
-        async with (
-            running() as node,
-            client(node, "board-1", keep_alive_s=is_silent, will=WILL) as old,
-        ):
-            await asyncio.sleep(0.002)  # clocks count milliseconds
-            async with client(node, "board-2", will=WILL) as board:
-                await says_online(node, board)
-                if end == "reset":
-                    linger = socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
-                    old.writer.get_extra_info("socket").setsockopt(*linger)
-                if is_silent:
-                    await old.closed()
-                else:
-                    old.writer.transport.abort()
-                own_bytes = len(WILL[0]) + len(WILL[1])
-                await until(lambda: node.broker._router.wills.size_bytes == own_bytes, "the will")
-                assert (PUBLISHED in node.published) is (end == "closed")
-
-    run(story())
+    async with (
+        running() as node,
+        client(node, "board-1", keep_alive_s=is_silent, will=WILL) as old,
+    ):
+        await asyncio.sleep(0.002)  # clocks count milliseconds
+        async with client(node, "board-2", will=WILL) as board:
+            await says_online(node, board)
+            if end == "reset":
+                linger = socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
+                old.writer.get_extra_info("socket").setsockopt(*linger)
+            if is_silent:
+                await old.closed()
+            else:
+                old.writer.transport.abort()
+            own_bytes = len(WILL[0]) + len(WILL[1])
+            await until(lambda: node.broker._router.wills.size_bytes == own_bytes, "the will")
+            assert (PUBLISHED in node.published) is (end == "closed")

@@ -21,7 +21,6 @@ from flockmq_broker.server.links.dialler import (
 )
 from flockmq_broker.server.links.fault_switch import FaultSwitch
 from flockmq_broker.server.links.link import Neighbour
-from tests.broker.node.virtual import run
 
 ROUND_TRIP_S = 0.02
 SYN_AGAIN_S = (1, 3, 7)
@@ -184,123 +183,105 @@ async def linked_after_s(node):
 
 @pytest.mark.parametrize("cut_s", [0.3, 0.97, 2.2, 6.1, 29.5, 100.0])
 @pytest.mark.parametrize("seed", range(5))
-def test_link_returns_half_a_second_after_a_cut(monkeypatch, cut_s, seed):
-    async def scenario():
-        async with dialling(monkeypatch, seed=seed, cut=True) as (_, node, network):
-            await asyncio.sleep(cut_s)
-            assert not node.links
-            network.cut = False
-            assert await linked_after_s(node) <= 0.5
-            await asyncio.sleep(3)
-            assert len(node.links) == len(network.open) == 1, "the other attempts are gone"
-            assert network.greeted == 1
-
-    run(scenario())
+@pytest.mark.virtual_time
+async def test_link_returns_half_a_second_after_a_cut(monkeypatch, cut_s, seed):
+    async with dialling(monkeypatch, seed=seed, cut=True) as (_, node, network):
+        await asyncio.sleep(cut_s)
+        assert not node.links
+        network.cut = False
+        assert await linked_after_s(node) <= 0.5
+        await asyncio.sleep(3)
+        assert len(node.links) == len(network.open) == 1, "the other attempts are gone"
+        assert network.greeted == 1
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_link_returns_half_a_second_after_radio_silence(monkeypatch, seed):
-    async def scenario():
-        async with dialling(monkeypatch, seed=seed) as (one, node, _):
-            await linked_after_s(node)
-            one.fault_switch.silence({"b"})
-            node.links[0].close()
-            await asyncio.sleep(10)
-            assert not node.links
-            one.fault_switch.restore()
-            assert await linked_after_s(node) <= 0.5
-
-    run(scenario())
+@pytest.mark.virtual_time
+async def test_link_returns_half_a_second_after_radio_silence(monkeypatch, seed):
+    async with dialling(monkeypatch, seed=seed) as (one, node, _):
+        await linked_after_s(node)
+        one.fault_switch.silence({"b"})
+        node.links[0].close()
+        await asyncio.sleep(10)
+        assert not node.links
+        one.fault_switch.restore()
+        assert await linked_after_s(node) <= 0.5
 
 
-def test_attempts_overlap_up_to_the_limit_and_are_jittered(monkeypatch):
-    async def scenario():
-        async with dialling(monkeypatch, cut=True) as (one, _, network):
-            await asyncio.sleep(60)
-            gaps = [later - earlier for earlier, later in pairwise(network.started)]
-            assert ATTEMPT_S * 0.75 <= min(gaps) < max(gaps) <= ATTEMPT_S
-            assert 4 <= network.most_pending <= ATTEMPTS_MAX
-            assert one.last_failure == "no answer"
-            assert 59 < one.absent_s <= 60
-
-    run(scenario())
+@pytest.mark.virtual_time
+async def test_attempts_overlap_up_to_the_limit_and_are_jittered(monkeypatch):
+    async with dialling(monkeypatch, cut=True) as (one, _, network):
+        await asyncio.sleep(60)
+        gaps = [later - earlier for earlier, later in pairwise(network.started)]
+        assert ATTEMPT_S * 0.75 <= min(gaps) < max(gaps) <= ATTEMPT_S
+        assert 4 <= network.most_pending <= ATTEMPTS_MAX
+        assert one.last_failure == "no answer"
+        assert 59 < one.absent_s <= 60
 
 
-def test_refused_connections_do_not_cause_more_attempts(monkeypatch):
-    async def scenario():
-        async with dialling(monkeypatch, refuses=True) as (one, _, network):
-            await asyncio.sleep(20)
-            assert 20 / ATTEMPT_S <= len(network.started) <= 20 / ATTEMPT_S / 0.75 + 1
-            assert network.most_pending == 1
-            assert one.last_failure == "refused"
-
-    run(scenario())
+@pytest.mark.virtual_time
+async def test_refused_connections_do_not_cause_more_attempts(monkeypatch):
+    async with dialling(monkeypatch, refuses=True) as (one, _, network):
+        await asyncio.sleep(20)
+        assert 20 / ATTEMPT_S <= len(network.started) <= 20 / ATTEMPT_S / 0.75 + 1
+        assert network.most_pending == 1
+        assert one.last_failure == "refused"
 
 
 @pytest.mark.slow
-def test_neighbour_that_rejects_us_is_dialled_less_and_less(monkeypatch):
-    async def scenario():
-        async with dialling(monkeypatch, code=5) as (one, node, network):
-            await asyncio.sleep(300)
-            assert "CONNACK 5" in one.last_failure
-            gaps = [later - earlier for earlier, later in pairwise(network.started)]
-            assert gaps[0] < 1
-            assert min(gaps[-5:]) >= REFUSED_BACKOFF_S_MAX * 0.75
-            assert max(gaps) <= REFUSED_BACKOFF_S_MAX + 0.5
-            assert network.greeted == len(network.started)
-            network.code = 0
-            assert await linked_after_s(node) <= REFUSED_BACKOFF_S_MAX + 0.5
-
-    run(scenario())
+@pytest.mark.virtual_time
+async def test_neighbour_that_rejects_us_is_dialled_less_and_less(monkeypatch):
+    async with dialling(monkeypatch, code=5) as (one, node, network):
+        await asyncio.sleep(300)
+        assert "CONNACK 5" in one.last_failure
+        gaps = [later - earlier for earlier, later in pairwise(network.started)]
+        assert gaps[0] < 1
+        assert min(gaps[-5:]) >= REFUSED_BACKOFF_S_MAX * 0.75
+        assert max(gaps) <= REFUSED_BACKOFF_S_MAX + 0.5
+        assert network.greeted == len(network.started)
+        network.code = 0
+        assert await linked_after_s(node) <= REFUSED_BACKOFF_S_MAX + 0.5
 
 
-def test_busy_neighbour_is_dialled_as_often_as_an_absent_one(monkeypatch):
-    async def scenario():
-        async with dialling(monkeypatch, code=3) as (_, node, network):
-            await asyncio.sleep(10)
-            assert 8 <= network.greeted <= 40
-            network.code = 0
-            assert await linked_after_s(node) <= 1
-
-    run(scenario())
+@pytest.mark.virtual_time
+async def test_busy_neighbour_is_dialled_as_often_as_an_absent_one(monkeypatch):
+    async with dialling(monkeypatch, code=3) as (_, node, network):
+        await asyncio.sleep(10)
+        assert 8 <= network.greeted <= 40
+        network.code = 0
+        assert await linked_after_s(node) <= 1
 
 
 @pytest.mark.slow
-def test_slow_handshake_is_not_repeated_until_it_succeeds(monkeypatch):
+@pytest.mark.virtual_time
+async def test_slow_handshake_is_not_repeated_until_it_succeeds(monkeypatch):
     """Otherwise a fleet that boots together would be busy with handshakes that nobody waits for."""
 
-    async def scenario():
-        async with dialling(monkeypatch, handshake_s=7.0) as (_, node, network):
-            assert await linked_after_s(node) <= 16
-            assert network.most_handshakes == 1
-            assert len(network.started) == 3
-
-    run(scenario())
+    async with dialling(monkeypatch, handshake_s=7.0) as (_, node, network):
+        assert await linked_after_s(node) <= 16
+        assert network.most_handshakes == 1
+        assert len(network.started) == 3
 
 
-def test_neighbour_is_dialled_again_after_two_addresses_hang_up(monkeypatch):
-    async def scenario():
-        hung_up = ConnectionResetError("hung up")
-        async with dialling(monkeypatch, addresses=2, raises=hung_up) as (_, node, network):
-            await asyncio.sleep(10)
-            network.raises = None
-            assert await linked_after_s(node) <= 0.5
-
-    run(scenario())
+@pytest.mark.virtual_time
+async def test_neighbour_is_dialled_again_after_two_addresses_hang_up(monkeypatch):
+    hung_up = ConnectionResetError("hung up")
+    async with dialling(monkeypatch, addresses=2, raises=hung_up) as (_, node, network):
+        await asyncio.sleep(10)
+        network.raises = None
+        assert await linked_after_s(node) <= 0.5
 
 
-def test_refusals_are_forgotten_after_a_cut(monkeypatch):
+@pytest.mark.virtual_time
+async def test_refusals_are_forgotten_after_a_cut(monkeypatch):
     """The neighbour may have been corrected meanwhile."""
 
-    async def scenario():
-        async with dialling(monkeypatch, code=5) as (_, node, network):
-            await asyncio.sleep(100)
-            network.cut, network.code = True, 0
-            await asyncio.sleep(60)
-            network.cut = False
-            assert await linked_after_s(node) <= 0.5
-
-    run(scenario())
+    async with dialling(monkeypatch, code=5) as (_, node, network):
+        await asyncio.sleep(100)
+        network.cut, network.code = True, 0
+        await asyncio.sleep(60)
+        network.cut = False
+        assert await linked_after_s(node) <= 0.5
 
 
 @pytest.mark.parametrize(
@@ -311,78 +292,68 @@ def test_refusals_are_forgotten_after_a_cut(monkeypatch):
     ],
     ids=["bad certificate", "hung up"],
 )
-def test_only_certificate_errors_slow_dialling_down(monkeypatch, error, rare, reason):
+@pytest.mark.virtual_time
+async def test_only_certificate_errors_slow_dialling_down(monkeypatch, error, rare, reason):
     error.reason = error.args[1]
 
-    async def scenario():
-        async with dialling(monkeypatch, raises=error) as (one, _, network):
-            await asyncio.sleep(100)
-            assert (len(network.started) < 15) is rare
-            assert reason in one.last_failure
-
-    run(scenario())
+    async with dialling(monkeypatch, raises=error) as (one, _, network):
+        await asyncio.sleep(100)
+        assert (len(network.started) < 15) is rare
+        assert reason in one.last_failure
 
 
-def test_long_absent_neighbour_is_dialled_rarely_until_it_is_seen(monkeypatch):
-    async def scenario():
-        loop = asyncio.get_running_loop()
-        async with dialling(monkeypatch, cut=True) as (one, node, network):
-            await asyncio.sleep(3600)
-            gaps = [later - earlier for earlier, later in pairwise(network.started)]
-            assert min(gaps[-100:]) >= ATTEMPT_S_MAX * 0.75
-            assert max(gaps) <= ATTEMPT_S_MAX
-            quick = [at for at in network.started if at <= ABSENT_S]
-            assert len(quick) >= ABSENT_S / ATTEMPT_S
-            await asyncio.sleep(1)
-            network.cut = False
-            one.dial_now()
-            seen_at = loop.time()
-            assert await linked_after_s(node) <= 0.1
-            assert network.started[-1] == seen_at
-
-    run(scenario())
+@pytest.mark.virtual_time
+async def test_long_absent_neighbour_is_dialled_rarely_until_it_is_seen(monkeypatch):
+    loop = asyncio.get_running_loop()
+    async with dialling(monkeypatch, cut=True) as (one, node, network):
+        await asyncio.sleep(3600)
+        gaps = [later - earlier for earlier, later in pairwise(network.started)]
+        assert min(gaps[-100:]) >= ATTEMPT_S_MAX * 0.75
+        assert max(gaps) <= ATTEMPT_S_MAX
+        quick = [at for at in network.started if at <= ABSENT_S]
+        assert len(quick) >= ABSENT_S / ATTEMPT_S
+        await asyncio.sleep(1)
+        network.cut = False
+        one.dial_now()
+        seen_at = loop.time()
+        assert await linked_after_s(node) <= 0.1
+        assert network.started[-1] == seen_at
 
 
 @pytest.mark.slow
-def test_repeated_sightings_cause_no_more_attempts(monkeypatch):
-    async def scenario():
-        async with dialling(monkeypatch, refuses=True) as (one, _, network):
-            await asyncio.sleep(1000)
-            before = len(network.started)
-            for _ in range(5000):
-                one.dial_now()
-                await asyncio.sleep(0.01)
-            assert len(network.started) - before <= 50 / ATTEMPT_S / 0.75 + 2
-
-    run(scenario())
+@pytest.mark.virtual_time
+async def test_repeated_sightings_cause_no_more_attempts(monkeypatch):
+    async with dialling(monkeypatch, refuses=True) as (one, _, network):
+        await asyncio.sleep(1000)
+        before = len(network.started)
+        for _ in range(5000):
+            one.dial_now()
+            await asyncio.sleep(0.01)
+        assert len(network.started) - before <= 50 / ATTEMPT_S / 0.75 + 2
 
 
-def test_link_dialled_by_the_neighbour_ends_the_attempts(monkeypatch):
-    async def scenario():
-        async with dialling(monkeypatch, cut=True) as (one, node, network):
-            await asyncio.sleep(200)
-            node.inbound = True
-            await asyncio.sleep(ATTEMPT_S_MAX)
-            before = len(network.started)
-            await asyncio.sleep(100)
-            assert len(network.started) == before
-            assert network.pending == 0
-            node.inbound = network.cut = False
-            node.changed.set()
-            assert await linked_after_s(node) <= 0.5
-            assert one.failures == 0
-
-    run(scenario())
-
-
-def test_stopping_a_dialler_leaves_only_the_link(monkeypatch):
-    async def scenario():
-        async with dialling(monkeypatch) as (_, node, network):
-            await linked_after_s(node)
-        assert len(node.links) == len(network.open) == 1
-        async with dialling(monkeypatch, cut=True) as (_, node, network):
-            await asyncio.sleep(5)
+@pytest.mark.virtual_time
+async def test_link_dialled_by_the_neighbour_ends_the_attempts(monkeypatch):
+    async with dialling(monkeypatch, cut=True) as (one, node, network):
+        await asyncio.sleep(200)
+        node.inbound = True
+        await asyncio.sleep(ATTEMPT_S_MAX)
+        before = len(network.started)
+        await asyncio.sleep(100)
+        assert len(network.started) == before
         assert network.pending == 0
-        assert network.open == node.links == []
+        node.inbound = network.cut = False
+        node.changed.set()
+        assert await linked_after_s(node) <= 0.5
+        assert one.failures == 0
 
-    run(scenario())
+
+@pytest.mark.virtual_time
+async def test_stopping_a_dialler_leaves_only_the_link(monkeypatch):
+    async with dialling(monkeypatch) as (_, node, network):
+        await linked_after_s(node)
+    assert len(node.links) == len(network.open) == 1
+    async with dialling(monkeypatch, cut=True) as (_, node, network):
+        await asyncio.sleep(5)
+    assert network.pending == 0
+    assert network.open == node.links == []

@@ -1,6 +1,5 @@
 """Two devices with one name on real links: the first one stays, both report it, and a restart takes no longer."""
 
-import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import pairwise
 
@@ -36,53 +35,44 @@ def problem(node):
     return node.statistics().name_problem
 
 
-def test_first_device_stays_while_it_answers(tmp_path):
-    async def scenario():
-        async with fleet(tmp_path, "hub") as ([hub], boot):
-            listener = Listener(hub)
-            first = await boot("twin", "first", hub)
-            await until(lambda: "twin" in established(hub), "the first link")
-            second = await boot("twin", "second", hub)
-            await until(lambda: "there already" in problem(second), "the second one to say why")
-            await until(lambda: "asks for links" in problem(first), "the first one to say why")
-            assert "--name" in problem(second)
-            failures = second.statistics
-            await until(lambda: "already" in failures().dial_failures.get("hub", ""), "a reason")
-            for number in range(5):
-                await first.publish("t", b"first %d" % number, qos=1)
-                await second.publish("t", b"second %d" % number, qos=1)
-            await until(lambda: len(listener.payloads("t")) == 5, "all of the first one")
-            assert listener.payloads("t") == [b"first %d" % number for number in range(5)]
-            assert established(first) == {"hub"}
-            await first.stop()
-            await until(lambda: "hub" in established(second), "the second one to be let in")
-
-    asyncio.run(scenario())
+async def test_first_device_stays_while_it_answers(tmp_path):
+    async with fleet(tmp_path, "hub") as ([hub], boot):
+        listener = Listener(hub)
+        first = await boot("twin", "first", hub)
+        await until(lambda: "twin" in established(hub), "the first link")
+        second = await boot("twin", "second", hub)
+        await until(lambda: "there already" in problem(second), "the second one to say why")
+        await until(lambda: "asks for links" in problem(first), "the first one to say why")
+        assert "--name" in problem(second)
+        failures = second.statistics
+        await until(lambda: "already" in failures().dial_failures.get("hub", ""), "a reason")
+        for number in range(5):
+            await first.publish("t", b"first %d" % number, qos=1)
+            await second.publish("t", b"second %d" % number, qos=1)
+        await until(lambda: len(listener.payloads("t")) == 5, "all of the first one")
+        assert listener.payloads("t") == [b"first %d" % number for number in range(5)]
+        assert established(first) == {"hub"}
+        await first.stop()
+        await until(lambda: "hub" in established(second), "the second one to be let in")
 
 
-def test_namesakes_without_a_common_neighbour_are_found(tmp_path):
-    async def scenario():
-        async with fleet(tmp_path, "a", "b", "c") as ((a, _, c), boot):
-            first = await boot("twin", "first", a)
-            await until(lambda: "twin" in established(a), "the first link")
-            second = await boot("twin", "second", c)
-            await until(lambda: "there already" in problem(second), "the second one to say why")
-            await until(lambda: "asks for links" in problem(first), "the first one to say why")
-            assert "twin" in established(a)
-
-    asyncio.run(scenario())
+async def test_namesakes_without_a_common_neighbour_are_found(tmp_path):
+    async with fleet(tmp_path, "a", "b", "c") as ((a, _, c), boot):
+        first = await boot("twin", "first", a)
+        await until(lambda: "twin" in established(a), "the first link")
+        second = await boot("twin", "second", c)
+        await until(lambda: "there already" in problem(second), "the second one to say why")
+        await until(lambda: "asks for links" in problem(first), "the first one to say why")
+        assert "twin" in established(a)
 
 
-def test_connection_left_over_from_a_power_cut_is_replaced(tmp_path):
+async def test_connection_left_over_from_a_power_cut_is_replaced(tmp_path):
     """The old process is gone, and its neighbour does not know yet."""
 
-    async def scenario():
-        async with fleet(tmp_path, "hub", "other") as ([hub, _], boot):
-            first = await boot("twin", "first", hub)
-            await until(lambda: "twin" in established(hub), "the first link")
-            first.fault_switch.silence(["hub"])
-            second = await boot("twin", "second", hub)
-            await until(lambda: "hub" in established(second), "the second one to be let in")
-            assert not problem(second)
-
-    asyncio.run(scenario())
+    async with fleet(tmp_path, "hub", "other") as ([hub, _], boot):
+        first = await boot("twin", "first", hub)
+        await until(lambda: "twin" in established(hub), "the first link")
+        first.fault_switch.silence(["hub"])
+        second = await boot("twin", "second", hub)
+        await until(lambda: "hub" in established(second), "the second one to be let in")
+        assert not problem(second)

@@ -24,7 +24,6 @@ from flockmq_broker.server.links.fault_switch import FaultSwitch
 from flockmq_broker.server.links.link import DialledPipe, Neighbour
 from flockmq_broker.server.links.manager import Links
 from tests.broker.node.fleet import start
-from tests.broker.node.virtual import run
 from tests.support.program import DEADLINE_S, started
 from tests.support.waiting import until
 
@@ -62,37 +61,35 @@ async def stopped(task):
     await asyncio.gather(task, return_exceptions=True)
 
 
-def test_attempt_after_a_silent_address_begins_with_another_one(monkeypatch):
+@pytest.mark.virtual_time
+async def test_attempt_after_a_silent_address_begins_with_another_one(monkeypatch):
     inet = socket.AF_INET
     found = [(inet, 0, 0, "", (host, 1883)) for host in ("::2", "::3", "127.0.0.2")]
     monkeypatch.setattr(host_lookup, "_addresses", lambda *_: found)
 
-    async def scenario():
-        loop, tried = asyncio.get_running_loop(), []
+    loop, tried = asyncio.get_running_loop(), []
 
-        async def connect_socket(connection, address):
-            tried.append(address[0])
-            if ":" in address[0]:
-                await loop.create_future()
+    async def connect_socket(connection, address):
+        tried.append(address[0])
+        if ":" in address[0]:
+            await loop.create_future()
 
-        async def create_connection(protocol, *, sock, **options):
-            sock.close()
-            return None, None
+    async def create_connection(protocol, *, sock, **options):
+        sock.close()
+        return None, None
 
-        monkeypatch.setattr(host_lookup, "_connect", connect_socket)
-        monkeypatch.setattr(loop, "create_connection", create_connection)
-        lookup = HostLookup("b.example", 1883)
-        for _ in range(2):
-            with pytest.raises(TimeoutError):
-                async with asyncio.timeout(2):
-                    await lookup.connect(asyncio.Protocol)
-        await lookup.connect(asyncio.Protocol)
-        assert tried == ["::2", "::3", "127.0.0.2"]
-
-    run(scenario())
+    monkeypatch.setattr(host_lookup, "_connect", connect_socket)
+    monkeypatch.setattr(loop, "create_connection", create_connection)
+    lookup = HostLookup("b.example", 1883)
+    for _ in range(2):
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(2):
+                await lookup.connect(asyncio.Protocol)
+    await lookup.connect(asyncio.Protocol)
+    assert tried == ["::2", "::3", "127.0.0.2"]
 
 
-def test_attempts_share_one_slow_name_lookup(monkeypatch, caplog):
+async def test_attempts_share_one_slow_name_lookup(monkeypatch, caplog):
     started, answered = [], threading.Event()
 
     def slow(*arguments, flags=0, **options):
@@ -101,24 +98,21 @@ def test_attempts_share_one_slow_name_lookup(monkeypatch, caplog):
             answered.wait()
         raise socket.gaierror(-3, "Temporary failure in name resolution")
 
-    async def scenario():
-        dial = dialler("b.example", 1883, Owner())
-        task = asyncio.create_task(dial.run())
-        await until(lambda: dial.failures >= 3, "attempts")
-        assert len(started) == 1
-        answered.set()
-        await until(lambda: len(started) >= 2, "the next look-up, after the first was answered")
-        await until(lambda: "name resolution" in dial.last_failure, "the reason")
-        await stopped(task)
-        gc.collect()
-
     monkeypatch.setattr(socket, "getaddrinfo", slow)
     monkeypatch.setattr("flockmq_broker.server.links.dialler.CONNECT_TIMEOUT_S", 0.01)
-    asyncio.run(scenario())
+    dial = dialler("b.example", 1883, Owner())
+    task = asyncio.create_task(dial.run())
+    await until(lambda: dial.failures >= 3, "attempts")
+    assert len(started) == 1
+    answered.set()
+    await until(lambda: len(started) >= 2, "the next look-up, after the first was answered")
+    await until(lambda: "name resolution" in dial.last_failure, "the reason")
+    await stopped(task)
+    gc.collect()
     assert "never retrieved" not in caplog.text
 
 
-def test_answer_that_came_between_two_attempts_serves_the_next_one(monkeypatch):
+async def test_answer_that_came_between_two_attempts_serves_the_next_one(monkeypatch):
     """Where the first name server is off, each answer takes as long as an attempt."""
     asked, answered = [], threading.Event()
 
@@ -141,11 +135,11 @@ def test_answer_that_came_between_two_attempts_serves_the_next_one(monkeypatch):
             pipe.abandon()
 
     monkeypatch.setattr(socket, "getaddrinfo", slow)
-    asyncio.run(scenario())
+    await scenario()
     assert asked == ["b.example"]
 
 
-def test_name_lookup_without_a_free_thread_is_retried(monkeypatch):
+async def test_name_lookup_without_a_free_thread_is_retried(monkeypatch):
     starts = []
     start = threading.Thread.start
 
@@ -155,19 +149,16 @@ def test_name_lookup_without_a_free_thread_is_retried(monkeypatch):
             raise RuntimeError("can't start new thread")
         start(thread)
 
-    async def scenario():
-        lookup = HostLookup("b.example", 1883)
-        with pytest.raises(OSError, match="can't start new thread"):
-            await lookup.connect(asyncio.Protocol)
-        with pytest.raises(socket.gaierror, match="name resolution"):
-            await lookup.connect(asyncio.Protocol)
-
     def unresolved(*arguments, **options):
         raise socket.gaierror(-3, "Temporary failure in name resolution")
 
     monkeypatch.setattr(socket, "getaddrinfo", unresolved)
     monkeypatch.setattr(threading.Thread, "start", refused_once)
-    asyncio.run(scenario())
+    lookup = HostLookup("b.example", 1883)
+    with pytest.raises(OSError, match="can't start new thread"):
+        await lookup.connect(asyncio.Protocol)
+    with pytest.raises(socket.gaierror, match="name resolution"):
+        await lookup.connect(asyncio.Protocol)
     assert len(starts) == 2
 
 
@@ -203,7 +194,7 @@ def test_device_stops_while_a_name_lookup_hangs(tmp_path):
 
 
 @pytest.mark.parametrize("host", ["x..local", "b.example\0", "256.256.256.256"])
-def test_invalid_host_is_reported_and_dialling_goes_on(no_names, host):
+async def test_invalid_host_is_reported_and_dialling_goes_on(no_names, host):
     async def scenario():
         dial = dialler(host, 1883, Owner())
         task = asyncio.create_task(dial.run())
@@ -211,34 +202,31 @@ def test_invalid_host_is_reported_and_dialling_goes_on(no_names, host):
         await stopped(task)
         return dial.last_failure
 
-    assert asyncio.run(scenario())
+    assert await scenario()
 
 
-def test_neighbour_that_hangs_up_at_once_is_dialled_at_the_normal_rate():
-    async def scenario():
-        dialled = []
+async def test_neighbour_that_hangs_up_at_once_is_dialled_at_the_normal_rate():
+    dialled = []
 
-        async def greet_and_hang_up(reader, writer):
-            dialled.append(1)
-            with contextlib.closing(writer), contextlib.suppress(asyncio.IncompleteReadError):
-                await reader.readuntil(b"mesh-a")
-                writer.write(packets.encode_connack(0))
-                await reader.readexactly(2)
-                writer.write(packets.encode_suback(1, b"\0"))
-                await writer.drain()
+    async def greet_and_hang_up(reader, writer):
+        dialled.append(1)
+        with contextlib.closing(writer), contextlib.suppress(asyncio.IncompleteReadError):
+            await reader.readuntil(b"mesh-a")
+            writer.write(packets.encode_connack(0))
+            await reader.readexactly(2)
+            writer.write(packets.encode_suback(1, b"\0"))
+            await writer.drain()
 
-        server = await asyncio.start_server(greet_and_hang_up, "127.0.0.1", 0)
-        dial = dialler("127.0.0.1", server.sockets[0].getsockname()[1], Owner())
-        began_s = time.monotonic()
-        task = asyncio.create_task(dial.run())
-        await until(lambda: dial.failures >= 3, "attempts")
-        assert len(dialled) <= 1 + (time.monotonic() - began_s) / (0.75 * ATTEMPT_S)
-        assert "closes the link" in dial.last_failure
-        await stopped(task)
-        server.close()
-        await server.wait_closed()
-
-    asyncio.run(scenario())
+    server = await asyncio.start_server(greet_and_hang_up, "127.0.0.1", 0)
+    dial = dialler("127.0.0.1", server.sockets[0].getsockname()[1], Owner())
+    began_s = time.monotonic()
+    task = asyncio.create_task(dial.run())
+    await until(lambda: dial.failures >= 3, "attempts")
+    assert len(dialled) <= 1 + (time.monotonic() - began_s) / (0.75 * ATTEMPT_S)
+    assert "closes the link" in dial.last_failure
+    await stopped(task)
+    server.close()
+    await server.wait_closed()
 
 
 class NoResolver(uvloop.Loop):
@@ -294,22 +282,19 @@ def test_cancelled_attempt_leaves_no_socket(loop_factory, context, caplog):
 
 
 @pytest.mark.parametrize("turns", range(5))
-def test_dialling_that_stops_just_after_connecting_leaves_no_socket(turns):
+async def test_dialling_that_stops_just_after_connecting_leaves_no_socket(turns):
     """The neighbour's address may have changed."""
 
-    async def scenario():
-        async with silence() as port:
-            before = open_files()
-            dial = dialler("127.0.0.1", port, Owner())
-            task = asyncio.create_task(dial.run())
-            while not dial._wake_up.is_set():
-                await asyncio.sleep(0)
-            for _ in range(turns):
-                await asyncio.sleep(0)
-            await stopped(task)
-            await until(lambda: open_files() <= before, "closed sockets")
-
-    asyncio.run(scenario())
+    async with silence() as port:
+        before = open_files()
+        dial = dialler("127.0.0.1", port, Owner())
+        task = asyncio.create_task(dial.run())
+        while not dial._wake_up.is_set():
+            await asyncio.sleep(0)
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        await stopped(task)
+        await until(lambda: open_files() <= before, "closed sockets")
 
 
 @contextlib.asynccontextmanager
@@ -331,31 +316,25 @@ async def silence():
     await asyncio.gather(*visits)
 
 
-def test_silent_neighbour_is_dialled_again(monkeypatch):
+async def test_silent_neighbour_is_dialled_again(monkeypatch):
     monkeypatch.setattr("flockmq_broker.server.links.dialler.CONNECT_TIMEOUT_S", 0.05)
 
-    async def scenario():
-        async with silence() as port:
-            dial = dialler("127.0.0.1", port, Owner())
-            task = asyncio.create_task(dial.run())
-            await until(lambda: dial.failures >= 2 or task.done(), "a second attempt")
-            assert not task.done()
-            await stopped(task)
-
-    asyncio.run(scenario())
+    async with silence() as port:
+        dial = dialler("127.0.0.1", port, Owner())
+        task = asyncio.create_task(dial.run())
+        await until(lambda: dial.failures >= 2 or task.done(), "a second attempt")
+        assert not task.done()
+        await stopped(task)
 
 
-def test_connecting_to_a_silent_hub_or_foreign_broker_times_out(monkeypatch):
+async def test_connecting_to_a_silent_hub_or_foreign_broker_times_out(monkeypatch):
     monkeypatch.setattr("flockmq_broker.bridge.client.mqtt_client.CONNECT_TIMEOUT_S", 0.05)
 
-    async def scenario():
-        async with silence() as port:
-            with pytest.raises(TimeoutError):
-                await connect(
-                    HostLookup("127.0.0.1", port), None, packets.encode_connect("a", 1), Owner()
-                )
-
-    asyncio.run(scenario())
+    async with silence() as port:
+        with pytest.raises(TimeoutError):
+            await connect(
+                HostLookup("127.0.0.1", port), None, packets.encode_connect("a", 1), Owner()
+            )
 
 
 @pytest.mark.parametrize(
@@ -367,27 +346,24 @@ def test_connecting_to_a_silent_hub_or_foreign_broker_times_out(monkeypatch):
         (b"", "no answer|closed"),
     ],
 )
-def test_wrong_answer_is_reported_and_dialling_goes_on(answer, reason, caplog):
-    async def scenario():
-        async def answer_once(reader, writer):
-            await reader.read(100)
-            writer.write(answer)
-            if not answer:
-                writer.close()
-            await reader.read()
+async def test_wrong_answer_is_reported_and_dialling_goes_on(answer, reason, caplog):
+    async def answer_once(reader, writer):
+        await reader.read(100)
+        writer.write(answer)
+        if not answer:
             writer.close()
+        await reader.read()
+        writer.close()
 
-        server = await asyncio.start_server(answer_once, "127.0.0.1", 0)
-        dial = dialler("127.0.0.1", server.sockets[0].getsockname()[1], Owner())
-        task = asyncio.create_task(dial.run())
-        await until(lambda: dial.failures >= 2, "a second attempt")
-        await stopped(task)
-        server.close()
-        await server.wait_closed()
-        gc.collect()
-        return dial.last_failure
-
-    last = asyncio.run(scenario())
+    server = await asyncio.start_server(answer_once, "127.0.0.1", 0)
+    dial = dialler("127.0.0.1", server.sockets[0].getsockname()[1], Owner())
+    task = asyncio.create_task(dial.run())
+    await until(lambda: dial.failures >= 2, "a second attempt")
+    await stopped(task)
+    server.close()
+    await server.wait_closed()
+    gc.collect()
+    last = dial.last_failure
     assert any(part in last for part in reason.split("|")), last
     assert "never retrieved" not in caplog.text
 
@@ -429,35 +405,29 @@ class Pipe:
 
 
 @pytest.mark.parametrize("stops", [False, True])
-def test_dialling_may_stop_while_the_neighbours_name_is_checked(stops):
+async def test_dialling_may_stop_while_the_neighbours_name_is_checked(stops):
     """Otherwise a link would stay that nobody wants."""
 
-    async def scenario():
-        server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
-        mesh, pipe = CheckingMesh(), Pipe()
-        links = Links("a", mesh, FaultSwitch(), Random(1), None, lambda: None)
-        links.dial(Neighbour("b", *server.sockets[0].getsockname()))
-        links.link_dialled("b", pipe)
-        links.link_frame("b", pipe, boot_frame(2, taken=False))
-        assert mesh.sought == [("b", 2)]
-        if stops:
-            links.stop_dialling("b")
-        links.name_check.on_answer("b", 2, name_taken=False)
-        assert (mesh.up, pipe.closed) == (set() if stops else {"b"}, stops)
-        links._stop_dialler("b")
-        server.close()
-
-    asyncio.run(scenario())
+    server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
+    mesh, pipe = CheckingMesh(), Pipe()
+    links = Links("a", mesh, FaultSwitch(), Random(1), None, lambda: None)
+    links.dial(Neighbour("b", *server.sockets[0].getsockname()))
+    links.link_dialled("b", pipe)
+    links.link_frame("b", pipe, boot_frame(2, taken=False))
+    assert mesh.sought == [("b", 2)]
+    if stops:
+        links.stop_dialling("b")
+    links.name_check.on_answer("b", 2, name_taken=False)
+    assert (mesh.up, pipe.closed) == (set() if stops else {"b"}, stops)
+    links._stop_dialler("b")
+    server.close()
 
 
-def test_neighbour_at_the_devices_own_port_is_reported(tmp_path):
-    async def story():
-        node = await start("a", tmp_path)
-        node.dial(Neighbour("b", "127.0.0.1", node.port))
-        await until(lambda: node.statistics().dial_failures, "a failure")
-        found = node.port, node.statistics().dial_failures["b"]
-        await node.stop()
-        return found
-
-    port, reason = asyncio.run(story())
+async def test_neighbour_at_the_devices_own_port_is_reported(tmp_path):
+    node = await start("a", tmp_path)
+    node.dial(Neighbour("b", "127.0.0.1", node.port))
+    await until(lambda: node.statistics().dial_failures, "a failure")
+    found = node.port, node.statistics().dial_failures["b"]
+    await node.stop()
+    port, reason = found
     assert reason == f"port {port} is this device's own; correct the port of b"

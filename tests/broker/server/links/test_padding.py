@@ -60,7 +60,8 @@ def steady(transport, on_room=lambda: None):
     return ConstantRatePacer(40).steady(transport, FIELD, on_room)
 
 
-def test_sizes_and_times_are_the_same_whatever_is_sent():
+@pytest.mark.virtual_time
+async def test_sizes_and_times_are_the_same_whatever_is_sent():
     frames = [
         frame.encode_link_message(frame.DIRECT, os.urandom(size)) for size in range(0, 900, 7)
     ]
@@ -74,7 +75,7 @@ def test_sizes_and_times_are_the_same_whatever_is_sent():
         link.abort()
         return transport
 
-    transport = run(sent(Transport()))
+    transport = await sent(Transport())
     assert {len(data) for _, data in transport.writes} == {BYTES}
     times = [at_s for at_s, _ in transport.writes]
     assert times == [round(times[0] + number * BEAT_S, 3) for number in range(len(times))]
@@ -95,7 +96,8 @@ def test_padding_fills_any_gap():
         assert transport.frames() == []
 
 
-def test_nothing_is_written_before_the_first_frame():
+@pytest.mark.virtual_time
+async def test_nothing_is_written_before_the_first_frame():
     """A neighbour takes a connection for a link by its first frame."""
 
     async def sent(transport):
@@ -107,12 +109,13 @@ def test_nothing_is_written_before_the_first_frame():
         link.abort()
         return before, transport.writes[0][1]
 
-    before, first = run(sent(Transport()))
+    before, first = await sent(Transport())
     assert before == []
     assert first.startswith(publish_frames(FIELD, [b"hello"]))
 
 
-def test_what_takes_too_long_is_written_at_once_in_records_of_the_same_size():
+@pytest.mark.virtual_time
+async def test_what_takes_too_long_is_written_at_once_in_records_of_the_same_size():
     async def sent(transport):
         link, rooms = steady(transport, lambda: rooms.append(1)), []
         link.write(publish_frames(FIELD, [os.urandom(60_000)]))
@@ -120,13 +123,14 @@ def test_what_takes_too_long_is_written_at_once_in_records_of_the_same_size():
         link.abort()
         return transport, rooms
 
-    transport, rooms = run(sent(Transport()))
+    transport, rooms = await sent(Transport())
     assert {len(data) for _, data in transport.writes} == {BYTES}
     assert len([at_s for at_s, _ in transport.writes if at_s == transport.writes[0][0]]) == 60
     assert rooms == [1], "the mesh is told once that there is room"
 
 
-def test_a_network_that_takes_nothing_is_not_flooded():
+@pytest.mark.virtual_time
+async def test_a_network_that_takes_nothing_is_not_flooded():
     async def sent(transport):
         link = steady(transport)
         link.write(b"0" * 10)
@@ -137,10 +141,11 @@ def test_a_network_that_takes_nothing_is_not_flooded():
         link.abort()
         return len(transport.writes)
 
-    assert run(sent(Transport())) in {1, 2}
+    assert await sent(Transport()) in {1, 2}
 
 
-def test_what_waits_is_written_before_the_connection_closes():
+@pytest.mark.virtual_time
+async def test_what_waits_is_written_before_the_connection_closes():
     async def sent(transport):
         link = steady(transport)
         link.write(publish_frames(FIELD, [b"last"]))
@@ -148,7 +153,7 @@ def test_what_waits_is_written_before_the_connection_closes():
         await asyncio.sleep(1)
         return transport.writes
 
-    ((_, data),) = run(sent(Transport()))
+    ((_, data),) = await sent(Transport())
     assert len(data) == BYTES
     assert b"last" in data
 
@@ -258,41 +263,37 @@ def test_seconds_are_counted_in_which_more_waits_than_the_link_carries():
 
 
 @pytest.mark.parametrize("who", ["dials", "accepts"])
-def test_a_device_is_steady_whichever_side_dials_and_whatever_the_other_does(tmp_path, who):
-    async def story():
-        fleet, watcher = Fleet(tmp_path), Watcher()
-        tls = {name: fleet.tls(name) for name in ("dials", "accepts")}
-        tls[who] = tls[who]._replace(steady_kbit_s=200)
-        b = await start("accepts", tmp_path / "b", tls=tls["accepts"])
-        proxy = TcpProxy(b.link_port, watch=watcher.note)
-        await proxy.start()
-        a = await start("dials", tmp_path / "a", tls=tls["dials"])
-        a.dial(Neighbour("accepts", "127.0.0.1", proxy.port))
-        try:
+async def test_a_device_is_steady_whichever_side_dials_and_whatever_the_other_does(tmp_path, who):
+    fleet, watcher = Fleet(tmp_path), Watcher()
+    tls = {name: fleet.tls(name) for name in ("dials", "accepts")}
+    tls[who] = tls[who]._replace(steady_kbit_s=200)
+    b = await start("accepts", tmp_path / "b", tls=tls["accepts"])
+    proxy = TcpProxy(b.link_port, watch=watcher.note)
+    await proxy.start()
+    a = await start("dials", tmp_path / "a", tls=tls["dials"])
+    a.dial(Neighbour("accepts", "127.0.0.1", proxy.port))
+    try:
+        for one, other in ((a, b), (b, a)):
+            await until(lambda one=one, other=other: other.device in established(one), "a link")
+        for one, other in ((a, b), (b, a)):
+            await until(lambda: one.links.is_steady(other.device), "padding")  # noqa: B023 - awaited before the next round
+        watcher.records.clear()
+        received = {node: Listener(node) for node in (a, b)}
+        for size in (10, 300, 7_000, 30_000):
             for one, other in ((a, b), (b, a)):
-                await until(lambda one=one, other=other: other.device in established(one), "a link")
-            for one, other in ((a, b), (b, a)):
-                await until(lambda: one.links.is_steady(other.device), "padding")  # noqa: B023 - awaited before the next round
-            watcher.records.clear()
-            received = {node: Listener(node) for node in (a, b)}
-            for size in (10, 300, 7_000, 30_000):
-                for one, other in ((a, b), (b, a)):
-                    wanted = os.urandom(size)
-                    await one.publish("t", wanted, qos=1)
-                    await until(
-                        lambda other=other, wanted=wanted: wanted in received[other].payloads("t"),
-                        "the message",
-                    )
-        finally:
-            await a.stop()
-            await b.stop()
-            await proxy.close()
-        side = ("dials", "accepts").index(who)
-        return [
-            [each.size_bytes for each in watcher.records if each.side == at]
-            for at in (side, 1 - side)
-        ]
-
-    steady_sizes, other_sizes = asyncio.run(story())
+                wanted = os.urandom(size)
+                await one.publish("t", wanted, qos=1)
+                await until(
+                    lambda other=other, wanted=wanted: wanted in received[other].payloads("t"),
+                    "the message",
+                )
+    finally:
+        await a.stop()
+        await b.stop()
+        await proxy.close()
+    side = ("dials", "accepts").index(who)
+    steady_sizes, other_sizes = [
+        [each.size_bytes for each in watcher.records if each.side == at] for at in (side, 1 - side)
+    ]
     assert set(steady_sizes[:-1]) == {5_000 + 22}, "all but the end of the connection"
     assert len(set(other_sizes)) > 3

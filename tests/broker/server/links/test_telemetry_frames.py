@@ -1,6 +1,5 @@
 """Telemetry of other devices waits to share a turn, and nothing else does."""
 
-import asyncio
 from random import Random
 from unittest.mock import Mock
 
@@ -54,38 +53,32 @@ def linked(*peers):
     return lambda peer, frame: links.link_frame(peer, pipes[peer], frame), received
 
 
-def test_frames_of_a_neighbour_keep_their_order():
-    async def scenario():
-        arrive, received = linked("a", "b")
-        heartbeat, ping = published(**HEARTBEAT), encode_frame([encode_record(PING, b"")])
-        arrive("a", heartbeat)
-        assert not received
-        await until(lambda: received, "the first one, at once")
-        received.clear()
-        arrive("a", heartbeat)
-        arrive("b", heartbeat)
-        assert not received
-        arrive("a", ping)
-        assert received == [("a", heartbeat), ("a", ping)]
-        await until(lambda: len(received) == 3, "the other neighbour's, later")
-
-    asyncio.run(scenario())
+async def test_frames_of_a_neighbour_keep_their_order():
+    arrive, received = linked("a", "b")
+    heartbeat, ping = published(**HEARTBEAT), encode_frame([encode_record(PING, b"")])
+    arrive("a", heartbeat)
+    assert not received
+    await until(lambda: received, "the first one, at once")
+    received.clear()
+    arrive("a", heartbeat)
+    arrive("b", heartbeat)
+    assert not received
+    arrive("a", ping)
+    assert received == [("a", heartbeat), ("a", ping)]
+    await until(lambda: len(received) == 3, "the other neighbour's, later")
 
 
-def test_only_some_frames_wait():
-    async def scenario():
-        arrive, received = linked("a")
-        heartbeat = published(**HEARTBEAT)
-        held = WAITING_BYTES_MAX // len(heartbeat)
-        for _ in range(held):
-            arrive("a", heartbeat)
-        assert not received
+async def test_only_some_frames_wait():
+    arrive, received = linked("a")
+    heartbeat = published(**HEARTBEAT)
+    held = WAITING_BYTES_MAX // len(heartbeat)
+    for _ in range(held):
         arrive("a", heartbeat)
-        assert len(received) == held + 1
-        arrive("a", heartbeat)
-        assert len(received) == held + 1
-
-    asyncio.run(scenario())
+    assert not received
+    arrive("a", heartbeat)
+    assert len(received) == held + 1
+    arrive("a", heartbeat)
+    assert len(received) == held + 1
 
 
 def test_damaged_frame_does_not_wait():
@@ -94,20 +87,17 @@ def test_damaged_frame_does_not_wait():
 
 
 @pytest.mark.interpreted
-def test_heartbeats_wait_for_each_other_and_arrive(tmp_path):
-    async def scenario():
-        async with chain(tmp_path) as (a, b, c):
-            listener, waiting = Listener(c), b.links._telemetry.waiting
-            topic = "flock/v1/s/heartbeat/a"
-            sent = 0
+async def test_heartbeats_wait_for_each_other_and_arrive(tmp_path):
+    async with chain(tmp_path) as (a, b, c):
+        listener, waiting = Listener(c), b.links._telemetry.waiting
+        topic = "flock/v1/s/heartbeat/a"
+        sent = 0
 
-            def wait_together():
-                nonlocal sent
-                sent += 1
-                a.publish_nowait(topic, b"%d" % sent)
-                return len(waiting.get("a", ())) > 1
+        def wait_together():
+            nonlocal sent
+            sent += 1
+            a.publish_nowait(topic, b"%d" % sent)
+            return len(waiting.get("a", ())) > 1
 
-            await until(wait_together, "two that wait at the relay")
-            await until(lambda: b"%d" % sent in listener.payloads(topic), "the last heartbeat")
-
-    asyncio.run(scenario())
+        await until(wait_together, "two that wait at the relay")
+        await until(lambda: b"%d" % sent in listener.payloads(topic), "the last heartbeat")

@@ -1,12 +1,9 @@
 """A site on virtual time: whole nodes with links in memory, and MQTT clients of other machines, in memory too."""
 
 import asyncio
-import functools
-import inspect
 import shutil
 from itertools import combinations
 
-from flockmq.testing import run
 from flockmq.testing.local_fleet import _copy_consistently
 from flockmq.testing.network import Network
 from flockmq_broker.mesh.wire.frame import decode_bundle
@@ -19,28 +16,6 @@ from tests.broker.server.clients.harness import connect_packet
 
 HERE, THERE = "192.0.2.1", "192.0.2.7"
 LATENCY_S = 0.001
-
-
-def story(test):
-    """Run a test on virtual time. Its first argument is a site without devices."""
-
-    async def told(folder, arguments):
-        site = Site(folder)
-        try:
-            await test(site, **arguments)
-        finally:
-            await site.close()
-
-    @functools.wraps(test)
-    def wrapped(tmp_path, caplog, **arguments):
-        run(told(tmp_path, arguments))
-        assert [each.getMessage() for each in caplog.records if each.levelname == "ERROR"] == []
-
-    names = ["tmp_path", "caplog", *list(inspect.signature(test).parameters)[1:]]
-    kind = inspect.Parameter.KEYWORD_ONLY
-    wrapped.__signature__ = inspect.Signature([inspect.Parameter(name, kind) for name in names])
-    del wrapped.__wrapped__
-    return wrapped
 
 
 def numbers(first, end, prefix=b""):

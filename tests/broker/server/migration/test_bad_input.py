@@ -22,13 +22,13 @@ from flockmq_broker.server.migration.wire import (
 )
 from flockmq_broker.storage.delivery_log.entry import LogEntry
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC, MIGRATION_RPC_PREFIX
-from tests.broker.server.migration.site import HERE, Refusal, numbers, story
+from tests.broker.server.migration.site import HERE, Refusal, numbers
 from tests.support.paths import DATA
 
 STORED = DATA / "moving/state.tar.gz"
 
 
-@story
+@pytest.mark.virtual_time
 async def test_malformed_messages_are_ignored(site):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -51,7 +51,7 @@ async def test_malformed_messages_are_ignored(site):
     assert await client.connect("b")
 
 
-@story
+@pytest.mark.virtual_time
 async def test_clients_can_neither_write_nor_read_messages_about_sessions(site):
     await site.boot("ab")
     other = await site.subscribed("b", topic_filter="#", name="other", address=HERE)
@@ -63,7 +63,7 @@ async def test_clients_can_neither_write_nor_read_messages_about_sessions(site):
     assert (site.holders(), other.got) == (["a"], [])
 
 
-@story
+@pytest.mark.virtual_time
 async def test_device_gets_no_session_under_another_name_and_no_loan_of_another(site):
     await site.boot("abc")
     await site.subscribed("a")
@@ -88,7 +88,7 @@ async def test_device_gets_no_session_under_another_name_and_no_loan_of_another(
             await asker("a", request, object)
 
 
-@story
+@pytest.mark.virtual_time
 async def test_fetch_that_is_given_up_lets_the_session_go_on(site):
     await site.boot("ab")
     await site.subscribed("a")
@@ -111,7 +111,7 @@ async def test_fetch_that_is_given_up_lets_the_session_go_on(site):
         OpenResponse(1, {"a#": 1}, {}),
     ],
 )
-@story
+@pytest.mark.virtual_time
 async def test_session_with_invalid_messages_or_filters_is_not_taken(site, answer):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -128,7 +128,7 @@ async def test_session_with_invalid_messages_or_filters_is_not_taken(site, answe
 
 
 @pytest.mark.parametrize("device", "ab")
-@story
+@pytest.mark.virtual_time
 async def test_stored_session_and_copy_open(site, device):
     """Both devices were stopped while the client had not answered two of three messages."""
     unpack(STORED.read_bytes(), site.folder)

@@ -18,11 +18,11 @@ from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.users_file import User
 from flockmq_broker.server.admission.admitted_client import AdmittedClient
 from flockmq_broker.storage.delivery_log.losses import LossCause
-from tests.broker.server.migration.site import HERE, Refusal, numbers, story
+from tests.broker.server.migration.site import HERE, Refusal, numbers
 
 
 @pytest.mark.slow
-@story
+@pytest.mark.virtual_time
 async def test_client_goes_from_device_to_device_and_gets_each_message_once(site):
     site.edges = ["ab", "bc"]
     await site.boot("abc")
@@ -43,7 +43,7 @@ async def test_client_goes_from_device_to_device_and_gets_each_message_once(site
 
 
 @pytest.mark.slow
-@story
+@pytest.mark.virtual_time
 async def test_backlog_of_queue_and_log_comes_before_live_messages_and_outlasts_a_kill(site):
     await site.boot("ab")
     router = site["a"].clients.router
@@ -65,7 +65,7 @@ async def test_backlog_of_queue_and_log_comes_before_live_messages_and_outlasts_
     assert site.holders() == ["b"]
 
 
-@story
+@pytest.mark.virtual_time
 async def test_what_was_in_flight_keeps_its_packet_id_and_its_state(site):
     await site.boot("abc")
     client = await site.subscribed("a", 2)
@@ -88,7 +88,7 @@ async def test_what_was_in_flight_keeps_its_packet_id_and_its_state(site):
     assert client.answers.count(packets.PUBREC) == 2
 
 
-@story
+@pytest.mark.virtual_time
 async def test_options_properties_and_expiry_of_mqtt5_move(site):
     await site.boot("ab")
     client = site.client(expiry_s=100)
@@ -106,7 +106,7 @@ async def test_options_properties_and_expiry_of_mqtt5_move(site):
 
 
 @pytest.mark.interpreted
-@story
+@pytest.mark.virtual_time
 async def test_devices_that_deliver_in_different_orders_neither_lose_nor_repeat(site):
     await site.boot("abxy")
     client = await site.subscribed("a")
@@ -124,7 +124,7 @@ async def test_devices_that_deliver_in_different_orders_neither_lose_nor_repeat(
 
 
 @pytest.mark.interpreted
-@story
+@pytest.mark.virtual_time
 async def test_device_that_is_behind_the_session_repeats_nothing(site):
     await site.boot("abx")
     client = await site.subscribed("a")
@@ -138,7 +138,7 @@ async def test_device_that_is_behind_the_session_repeats_nothing(site):
 
 
 @pytest.mark.interpreted
-@story
+@pytest.mark.virtual_time
 async def test_older_value_that_only_the_new_device_delivers_does_not_follow_the_newer(site):
     await site.boot("abxyz")
     client = await site.subscribed("a")
@@ -156,7 +156,7 @@ async def test_older_value_that_only_the_new_device_delivers_does_not_follow_the
     assert client.got == [b"off"]
 
 
-@story
+@pytest.mark.virtual_time
 async def test_programs_of_the_devices_keep_their_own_sessions_under_one_id(site):
     await site.boot("ab")
     local = await site.subscribed("a", address=HERE)
@@ -170,7 +170,7 @@ async def test_programs_of_the_devices_keep_their_own_sessions_under_one_id(site
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "::ffff:127.0.0.1"])
-@story
+@pytest.mark.virtual_time
 async def test_programs_that_connect_to_their_machines_name_keep_their_sessions(site, address):
     """Debian gives that name the address 127.0.1.1, and connections to it come from 127.0.0.1."""
     await site.boot("ab")
@@ -183,7 +183,7 @@ async def test_programs_that_connect_to_their_machines_name_keep_their_sessions(
     assert program.got == [b"0"]
 
 
-@story
+@pytest.mark.virtual_time
 async def test_two_machines_with_one_id_each_keep_their_session(site):
     await site.boot("ab")
     one = await site.subscribed("a")
@@ -196,7 +196,7 @@ async def test_two_machines_with_one_id_each_keep_their_session(site):
     assert (one.got, other.got) == ([b"a"], [b"b"])
 
 
-@story
+@pytest.mark.virtual_time
 async def test_client_that_leaves_its_old_connection_open_goes_on_and_that_session_ends_with_it(
     site,
 ):
@@ -213,7 +213,7 @@ async def test_client_that_leaves_its_old_connection_open_goes_on_and_that_sessi
     assert site.holders() == ["b"]
 
 
-@story
+@pytest.mark.virtual_time
 async def test_two_programs_of_one_machine_with_one_id_both_stay_connected(site):
     await site.boot("ab")
     one, other = await site.subscribed("a"), site.client()
@@ -229,7 +229,7 @@ async def test_two_programs_of_one_machine_with_one_id_both_stay_connected(site)
     assert one.got == other.got == [b"0"]
 
 
-@story
+@pytest.mark.virtual_time
 async def test_connection_that_no_longer_answers_gives_way_and_no_will_is_published(site):
     await site.boot("ab")
     client = await site.subscribed("a", will=("t", b"will", 1, False))
@@ -243,7 +243,7 @@ async def test_connection_that_no_longer_answers_gives_way_and_no_will_is_publis
     assert client.got == [b"0"]
 
 
-@story
+@pytest.mark.virtual_time
 async def test_clean_start_elsewhere_ends_the_session_and_its_copy(site):
     await site.boot("abc")
     client = await site.subscribed("a")
@@ -254,7 +254,7 @@ async def test_clean_start_elsewhere_ends_the_session_and_its_copy(site):
     assert await client.connect("c") is False
 
 
-@story
+@pytest.mark.virtual_time
 async def test_session_that_has_expired_is_gone_everywhere(site):
     await site.boot("ab")
     client = await site.subscribed("a", expiry_s=5)
@@ -276,7 +276,7 @@ async def test_session_that_has_expired_is_gone_everywhere(site):
         (AdmittedClient(), False),
     ],
 )
-@story
+@pytest.mark.virtual_time
 async def test_session_reaches_only_the_same_user_with_the_same_role(site, admitted, moves):
     await site.boot("ab")
     for name, client in (("a", AdmittedClient(user=User("ann", Role.OPERATOR))), ("b", admitted)):
@@ -290,7 +290,7 @@ async def test_session_reaches_only_the_same_user_with_the_same_role(site, admit
     assert site.holders("c@user:ann")[0] == "ab"[moves]
 
 
-@story
+@pytest.mark.virtual_time
 async def test_messages_that_stay_on_their_device_are_not_handed_out_but_named(site):
     await site.boot("ab")
     client = await site.subscribed("a", topic_filter="#")
@@ -305,7 +305,7 @@ async def test_messages_that_stay_on_their_device_are_not_handed_out_but_named(s
     assert site.lost("b") == [(2, LossCause.STAYED)]
 
 
-@story
+@pytest.mark.virtual_time
 async def test_session_that_subscribes_below_local_stays(site):
     await site.boot("ab")
     client = await site.subscribed("a", topic_filter="local/#")
@@ -314,7 +314,7 @@ async def test_session_that_subscribes_below_local_stays(site):
     assert await client.connect("a")
 
 
-@story
+@pytest.mark.virtual_time
 async def test_member_of_a_shared_subscription_moves(site):
     await site.boot("ab")
     client = await site.subscribed("a", topic_filter="$share/g/t")
@@ -327,7 +327,7 @@ async def test_member_of_a_shared_subscription_moves(site):
     assert sorted(client.got) == numbers(0, 4)
 
 
-@story
+@pytest.mark.virtual_time
 async def test_device_without_room_refuses_the_client_and_the_session_stays_whole(site):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -342,7 +342,7 @@ async def test_device_without_room_refuses_the_client_and_the_session_stays_whol
     assert client.got == [b"0"]
 
 
-@story
+@pytest.mark.virtual_time
 async def test_device_with_a_full_disk_takes_no_session_away(site):
     def fail(*_):
         raise StoreFailed("the disk is full")
@@ -363,7 +363,7 @@ async def test_device_with_a_full_disk_takes_no_session_away(site):
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize("step_s", [-86_400, 86_400])
-@story
+@pytest.mark.virtual_time
 async def test_clocks_that_jump_change_nothing(site, step_s):
     await site.boot("abx")
     client = await site.subscribed("a")
@@ -379,7 +379,7 @@ async def test_clocks_that_jump_change_nothing(site, step_s):
     assert client.got == numbers(0, 3)
 
 
-@story
+@pytest.mark.virtual_time
 async def test_site_without_such_clients_sends_nothing_about_sessions(site):
     await site.boot("ab", 0)
     await site.subscribed("b", address=HERE)
@@ -388,7 +388,7 @@ async def test_site_without_such_clients_sends_nothing_about_sessions(site):
     assert "delivered" not in site["a"].statistics().mesh.counters
 
 
-@story
+@pytest.mark.virtual_time
 async def test_programs_hear_nothing_of_it_and_visitors_keep_no_copies(site):
     await site.boot("av")
     heard = []
@@ -400,7 +400,7 @@ async def test_programs_hear_nothing_of_it_and_visitors_keep_no_copies(site):
     assert (site.replicas(), heard) == ({"b": [0]}, [])
 
 
-@story
+@pytest.mark.virtual_time
 async def test_status_shows_the_copies_and_what_waits_in_them(site):
     def status(name):
         out, report = io.StringIO(), node_report(site[name].statistics(), 1.0)

@@ -9,7 +9,7 @@ import pytest
 from flockmq_broker.mqtt import packets
 from flockmq_broker.server.migration.limits import CALL_S, FETCHES_MAX
 from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
-from tests.broker.server.migration.site import Refusal, numbers, story
+from tests.broker.server.migration.site import Refusal, numbers
 
 
 def target(site, where):
@@ -23,7 +23,7 @@ def without_repeats(payloads):
 
 
 @pytest.mark.parametrize(("where", "qos", "is_silent"), [("keeper", 1, False), ("other", 2, True)])
-@story
+@pytest.mark.virtual_time
 async def test_kill_loses_nothing_and_repeats_less_than_a_second(site, where, qos, is_silent):
     await site.boot("abc")
     client, device = await site.subscribed("a", qos), target(site, where)
@@ -41,7 +41,7 @@ async def test_kill_loses_nothing_and_repeats_less_than_a_second(site, where, qo
 
 
 @pytest.mark.parametrize(("where", "qos"), [("keeper", 2), ("other", 1)])
-@story
+@pytest.mark.virtual_time
 async def test_stop_repeats_nothing(site, where, qos):
     await site.boot("abc")
     client, device = await site.subscribed("a", qos), target(site, where)
@@ -55,7 +55,7 @@ async def test_stop_repeats_nothing(site, where, qos):
     assert client.got == numbers(0, 120)
 
 
-@story
+@pytest.mark.virtual_time
 async def test_stop_hands_over_what_the_client_has_not_acknowledged(site):
     await site.boot("ab")
     client = await site.subscribed("a", 2)
@@ -70,7 +70,7 @@ async def test_stop_hands_over_what_the_client_has_not_acknowledged(site):
     assert (client.got, client.unreleased, site.lost("b")) == (numbers(0, 4), set(), [])
 
 
-@story
+@pytest.mark.virtual_time
 async def test_packet_ids_that_a_killed_device_left_in_use_swallow_no_message(site):
     await site.boot("ab")
     client = await site.subscribed("a", 2)
@@ -88,7 +88,7 @@ async def test_packet_ids_that_a_killed_device_left_in_use_swallow_no_message(si
     assert client.unreleased == set()  # or these ids would swallow messages after 30,000 others
 
 
-@story
+@pytest.mark.virtual_time
 async def test_absent_client_finds_its_backlog_after_the_whole_site_lost_power(site):
     await site.boot("ab")
     client = site.client()
@@ -109,7 +109,7 @@ async def test_absent_client_finds_its_backlog_after_the_whole_site_lost_power(s
 
 
 @pytest.mark.slow
-@story
+@pytest.mark.virtual_time
 async def test_kill_in_the_middle_of_a_long_backlog_repeats_a_small_part(site):
     await site.boot("ab")
     router = site["a"].clients.router
@@ -129,7 +129,7 @@ async def test_kill_in_the_middle_of_a_long_backlog_repeats_a_small_part(site):
     assert len(client.got) < 1500 + 500  # a second of this client
 
 
-@story
+@pytest.mark.virtual_time
 async def test_another_neighbour_gets_the_backlog_if_the_keeper_is_lost(site):
     await site.boot("abc")
     client = await site.subscribed("a")
@@ -144,7 +144,7 @@ async def test_another_neighbour_gets_the_backlog_if_the_keeper_is_lost(site):
     assert client.got == numbers(0, 5)
 
 
-@story
+@pytest.mark.virtual_time
 async def test_device_that_stops_right_after_its_keeper_hands_over_to_another(site):
     await site.boot("abc")
     client, device = await site.subscribed("a"), target(site, "other")
@@ -157,7 +157,7 @@ async def test_device_that_stops_right_after_its_keeper_hands_over_to_another(si
     assert client.got == numbers(0, 2)
 
 
-@story
+@pytest.mark.virtual_time
 async def test_new_device_takes_a_session_at_once_although_nobody_has_the_history(site):
     await site.boot("ax")
     client = await site.subscribed("a")
@@ -172,7 +172,7 @@ async def test_new_device_takes_a_session_at_once_although_nobody_has_the_histor
     assert site.lost("b") == []
 
 
-@story
+@pytest.mark.virtual_time
 async def test_stale_device_that_returns_drops_its_session_and_can_get_it_back(site):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -188,7 +188,7 @@ async def test_stale_device_that_returns_drops_its_session_and_can_get_it_back(s
     assert (client.got, site.holders()) == (numbers(0, 4), ["a"])
 
 
-@story
+@pytest.mark.virtual_time
 async def test_clean_start_while_the_device_is_dead_holds_when_it_returns(site):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -200,7 +200,7 @@ async def test_clean_start_while_the_device_is_dead_holds_when_it_returns(site):
     assert await client.connect("a") is False
 
 
-@story
+@pytest.mark.virtual_time
 async def test_clean_start_does_not_wait_for_a_session_that_is_on_its_way(site):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -215,7 +215,7 @@ async def test_clean_start_does_not_wait_for_a_session_that_is_on_its_way(site):
     assert (site.holders(), site.replicas(), site["b"].clients.filters.count) == ([], {}, 0)
 
 
-@story
+@pytest.mark.virtual_time
 async def test_session_expires_although_its_device_is_dead(site):
     await site.boot("abc")
     client, device = await site.subscribed("a", expiry_s=5), target(site, "other")
@@ -229,7 +229,7 @@ async def test_session_expires_although_its_device_is_dead(site):
     assert (site.lost(device), site.holders()) == ([], [device])
 
 
-@story
+@pytest.mark.virtual_time
 async def test_split_network_serves_the_client_on_both_sides_and_one_session_is_left(site):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -248,7 +248,7 @@ async def test_split_network_serves_the_client_on_both_sides_and_one_session_is_
     assert client.got == [b"before", b"b", b"a", b"b"]
 
 
-@story
+@pytest.mark.virtual_time
 async def test_two_clients_that_got_one_session_in_a_split_both_go_on(site):
     await site.boot("ab")
     one, other = await site.subscribed("a"), site.client(address="192.0.2.8")
@@ -264,7 +264,7 @@ async def test_two_clients_that_got_one_session_in_a_split_both_go_on(site):
 
 
 @pytest.mark.interpreted
-@story
+@pytest.mark.virtual_time
 async def test_what_a_device_has_given_up_comes_from_the_copy(site, monkeypatch):
     monkeypatch.setattr("flockmq_broker.mesh.spread.log.LOG_BUNDLES_MAX", 10)
     await site.boot("ab")
@@ -279,7 +279,7 @@ async def test_what_a_device_has_given_up_comes_from_the_copy(site, monkeypatch)
     assert (client.got, site.holders()) == (numbers(0, 41), ["a"])
 
 
-@story
+@pytest.mark.virtual_time
 async def test_clients_do_not_queue_for_a_keeper_that_is_lost_after_a_gap(site):
     await site.boot("ab")
     clients = [site.client(f"c{number}") for number in range(2 * FETCHES_MAX + 1)]
@@ -293,7 +293,7 @@ async def test_clients_do_not_queue_for_a_keeper_that_is_lost_after_a_gap(site):
     assert await clients[-1].connect("a")
 
 
-@story
+@pytest.mark.virtual_time
 async def test_copy_whose_log_has_lost_messages_says_how_many_and_from_when(site):
     await site.boot("abc")
     client, device = await site.subscribed("a"), target(site, "other")
@@ -311,7 +311,7 @@ async def test_copy_whose_log_has_lost_messages_says_how_many_and_from_when(site
     assert (named.from_ms, named.to_ms) == (first.from_ms, first.to_ms)
 
 
-@story
+@pytest.mark.virtual_time
 async def test_copy_that_was_killed_with_messages_in_memory_says_that_some_may_be_missing(site):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -323,7 +323,7 @@ async def test_copy_that_was_killed_with_messages_in_memory_says_that_some_may_b
     assert site.lost("b") == [(0, LossCause.NOT_IN_COPY)]
 
 
-@story
+@pytest.mark.virtual_time
 async def test_client_whose_session_nobody_can_give_is_told_so_and_the_old_one_stays(site):
     await site.boot("abc")
     client, device = await site.subscribed("a"), target(site, "other")
@@ -341,7 +341,7 @@ async def test_client_whose_session_nobody_can_give_is_told_so_and_the_old_one_s
     assert client.got == [b"0"]
 
 
-@story
+@pytest.mark.virtual_time
 async def test_devices_that_know_nothing_of_moving_pass_it_on_and_keep_no_copy(site):
     site.edges = ["ao", "ob"]
     await site.boot("aob")

@@ -6,7 +6,6 @@ import time
 import pytest
 
 from flockmq_broker.mesh.retained.retained_map import RetainedEntry, retained_message
-from tests.broker.server.migration.site import story
 
 
 def compare(site, device, payload, topic="t"):
@@ -22,7 +21,7 @@ def compare(site, device, payload, topic="t"):
 
 @pytest.mark.parametrize("payload", [b"new", b""])
 @pytest.mark.parametrize("wait_s", [0, 20])
-@story
+@pytest.mark.virtual_time
 async def test_value_comes_once_whether_or_not_the_old_device_has_it_yet(site, payload, wait_s):
     await site.boot("abc")
     client, device = await site.subscribed("a"), site.other_than("a", site.keeper_of("a"))
@@ -37,7 +36,7 @@ async def test_value_comes_once_whether_or_not_the_old_device_has_it_yet(site, p
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
-@story
+@pytest.mark.virtual_time
 async def test_copy_keeps_a_value_that_no_report_can_cover(site, is_replaced):
     await site.boot("ab")
     client = await site.subscribed("a")

@@ -61,7 +61,9 @@ async def move(a, old, b):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.1.0", "0.3.0"])
-def test_session_moves_through_an_earlier_release_but_not_to_it(tmp_path, monkeypatch, release):
+async def test_session_moves_through_an_earlier_release_but_not_to_it(
+    tmp_path, monkeypatch, release
+):
     async def story(old):
         async with AsyncExitStack() as stack:
             ports = []
@@ -75,4 +77,4 @@ def test_session_moves_through_an_earlier_release_but_not_to_it(tmp_path, monkey
 
     monkeypatch.setattr(coordinator, "LAST_ANSWER_S", DEADLINE_S)  # for a busy machine
     with old_broker(environment(release, tmp_path / release), tmp_path / "old") as (_, port):
-        asyncio.run(story(port))
+        await story(port)

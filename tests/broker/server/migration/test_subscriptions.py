@@ -9,7 +9,6 @@ import pytest
 from flockmq_broker.mqtt import packets
 from flockmq_broker.server.migration.limits import SUBACK_S, TICK_S
 from flockmq_broker.storage.delivery_log.losses import LossCause
-from tests.broker.server.migration.site import story
 
 
 async def acknowledged(client, topic_filter):
@@ -27,7 +26,7 @@ def unsubscribe(client, topic_filter):
 
 
 @pytest.mark.parametrize("name", ["c", "new"])
-@story
+@pytest.mark.virtual_time
 async def test_kill_right_after_the_suback_loses_nothing(site, name):
     await site.boot("ab")
     await (await site.subscribed("a")).leave()
@@ -41,7 +40,7 @@ async def test_kill_right_after_the_suback_loses_nothing(site, name):
     assert (client.got, site.lost("b")) == ([b"0"], [])
 
 
-@story
+@pytest.mark.virtual_time
 async def test_suback_waits_only_so_long_for_a_silent_keeper_and_not_for_a_lost_one(site):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -52,7 +51,7 @@ async def test_suback_waits_only_so_long_for_a_silent_keeper_and_not_for_a_lost_
     assert await acknowledged(client, "v") < 0.01
 
 
-@story
+@pytest.mark.virtual_time
 async def test_filters_one_by_one_wait_only_once_for_a_keeper_that_is_behind(site):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -68,7 +67,7 @@ async def test_filters_one_by_one_wait_only_once_for_a_keeper_that_is_behind(sit
 
 @pytest.mark.slow
 @pytest.mark.parametrize("gives_way", ["holder", "keeper"])
-@story
+@pytest.mark.virtual_time
 async def test_device_that_restarts_during_a_split_still_offers_its_filters(site, gives_way):
     await site.boot("abcd")
     client, keeper = await site.subscribed("a"), site.keeper_of("a")
@@ -92,7 +91,7 @@ async def test_device_that_restarts_during_a_split_still_offers_its_filters(site
 
 
 @pytest.mark.parametrize("order", ["ab", "ba"])
-@story
+@pytest.mark.virtual_time
 async def test_subscriptions_of_both_sides_of_a_split_go_on(site, order):
     await site.boot("abcd")
     client, keeper = await site.subscribed("a"), site.keeper_of("a")
@@ -113,7 +112,7 @@ async def test_subscriptions_of_both_sides_of_a_split_go_on(site, order):
 
 
 @pytest.mark.parametrize("is_taken", [True, False])
-@story
+@pytest.mark.virtual_time
 async def test_device_that_returns_hands_in_a_subscription_or_names_the_loss(site, is_taken):
     await site.boot("ab")
     client = await site.subscribed("a")
@@ -132,7 +131,7 @@ async def test_device_that_returns_hands_in_a_subscription_or_names_the_loss(sit
     assert site.lost("a") == [(0, LossCause.SUBSCRIPTIONS_LEFT)] * (not is_taken)
 
 
-@story
+@pytest.mark.virtual_time
 async def test_device_that_returns_brings_back_no_subscription_that_has_ended(site):
     await site.boot("ab")
     client = await site.subscribed("a")

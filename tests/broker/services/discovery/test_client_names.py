@@ -1,6 +1,5 @@
 """Clients find devices by mDNS on loopback: as a service, and by the name that they share."""
 
-import asyncio
 import contextlib
 import socket
 import uuid
@@ -61,42 +60,36 @@ def resolve(board, host):
 
 
 @needs_multicast
-def test_one_name_leads_to_any_living_device(tmp_path, name):
-    async def story():
-        host = f"{name}.local."
-        async with board() as client, device(tmp_path, name, 2) as staying:
-            async with device(tmp_path, name, 3) as leaving:
-                await until(lambda: state(staying) == state(leaving) == host[:-1], "both answer")
-                await until(lambda: "127.0.0.3" in resolve(client, host), "the second address")
-                service = AsyncServiceInfo(PLAIN_TYPE, f"d3 at {name}.{PLAIN_TYPE}")
-                assert await service.async_request(client.zeroconf, 60_000)
-                assert service.parsed_addresses() == ["127.0.0.3"]
-                assert service.port == leaving.node.port
-            await until(lambda: resolve(client, host) == {"127.0.0.2"}, "the living one alone")
-
-    asyncio.run(story())
+async def test_one_name_leads_to_any_living_device(tmp_path, name):
+    host = f"{name}.local."
+    async with board() as client, device(tmp_path, name, 2) as staying:
+        async with device(tmp_path, name, 3) as leaving:
+            await until(lambda: state(staying) == state(leaving) == host[:-1], "both answer")
+            await until(lambda: "127.0.0.3" in resolve(client, host), "the second address")
+            service = AsyncServiceInfo(PLAIN_TYPE, f"d3 at {name}.{PLAIN_TYPE}")
+            assert await service.async_request(client.zeroconf, 60_000)
+            assert service.parsed_addresses() == ["127.0.0.3"]
+            assert service.port == leaving.node.port
+        await until(lambda: resolve(client, host) == {"127.0.0.2"}, "the living one alone")
 
 
 @needs_multicast
 @pytest.mark.parametrize("address", ["127.0.0.9", "127.0.0.2"], ids=["stranger", "own machine"])
-def test_name_of_a_machine_is_left_to_it(tmp_path, name, address):
-    async def story():
-        host = f"{name}.local."
-        server = AsyncServiceInfo(
-            "_ssh._tcp.local.",
-            f"{name}._ssh._tcp.local.",
-            22,
-            server=host,
-            parsed_addresses=[address],
-        )
-        async with board() as stranger:
-            await (await stranger.async_register_service(server))
-            async with device(tmp_path, name, 2) as own:
-                await until(lambda: f"is taken by {address};" in state(own), "the reason")
-                await (await stranger.async_unregister_service(server))
-                await until(lambda: state(own) == host[:-1], "it takes the free name")
-
-    asyncio.run(story())
+async def test_name_of_a_machine_is_left_to_it(tmp_path, name, address):
+    host = f"{name}.local."
+    server = AsyncServiceInfo(
+        "_ssh._tcp.local.",
+        f"{name}._ssh._tcp.local.",
+        22,
+        server=host,
+        parsed_addresses=[address],
+    )
+    async with board() as stranger:
+        await (await stranger.async_register_service(server))
+        async with device(tmp_path, name, 2) as own:
+            await until(lambda: f"is taken by {address};" in state(own), "the reason")
+            await (await stranger.async_unregister_service(server))
+            await until(lambda: state(own) == host[:-1], "it takes the free name")
 
 
 @pytest.mark.parametrize(

@@ -23,7 +23,6 @@ from flockmq_broker.services.discovery.mdns import (
     pick_address,
     read_announcement,
 )
-from tests.broker.node.virtual import run
 from tests.broker.services.discovery.multicast import needs_multicast
 from tests.support.waiting import until
 
@@ -37,11 +36,11 @@ def read(changes=(), addresses=("127.0.0.1",), port=1884):
     return read_announcement(GOOD | dict(changes), list(addresses), port, OWN, ["127.0.0.1"])
 
 
-def test_listener_on_all_ipv6_addresses_is_announced_with_ipv4_addresses(monkeypatch):
+async def test_listener_on_all_ipv6_addresses_is_announced_with_ipv4_addresses(monkeypatch):
     lan = SimpleNamespace(ips=[SimpleNamespace(is_IPv4=True, ip="192.0.2.7")])
     monkeypatch.setattr(ifaddr, "get_adapters", lambda: [lan])
     for host in ("0.0.0.0", "::"):
-        assert asyncio.run(own_addresses(host)) == ["192.0.2.7"]
+        assert await own_addresses(host) == ["192.0.2.7"]
 
 
 def test_device_of_the_same_site_is_accepted():
@@ -104,7 +103,7 @@ def test_new_address_counts_although_the_old_one_was_nearer():
     assert found == [Neighbour("b", "192.0.2.77", 1884)]
 
 
-def test_queries_for_missing_addresses_are_limited(monkeypatch):
+async def test_queries_for_missing_addresses_are_limited(monkeypatch):
     waiting = []
 
     class Info:
@@ -136,19 +135,16 @@ def test_queries_for_missing_addresses_are_limited(monkeypatch):
         for task in mdns._resolving.values():
             task.cancel()
 
-    asyncio.run(scenario())
+    await scenario()
 
 
-def test_invalid_service_name_is_counted():
-    async def scenario():
-        mdns = Mdns(OWN, print, print)
-        mdns._service_changed(None, SERVICE_TYPE, "x" * 300, ServiceStateChange.Added)
-        return mdns.malformed
-
-    assert asyncio.run(scenario()) == 1
+async def test_invalid_service_name_is_counted():
+    mdns = Mdns(OWN, print, print)
+    mdns._service_changed(None, SERVICE_TYPE, "x" * 300, ServiceStateChange.Added)
+    assert mdns.malformed == 1
 
 
-def test_missing_multicast_is_reported_and_retried(monkeypatch):
+async def test_missing_multicast_is_reported_and_retried(monkeypatch):
     tried = []
 
     class Broken:
@@ -167,11 +163,12 @@ def test_missing_multicast_is_reported_and_retried(monkeypatch):
         await asyncio.gather(task, return_exceptions=True)
         return mdns.problem
 
-    assert "No such device; name seeds instead" in asyncio.run(scenario())
+    assert "No such device; name seeds instead" in await scenario()
     assert tried[0]["interfaces"] == ["127.0.0.1"]
 
 
-def test_new_addresses_are_announced_as_soon_as_they_are_noticed(monkeypatch):
+@pytest.mark.virtual_time
+async def test_new_addresses_are_announced_as_soon_as_they_are_noticed(monkeypatch):
     started_s = []
 
     async def session(self):
@@ -184,17 +181,14 @@ def test_new_addresses_are_announced_as_soon_as_they_are_noticed(monkeypatch):
     monkeypatch.setattr(Mdns, "_session", session)
     monkeypatch.setattr(discovery, "own_addresses", own_addresses)
 
-    async def scenario():
-        task = asyncio.create_task(Mdns(OWN, print, print).run())
-        await asyncio.sleep(AGAIN_S + 1)
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-
-    run(scenario())
+    task = asyncio.create_task(Mdns(OWN, print, print).run())
+    await asyncio.sleep(AGAIN_S + 1)
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
     assert len(started_s) == 2
 
 
-def test_device_that_left_while_the_addresses_changed_is_lost(monkeypatch):
+async def test_device_that_left_while_the_addresses_changed_is_lost(monkeypatch):
     """Its farewell came while no socket was open."""
     addresses, sessions, lost = [["127.0.0.1"]], [], []
 
@@ -233,20 +227,17 @@ def test_device_that_left_while_the_addresses_changed_is_lost(monkeypatch):
     monkeypatch.setattr(discovery, "AGAIN_S", 0.001)
     mdns = Mdns(OWN, lambda _: None, lost.append)
 
-    async def scenario():
-        task = asyncio.create_task(mdns.run())
-        await until(lambda: sessions, "the first sockets")
-        addresses.append(["127.0.0.1", "127.0.0.2"])
-        await until(lambda: lost, "the loss")
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-
-    asyncio.run(scenario())
+    task = asyncio.create_task(mdns.run())
+    await until(lambda: sessions, "the first sockets")
+    addresses.append(["127.0.0.1", "127.0.0.2"])
+    await until(lambda: lost, "the loss")
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
     assert lost == ["leaves"]
 
 
 @needs_multicast
-def test_answer_that_waits_does_not_follow_the_goodbye(monkeypatch):
+async def test_answer_that_waits_does_not_follow_the_goodbye(monkeypatch):
     """It would bring the device back for over an hour. mDNS delays answers by 20 ms or more."""
     site = f"town-{uuid.uuid4().hex[:12]}"  # others may test on this loopback at the same time
     events, announced, announce = [], {}, Mdns._announce
@@ -280,5 +271,5 @@ def test_answer_that_waits_does_not_follow_the_goodbye(monkeypatch):
             task.cancel()
         await asyncio.wait([staying, last])
 
-    asyncio.run(scenario())
+    await scenario()
     assert [event for event in events if "leaves" in event][-1] == "lost leaves"

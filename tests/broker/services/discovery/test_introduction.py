@@ -33,21 +33,18 @@ def shown(node, text):
     node.publish_nowait(DEVICE_TOPIC, text, retained=True)
 
 
-def asked(tmp_path, text, site="town"):
-    async def scenario():
-        node = await start("b", tmp_path)
-        try:
-            shown(node, text)
-            return await identify_device(HostLookup("127.0.0.1", node.port), site)
-        finally:
-            await node.stop()
-
-    return asyncio.run(scenario())
+async def asked(tmp_path, text, site="town"):
+    node = await start("b", tmp_path)
+    try:
+        shown(node, text)
+        return await identify_device(HostLookup("127.0.0.1", node.port), site)
+    finally:
+        await node.stop()
 
 
-def test_device_answers_with_its_name_and_round_trip(tmp_path):
+async def test_device_answers_with_its_name_and_round_trip(tmp_path):
     began_s = time.monotonic()
-    answer = asked(tmp_path, json.dumps(introduction("b", "town")).encode())
+    answer = await asked(tmp_path, json.dumps(introduction("b", "town")).encode())
     assert answer.introduction.device == "b"
     assert 0 < answer.rtt_ms < (time.monotonic() - began_s) * 1000
 
@@ -62,21 +59,18 @@ def test_device_answers_with_its_name_and_round_trip(tmp_path):
         ([], "Expected `object`"),
     ],
 )
-def test_unsuitable_device_is_reported_with_the_reason(tmp_path, text, reason):
+async def test_unsuitable_device_is_reported_with_the_reason(tmp_path, text, reason):
     with pytest.raises(IntroductionError, match=reason):
-        asked(tmp_path, json.dumps(text).encode())
+        await asked(tmp_path, json.dumps(text).encode())
 
 
-def test_broker_that_is_not_a_device_times_out(tmp_path, monkeypatch):
+async def test_broker_that_is_not_a_device_times_out(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_broker.services.discovery.introduction.ASK_TIMEOUT_S", 0.2)
 
-    async def scenario():
-        node = await start("b", tmp_path)
-        with pytest.raises(IntroductionError, match="no flockmq device answers"):
-            await identify_device(HostLookup("127.0.0.1", node.port), "town")
-        await node.stop()
-
-    asyncio.run(scenario())
+    node = await start("b", tmp_path)
+    with pytest.raises(IntroductionError, match="no flockmq device answers"):
+        await identify_device(HostLookup("127.0.0.1", node.port), "town")
+    await node.stop()
 
 
 @pytest.mark.parametrize(
@@ -92,51 +86,43 @@ def test_broker_that_is_not_a_device_times_out(tmp_path, monkeypatch):
         packets.encode_connack(0) + b"\x30\xff\xff\xff\x7f",
     ],
 )
-def test_wrong_answers_are_rejected_quickly(answer):
-    async def scenario():
-        async def listen(reader, writer):
-            with contextlib.suppress(ConnectionError):
-                await reader.read(100)
-                writer.write(answer)
-                await writer.drain()
-                if answer:
-                    await reader.read()
-            writer.close()
+async def test_wrong_answers_are_rejected_quickly(answer):
+    async def listen(reader, writer):
+        with contextlib.suppress(ConnectionError):
+            await reader.read(100)
+            writer.write(answer)
+            await writer.drain()
+            if answer:
+                await reader.read()
+        writer.close()
 
-        server = await asyncio.start_server(listen, "127.0.0.1", 0)
-        with pytest.raises(IntroductionError, match=r"^(?!no flockmq device answers)"):
-            await identify_device(HostLookup(*server.sockets[0].getsockname()), "town")
-        server.close()
-
-    asyncio.run(scenario())
+    server = await asyncio.start_server(listen, "127.0.0.1", 0)
+    with pytest.raises(IntroductionError, match=r"^(?!no flockmq device answers)"):
+        await identify_device(HostLookup(*server.sockets[0].getsockname()), "town")
+    server.close()
 
 
-def test_silent_server_with_tls_does_not_delay_the_result(tmp_path, monkeypatch):
+async def test_silent_server_with_tls_does_not_delay_the_result(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_broker.services.discovery.introduction.ASK_TIMEOUT_S", 0.5)
     fleet = Fleet(tmp_path)
 
-    async def scenario():
-        silent = []
+    silent = []
 
-        def listen(reader, writer):
-            writer.transport.pause_reading()
-            silent.append(writer)
+    def listen(reader, writer):
+        writer.transport.pause_reading()
+        silent.append(writer)
 
-        server = await asyncio.start_server(
-            listen, "127.0.0.1", 0, ssl=fleet.trust("silent").server
-        )
-        port = server.sockets[0].getsockname()[1]
-        async with asyncio.timeout(20):  # closing politely would take 30 s
-            with pytest.raises(IntroductionError, match="no flockmq device answers"):
-                await identify_device(HostLookup("127.0.0.1", port), "town", fleet.trust("a"))
-        for writer in silent:
-            writer.transport.abort()
-        server.close()
-
-    asyncio.run(scenario())
+    server = await asyncio.start_server(listen, "127.0.0.1", 0, ssl=fleet.trust("silent").server)
+    port = server.sockets[0].getsockname()[1]
+    async with asyncio.timeout(20):  # closing politely would take 30 s
+        with pytest.raises(IntroductionError, match="no flockmq device answers"):
+            await identify_device(HostLookup("127.0.0.1", port), "town", fleet.trust("a"))
+    for writer in silent:
+        writer.transport.abort()
+    server.close()
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "x..local", "b.example\0", "256.256.256.256"])
-def test_unreachable_host_is_reported_in_one_sentence(no_names, host):
+async def test_unreachable_host_is_reported_in_one_sentence(no_names, host):
     with closed_port() as port, pytest.raises(IntroductionError, match=r".+"):
-        asyncio.run(identify_device(HostLookup(host, port), "town"))
+        await identify_device(HostLookup(host, port), "town")

@@ -84,43 +84,37 @@ def address(device):
 
 @pytest.mark.slow
 @needs_multicast
-def test_five_devices_find_each_other_by_mdns_and_no_other_site(tmp_path):
-    async def story():
-        site = f"town-{uuid.uuid4().hex[:12]}"  # others may test on this loopback at the same time
-        one, *four = (config(tmp_path, n, site=site, kind="ring", mdns=True) for n in "cabde")
-        other = config(tmp_path, "f", site=f"{site}-x", kind="ring", mdns=True)
-        async with running([*four, other]) as (*devices, foreign):
-            async with running([one]) as [leaving]:
-                everybody = [*devices, leaving]
-                await until(lambda: links(everybody) >= ring("abcde"), "a ring")
-                assert established(foreign.node) == set()
-                report = devices[0].report()
-                assert report["discovery"]["mdns"] == "on"
-                assert report["known"].keys() == set("bcde")
-                assert {known["from"] for known in report["known"].values()} == {"mdns"}
-            await until(lambda: links(devices) >= ring("abde"), "a ring without it")
-            await until(lambda: "c" not in devices[0].report()["known"], "its goodbye is heard")
-
-    asyncio.run(story())
+async def test_five_devices_find_each_other_by_mdns_and_no_other_site(tmp_path):
+    site = f"town-{uuid.uuid4().hex[:12]}"  # others may test on this loopback at the same time
+    one, *four = (config(tmp_path, n, site=site, kind="ring", mdns=True) for n in "cabde")
+    other = config(tmp_path, "f", site=f"{site}-x", kind="ring", mdns=True)
+    async with running([*four, other]) as (*devices, foreign):
+        async with running([one]) as [leaving]:
+            everybody = [*devices, leaving]
+            await until(lambda: links(everybody) >= ring("abcde"), "a ring")
+            assert established(foreign.node) == set()
+            report = devices[0].report()
+            assert report["discovery"]["mdns"] == "on"
+            assert report["known"].keys() == set("bcde")
+            assert {known["from"] for known in report["known"].values()} == {"mdns"}
+        await until(lambda: links(devices) >= ring("abde"), "a ring without it")
+        await until(lambda: "c" not in devices[0].report()["known"], "its goodbye is heard")
 
 
-def test_devices_that_know_a_seed_only_are_one_graph(tmp_path):
-    async def story():
-        async with running([config(tmp_path, "c", kind="ring")]) as [seed]:
-            others = [config(tmp_path, name, seeds=[address(seed)]) for name in "abde"]
-            async with running(others) as rest:
-                devices = [seed, *rest]
-                await until(lambda: whole(devices), "one graph")
-                report = rest[0].report()
-                assert report["known"]["c"]["from"] == "seed"
-                assert report["discovery"]["seeds"] == {address(seed): "c"}
-                rest[0].node.publish_nowait("t", b"x", qos=1, retained=True)
-                await until(lambda: all(d.node.retained_matching("t") for d in devices), "news")
-
-    asyncio.run(story())
+async def test_devices_that_know_a_seed_only_are_one_graph(tmp_path):
+    async with running([config(tmp_path, "c", kind="ring")]) as [seed]:
+        others = [config(tmp_path, name, seeds=[address(seed)]) for name in "abde"]
+        async with running(others) as rest:
+            devices = [seed, *rest]
+            await until(lambda: whole(devices), "one graph")
+            report = rest[0].report()
+            assert report["known"]["c"]["from"] == "seed"
+            assert report["discovery"]["seeds"] == {address(seed): "c"}
+            rest[0].node.publish_nowait("t", b"x", qos=1, retained=True)
+            await until(lambda: all(d.node.retained_matching("t") for d in devices), "news")
 
 
-def test_seed_is_found_although_looking_its_name_up_takes_longer_than_a_question(
+async def test_seed_is_found_although_looking_its_name_up_takes_longer_than_a_question(
     tmp_path, monkeypatch
 ):
     """As it does where the first name server is off."""
@@ -141,20 +135,17 @@ def test_seed_is_found_although_looking_its_name_up_takes_longer_than_a_question
         finally:
             questions_ended.release()
 
-    async def story():
-        async with running([config(tmp_path, "b", kind="ring")]) as [seed]:
-            mine = config(tmp_path, "a", seeds=[f"seed.example:{seed.node.port}"])
-            async with running([mine]) as [device]:
-                await until(lambda: "b" in device.report()["known"], "the seed's device")
-
     monkeypatch.setattr(socket, "getaddrinfo", resolve_slowly)
     monkeypatch.setattr(neighbourhood, "identify_device", ask_and_count)
     monkeypatch.setattr(introduction, "ASK_TIMEOUT_S", 0.5)
     monkeypatch.setattr(neighbourhood, "SEED_AGAIN_S", 0.2)
-    asyncio.run(story())
+    async with running([config(tmp_path, "b", kind="ring")]) as [seed]:
+        mine = config(tmp_path, "a", seeds=[f"seed.example:{seed.node.port}"])
+        async with running([mine]) as [device]:
+            await until(lambda: "b" in device.report()["known"], "the seed's device")
 
 
-def test_useless_seeds_are_reported(tmp_path):
+async def test_useless_seeds_are_reported(tmp_path):
     async def story(nobody):
         async with running([config(tmp_path, "x", site="elsewhere")]) as [foreign]:
             seeds = [address(foreign), nobody]
@@ -168,57 +159,48 @@ def test_useless_seeds_are_reported(tmp_path):
                 assert established(device.node) == established(foreign.node) == set()
 
     with closed_port() as port:
-        asyncio.run(story(f"127.0.0.1:{port}"))
+        await story(f"127.0.0.1:{port}")
 
 
-def test_named_devices_form_a_ring(tmp_path):
-    async def story():
-        async with running([config(tmp_path, name) for name in "bcd"]) as others:
-            mine = config(tmp_path, "a", kind="ring", neighbours=others)
-            async with running([mine]) as [device]:
-                await until(lambda: established(device.node) == {"b", "d"}, "the two beside it")
-                assert device.report()["topology"] == {"kind": "ring"}
-                assert not device.report()["known"]["c"]["dialled"]
-
-    asyncio.run(story())
+async def test_named_devices_form_a_ring(tmp_path):
+    async with running([config(tmp_path, name) for name in "bcd"]) as others:
+        mine = config(tmp_path, "a", kind="ring", neighbours=others)
+        async with running([mine]) as [device]:
+            await until(lambda: established(device.node) == {"b", "d"}, "the two beside it")
+            assert device.report()["topology"] == {"kind": "ring"}
+            assert not device.report()["known"]["c"]["dialled"]
 
 
-def test_next_one_takes_the_place_of_one_that_does_not_answer(tmp_path, monkeypatch):
-    async def story():
-        async with running([config(tmp_path, name) for name in "bcdef"]) as others:
-            mine = config(tmp_path, "a", kind="ring", neighbours=others)
-            async with running([mine]) as [device]:
-                await until(lambda: established(device.node) == {"b", "f"}, "the two beside it")
-                with monkeypatch.context() as patch:
-                    patch.setattr(neighbourhood, "AWAY_S", 0.3)
-                    device.node.fault_switch.silence({"b"})
-                    await until(
-                        lambda: "c" in device._parts.get("network").neighbourhood._dialled,
-                        "another choice",
-                    )
-                await until(lambda: established(device.node) == {"c", "f"}, "the next one")
-                device.node.fault_switch.restore()
-                await until(lambda: established(device.node) == {"b", "c", "f"}, "and the first")
-
-    asyncio.run(story())
+async def test_next_one_takes_the_place_of_one_that_does_not_answer(tmp_path, monkeypatch):
+    async with running([config(tmp_path, name) for name in "bcdef"]) as others:
+        mine = config(tmp_path, "a", kind="ring", neighbours=others)
+        async with running([mine]) as [device]:
+            await until(lambda: established(device.node) == {"b", "f"}, "the two beside it")
+            with monkeypatch.context() as patch:
+                patch.setattr(neighbourhood, "AWAY_S", 0.3)
+                device.node.fault_switch.silence({"b"})
+                await until(
+                    lambda: "c" in device._parts.get("network").neighbourhood._dialled,
+                    "another choice",
+                )
+            await until(lambda: established(device.node) == {"c", "f"}, "the next one")
+            device.node.fault_switch.restore()
+            await until(lambda: established(device.node) == {"b", "c", "f"}, "and the first")
 
 
 @pytest.mark.slow
-def test_round_trips_of_those_without_a_link_are_measured(tmp_path):
-    async def story():
-        async with running([config(tmp_path, name) for name in "bcdefghij"]) as others:
-            mine = config(tmp_path, "a", kind="nearest", neighbours=others)
-            async with running([mine]) as [device]:
-                await until(
-                    lambda: all(k["rtt_ms"] for k in device.report()["known"].values()),
-                    "every round trip",
-                )
-                await until(lambda: 5 <= len(established(device.node)) < 9, "links to some")
-
-    asyncio.run(story())
+async def test_round_trips_of_those_without_a_link_are_measured(tmp_path):
+    async with running([config(tmp_path, name) for name in "bcdefghij"]) as others:
+        mine = config(tmp_path, "a", kind="nearest", neighbours=others)
+        async with running([mine]) as [device]:
+            await until(
+                lambda: all(k["rtt_ms"] for k in device.report()["known"].values()),
+                "every round trip",
+            )
+            await until(lambda: 5 <= len(established(device.node)) < 9, "links to some")
 
 
-def test_announced_address_is_dialled_while_the_seed_does_not_answer(tmp_path, monkeypatch):
+async def test_announced_address_is_dialled_while_the_seed_does_not_answer(tmp_path, monkeypatch):
     """The device has got another address since."""
     answers = [DeviceAnswer(Introduction("b", "town", PROTOCOL), 1.0)]
 
@@ -231,25 +213,24 @@ def test_announced_address_is_dialled_while_the_seed_does_not_answer(tmp_path, m
     monkeypatch.setattr(neighbourhood, "SEED_CHECK_S", 0.01)
     monkeypatch.setattr(neighbourhood, "SEED_AGAIN_S", 0.01)
 
-    async def scenario():
-        server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
-        host, port = server.sockets[0].getsockname()
-        node = await start("a", tmp_path)
-        settings = NeighbourhoodSettings(site="town", kind="ring", seeds=[(host, port)])
-        finding = Neighbourhood(node, settings, host)
-        await finding.start()
-        await until(lambda: "b" in finding.report()["known"], "the seed's device")
-        announced = Neighbour("b", "localhost", port)
-        finding._on_found(announced)
-        await until(lambda: finding._dialled.get("b") == announced, "the announced address")
-        await finding.stop()
-        await node.stop()
-        server.close()
-
-    asyncio.run(scenario())
+    server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
+    host, port = server.sockets[0].getsockname()
+    node = await start("a", tmp_path)
+    settings = NeighbourhoodSettings(site="town", kind="ring", seeds=[(host, port)])
+    finding = Neighbourhood(node, settings, host)
+    await finding.start()
+    await until(lambda: "b" in finding.report()["known"], "the seed's device")
+    announced = Neighbour("b", "localhost", port)
+    finding._on_found(announced)
+    await until(lambda: finding._dialled.get("b") == announced, "the announced address")
+    await finding.stop()
+    await node.stop()
+    server.close()
 
 
-def test_announced_address_is_tried_while_the_configured_one_does_not_answer(tmp_path, monkeypatch):
+async def test_announced_address_is_tried_while_the_configured_one_does_not_answer(
+    tmp_path, monkeypatch
+):
     """The whole network may have got other addresses."""
     monkeypatch.setattr(neighbourhood, "OTHER_ADDRESS_S", 0.1)
 
@@ -266,7 +247,7 @@ def test_announced_address_is_tried_while_the_configured_one_does_not_answer(tmp
             await node.stop()
 
     with closed_port() as port:
-        asyncio.run(scenario(port))
+        await scenario(port)
 
 
 @pytest.mark.parametrize(("steady", "rtt_ms"), [(False, 300), (True, 2)])

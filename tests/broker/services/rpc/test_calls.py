@@ -21,10 +21,6 @@ SITE = "site"
 RING = [*pairwise("abcdefgh"), ("a", "h")]
 
 
-def run(coroutine):
-    asyncio.run(coroutine)
-
-
 def ask(sender, to, service="echo", call="1"):
     return call_topic(site=SITE, to=to, service=service, sender=sender, call=call)
 
@@ -62,260 +58,224 @@ async def heartbeats(nodes):
         task.cancel()
 
 
-def test_plain_and_asynchronous_services_answer_calls(tmp_path):
-    async def scenario():
-        async with chain(tmp_path) as (a, b, c):
-            await publish_from_all([a, b, c])
-            asking, serving = Calls(a, SITE), Calls(c, SITE)
-            requests = []
+async def test_plain_and_asynchronous_services_answer_calls(tmp_path):
+    async with chain(tmp_path) as (a, b, c):
+        await publish_from_all([a, b, c])
+        asking, serving = Calls(a, SITE), Calls(c, SITE)
+        requests = []
 
-            async def later(request):
-                requests.append(request)
-                await asyncio.sleep(0)
-                return b'{"later": true}'
+        async def later(request):
+            requests.append(request)
+            await asyncio.sleep(0)
+            return b'{"later": true}'
 
-            serving.serve("echo", lambda request: request.payload)
-            serving.serve("later", later)
-            assert await asking.call("c", "echo", b'{"n": 1}') == b'{"n": 1}'
-            assert await asking.call("c", "later", b"[]") == b'{"later": true}'
-            assert [(r.sender, r.payload) for r in requests] == [("a", b"[]")]
-            many = await asyncio.gather(
-                *(asking.call("c", "echo", b"%d" % number) for number in range(50))
-            )
-            assert many == [b"%d" % number for number in range(50)]
-            assert counter(b, "unicast_relayed") >= 4
-
-    run(scenario())
+        serving.serve("echo", lambda request: request.payload)
+        serving.serve("later", later)
+        assert await asking.call("c", "echo", b'{"n": 1}') == b'{"n": 1}'
+        assert await asking.call("c", "later", b"[]") == b'{"later": true}'
+        assert [(r.sender, r.payload) for r in requests] == [("a", b"[]")]
+        many = await asyncio.gather(
+            *(asking.call("c", "echo", b"%d" % number) for number in range(50))
+        )
+        assert many == [b"%d" % number for number in range(50)]
+        assert counter(b, "unicast_relayed") >= 4
 
 
-def test_device_calls_itself(tmp_path):
-    async def scenario():
-        node = await start("a", tmp_path)
-        calls = Calls(node, SITE)
-        calls.serve("echo", lambda request: request.payload)
-        assert await calls.call("a", "echo", b'"x"') == b'"x"'
-        await node.stop()
-
-    run(scenario())
+async def test_device_calls_itself(tmp_path):
+    node = await start("a", tmp_path)
+    calls = Calls(node, SITE)
+    calls.serve("echo", lambda request: request.payload)
+    assert await calls.call("a", "echo", b'"x"') == b'"x"'
+    await node.stop()
 
 
 @pytest.mark.parametrize("how", ["stopped", "silent"])
-def test_call_over_four_hops_succeeds_while_a_relay_dies(tmp_path, how):
-    async def scenario():
-        async with graph(tmp_path, RING) as nodes:
-            await publish_from_all(nodes.values())
-            asking, serving = Calls(nodes["a"], SITE), Calls(nodes["e"], SITE)
-            served, dead = asyncio.Event(), asyncio.Event()
+async def test_call_over_four_hops_succeeds_while_a_relay_dies(tmp_path, how):
+    async with graph(tmp_path, RING) as nodes:
+        await publish_from_all(nodes.values())
+        asking, serving = Calls(nodes["a"], SITE), Calls(nodes["e"], SITE)
+        served, dead = asyncio.Event(), asyncio.Event()
 
-            async def slow(request):
-                served.set()
-                await dead.wait()
-                return request.payload
+        async def slow(request):
+            served.set()
+            await dead.wait()
+            return request.payload
 
-            serving.serve("slow", slow)
-            serving.serve("echo", lambda request: request.payload)
-            await asking.call("e", "echo", b"0")
-            through = "c" if counter(nodes["c"], "unicast_relayed") else "g"
-            call = asyncio.create_task(asking.call("e", "slow", b"1", deadline_ms=20_000))
-            await served.wait()  # the request has passed the relay, the reply has not
-            if how == "stopped":
-                await nodes[through].stop()
-            else:
-                left, right = ("b", "d") if through == "c" else ("f", "h")
-                nodes[through].fault_switch.silence({left, right})
-                nodes[left].fault_switch.silence({through})
-                nodes[right].fault_switch.silence({through})
-            dead.set()
-            alive = [node for name, node in nodes.items() if name != through]
-            async with heartbeats(alive):
-                assert await call == b"1"
-                assert await asking.call("e", "slow", b"2", deadline_ms=20_000) == b"2"
-            assert counter(nodes["g" if through == "c" else "c"], "unicast_relayed") >= 1
-
-    run(scenario())
+        serving.serve("slow", slow)
+        serving.serve("echo", lambda request: request.payload)
+        await asking.call("e", "echo", b"0")
+        through = "c" if counter(nodes["c"], "unicast_relayed") else "g"
+        call = asyncio.create_task(asking.call("e", "slow", b"1", deadline_ms=20_000))
+        await served.wait()  # the request has passed the relay, the reply has not
+        if how == "stopped":
+            await nodes[through].stop()
+        else:
+            left, right = ("b", "d") if through == "c" else ("f", "h")
+            nodes[through].fault_switch.silence({left, right})
+            nodes[left].fault_switch.silence({through})
+            nodes[right].fault_switch.silence({through})
+        dead.set()
+        alive = [node for name, node in nodes.items() if name != through]
+        async with heartbeats(alive):
+            assert await call == b"1"
+            assert await asking.call("e", "slow", b"2", deadline_ms=20_000) == b"2"
+        assert counter(nodes["g" if through == "c" else "c"], "unicast_relayed") >= 1
 
 
-def test_unknown_device_is_unreachable(tmp_path):
-    async def scenario():
-        async with chain(tmp_path, "ab") as (a, _):
-            with pytest.raises(Unreachable, match="echo of nobody"):
-                await Calls(a, SITE).call("nobody", "echo", b"0", deadline_ms=1_500)
-            assert "not delivered to nobody: unreachable" in a.statistics().last_problem
-            assert counter(a, "unicast_unreachable") == 1
-
-    run(scenario())
+async def test_unknown_device_is_unreachable(tmp_path):
+    async with chain(tmp_path, "ab") as (a, _):
+        with pytest.raises(Unreachable, match="echo of nobody"):
+            await Calls(a, SITE).call("nobody", "echo", b"0", deadline_ms=1_500)
+        assert "not delivered to nobody: unreachable" in a.statistics().last_problem
+        assert counter(a, "unicast_unreachable") == 1
 
 
-def test_errors_are_returned_to_the_caller(tmp_path):
-    async def scenario():
-        async with chain(tmp_path, "ab") as (a, b):
-            asking, serving = Calls(a, SITE), Calls(b, SITE)
+async def test_errors_are_returned_to_the_caller(tmp_path):
+    async with chain(tmp_path, "ab") as (a, b):
+        asking, serving = Calls(a, SITE), Calls(b, SITE)
 
-            async def broken(request):
-                raise KeyError(request.call)
+        async def broken(request):
+            raise KeyError(request.call)
 
-            serving.serve("plain", lambda request: 1 / 0)
-            serving.serve("broken", broken)
-            serving.serve("text", lambda request: b"no json")
-            serving.serve("odd", lambda request: object())
-            serving.serve("large", lambda request: b'"' + bytes(b"x" * 300_000) + b'"')
-            for service, text in (
-                ("plain", "ZeroDivisionError"),
-                ("broken", "KeyError"),
-                ("text", "JSON"),
-                ("odd", "TypeError"),
-                ("large", "300"),
-            ):
-                with pytest.raises(CallFailed, match=text) as failed:
-                    await asking.call("b", service, b"0")
-                assert failed.value.kind == "failed"
-            with pytest.raises(CallFailed, match="no service other") as failed:
-                await asking.call("b", "other", b"0")
-            assert failed.value.kind == "no-service"
-
-    run(scenario())
+        serving.serve("plain", lambda request: 1 / 0)
+        serving.serve("broken", broken)
+        serving.serve("text", lambda request: b"no json")
+        serving.serve("odd", lambda request: object())
+        serving.serve("large", lambda request: b'"' + bytes(b"x" * 300_000) + b'"')
+        for service, text in (
+            ("plain", "ZeroDivisionError"),
+            ("broken", "KeyError"),
+            ("text", "JSON"),
+            ("odd", "TypeError"),
+            ("large", "300"),
+        ):
+            with pytest.raises(CallFailed, match=text) as failed:
+                await asking.call("b", service, b"0")
+            assert failed.value.kind == "failed"
+        with pytest.raises(CallFailed, match="no service other") as failed:
+            await asking.call("b", "other", b"0")
+        assert failed.value.kind == "no-service"
 
 
-def test_binary_calls_carry_any_bytes_and_more_than_one_message(tmp_path):
-    async def scenario():
-        async with chain(tmp_path, "ab") as (a, b):
-            asking, serving = Calls(a, SITE), Calls(b, SITE)
+async def test_binary_calls_carry_any_bytes_and_more_than_one_message(tmp_path):
+    async with chain(tmp_path, "ab") as (a, b):
+        asking, serving = Calls(a, SITE), Calls(b, SITE)
 
-            async def reverse(request):
-                return request.payload[::-1]
+        async def reverse(request):
+            return request.payload[::-1]
 
-            serving.serve("reverse", reverse, binary=True)
-            serving.serve("json", lambda request: request.payload)
-            for size in (0, 1, 12_000, 3_000_000):
-                body = os.urandom(size)
-                assert await asking.call("b", "reverse", body, binary=True) == body[::-1]
-            with pytest.raises(CallFailed, match="are binary"):
-                await asking.call("b", "reverse", b"{}")
-            with pytest.raises(CallFailed, match="are JSON"):
-                await asking.call("b", "json", b"{}", binary=True)
-            a.publish_nowait(ask("a", "b", "absent"), b"\x01\x00\x01\x00\x02second of two")
-            with pytest.raises(CallFailed, match="are JSON"):
-                await asking.call("b", "json", bytes(200_000), binary=True)
-            assert not serving._joiner._size_bytes, "nothing is kept that nobody will read"
-            with pytest.raises(ValueError, match="at most"):
-                await asking.call("b", "reverse", bytes(18 * 1024 * 1024), binary=True)
-            a.publish_nowait(ask("a", "b", "reverse"), b"\x01\x00")
-            await until(lambda: serving.malformed, "the malformed part")
-
-    run(scenario())
+        serving.serve("reverse", reverse, binary=True)
+        serving.serve("json", lambda request: request.payload)
+        for size in (0, 1, 12_000, 3_000_000):
+            body = os.urandom(size)
+            assert await asking.call("b", "reverse", body, binary=True) == body[::-1]
+        with pytest.raises(CallFailed, match="are binary"):
+            await asking.call("b", "reverse", b"{}")
+        with pytest.raises(CallFailed, match="are JSON"):
+            await asking.call("b", "json", b"{}", binary=True)
+        a.publish_nowait(ask("a", "b", "absent"), b"\x01\x00\x01\x00\x02second of two")
+        with pytest.raises(CallFailed, match="are JSON"):
+            await asking.call("b", "json", bytes(200_000), binary=True)
+        assert not serving._joiner._size_bytes, "nothing is kept that nobody will read"
+        with pytest.raises(ValueError, match="at most"):
+            await asking.call("b", "reverse", bytes(18 * 1024 * 1024), binary=True)
+        a.publish_nowait(ask("a", "b", "reverse"), b"\x01\x00")
+        await until(lambda: serving.malformed, "the malformed part")
 
 
-def test_silent_service_times_out_and_too_many_requests_are_busy(tmp_path, monkeypatch):
+async def test_silent_service_times_out_and_too_many_requests_are_busy(tmp_path, monkeypatch):
     monkeypatch.setattr(calls_module, "HANDLERS_MAX", 3)
 
-    async def scenario():
-        async with chain(tmp_path, "ab") as (a, b):
-            asking, serving = Calls(a, SITE), Calls(b, SITE)
-            never = asyncio.Event()
+    async with chain(tmp_path, "ab") as (a, b):
+        asking, serving = Calls(a, SITE), Calls(b, SITE)
+        never = asyncio.Event()
 
-            async def stuck(request):
-                await never.wait()
-                return request.payload
+        async def stuck(request):
+            await never.wait()
+            return request.payload
 
-            serving.serve("stuck", stuck)
-            results = await asyncio.gather(
-                *(asking.call("b", "stuck", b"0", deadline_ms=2_000) for _ in range(5)),
-                return_exceptions=True,
-            )
-            assert [type(result) for result in results] == [CallTimeout] * 3 + [CallFailed] * 2
-            assert {result.kind for result in results[3:]} == {"busy"}
-            await serving.close()
-            assert not any(serving._running.values())
-            assert not asking._waiting
-
-    run(scenario())
+        serving.serve("stuck", stuck)
+        results = await asyncio.gather(
+            *(asking.call("b", "stuck", b"0", deadline_ms=2_000) for _ in range(5)),
+            return_exceptions=True,
+        )
+        assert [type(result) for result in results] == [CallTimeout] * 3 + [CallFailed] * 2
+        assert {result.kind for result in results[3:]} == {"busy"}
+        await serving.close()
+        assert not any(serving._running.values())
+        assert not asking._waiting
 
 
-def test_closing_before_a_service_has_started_leaves_no_unawaited_coroutine(tmp_path):
+async def test_closing_before_a_service_has_started_leaves_no_unawaited_coroutine(tmp_path):
     async def later():
         return b"0"
 
-    async def scenario():
-        node = await start("a", tmp_path)
-        calls = Calls(node, SITE)
-        answering = later()
-        calls.serve("later", lambda request: answering)
-        node.publish_nowait(ask("a", "a", "later"), b"0")
-        node._turn.flush()
-        await calls.close()
-        assert inspect.getcoroutinestate(answering) == inspect.CORO_CLOSED
-        await node.stop()
-
-    run(scenario())
+    node = await start("a", tmp_path)
+    calls = Calls(node, SITE)
+    answering = later()
+    calls.serve("later", lambda request: answering)
+    node.publish_nowait(ask("a", "a", "later"), b"0")
+    node._turn.flush()
+    await calls.close()
+    assert inspect.getcoroutinestate(answering) == inspect.CORO_CLOSED
+    await node.stop()
 
 
-def test_invalid_calls_are_rejected_at_once(tmp_path, monkeypatch):
+async def test_invalid_calls_are_rejected_at_once(tmp_path, monkeypatch):
     monkeypatch.setattr(calls_module, "WAITING_MAX", 0)
 
-    async def scenario():
-        node = await start("a", tmp_path)
-        calls = Calls(node, SITE)
-        with pytest.raises(ValueError, match="JSON"):
-            await calls.call("b", "echo", b"no json")
-        with pytest.raises(Refused):
-            await calls.call("b", "echo", b"0")
-        with pytest.raises(ValueError, match="deadline"):
-            await node.publish(ask("a", "b"), b"0", deadline_ms=0)
-        await node.stop()
-
-    run(scenario())
+    node = await start("a", tmp_path)
+    calls = Calls(node, SITE)
+    with pytest.raises(ValueError, match="JSON"):
+        await calls.call("b", "echo", b"no json")
+    with pytest.raises(Refused):
+        await calls.call("b", "echo", b"0")
+    with pytest.raises(ValueError, match="deadline"):
+        await node.publish(ask("a", "b"), b"0", deadline_ms=0)
+    await node.stop()
 
 
-def test_calls_in_the_name_of_another_device_are_ignored(tmp_path):
-    async def scenario():
-        async with chain(tmp_path) as (a, b, c):
-            await publish_from_all([a, b, c])
-            serving = Calls(c, SITE)
-            received = []
-            serving.serve("echo", lambda request: received.append(request) or b"0")
-            await b.publish(ask("a", "c"), b"0")
-            await b.publish(reply_topic(site=SITE, to="c", sender="a", call="1"), b"0")
-            await until(lambda: serving.forged == 2, "both")
-            assert received == []
-
-    run(scenario())
+async def test_calls_in_the_name_of_another_device_are_ignored(tmp_path):
+    async with chain(tmp_path) as (a, b, c):
+        await publish_from_all([a, b, c])
+        serving = Calls(c, SITE)
+        received = []
+        serving.serve("echo", lambda request: received.append(request) or b"0")
+        await b.publish(ask("a", "c"), b"0")
+        await b.publish(reply_topic(site=SITE, to="c", sender="a", call="1"), b"0")
+        await until(lambda: serving.forged == 2, "both")
+        assert received == []
 
 
-def test_chunks_reach_one_device_unchanged_and_too_many_are_refused(tmp_path):
-    async def scenario():
-        async with chain(tmp_path) as (a, b, c):
-            await publish_from_all([a, b, c])
-            at_b, at_c = Listener(b), Listener(c)
-            topic = chunk_topic(site=SITE, to="c", sender="a", transfer="1")
-            sent = [os.urandom(50_000) for _ in range(40)]
-            for chunk in sent:
-                a.publish_nowait(topic, chunk, deadline_ms=20_000)
-            with pytest.raises(Refused, match="messages to c are unacknowledged"):
-                a.publish_nowait(topic, bytes(100_000))
-            await until(lambda: len(at_c.payloads(topic)) == 40, "all")
-            assert sorted(at_c.payloads(topic)) == sorted(sent)
-            assert at_b.payloads(topic) == []
-
-    run(scenario())
+async def test_chunks_reach_one_device_unchanged_and_too_many_are_refused(tmp_path):
+    async with chain(tmp_path) as (a, b, c):
+        await publish_from_all([a, b, c])
+        at_b, at_c = Listener(b), Listener(c)
+        topic = chunk_topic(site=SITE, to="c", sender="a", transfer="1")
+        sent = [os.urandom(50_000) for _ in range(40)]
+        for chunk in sent:
+            a.publish_nowait(topic, chunk, deadline_ms=20_000)
+        with pytest.raises(Refused, match="messages to c are unacknowledged"):
+            a.publish_nowait(topic, bytes(100_000))
+        await until(lambda: len(at_c.payloads(topic)) == 40, "all")
+        assert sorted(at_c.payloads(topic)) == sorted(sent)
+        assert at_b.payloads(topic) == []
 
 
 @needs_mosquitto
-def test_mqtt_clients_can_call_and_serve_at_the_addressed_device(tmp_path):
-    async def scenario():
-        async with chain(tmp_path) as (a, b, c):
-            await publish_from_all([a, b, c])
-            Calls(c, SITE).serve("echo", lambda request: request.payload)
-            elsewhere = Listener(b)
-            async with (
-                mosquitto_sub(c, "-t", "flock/#", "-q", "1") as at_c,
-                mosquitto_sub(a, "-t", "flock/v1/+/reply/#", "-q", "1") as at_a,
-            ):
-                await mosquitto_pub(a.port, "-t", ask("a", "c", call="7"), "-m", "[1]", "-q", "1")
-                assert await lines(at_c, 1) == [ask("a", "c", call="7").encode() + b" [1]"]
-                (reply,) = await lines(at_a, 1)
-            topic, _, payload = reply.partition(b" ")
-            assert topic.decode() == reply_topic(site=SITE, to="a", sender="c", call="7")
-            assert json.loads(payload) == {"result": [1]}
-            assert not [m for m in elsewhere.received if m.topic.startswith("flock/")]
-
-    run(scenario())
+async def test_mqtt_clients_can_call_and_serve_at_the_addressed_device(tmp_path):
+    async with chain(tmp_path) as (a, b, c):
+        await publish_from_all([a, b, c])
+        Calls(c, SITE).serve("echo", lambda request: request.payload)
+        elsewhere = Listener(b)
+        async with (
+            mosquitto_sub(c, "-t", "flock/#", "-q", "1") as at_c,
+            mosquitto_sub(a, "-t", "flock/v1/+/reply/#", "-q", "1") as at_a,
+        ):
+            await mosquitto_pub(a.port, "-t", ask("a", "c", call="7"), "-m", "[1]", "-q", "1")
+            assert await lines(at_c, 1) == [ask("a", "c", call="7").encode() + b" [1]"]
+            (reply,) = await lines(at_a, 1)
+        topic, _, payload = reply.partition(b" ")
+        assert topic.decode() == reply_topic(site=SITE, to="a", sender="c", call="7")
+        assert json.loads(payload) == {"result": [1]}
+        assert not [m for m in elsewhere.received if m.topic.startswith("flock/")]

@@ -27,117 +27,99 @@ async def neighbours(directory):
 
 
 @pytest.mark.parametrize("size", [0, 12_000, 200_000])
-def test_repeatable_call_passes_the_mesh_if_it_fits(tmp_path, size):
+async def test_repeatable_call_passes_the_mesh_if_it_fits(tmp_path, size):
     """A larger one is divided, and goes through the mesh."""
 
-    async def scenario():
-        async with neighbours(tmp_path) as (a, b):
-            asking, serving, seen = Calls(a, SITE), Calls(b, SITE), Listener(b)
+    async with neighbours(tmp_path) as (a, b):
+        asking, serving, seen = Calls(a, SITE), Calls(b, SITE), Listener(b)
 
-            async def later(request):
-                await asyncio.sleep(0)
-                return request.payload[::-1]
+        async def later(request):
+            await asyncio.sleep(0)
+            return request.payload[::-1]
 
-            serving.serve("now", lambda request: request.payload, binary=True)
-            serving.serve("later", later, binary=True)
-            body = os.urandom(size)
-            for service, answer in (("now", body), ("later", body[::-1])):
-                found = await asking.call("b", service, body, binary=True, repeatable=True)
-                assert found == answer
-            through_mesh = [m for m in seen.received if "/call/" in m.topic]
-            assert bool(through_mesh) is (size > 64 * 1024)
-            sent = a.statistics().mesh.peers[0].bytes_out
-            assert sent > 2 * size
-
-    asyncio.run(scenario())
+        serving.serve("now", lambda request: request.payload, binary=True)
+        serving.serve("later", later, binary=True)
+        body = os.urandom(size)
+        for service, answer in (("now", body), ("later", body[::-1])):
+            found = await asking.call("b", service, body, binary=True, repeatable=True)
+            assert found == answer
+        through_mesh = [m for m in seen.received if "/call/" in m.topic]
+        assert bool(through_mesh) is (size > 64 * 1024)
+        sent = a.statistics().mesh.peers[0].bytes_out
+        assert sent > 2 * size
 
 
-def test_call_is_repeated_through_the_mesh_if_the_link_breaks(tmp_path):
-    async def scenario():
-        async with neighbours(tmp_path) as (a, b):
-            asking, serving, served = Calls(a, SITE), Calls(b, SITE), []
+async def test_call_is_repeated_through_the_mesh_if_the_link_breaks(tmp_path):
+    async with neighbours(tmp_path) as (a, b):
+        asking, serving, served = Calls(a, SITE), Calls(b, SITE), []
 
-            async def stuck_once(request):
-                served.append(request.direct)
-                if len(served) == 1:
-                    await asyncio.Event().wait()
-                return b"done"
-
-            serving.serve("take", stuck_once, binary=True)
-            calling = asyncio.ensure_future(
-                asking.call("b", "take", b"1", binary=True, repeatable=True)
-            )
-            await until(lambda: served, "the first request")
-            a.links.drop("b")
-            assert await calling == b"done"
-            assert served == [True, False]
-            await serving.close()
-
-    asyncio.run(scenario())
-
-
-def test_call_fails_as_soon_as_the_link_breaks_if_another_device_can_be_asked(tmp_path):
-    async def scenario():
-        async with neighbours(tmp_path) as (a, b):
-            asking, serving, served = Calls(a, SITE), Calls(b, SITE), []
-
-            async def stuck(request):
-                served.append(request)
+        async def stuck_once(request):
+            served.append(request.direct)
+            if len(served) == 1:
                 await asyncio.Event().wait()
+            return b"done"
 
-            serving.serve("take", stuck, binary=True)
-            calling = asyncio.ensure_future(
-                asking.call("b", "take", b"1", binary=True, repeatable=True, reroute=False)
-            )
-            await until(lambda: served, "the request")
-            a.links.drop("b")
-            with pytest.raises(Unreachable, match="the link broke"):
-                await calling
-            assert len(served) == 1
-            await serving.close()
+        serving.serve("take", stuck_once, binary=True)
+        calling = asyncio.ensure_future(
+            asking.call("b", "take", b"1", binary=True, repeatable=True)
+        )
+        await until(lambda: served, "the first request")
+        a.links.drop("b")
+        assert await calling == b"done"
+        assert served == [True, False]
+        await serving.close()
 
-    asyncio.run(scenario())
+
+async def test_call_fails_as_soon_as_the_link_breaks_if_another_device_can_be_asked(tmp_path):
+    async with neighbours(tmp_path) as (a, b):
+        asking, serving, served = Calls(a, SITE), Calls(b, SITE), []
+
+        async def stuck(request):
+            served.append(request)
+            await asyncio.Event().wait()
+
+        serving.serve("take", stuck, binary=True)
+        calling = asyncio.ensure_future(
+            asking.call("b", "take", b"1", binary=True, repeatable=True, reroute=False)
+        )
+        await until(lambda: served, "the request")
+        a.links.drop("b")
+        with pytest.raises(Unreachable, match="the link broke"):
+            await calling
+        assert len(served) == 1
+        await serving.close()
 
 
 @pytest.mark.parametrize("repeatable", [False, True])
-def test_program_may_have_calls_of_its_own_beside_those_of_its_device(tmp_path, repeatable):
-    async def scenario():
-        async with neighbours(tmp_path) as (a, b):
-            calling = []
-            for name in ("one", "two"):
+async def test_program_may_have_calls_of_its_own_beside_those_of_its_device(tmp_path, repeatable):
+    async with neighbours(tmp_path) as (a, b):
+        calling = []
+        for name in ("one", "two"):
 
-                async def answer(request, name=name):
-                    await asyncio.sleep(0)
-                    return name.encode()
+            async def answer(request, name=name):
+                await asyncio.sleep(0)
+                return name.encode()
 
-                Calls(b, SITE).serve(name, answer, binary=True)
-                asking = Calls(a, SITE)
-                calling.append(asking.call("b", name, b"", binary=True, repeatable=repeatable))
-            assert await asyncio.gather(*calling) == [b"one", b"two"]
-
-    asyncio.run(scenario())
-
-
-def test_caller_learns_why_a_service_failed(tmp_path):
-    async def scenario():
-        async with neighbours(tmp_path) as (a, b):
+            Calls(b, SITE).serve(name, answer, binary=True)
             asking = Calls(a, SITE)
-            Calls(b, SITE)
-            with pytest.raises(CallFailed, match="no service missing"):
-                await asking.call("b", "missing", b"", binary=True, repeatable=True)
-
-    asyncio.run(scenario())
+            calling.append(asking.call("b", name, b"", binary=True, repeatable=repeatable))
+        assert await asyncio.gather(*calling) == [b"one", b"two"]
 
 
-def test_damaged_messages_are_counted(tmp_path):
-    async def scenario():
-        async with neighbours(tmp_path) as (a, b):
-            calls = Calls(b, SITE)
-            for message in (b"", b"\xff", encode_message("take", "1", bytes(5_000))[:-9]):
-                assert a.links.send_direct("b", message)
-            await until(lambda: calls.malformed == 3, "all of them")
+async def test_caller_learns_why_a_service_failed(tmp_path):
+    async with neighbours(tmp_path) as (a, b):
+        asking = Calls(a, SITE)
+        Calls(b, SITE)
+        with pytest.raises(CallFailed, match="no service missing"):
+            await asking.call("b", "missing", b"", binary=True, repeatable=True)
 
-    asyncio.run(scenario())
+
+async def test_damaged_messages_are_counted(tmp_path):
+    async with neighbours(tmp_path) as (a, b):
+        calls = Calls(b, SITE)
+        for message in (b"", b"\xff", encode_message("take", "1", bytes(5_000))[:-9]):
+            assert a.links.send_direct("b", message)
+        await until(lambda: calls.malformed == 3, "all of them")
 
 
 @pytest.mark.parametrize(
@@ -152,47 +134,38 @@ def test_names_that_fit_no_topic_are_malformed(service, call):
 @pytest.mark.parametrize(
     ("service", "deadline_ms"), [("a/b", 1_000), ("take", 0), ("take", 600_001)]
 )
-def test_caller_learns_that_a_name_or_deadline_is_invalid(tmp_path, service, deadline_ms):
-    async def scenario():
-        async with neighbours(tmp_path) as (a, b):
-            calls = Calls(a, SITE)
-            Calls(b, SITE)
-            with pytest.raises(ValueError, match=r"valid|deadline"):
-                await calls.call(
-                    "b", service, b"", deadline_ms=deadline_ms, binary=True, repeatable=True
-                )
-
-    asyncio.run(scenario())
+async def test_caller_learns_that_a_name_or_deadline_is_invalid(tmp_path, service, deadline_ms):
+    async with neighbours(tmp_path) as (a, b):
+        calls = Calls(a, SITE)
+        Calls(b, SITE)
+        with pytest.raises(ValueError, match=r"valid|deadline"):
+            await calls.call(
+                "b", service, b"", deadline_ms=deadline_ms, binary=True, repeatable=True
+            )
 
 
-def test_large_body_arrives_although_it_would_fit_when_compressed(tmp_path):
+async def test_large_body_arrives_although_it_would_fit_when_compressed(tmp_path):
     """Receivers decompress no more than the body of a bundle."""
     body = b"".join(os.urandom(1_000) + bytes(9_000) for _ in range(40))
 
-    async def scenario():
-        async with neighbours(tmp_path) as (a, b):
-            asking, serving = Calls(a, SITE), Calls(b, SITE)
-            serving.serve("echo", lambda request: request.payload, binary=True)
-            serving.serve("give", lambda _: body, binary=True)
-            for service, sent in (("echo", body), ("give", b"")):
-                found = await asking.call("b", service, sent, binary=True, repeatable=True)
-                assert found == body
-
-    asyncio.run(scenario())
+    async with neighbours(tmp_path) as (a, b):
+        asking, serving = Calls(a, SITE), Calls(b, SITE)
+        serving.serve("echo", lambda request: request.payload, binary=True)
+        serving.serve("give", lambda _: body, binary=True)
+        for service, sent in (("echo", body), ("give", b"")):
+            found = await asking.call("b", service, sent, binary=True, repeatable=True)
+            assert found == body
 
 
-def test_link_that_has_swallowed_a_message_is_closed(tmp_path):
+async def test_link_that_has_swallowed_a_message_is_closed(tmp_path):
     """So the caller repeats the call instead of waiting until its deadline."""
 
-    async def scenario():
-        async with neighbours(tmp_path) as (a, _b):
-            pipe = a.links._links["b"].pipe
-            a.fault_switch.silence({"b"})
-            a.links.link_frame("b", pipe, encode_link_message(DIRECT, b"lost"))
-            a.fault_switch.restore()
-            assert "b" not in a.links
-
-    asyncio.run(scenario())
+    async with neighbours(tmp_path) as (a, _b):
+        pipe = a.links._links["b"].pipe
+        a.fault_switch.silence({"b"})
+        a.links.link_frame("b", pipe, encode_link_message(DIRECT, b"lost"))
+        a.fault_switch.restore()
+        assert "b" not in a.links
 
 
 @pytest.mark.parametrize("body", [b"", bytes(20_000), os.urandom(20_000)])
@@ -209,17 +182,14 @@ def test_other_frames_are_no_direct_messages():
         assert decode_link_message(other) is None
 
 
-def test_device_at_a_hub_gets_no_direct_message(tmp_path):
+async def test_device_at_a_hub_gets_no_direct_message(tmp_path):
     """Its name is not proven there; only the tags of bundles prove it."""
 
-    async def scenario():
-        async with neighbours(tmp_path) as (_a, b):
-            found = []
-            b.links.receive_direct(lambda *message: found.append(message))
-            link = b.links._links["a"]
-            b.links._links["a"] = link._replace(dialled_by=None)
-            assert not b.links.is_direct("a")
-            b.links.link_frame("a", link.pipe, encode_link_message(DIRECT, b"forged"))
-            assert not found
-
-    asyncio.run(scenario())
+    async with neighbours(tmp_path) as (_a, b):
+        found = []
+        b.links.receive_direct(lambda *message: found.append(message))
+        link = b.links._links["a"]
+        b.links._links["a"] = link._replace(dialled_by=None)
+        assert not b.links.is_direct("a")
+        b.links.link_frame("a", link.pipe, encode_link_message(DIRECT, b"forged"))
+        assert not found

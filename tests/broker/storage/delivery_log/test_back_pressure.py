@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flockmq.testing import run, until
+from flockmq.testing import until
 from flockmq_broker.mqtt import packets
 from flockmq_broker.node.node import Node
 from flockmq_broker.storage.delivery_log.back_pressure import (
@@ -52,52 +52,46 @@ async def as_client(node):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("publish", [as_program, as_client])
-def test_slow_subscriber_loses_nothing_to_a_fast_publisher(tmp_path, publish):
-    async def story():
-        async with small_node(tmp_path) as (node, subscriber):
-            publishing = asyncio.create_task(publish(node))
-            for number in range(COUNT):
-                assert await subscriber.take(1) == [numbered(number, SIZE)]
-                await asyncio.sleep(0.1)
-            await publishing
-            assert node.clients.log.losses == []
-
-    run(story())
+@pytest.mark.virtual_time
+async def test_slow_subscriber_loses_nothing_to_a_fast_publisher(tmp_path, publish):
+    async with small_node(tmp_path) as (node, subscriber):
+        publishing = asyncio.create_task(publish(node))
+        for number in range(COUNT):
+            assert await subscriber.take(1) == [numbered(number, SIZE)]
+            await asyncio.sleep(0.1)
+        await publishing
+        assert node.clients.log.losses == []
 
 
 @pytest.mark.slow
-def test_subscriber_that_never_reads_stops_no_publisher(tmp_path):
-    async def story():
-        async with small_node(tmp_path) as (node, _):
-            log = node.clients.log
-            await as_client(node)
-            node.publish_nowait("t", b"later", qos=1)
-            await node.committed()
-            assert not log.pace.topics
-            await until(lambda: log.losses, "a full log")
-            assert [(each.name, each.cause) for each in log.losses] == [("all", LossCause.LOG_FULL)]
-
-    run(story())
+@pytest.mark.virtual_time
+async def test_subscriber_that_never_reads_stops_no_publisher(tmp_path):
+    async with small_node(tmp_path) as (node, _):
+        log = node.clients.log
+        await as_client(node)
+        node.publish_nowait("t", b"later", qos=1)
+        await node.committed()
+        assert not log.pace.topics
+        await until(lambda: log.losses, "a full log")
+        assert [(each.name, each.cause) for each in log.losses] == [("all", LossCause.LOG_FULL)]
 
 
 @pytest.mark.slow
-def test_publishers_on_other_topics_do_not_wait(tmp_path):
-    async def story():
-        async with small_node(tmp_path) as (node, _):
-            pace, loop = node.clients.log.pace, asyncio.get_running_loop()
-            async with client(SimpleNamespace(port=node.port, broker=node), "lamp") as raw:
-                publishing = asyncio.create_task(as_program(node))
-                await asyncio.sleep(3)  # at first all wait once, since its queue is full
-                await until(lambda: pace.topics, "a wait")
-                start_s = loop.time()
-                for _ in range(2):
-                    raw.send(packets.encode_publish("lamp", b"on", 1, packet_id=1))
-                    await raw.expect(packets.PUBACK)
-                    await node.publish("lamp", b"off", qos=1)
-                assert loop.time() - start_s < WAIT_S_MAX
-                publishing.cancel()
-
-    run(story())
+@pytest.mark.virtual_time
+async def test_publishers_on_other_topics_do_not_wait(tmp_path):
+    async with small_node(tmp_path) as (node, _):
+        pace, loop = node.clients.log.pace, asyncio.get_running_loop()
+        async with client(SimpleNamespace(port=node.port, broker=node), "lamp") as raw:
+            publishing = asyncio.create_task(as_program(node))
+            await asyncio.sleep(3)  # at first all wait once, since its queue is full
+            await until(lambda: pace.topics, "a wait")
+            start_s = loop.time()
+            for _ in range(2):
+                raw.send(packets.encode_publish("lamp", b"on", 1, packet_id=1))
+                await raw.expect(packets.PUBACK)
+                await node.publish("lamp", b"off", qos=1)
+            assert loop.time() - start_s < WAIT_S_MAX
+            publishing.cancel()
 
 
 class Behind:
@@ -106,34 +100,30 @@ class Behind:
     waiting_bytes = LOG_BYTES // 2
 
 
-def test_reader_that_catches_up_holds_up_nobody_and_one_that_stops_not_for_long():
-    async def story():
-        pace, reader = PublisherThrottle(lambda: LOG_BYTES), Behind()
-        pace.on_read(reader, 0)
-        reader.waiting_bytes += 1_000
-        pace.on_published([reader], "t", SIZE)
-        assert not pace.topics
-        reader.waiting_bytes += LOG_BYTES // 10
-        for _ in range(int(STALLED_S / WAIT_S_MAX)):
-            pace.on_published([reader], "t", SIZE)
-            assert pace.topics == {"t"}
-            await asyncio.sleep(WAIT_S_MAX + 3 * POLL_S)
-            assert not pace.topics
-        pace.on_published([reader], "t", SIZE)
-        assert not pace.topics
-
-    run(story())
-
-
-def test_modest_publisher_does_not_wait_for_what_other_devices_send():
-    async def story():
-        pace, reader = PublisherThrottle(lambda: LOG_BYTES), Behind()
-        for _ in range(1_000):
-            pace.on_read(reader, 1_000)
-            reader.waiting_bytes += 500
-            pace.on_published([reader], "t", 100)
-            assert not pace.topics
+@pytest.mark.virtual_time
+async def test_reader_that_catches_up_holds_up_nobody_and_one_that_stops_not_for_long():
+    pace, reader = PublisherThrottle(lambda: LOG_BYTES), Behind()
+    pace.on_read(reader, 0)
+    reader.waiting_bytes += 1_000
+    pace.on_published([reader], "t", SIZE)
+    assert not pace.topics
+    reader.waiting_bytes += LOG_BYTES // 10
+    for _ in range(int(STALLED_S / WAIT_S_MAX)):
         pace.on_published([reader], "t", SIZE)
         assert pace.topics == {"t"}
+        await asyncio.sleep(WAIT_S_MAX + 3 * POLL_S)
+        assert not pace.topics
+    pace.on_published([reader], "t", SIZE)
+    assert not pace.topics
 
-    run(story())
+
+@pytest.mark.virtual_time
+async def test_modest_publisher_does_not_wait_for_what_other_devices_send():
+    pace, reader = PublisherThrottle(lambda: LOG_BYTES), Behind()
+    for _ in range(1_000):
+        pace.on_read(reader, 1_000)
+        reader.waiting_bytes += 500
+        pace.on_published([reader], "t", 100)
+        assert not pace.topics
+    pace.on_published([reader], "t", SIZE)
+    assert pace.topics == {"t"}

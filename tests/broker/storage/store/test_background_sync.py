@@ -15,62 +15,56 @@ from flockmq_broker.storage.store.state_store import Store
 from tests.support.waiting import until
 
 
-def synced_by_kernel(files_of_each):
+async def synced_by_kernel(files_of_each):
     """Sync files with the kernel, one list after the other. Returns how each sync has ended."""
 
-    async def scenario():
-        ended = asyncio.Queue()
-        try:
-            kernel = KernelSync(ended.put_nowait)
-        except OSError as error:
-            pytest.skip(f"this kernel does not offer it: {error}")
-        try:
-            found = []
-            for files in files_of_each:
-                kernel.start(files)
-                found.append(await ended.get())
-            assert ended.empty()
-            return found
-        finally:
-            kernel.close()
-
-    return asyncio.run(scenario())
+    ended = asyncio.Queue()
+    try:
+        kernel = KernelSync(ended.put_nowait)
+    except OSError as error:
+        pytest.skip(f"this kernel does not offer it: {error}")
+    try:
+        found = []
+        for files in files_of_each:
+            kernel.start(files)
+            found.append(await ended.get())
+        assert ended.empty()
+        return found
+    finally:
+        kernel.close()
 
 
-def test_files_are_synced_again_and_again(tmp_path):
+async def test_files_are_synced_again_and_again(tmp_path):
     files = [os.open(tmp_path / name, os.O_WRONLY | os.O_CREAT) for name in "ab"]
-    assert synced_by_kernel([files[:1], files, files, files[1:]]) == [None] * 4
+    assert await synced_by_kernel([files[:1], files, files, files[1:]]) == [None] * 4
     for file in files:
         os.close(file)
 
 
-def test_what_cannot_be_synced_is_refused():
+async def test_what_cannot_be_synced_is_refused():
     ends = os.pipe()
     with pytest.raises(OSError, match=os.strerror(errno.EINVAL)):
-        synced_by_kernel([list(ends)])
+        await synced_by_kernel([list(ends)])
     for end in ends:
         os.close(end)
 
 
-def test_sync_ends_once_if_a_notice_comes_late(tmp_path):
+async def test_sync_ends_once_if_a_notice_comes_late(tmp_path):
     """The kernel stores the result first, and another file's notice may have woken the loop before."""
 
-    async def scenario():
-        ended = []
-        try:
-            kernel = KernelSync(ended.append)
-        except OSError as error:
-            pytest.skip(f"this kernel does not offer it: {error}")
-        file = os.open(tmp_path / "a", os.O_WRONLY | os.O_CREAT)
-        kernel.start([file])
-        await until(lambda: ended, "the sync")
-        os.eventfd_write(kernel._event, 1)
-        kernel._on_event()
-        assert ended == [None]
-        kernel.close()
-        os.close(file)
-
-    asyncio.run(scenario())
+    ended = []
+    try:
+        kernel = KernelSync(ended.append)
+    except OSError as error:
+        pytest.skip(f"this kernel does not offer it: {error}")
+    file = os.open(tmp_path / "a", os.O_WRONLY | os.O_CREAT)
+    kernel.start([file])
+    await until(lambda: ended, "the sync")
+    os.eventfd_write(kernel._event, 1)
+    kernel._on_event()
+    assert ended == [None]
+    kernel.close()
+    os.close(file)
 
 
 class Syncs:
@@ -114,7 +108,7 @@ class Refusing(KernelSync):
 
 
 @pytest.mark.parametrize("is_known", [True, False])
-def test_thread_syncs_where_the_kernel_does_not(tmp_path, monkeypatch, is_known):
+async def test_thread_syncs_where_the_kernel_does_not(tmp_path, monkeypatch, is_known):
     if is_known:
         monkeypatch.setattr(background_sync, "KernelSync", Refusing)
     else:
@@ -122,28 +116,22 @@ def test_thread_syncs_where_the_kernel_does_not(tmp_path, monkeypatch, is_known)
     synced = []
     monkeypatch.setattr("flockmq_broker.base.files.journal._sync", synced.append)
 
-    async def scenario():
-        sync = Syncs(tmp_path)
-        for count in (1, 2):
-            assert await sync() is None
-            assert len(synced) == count
-        sync.close()
-
-    asyncio.run(scenario())
+    sync = Syncs(tmp_path)
+    for count in (1, 2):
+        assert await sync() is None
+        assert len(synced) == count
+    sync.close()
 
 
-def test_sync_ends_also_if_the_store_has_a_defect(tmp_path, monkeypatch):
+async def test_sync_ends_also_if_the_store_has_a_defect(tmp_path, monkeypatch):
     monkeypatch.setattr(background_sync, "_SYSCALLS", {})
 
-    async def scenario():
-        sync = Syncs(tmp_path)
-        with monkeypatch.context() as patch:
-            patch.setattr(sync.store, "sync", lambda: 1 // 0)
-            assert isinstance(await sync(), StoreFailed)
-        assert await sync() is None
-        sync.close()
-
-    asyncio.run(scenario())
+    sync = Syncs(tmp_path)
+    with monkeypatch.context() as patch:
+        patch.setattr(sync.store, "sync", lambda: 1 // 0)
+        assert isinstance(await sync(), StoreFailed)
+    assert await sync() is None
+    sync.close()
 
 
 class Failing(KernelSync):
@@ -153,22 +141,19 @@ class Failing(KernelSync):
         super().__init__(lambda _: on_end(OSError(errno.EIO, os.strerror(errno.EIO))))
 
 
-def test_failed_sync_is_reported_and_followed_by_a_checkpoint(tmp_path, monkeypatch):
+async def test_failed_sync_is_reported_and_followed_by_a_checkpoint(tmp_path, monkeypatch):
     monkeypatch.setattr(background_sync, "KernelSync", Failing)
 
     def journals():
         return {path.name for path in tmp_path.glob("mesh.journal.*")}
 
-    async def scenario():
-        sync = Syncs(tmp_path)
-        failure = await sync()
-        if failure is None:
-            pytest.skip("this kernel does not offer it")
-        assert isinstance(failure, StoreFailed)
-        assert os.strerror(errno.EIO) in str(failure)
-        before = journals()
-        assert await sync() is None
-        assert before.isdisjoint(journals())
-        sync.close()
-
-    asyncio.run(scenario())
+    sync = Syncs(tmp_path)
+    failure = await sync()
+    if failure is None:
+        pytest.skip("this kernel does not offer it")
+    assert isinstance(failure, StoreFailed)
+    assert os.strerror(errno.EIO) in str(failure)
+    before = journals()
+    assert await sync() is None
+    assert before.isdisjoint(journals())
+    sync.close()

@@ -17,71 +17,62 @@ def own(number):
     return MeshChanges(own=[OwnBundle(3, (1, number), b"h", b"b")])
 
 
-def test_sync_covers_the_turn_that_is_due(tmp_path):
-    async def scenario():
-        store = Store(tmp_path)
-        store.boot()
-        commits = Commits(store, Durability.POWER, lambda: None, lambda _: None)
-        commits.is_turn_due = lambda: True
-        for number in (1, 3):
-            commits.commit(own(number))
-            await asyncio.sleep(0)
-            commits.commit(own(number + 1))
-            await until(lambda number=number: commits.durable == number + 1, "the sync")
-        assert commits.syncs == 2
-        await commits.close()
-
-    asyncio.run(scenario())
+async def test_sync_covers_the_turn_that_is_due(tmp_path):
+    store = Store(tmp_path)
+    store.boot()
+    commits = Commits(store, Durability.POWER, lambda: None, lambda _: None)
+    commits.is_turn_due = lambda: True
+    for number in (1, 3):
+        commits.commit(own(number))
+        await asyncio.sleep(0)
+        commits.commit(own(number + 1))
+        await until(lambda number=number: commits.durable == number + 1, "the sync")
+    assert commits.syncs == 2
+    await commits.close()
 
 
 @pytest.mark.interpreted
-def test_sync_during_a_stream_covers_turns_that_end_while_it_waits(tmp_path, monkeypatch):
-    async def scenario():
-        store = Store(tmp_path)
-        store.boot()
-        commits = Commits(store, Durability.POWER, lambda: None, lambda _: None)
-        # Each sync ends when another turn needs one, until the next one waits.
-        commits.on_synced = lambda _: commits.syncs <= STREAM_SYNCS and commits.commit(own(1))
-        commits.commit(own(1))
-        await until(lambda: commits.syncs == STREAM_SYNCS, "a stream")
-        for _ in range(5):
-            commits.commit(own(1))
-            await asyncio.sleep(0)
-        assert commits.syncs == STREAM_SYNCS
-        commits._scheduled.cancel()
-        commits._begin_sync()  # as if the interval was over
-        await until(lambda: commits.durable == commits.turn, "the sync")
-        assert commits.syncs == STREAM_SYNCS + 1
-        await commits.close()
-
+async def test_sync_during_a_stream_covers_turns_that_end_while_it_waits(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_broker.storage.store.commits.SYNC_INTERVAL_S", 3600.0)
-    asyncio.run(scenario())
+    store = Store(tmp_path)
+    store.boot()
+    commits = Commits(store, Durability.POWER, lambda: None, lambda _: None)
+    # Each sync ends when another turn needs one, until the next one waits.
+    commits.on_synced = lambda _: commits.syncs <= STREAM_SYNCS and commits.commit(own(1))
+    commits.commit(own(1))
+    await until(lambda: commits.syncs == STREAM_SYNCS, "a stream")
+    for _ in range(5):
+        commits.commit(own(1))
+        await asyncio.sleep(0)
+    assert commits.syncs == STREAM_SYNCS
+    commits._scheduled.cancel()
+    commits._begin_sync()  # as if the interval was over
+    await until(lambda: commits.durable == commits.turn, "the sync")
+    assert commits.syncs == STREAM_SYNCS + 1
+    await commits.close()
 
 
-def test_messages_before_a_failed_commit_are_synced_before_they_are_acknowledged(
+async def test_messages_before_a_failed_commit_are_synced_before_they_are_acknowledged(
     tmp_path, monkeypatch
 ):
-    async def scenario():
-        store = Store(tmp_path)
-        store.boot()
-        commits = Commits(store, Durability.POWER, lambda: None, lambda _: None)
-        assert commits.commit(own(1))
-        with monkeypatch.context() as patch:
-            patch.setattr(store, "commit", fail)
-            sessions = SessionChanges(whole=False, binding=True, changes=[])
-            assert not commits.commit(None, sessions)
-        assert not commits.is_stored
-        assert commits.commit(None)
-        assert commits.is_stored
-        assert commits.durable < commits.turn
-        await until(lambda: commits.durable == commits.turn, "the sync")
-        assert commits.syncs
-        await commits.close()
-
     def fail(*_):
         raise StoreFailed("the disk is full")
 
-    asyncio.run(scenario())
+    store = Store(tmp_path)
+    store.boot()
+    commits = Commits(store, Durability.POWER, lambda: None, lambda _: None)
+    assert commits.commit(own(1))
+    with monkeypatch.context() as patch:
+        patch.setattr(store, "commit", fail)
+        sessions = SessionChanges(whole=False, binding=True, changes=[])
+        assert not commits.commit(None, sessions)
+    assert not commits.is_stored
+    assert commits.commit(None)
+    assert commits.is_stored
+    assert commits.durable < commits.turn
+    await until(lambda: commits.durable == commits.turn, "the sync")
+    assert commits.syncs
+    await commits.close()
 
 
 def test_closed_store_leaves_no_descriptor_open(tmp_path):
@@ -101,20 +92,17 @@ def test_closed_store_leaves_no_descriptor_open(tmp_path):
 
 
 @pytest.mark.parametrize("steps", range(4))
-def test_node_can_stop_just_when_a_checkpoint_is_due(tmp_path, steps):
-    async def scenario():
-        store = Store(tmp_path)
-        store.boot()
-        commits = Commits(store, Durability.PROCESS, lambda: None, lambda _: None)
-        keeping = asyncio.create_task(commits.keep())
+async def test_node_can_stop_just_when_a_checkpoint_is_due(tmp_path, steps):
+    store = Store(tmp_path)
+    store.boot()
+    commits = Commits(store, Durability.PROCESS, lambda: None, lambda _: None)
+    keeping = asyncio.create_task(commits.keep())
+    await asyncio.sleep(0)
+    large = OwnBundle(3, (1, 1), b"h", bytes(JOURNAL_BYTES_MIN))
+    assert commits.commit(MeshChanges(own=[large])) and store.crowded
+    for _ in range(steps):
         await asyncio.sleep(0)
-        large = OwnBundle(3, (1, 1), b"h", bytes(JOURNAL_BYTES_MIN))
-        assert commits.commit(MeshChanges(own=[large])) and store.crowded
-        for _ in range(steps):
-            await asyncio.sleep(0)
-        keeping.cancel()
-        await asyncio.wait([keeping], timeout=DEADLINE_S)
-        assert keeping.cancelled()
-        await commits.close()
-
-    asyncio.run(scenario())
+    keeping.cancel()
+    await asyncio.wait([keeping], timeout=DEADLINE_S)
+    assert keeping.cancelled()
+    await commits.close()
