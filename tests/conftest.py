@@ -13,7 +13,7 @@ from hypothesis.internal.conjecture import providers
 
 from flockmq_broker.security.users import passwords
 from tests.support.event_loops import loop_factories
-from tests.support.fork_servers import Templates
+from tests.support.fork_servers import Preloader
 from tests.support.program import run_cli
 
 settings.register_profile(
@@ -103,10 +103,10 @@ def quick_hashes(monkeypatch):
 
 
 @pytest.fixture(autouse=True, scope="session")
-def quick_templates():
-    """Start the inference workers of this process in less processor time."""
-    templates = Templates()
+def preloaded_fork_servers():
+    """Start the inference workers of this process in less CPU time."""
+    preloader = Preloader()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(asyncio, "create_subprocess_exec", templates.start)
+        patch.setattr(asyncio, "create_subprocess_exec", preloader.start)
         yield
-    templates.end()
+    preloader.end()

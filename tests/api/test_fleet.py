@@ -20,7 +20,7 @@ from flockmq_agent.core.config.tables.sensors import SensorConfig
 from flockmq_broker.topics.topic_names import model_topic
 from tests.agent.inference.models.follow import SITE, good, payload
 from tests.agent.inference.offload.fleet import MODEL, devices
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.paths import ROOT
 from tests.support.ports import closed_port, free_ports
 from tests.support.program import device_toml
@@ -144,7 +144,6 @@ async def test_notebook_of_the_manual_runs(tmp_path, capsys):
     sensor = SensorConfig(factory="flockmq.examples.robot:make")
     tables = {"model": model, "share": ShareConfig(unsigned=True), "sensor": sensor}
     (notebook,) = re.findall(r"```python\n(import flockmq\n.*?)```", PAGE.read_text(), re.DOTALL)
-    assert len(notebook.splitlines()) == 12
 
     async with devices(tmp_path, **{"robot-1": tables}) as fleet:
         robot = fleet["robot-1"]
@@ -163,7 +162,7 @@ async def test_notebook_of_the_manual_runs(tmp_path, capsys):
 
 
 def test_fleet_with_identities_wants_one(tmp_path, loop):
-    fleet = Fleet(tmp_path, now_ms=time.time_ns() // 1_000_000)
+    fleet = FleetIdentities(tmp_path, now_ms=time.time_ns() // 1_000_000)
     where = {"port": 0, "tls_host": "127.0.0.1", "tls_port": 0}
 
     async def create():

@@ -11,7 +11,7 @@ import pytest
 import flockmq
 from flockmq.testing import LocalFleet
 from flockmq_agent.core.program_api import messages as module
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.program import DEADLINE_S, device_toml
 
 
@@ -217,7 +217,7 @@ def test_wrong_arguments_are_explained(arguments, reason):
 
 
 async def test_nodes_with_identities_link_by_tls(tmp_path):
-    fleet = Fleet(tmp_path, now_ms=time.time_ns() // 1_000_000)
+    fleet = FleetIdentities(tmp_path, now_ms=time.time_ns() // 1_000_000)
 
     where = {"port": 0, "tls_host": "127.0.0.1", "tls_port": 0}
     async with flockmq.Node("kitchen", identity=fleet.join("kitchen"), **where) as kitchen:

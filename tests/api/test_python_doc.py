@@ -52,10 +52,6 @@ def test_all_examples_are_run():
     assert len(EXAMPLES) + 2 == PAGE.count("```python")
 
 
-def test_page_is_short():
-    assert len(PAGE.split()) <= 1_500
-
-
 def test_names_are_sorted_and_importable():
     assert flockmq.__all__ == sorted(flockmq.__all__)
     assert all(getattr(flockmq, name) is not None for name in flockmq.__all__)

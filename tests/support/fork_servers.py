@@ -2,7 +2,7 @@
 (bench/common/role.py) in a fraction of the processor time.
 
 A process that has imported what they need forks one whenever a test starts it, or a role starts workers. It ends with
-the tests. Tests of the template itself use the fixture `own_fork_server` instead.
+the tests. Tests of the fork server itself use the fixture `own_fork_server` instead.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from pathlib import Path
 
 from tests.support.paths import ROOT
 
-TEMPLATE = "flockmq_agent.inference.engine.worker.fork_server.main"
+FORK_SERVER = "flockmq_agent.inference.engine.worker.fork_server.main"
 ROLE = "bench.common.role"
 REQUEST_BYTES_MAX = 128 * 1024
 """The environment of a process."""
@@ -68,8 +68,8 @@ class ForkedRole(ForkedProcess):
         self._output.close()
 
 
-class Templates:
-    """Forks templates and roles for this process.
+class Preloader:
+    """Starts fork servers and roles for this process, by forking them from one that has their imports loaded.
 
     Args:
         forker: A socket to the process that forks; None to start it when it is needed.
@@ -78,12 +78,12 @@ class Templates:
     def __init__(self, forker=None):
         self._starting = threading.Lock()
         self._forker = forker
-        # Not that of the first test that needs a template, which may contain faults for this test alone.
+        # Not that of the first test that needs a fork server, which may contain faults for this test alone.
         self._environment = os.environ | {"OPENBLAS_NUM_THREADS": "1"}
 
     async def start(self, *command, **options):
-        """Start a program like `asyncio.create_subprocess_exec`, but fork it if it is a template or a role."""
-        if TEMPLATE in command:
+        """Start a program like `asyncio.create_subprocess_exec`, but fork it if it is a fork server or a role."""
+        if FORK_SERVER in command:
             return await self._fork(ForkedProcess, command, options, int(command[-1]))
         if ROLE not in command or options["env"]["PYTHONPATH"] != str(ROOT):  # or machine code
             return await start_program(*command, **options)
@@ -137,7 +137,7 @@ def run_site_customisation():
 
 def fork_programs(tests):
     """Fork a program for each request, until the tests have ended."""
-    import_module(TEMPLATE).tflite.preload()
+    import_module(FORK_SERVER).tflite.preload()
     gc.collect()
     gc.freeze()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # so that the kernel reaps them
@@ -191,7 +191,7 @@ def run_program(module, argument, environment, descriptors, forker):
     os.close(errors)
     os.environ.clear()
     os.environ.update(environment)
-    if module == TEMPLATE:
+    if module == FORK_SERVER:
         forker.close()
         argument = str(*others)
         run_site_customisation()
@@ -200,7 +200,7 @@ def run_program(module, argument, environment, descriptors, forker):
         for standard, descriptor in enumerate(others):
             os.dup2(descriptor, standard)
             os.close(descriptor)
-        asyncio.create_subprocess_exec = Templates(forker).start
+        asyncio.create_subprocess_exec = Preloader(forker).start
     sys.argv[1:] = [argument]
     import_module(module).main()
 

@@ -1,7 +1,7 @@
 """Browser security: defences against cross-site requests (CSRF), DNS rebinding and script injection (XSS).
 
 A foreign page can make a browser send requests to a device on the same machine or network. Such requests are refused on
-the basis of `BundleBuilder` and `Sec-Fetch-Site`. With DNS rebinding, the foreign page's host name resolves to the
+the basis of `Origin` and `Sec-Fetch-Site`. With DNS rebinding, the foreign page's host name resolves to the
 device, so the browser treats both as one site. The `Host` header then holds the foreign name, and the request is
 refused too. IP addresses are always accepted, because they cannot be rebound. Of these headers, programs other than
 browsers send only `Host`.

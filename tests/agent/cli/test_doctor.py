@@ -15,7 +15,7 @@ from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_agent.device import Device
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.member import Role
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.paths import DATA
 from tests.support.ports import free_ports
 from tests.support.program import device_toml, member_toml, output_of, run_cli
@@ -117,7 +117,7 @@ def test_privacy_budget_that_is_too_small_is_shown(tmp_path):
 
 
 def test_operator_of_the_page_is_checked(tmp_path):
-    fleet = Fleet(tmp_path, now_ms=wall_ms())
+    fleet = FleetIdentities(tmp_path, now_ms=wall_ms())
     fleet.join("lot-1").rename(tmp_path / "identity-lot-1")
     fleet.join("desk", Role.OPERATOR)
     path = member_toml(tmp_path, "lot-1")

@@ -8,11 +8,11 @@ from flockmq_agent.world.reducer import World
 from flockmq_broker.security.identity.pem import first_block
 from flockmq_broker.security.signing.strength import TagStrength
 from tests.agent.world.world_inputs import SITE, hourly, link, obstacle, status
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 
 
 def test_revoked_device_is_removed_once_it_is_lost(tmp_path):
-    fleet, world = Fleet(tmp_path), World(SITE, "a")
+    fleet, world = FleetIdentities(tmp_path), World(SITE, "a")
     trust = fleet.trust("a")
     seals = trust.seals(TagStrength.MAC)
 

@@ -22,7 +22,7 @@ from flockmq_agent.core.config.device_config import (
 from flockmq_agent.device import Device
 from flockmq_broker.security.identity.member import Role
 from tests.agent.http.servers import ask
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import client_context
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
@@ -85,7 +85,7 @@ def prometheus(directory, identity, port):
 
 @pytest.mark.slow
 async def test_prometheus_reads_a_device_and_answers_the_dashboard(tmp_path):
-    fleet = Fleet(tmp_path, now_ms=time.time_ns() // 1_000_000)
+    fleet = FleetIdentities(tmp_path, now_ms=time.time_ns() // 1_000_000)
     viewer = fleet.join("prometheus", Role.VIEWER)
 
     async def query(session, text):
@@ -112,7 +112,7 @@ async def test_prometheus_reads_a_device_and_answers_the_dashboard(tmp_path):
 
 
 async def test_metrics_follow_the_conventions(tmp_path):
-    fleet = Fleet(tmp_path, now_ms=time.time_ns() // 1_000_000)
+    fleet = FleetIdentities(tmp_path, now_ms=time.time_ns() // 1_000_000)
 
     async def story():
         async with device_with_neighbour(fleet) as device:

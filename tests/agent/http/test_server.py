@@ -18,7 +18,7 @@ from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.passwords import hash_password
 from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
 from tests.agent.http.servers import ask, login, read_answer, request_bytes, serving
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import client_context
 from tests.support.users import written
 from tests.support.waiting import until
@@ -339,7 +339,7 @@ async def test_other_addresses_need_a_certificate_or_a_password(
     tmp_path, monkeypatch, quick_hashes
 ):
     monkeypatch.setattr("flockmq_agent.http.server.CHECK_S", 0.01)
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     tls = fleet.tls("a")
     nobody, viewer = client_context(fleet), client_context(fleet, "desk")
     operator = client_context(fleet, "boss", Role.OPERATOR)
@@ -368,7 +368,7 @@ async def test_other_addresses_need_a_certificate_or_a_password(
 @pytest.mark.event_loop("uvloop")
 async def test_usual_clients_accept_the_certificate(tmp_path):
     """They check its dates and the host name, as Prometheus does."""
-    fleet = Fleet(tmp_path, now_ms=time.time_ns() // 1_000_000)
+    fleet = FleetIdentities(tmp_path, now_ms=time.time_ns() // 1_000_000)
     tls = fleet.tls("a")
     trusting = ssl.create_default_context(cafile=fleet.authority / "ca.pem")
 
@@ -380,7 +380,7 @@ async def test_usual_clients_accept_the_certificate(tmp_path):
 
 @pytest.mark.event_loop("uvloop")
 async def test_renewed_certificate_is_served_at_once(tmp_path):
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     tls = fleet.tls("a")
 
     async def serial(server):

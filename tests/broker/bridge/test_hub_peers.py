@@ -8,7 +8,7 @@ from flockmq_broker.bridge.hubs.peers import AWAY_S, CHOSEN, FORGET_S, KNOWN_MAX
 from flockmq_broker.server.links.manager import LINKS_MAX
 
 
-class Fleet:
+class PeersAtHub:
     """Devices at one hub, in virtual seconds. Each accepts a session if it has room for a link."""
 
     def __init__(self, seed):
@@ -52,7 +52,7 @@ class Fleet:
 
 @pytest.mark.parametrize("together", [True, False], ids=["together", "one after another"])
 def test_all_devices_are_connected_although_there_are_more_than_links(together):
-    fleet = Fleet(1)
+    fleet = PeersAtHub(1)
     for number in range(2 * LINKS_MAX):
         fleet.join(f"d{number}")
         if not together and number % 16 == 0:
@@ -64,7 +64,7 @@ def test_all_devices_are_connected_although_there_are_more_than_links(together):
 
 @pytest.mark.parametrize("seed", range(10))
 def test_few_devices_are_all_linked(seed):
-    fleet = Fleet(seed)
+    fleet = PeersAtHub(seed)
     for number in range(CHOSEN + 1):
         fleet.join(f"d{number}")
     fleet.step(2)
@@ -72,7 +72,7 @@ def test_few_devices_are_all_linked(seed):
 
 
 def test_another_device_takes_the_place_of_one_that_does_not_answer():
-    fleet = Fleet(1)
+    fleet = PeersAtHub(1)
     for number in range(30):
         fleet.join(f"d{number:02}")
     fleet.deaf = {"d01", "d02"}

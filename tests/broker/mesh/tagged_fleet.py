@@ -7,7 +7,7 @@ from flockmq_broker.mesh.wire.frame import NO_EXPIRY
 from flockmq_broker.mesh.wire.tags import with_tag
 from flockmq_broker.security.signing.strength import TagStrength
 from sim.network import WALL_MS, Network
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 
 CONTROL = "flock/v1/town/status/a"
 """A topic whose messages are valid only on a signed lane."""
@@ -22,7 +22,7 @@ class TaggedFleet:
     """
 
     def __init__(self, directory, strength=TagStrength.MAC):
-        self.identities = Fleet(directory, now_ms=WALL_MS)
+        self.identities = FleetIdentities(directory, now_ms=WALL_MS)
         self.strength = strength
         self.authenticators = {}
         """By device: the authenticator of its present boot."""

@@ -34,7 +34,7 @@ from flockmq_broker.mesh.wire.control import (
 )
 from flockmq_broker.security.signing.strength import TagStrength
 from tests.broker.mesh.hostile_neighbour import KINDS, Driver, HostileNeighbour, containers
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 
 SMALL = {
     "STREAMS_MAX": 40,
@@ -145,7 +145,7 @@ def test_memory_stays_bounded_under_bundles_with_valid_tags(
     monkeypatch.setattr(
         "flockmq_broker.mesh.trust.certificate_requests.CERTIFICATE_REQUESTS_MAX", 20
     )
-    fleet, other_fleet = Fleet(tmp_path), Fleet(tmp_path / "other", "other")
+    fleet, other_fleet = FleetIdentities(tmp_path), FleetIdentities(tmp_path / "other", "other")
     authenticators = {name: fleet.seals(name, strength) for name in "ah"}
     random = Random(7)
     driver = Driver(random, authenticator=authenticators["a"])

@@ -13,7 +13,7 @@ from flockmq_broker.security.signing.bundle_tags import BundleAuthenticator
 from flockmq_broker.security.signing.strength import TagStrength
 from sim.network import WALL_MS, Network
 from tests.broker.mesh.tagged_fleet import CONTROL, TaggedFleet
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 
 BOTH = pytest.mark.parametrize("strength", list(TagStrength))
 
@@ -25,7 +25,7 @@ def fleet(tmp_path):
 
 def foreign_authenticator(tmp_path, fleet_name, strength):
     """Return the authenticator of a device called a in another fleet."""
-    other = Fleet(tmp_path / "other", fleet_name, now_ms=WALL_MS)
+    other = FleetIdentities(tmp_path / "other", fleet_name, now_ms=WALL_MS)
     other.join("a")
     return other.seals("a", strength)
 
@@ -233,7 +233,7 @@ def test_number_of_bundles_that_wait_for_certificates_is_limited(fleet, tmp_path
 
 @pytest.mark.parametrize("role", [Role.VIEWER, Role.OPERATOR])
 def test_only_device_identity_can_sign_bundles(tmp_path, role):
-    folder = Fleet(tmp_path).join("v", role)
+    folder = FleetIdentities(tmp_path).join("v", role)
     with pytest.raises(ValueError, match=role):
         BundleAuthenticator(folder, "town", "v", frozenset, TagStrength.SIGNED, int)
 
@@ -380,7 +380,7 @@ def test_stored_bundles_are_tagged_again_when_the_fleet_starts_signing(tmp_path)
 
 
 def test_stored_bundles_without_tags_are_tagged_when_the_device_gets_an_identity(tmp_path):
-    fleet = Fleet(tmp_path, now_ms=WALL_MS)
+    fleet = FleetIdentities(tmp_path, now_ms=WALL_MS)
     for name in "ab":
         fleet.join(name)
     has_identity = False

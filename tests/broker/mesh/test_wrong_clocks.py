@@ -18,7 +18,7 @@ from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.storage.store.state_store import Store
 from sim.network import WALL_MS, Network
 from tests.broker.mesh.unicast import receive_records
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 
 S_MS, HOUR_MS, DAY_MS = 1_000, 3_600_000, 86_400_000
 YEARS_50_MS = 50 * 365 * DAY_MS
@@ -39,7 +39,7 @@ LARGE = bytes(300_000)
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory):
-    fleet = Fleet(tmp_path_factory.mktemp("fleet"), now_ms=WALL_MS)
+    fleet = FleetIdentities(tmp_path_factory.mktemp("fleet"), now_ms=WALL_MS)
     for name in "arb":
         fleet.join(name)
     return fleet

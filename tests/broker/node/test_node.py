@@ -16,7 +16,7 @@ from flockmq_broker.storage.store.state_store import Store
 from tests.broker.bridge.brokers import free_port
 from tests.broker.node.clients import lines, mosquitto_pub, mosquitto_sub, needs_mosquitto
 from tests.broker.node.fleet import Listener, chain, established, start
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.ports import closed_port
 from tests.support.power import FullDisk
 from tests.support.waiting import DEADLINE_S, until
@@ -191,7 +191,7 @@ async def test_oversized_publish_is_refused_with_the_reason(tmp_path):
 async def test_publish_that_every_device_would_refuse_raises_with_the_reason(
     tmp_path, topic, reason
 ):
-    tls = Fleet(tmp_path).tls("a")
+    tls = FleetIdentities(tmp_path).tls("a")
     tls = tls._replace(seals=tls.trust.seals(TagStrength.MAC))
     node = await start("a", tmp_path, tls=tls)
     with pytest.raises(NotBelieved, match=reason):

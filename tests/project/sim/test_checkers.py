@@ -16,7 +16,7 @@ from sim.scenarios import SCENARIOS
 HOUR_MS = 3_600_000
 
 
-class Fleet:
+class CheckedRow:
     """Devices in a row, with clocks an hour behind and checkers that watch them."""
 
     def __init__(self, names):
@@ -46,7 +46,7 @@ class Fleet:
 
 
 def test_maps_differ_until_corrected_stamps_have_arrived():
-    fleet = Fleet("ab")
+    fleet = CheckedRow("ab")
     fleet.publish("a")
     fleet.network.run(100)
     assert fleet.retained.differing("ab") == []
@@ -62,7 +62,7 @@ def test_maps_differ_until_corrected_stamps_have_arrived():
 
 @pytest.mark.parametrize("plant", [None, PLANTS["corrected-as-news"]])
 def test_repeated_delivery_of_a_corrected_value_is_a_violation(plant):
-    fleet = Fleet("ab")
+    fleet = CheckedRow("ab")
     fleet.publish("a")
     fleet.network.run(100)
     with planted(plant):
@@ -73,7 +73,7 @@ def test_repeated_delivery_of_a_corrected_value_is_a_violation(plant):
 
 def test_corrected_value_may_be_delivered_again_after_another_had_replaced_it():
     """The device that deleted it crashes before it learns the time, and cannot correct the deletion."""
-    fleet = Fleet("abc")
+    fleet = CheckedRow("abc")
     fleet.publish("a")
     fleet.network.run(100)
     fleet.network.partition([("a", "b")])

@@ -33,7 +33,7 @@ def why_docker_is_unusable():
     return None
 
 
-class Fleet:
+class ComposeFleet:
     """A running Compose project."""
 
     def __init__(self, compose):
@@ -123,7 +123,7 @@ def started(override):
         everything = DockerCompose(ROOT, ["docker-compose.yml", str(override)])
         try:
             compose.start()
-            yield Fleet(compose), Fleet(everything)
+            yield ComposeFleet(compose), ComposeFleet(everything)
         finally:
             patch.setenv("COMPOSE_PROFILES", "*")
             everything.stop()

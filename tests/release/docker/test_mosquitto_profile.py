@@ -12,7 +12,7 @@ from flockmq_broker.security.identity.member import Moment
 from tests.broker.bridge.brokers import Cable, foreign, needs_mosquitto
 from tests.broker.bridge.outside_client import outside_client
 from tests.broker.node.fleet import Listener
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import running
 from tests.support.paths import ROOT
 from tests.support.waiting import DEADLINE_S, until
@@ -23,7 +23,7 @@ CONF = ROOT / "deploy" / "mosquitto" / "mosquitto.conf"
 @contextlib.asynccontextmanager
 async def bridged(tmp_path):
     """Start a device, and a Mosquitto with the shipped bridge to it; yields both and the cable between them."""
-    fleet = Fleet(tmp_path, now_ms=time.time_ns() // 1_000_000)
+    fleet = FleetIdentities(tmp_path, now_ms=time.time_ns() // 1_000_000)
     tls = fleet.tls("j-1-1", lambda: Moment(fleet.now_ms, synchronised=True))
     identity = fleet.join("mosquitto")
     me = getpass.getuser()  # started by root, Mosquitto would become a user who cannot read the key

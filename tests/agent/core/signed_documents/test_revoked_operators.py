@@ -22,7 +22,7 @@ from flockmq_broker.security.identity.member import Role
 from flockmq_broker.services.credentials import pem_payload
 from flockmq_broker.topics.contract import COUNTER_MAX
 from tests.agent.inference.models.manifests import manifest
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.waiting import until
 
 MODEL, SPEED = "flock/v1/town/model/forecast", "flock/v1/town/setting/speed"
@@ -31,7 +31,7 @@ REVOKED = "flock/v1/town/revocation/town"
 
 @pytest.fixture
 def fleet(tmp_path):
-    made = Fleet(tmp_path, now_ms=wall_ms())
+    made = FleetIdentities(tmp_path, now_ms=wall_ms())
     for name in ("anna", "bert"):
         made.join(name, Role.OPERATOR)
     return made

@@ -14,7 +14,7 @@ S = 10**9
 REPORT = {"links": [], "counters": {}, "last_problem": ""}
 
 
-class Fleet:
+class WatchedJournal:
     """A journal on virtual time."""
 
     def __init__(self):
@@ -39,7 +39,7 @@ class Fleet:
 
 @pytest.fixture
 def fleet():
-    fleet = Fleet()
+    fleet = WatchedJournal()
     names = "bcdefg"
     fleet.send(*map(status, names), *map(heartbeat, names))
     fleet.send(link("b", "c"), link("c", "b"), link("b", "d"), link("e", "f"))

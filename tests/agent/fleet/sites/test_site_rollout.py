@@ -15,7 +15,7 @@ from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.topics.topic_names import topic_matcher
 from tests.agent.inference.models.manifests import manifest
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 
 OLD, NEW = (kind * 50_000 for kind in (b"old", b"new"))
 
@@ -24,7 +24,7 @@ class Broker:
     """Retains messages, and can end the connection after some parts of files."""
 
     def __init__(self, directory):
-        self.identity = Fleet(directory, now_ms=wall_ms()).join("desk", Role.OPERATOR)
+        self.identity = FleetIdentities(directory, now_ms=wall_ms()).join("desk", Role.OPERATOR)
         self.retained = {"flock/v1/town/summary": b"{}"}
         self.parts_left = 10_000
 

@@ -11,7 +11,7 @@ from flockmq_agent.world.replicas import counter_of
 OTHER = counter_of("back", decode("count", b'{"replicas": {"1": [10, 3]}}'))
 
 
-class Fleet:
+class CounterView:
     """A device's view of the counters, which another device has counted on, too."""
 
     def __init__(self):
@@ -39,7 +39,7 @@ class Fleet:
 
 
 def test_crossings_of_several_doors_add_up():
-    fleet = Fleet()
+    fleet = CounterView()
     fleet.counts.add([("entry", 1), ("entry", 1), ("entry", -1), ("side", 4)])
     fleet.counts.publish()
     assert dict(fleet.counter("entry").replicas())["shop:7"] == (2, 1)
@@ -48,14 +48,14 @@ def test_crossings_of_several_doors_add_up():
 
 
 def test_total_may_have_zeros_in_front():
-    fleet = Fleet()
+    fleet = CounterView()
     fleet.counts.correct("local/flockmq/count/entry/set", b"0012")
     fleet.counts.publish()
     assert fleet.counter("entry").value == 12
 
 
 def test_total_is_corrected_and_later_crossings_count():
-    fleet = Fleet()
+    fleet = CounterView()
     fleet.counts.add([("entry", 5)])
     fleet.counts.correct("local/flockmq/count/entry/set", b" 2\n")
     fleet.counts.add([("entry", 1)])
@@ -78,7 +78,7 @@ def test_total_is_corrected_and_later_crossings_count():
     ],
 )
 def test_correction_that_makes_no_sense_is_explained(caplog, name, payload, reason):
-    fleet = Fleet()
+    fleet = CounterView()
     fleet.counts.correct(f"local/flockmq/count/{name}/set", payload)
     fleet.counts.publish()
     assert fleet.counters == {"entry": OTHER}
@@ -86,7 +86,7 @@ def test_correction_that_makes_no_sense_is_explained(caplog, name, payload, reas
 
 
 def test_counters_that_wait_are_limited():
-    fleet = Fleet()
+    fleet = CounterView()
     fleet.counts.add((f"line-{number}", 1) for number in range(COUNTERS_MAX + 5))
     fleet.counts.publish()
     assert len(fleet.counters) == COUNTERS_MAX + 1

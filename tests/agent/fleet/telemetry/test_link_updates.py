@@ -18,7 +18,7 @@ S = 1_000_000_000
 SITE = "s"
 
 
-class Fleet:
+class LinkView:
     """The world of one device, filled by the test."""
 
     def __init__(self, device="b"):
@@ -54,7 +54,7 @@ class Fleet:
 
 
 def test_link_is_published_when_it_changes_and_every_minute():
-    fleet = Fleet()
+    fleet = LinkView()
     assert fleet.due(0.0, a=10.0) == [LinkState("a", "up", 10.0)]
     assert fleet.due(5.0, a=14.0) == []
     assert fleet.due(10.0, a=16.0) == [LinkState("a", "up", 16.0)]
@@ -63,27 +63,27 @@ def test_link_is_published_when_it_changes_and_every_minute():
 
 
 def test_small_changes_of_a_fast_link_are_not_published():
-    fleet = Fleet()
+    fleet = LinkView()
     fleet.due(0.0, a=0.5)
     assert fleet.due(5.0, a=4.0) == []
 
 
 def test_link_that_was_down_for_a_moment_is_published_as_up_again():
-    fleet = Fleet()
+    fleet = LinkView()
     fleet.due(0.0, a=1.0)
     fleet.link("b", "a", "down", 1.0)
     assert fleet.due(5.0, a=1.0) == [LinkState("a", "up", 1.0)]
 
 
 def test_deleted_link_is_published_again():
-    fleet = Fleet()
+    fleet = LinkView()
     fleet.due(0.0, a=1.0)
     fleet.tell("link/b/a", b"", "c", 1.0)
     assert fleet.due(5.0, a=1.0) == [LinkState("a", "up", 1.0)]
 
 
 def test_link_from_before_a_restart_is_down_if_it_does_not_return():
-    fleet = Fleet()
+    fleet = LinkView()
     fleet.link("b", "a")
     assert fleet.due(LOST_S - 1) == []
     assert fleet.due(LOST_S) == [LinkState("a", "down", None)]
@@ -91,7 +91,7 @@ def test_link_from_before_a_restart_is_down_if_it_does_not_return():
 
 
 def test_links_of_a_silent_device_are_deleted_by_one_device_after_the_other():
-    fleet = Fleet()
+    fleet = LinkView()
     fleet.link("gone", "a")
     fleet.link("a", "b")
     for device in ("a", "gone"):
@@ -103,7 +103,7 @@ def test_links_of_a_silent_device_are_deleted_by_one_device_after_the_other():
 
 
 def test_own_link_to_a_lost_neighbour_is_deleted():
-    fleet = Fleet()
+    fleet = LinkView()
     fleet.link("b", "gone", "down")
     assert fleet.stale(FORGET_S - 1) == []
     assert fleet.stale(FORGET_S) == [("b", "gone")]

@@ -23,7 +23,7 @@ from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefuse
 from flockmq_agent.http.kserve.grpc_access import MemberAccess, ProgramAccess  # noqa: E402 - as above
 from flockmq_agent.http.kserve.grpc_messages import SERVICE, message  # noqa: E402 - as above
 from flockmq_agent.http.kserve.grpc_server import GrpcServer  # noqa: E402 - as above
-from tests.broker.security.identity.fleet import Fleet  # noqa: E402 - as above
+from tests.broker.security.identity.fleet import FleetIdentities  # noqa: E402 - as above
 
 
 class Doubles:
@@ -153,7 +153,7 @@ async def test_server_can_stop_while_its_port_is_taken():
 
 
 async def test_other_machines_need_a_certificate_that_is_valid_now(tmp_path):
-    fleet = Fleet(tmp_path, now_ms=time.time_ns() // 1_000_000)  # gRPC has its own clock
+    fleet = FleetIdentities(tmp_path, now_ms=time.time_ns() // 1_000_000)  # gRPC has its own clock
     folder, trust = fleet.join("b"), fleet.trust("a")
     authority, key, own = (
         (folder / name).read_bytes() for name in ("ca.pem", "own.key", "own.pem")

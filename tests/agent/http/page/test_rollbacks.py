@@ -29,7 +29,7 @@ from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.identity.member import Role
 from tests.agent.inference.models.follow import DENSE, OTHER, SITE, TOPIC, good
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.waiting import DEADLINE_S, until
 
 
@@ -37,7 +37,7 @@ class Here(NamedTuple):
     """A device with an operator's identity, and a browser on the same machine."""
 
     device: Device
-    fleet: Fleet
+    fleet: FleetIdentities
     browser: aiohttp.ClientSession
 
     @property
@@ -80,7 +80,7 @@ class Here(NamedTuple):
 async def run(story, directory, *, operator="desk", model=None):
     """Run a story with a device `a`, whose fleet has the operator `desk`."""
 
-    fleet = Fleet(directory, now_ms=wall_ms())
+    fleet = FleetIdentities(directory, now_ms=wall_ms())
     fleet.join("desk", Role.OPERATOR)
     config = Config(
         device="a",
@@ -152,7 +152,7 @@ def foreign(here):
     no_folder(here)
     other = here.fleet.directory / "other"
     other.mkdir()
-    Fleet(other, now_ms=wall_ms()).join("desk", Role.OPERATOR).rename(here.desk)
+    FleetIdentities(other, now_ms=wall_ms()).join("desk", Role.OPERATOR).rename(here.desk)
 
 
 @pytest.mark.parametrize(

@@ -39,7 +39,7 @@ from flockmq_broker.security.signing.model_key import ModelKey
 from flockmq_broker.security.signing.model_trust import ModelTrust
 from tests.agent.inference.engine.processes import on_every_start
 from tests.broker.security.identity.fleet import T_MS
-from tests.broker.security.identity.fleet import Fleet as TrustedFleet
+from tests.broker.security.identity.fleet import FleetIdentities as TrustedFleet
 from tests.support.paths import ROOT
 from tests.support.waiting import until
 

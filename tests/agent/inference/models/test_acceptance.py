@@ -30,7 +30,7 @@ from flockmq_broker.security.signing.model_key import ModelKey
 from flockmq_broker.security.signing.model_trust import ModelTrust
 from flockmq_broker.topics.contract import COUNTER_MAX
 from tests.agent.inference.models.manifests import manifest
-from tests.broker.security.identity.fleet import T_MS, Fleet
+from tests.broker.security.identity.fleet import T_MS, FleetIdentities
 
 TOPIC = "flock/v1/town/model/forecast"
 DAMAGED = 1_000
@@ -38,7 +38,7 @@ DAMAGED = 1_000
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory):
-    made = Fleet(tmp_path_factory.mktemp("fleet"))
+    made = FleetIdentities(tmp_path_factory.mktemp("fleet"))
     for name in ("desk", "lab"):
         made.join(name, Role.OPERATOR)
     return made

@@ -11,7 +11,7 @@ import pytest
 from flockmq_agent.inference.models.content import content_of
 from flockmq_agent.inference.models.limits import MODEL_BYTES_MAX, PATIENCE_FIRST_NS
 from flockmq_agent.inference.models.transfer import pull
-from tests.agent.inference.models.virtual_fleet import MS, Decliner, Fleet, Liar, S, Silent
+from tests.agent.inference.models.virtual_fleet import MS, Decliner, Liar, S, Silent, TransferFleet
 
 MODEL = Random(1).randbytes(4_000_000)
 CONTENT = content_of(MODEL)
@@ -33,7 +33,7 @@ def quick_digests(monkeypatch):
 def fleet(edges, names=NAMES, *, data=MODEL, bandwidth=10 * MB, **options):
     """Create a fleet in which only the first device has the file."""
     content = CONTENT if data is MODEL else content_of(data)
-    fleet = Fleet(content, data, [], edges, bandwidth=bandwidth, **options)
+    fleet = TransferFleet(content, data, [], edges, bandwidth=bandwidth, **options)
     fleet.boot(names[0], fleet.everything())
     for name in names[1:]:
         fleet.boot(name)

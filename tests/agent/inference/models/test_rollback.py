@@ -22,14 +22,14 @@ from flockmq_agent.inference.models.publishing.signing import SignedVersion, sig
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.member import Role
 from tests.agent.inference.models.manifests import manifest
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 
 
 class Desk:
     """An operator whose fleet has one device."""
 
     def __init__(self, directory, monkeypatch):
-        self.members = Fleet(directory, now_ms=wall_ms())
+        self.members = FleetIdentities(directory, now_ms=wall_ms())
         self.identity = self.members.join("desk", Role.OPERATOR)
         self.fleet = FleetSnapshot("town", "a", {})
         monkeypatch.setattr(rollback, "fetch_retained", lambda *_: asyncio.sleep(0, self.fleet))

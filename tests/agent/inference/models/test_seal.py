@@ -33,7 +33,7 @@ from flockmq_broker.security.signing.model_signature import (
     verify_manifest,
 )
 from tests.agent.inference.models.manifests import manifest
-from tests.broker.security.identity.fleet import T_MS, Fleet
+from tests.broker.security.identity.fleet import T_MS, FleetIdentities
 
 TOPIC = "flock/v1/town/model/forecast"
 
@@ -41,7 +41,7 @@ TOPIC = "flock/v1/town/model/forecast"
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory):
     """Return a fleet with an operator `desk`."""
-    made = Fleet(tmp_path_factory.mktemp("fleet"))
+    made = FleetIdentities(tmp_path_factory.mktemp("fleet"))
     made.join("desk", Role.OPERATOR)
     return made
 
@@ -195,7 +195,7 @@ def test_valid_signature_for_another_model_time_or_fleet_is_rejected(fleet, key,
         check(late, fleet)
     with pytest.raises(ManifestSignatureError, match="unreadable"):
         check(key.sign(b"{}"), fleet)
-    stranger = Fleet(tmp_path / "elsewhere")
+    stranger = FleetIdentities(tmp_path / "elsewhere")
     stranger.join("desk", Role.OPERATOR)
     foreign = ModelKey(stranger.directory / "desk", T_MS)
     with pytest.raises(ManifestSignatureError, match="wrong signature: the certificate"):

@@ -11,13 +11,13 @@ from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.signing.model_key import ModelKey
 from flockmq_broker.security.signing.model_signature import verify_manifest
 from tests.agent.inference.models.manifests import manifest
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 
 
 def test_lost_key_is_replaced_under_a_higher_number(tmp_path):
     """The lost one was made by a clock that was ahead, and signed the version of another model."""
     now_ms = wall_ms()
-    identity = Fleet(tmp_path, now_ms=now_ms).join("desk", Role.OPERATOR)
+    identity = FleetIdentities(tmp_path, now_ms=now_ms).join("desk", Role.OPERATOR)
     lost = ModelKey(identity, now_ms + 30 * DAY_MS)
     other = encode_manifest(manifest(name="other", made_ms=now_ms, expires_ms=now_ms + DAY_MS))
     fleet = FleetSnapshot("town", "a", {"flock/v1/town/model/other": lost.sign(other)})

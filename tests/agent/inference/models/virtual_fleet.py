@@ -46,7 +46,7 @@ class Decliner(Device):
     """Claims all chunks, and declines every request."""
 
 
-class Fleet:
+class TransferFleet:
     """Simulated devices. `edges`: (device, device) -> bytes a second, or one number for all."""
 
     def __init__(self, content, data, names, edges, *, bandwidth, latency_ms=1, uplink=None):

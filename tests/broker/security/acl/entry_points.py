@@ -22,7 +22,7 @@ from flockmq_broker.security.users.passwords import hash_password
 from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
 from tests.agent.http.servers import ask, login
 from tests.broker.node.fleet import start
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import client_context
 from tests.broker.server.clients.client5 import Client5, publish5
 from tests.support.users import written
@@ -77,7 +77,7 @@ class Doors:
         self.directory, self.secured = directory, secured
         self.options, self.contexts = {}, {}
         if secured:
-            self.fleet = Fleet(directory, now_ms=time.time_ns() // 1_000_000)
+            self.fleet = FleetIdentities(directory, now_ms=time.time_ns() // 1_000_000)
             stored = hash_password(PASSWORD.encode())
             lines = (f"{name} {role} {stored}" for name, role in ROLES.items())
             users = Users(written(directory / "users", *lines))

@@ -11,7 +11,7 @@ from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.member import Role
 from tests.agent.http.servers import login
 from tests.broker.security.acl.entry_points import PASSWORD, WAYS, Doors
-from tests.broker.security.identity.fleet import T_MS, Fleet
+from tests.broker.security.identity.fleet import T_MS, FleetIdentities
 
 pytest.importorskip("grpc", reason="needs grpcio, from flockmq[grpc]")
 
@@ -30,7 +30,7 @@ MEMBERS = {
 
 @pytest.mark.parametrize("name", MEMBERS)
 def test_member_has_the_rights_of_the_table_and_is_let_in_as_elsewhere(tmp_path, name):
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     for member in {"till-1", name}:
         role, site, _ = MEMBERS[member]
         with Authority.at(fleet.authority, T_MS) as authority:

@@ -10,7 +10,7 @@ T_MS = 1_900_000_000_000
 """March 2030, so neither the system's time nor 1970."""
 
 
-class Fleet:
+class FleetIdentities:
     """The authority is in `directory/ca`, each member in `directory/NAME`."""
 
     def __init__(self, directory, name="town", now_ms=T_MS):

@@ -179,7 +179,7 @@ class _Holder:
         return f"{self.site}/{self.name}" if self.site else self.name
 
 
-class _Fleet:
+class _RevocationRun:
     """One run."""
 
     def __init__(self, directory: Path, seed: int, loop: asyncio.AbstractEventLoop) -> None:
@@ -432,7 +432,7 @@ class _Fleet:
         return found
 
 
-async def _run(fleet: _Fleet) -> list[str]:
+async def _run(fleet: _RevocationRun) -> list[str]:
     fleet.create()
     await asyncio.sleep(CONTACT_S)  # all sites are at the broker
     steps: list[Callable[[], Coroutine[None, None, None]]] = [
@@ -462,6 +462,6 @@ def simulate(seed: int) -> tuple[list[str], list[str]]:
     """Return what did not hold, and what had happened."""
     loop = VirtualLoop()
     with tempfile.TemporaryDirectory() as folder, contextlib.redirect_stdout(io.StringIO()):
-        fleet = _Fleet(Path(folder), seed, loop)
+        fleet = _RevocationRun(Path(folder), seed, loop)
         with asyncio.Runner(loop_factory=lambda: loop) as runner:
             return runner.run(_run(fleet)), fleet.log

@@ -23,7 +23,7 @@ from flockmq_broker.security.identity.member import InvalidCertificateError, Mom
 from flockmq_broker.security.signing.signers import Signers
 from flockmq_broker.security.trust import Trust
 from flockmq_broker.services.credentials import pem_payload
-from tests.broker.security.identity.fleet import T_MS, Fleet
+from tests.broker.security.identity.fleet import T_MS, FleetIdentities
 
 YEAR_MS = 365 * DAY_MS
 
@@ -35,7 +35,7 @@ def issue(authority, name, now_ms=T_MS, **options):
 
 @pytest.fixture
 def fleet(tmp_path):
-    return Fleet(tmp_path)
+    return FleetIdentities(tmp_path)
 
 
 def test_only_the_owner_can_read_the_authority_s_secrets(fleet):
@@ -353,7 +353,7 @@ def test_clock_is_compared_with_the_record_of_an_earlier_release(fleet, unsynchr
 
 def test_revocation_list_of_another_authority_is_refused(fleet, tmp_path):
     (tmp_path / "other").mkdir()
-    other = Fleet(tmp_path / "other")
+    other = FleetIdentities(tmp_path / "other")
     other.join("lot-1")
     forged = other.revoke("lot-1")
     ca_pem = (fleet.authority / "ca.pem").read_bytes()

@@ -14,14 +14,14 @@ from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
 from flockmq_agent.contract.local_topics import NODE_TOPIC
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.users_file import Users, UsersAt
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import run, running
 from tests.support.users import STORED, written
 
 
 @pytest.fixture
 def fleet(tmp_path):
-    made = Fleet(tmp_path)
+    made = FleetIdentities(tmp_path)
     made.join("desk", Role.VIEWER)
     return made
 

@@ -17,7 +17,7 @@ from flockmq_broker.services.credentials import CredentialUpdater, pem_payload
 from flockmq_broker.storage.store.state_store import Store
 from flockmq_broker.topics.topic_names import certificate_topic, revocation_topic
 from tests.broker.node.fleet import established
-from tests.broker.security.identity.fleet import T_MS, Fleet
+from tests.broker.security.identity.fleet import T_MS, FleetIdentities
 from tests.support.waiting import until
 
 REVOCATION = revocation_topic(site="home", fleet="town")
@@ -79,7 +79,7 @@ async def linked(one, other):
 
 @pytest.fixture
 def fleet(tmp_path):
-    return Fleet(tmp_path)
+    return FleetIdentities(tmp_path)
 
 
 @pytest.mark.event_loop("uvloop")
@@ -102,7 +102,7 @@ async def test_renewed_certificate_is_applied(fleet, tmp_path):
 @pytest.mark.event_loop("uvloop")
 async def test_invalid_certificate_changes_nothing(fleet, tmp_path):
     (tmp_path / "x").mkdir()
-    other = Fleet(tmp_path / "x")
+    other = FleetIdentities(tmp_path / "x")
     fleet.join("b")
     a = Member(fleet, "a", tmp_path)
     before = a.trust.certificate

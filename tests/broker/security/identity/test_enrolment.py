@@ -30,7 +30,7 @@ from flockmq_broker.security.authority.enrolment import (
 from flockmq_broker.security.identity import certificates
 from flockmq_broker.security.identity.member import Moment, Role
 from flockmq_broker.security.trust import Trust
-from tests.broker.security.identity.fleet import T_MS, Fleet
+from tests.broker.security.identity.fleet import T_MS, FleetIdentities
 from tests.support.ports import closed_port
 from tests.support.program import DEADLINE_S, assert_one_line, running
 
@@ -118,7 +118,7 @@ def test_proof_depends_on_request_and_authority():
 
 def test_certificate_names_the_site_once_sites_can_meet(tmp_path):
     """Also that of the first device: the broker where they meet knows it by its site."""
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     with Authority.at(fleet.authority, T_MS) as authority:
         invited = invite.Invitee("till-1", Role.DEVICE, "north", [], [], 60)
         before = invite._site_of(authority, invited)
@@ -132,7 +132,7 @@ INVITE = ("fleet", "invite", "lot-3", "--listen", "127.0.0.1", "--port", "0")
 @pytest.fixture
 def here(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    return Fleet(tmp_path, now_ms=wall_ms())
+    return FleetIdentities(tmp_path, now_ms=wall_ms())
 
 
 @contextlib.contextmanager

@@ -13,7 +13,7 @@ from flockmq_broker.security.identity.member import Moment, Role
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services.credentials import CredentialUpdater
 from tests.broker.node.fleet import Listener, established
-from tests.broker.security.identity.fleet import T_MS, Fleet
+from tests.broker.security.identity.fleet import T_MS, FleetIdentities
 from tests.broker.security.identity.nodes import running
 from tests.support.waiting import until
 
@@ -22,7 +22,7 @@ LEFT_ALONE_DAYS = 1_800
 
 @pytest.fixture
 def fleet(tmp_path):
-    return Fleet(tmp_path)
+    return FleetIdentities(tmp_path)
 
 
 def clock_after(days):

@@ -30,7 +30,7 @@ from flockmq_broker.services.credentials import CredentialUpdater, pem_payload
 from flockmq_broker.storage.store.state_store import Store
 from flockmq_broker.topics.topic_names import fleet_key_topic
 from tests.broker.node.fleet import established
-from tests.broker.security.identity.fleet import T_MS, Fleet
+from tests.broker.security.identity.fleet import T_MS, FleetIdentities
 from tests.support.waiting import until
 
 TOPIC = fleet_key_topic(site="home", fleet="town")
@@ -38,7 +38,7 @@ TOPIC = fleet_key_topic(site="home", fleet="town")
 
 @pytest.fixture
 def fleet(tmp_path):
-    return Fleet(tmp_path)
+    return FleetIdentities(tmp_path)
 
 
 def rotate_key(fleet, now_ms=T_MS):

@@ -9,7 +9,7 @@ from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.folder import hide_from_git
 from flockmq_broker.security.identity.member import Role
-from tests.broker.security.identity.fleet import T_MS, Fleet
+from tests.broker.security.identity.fleet import T_MS, FleetIdentities
 from tests.support.paths import ROOT
 
 
@@ -22,7 +22,7 @@ def files_git_adds(folder):
 
 
 def test_folders_with_keys_are_ignored(tmp_path):
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     fleet.join("lot-1")
     (tmp_path / "device.toml").write_text("")
     assert files_git_adds(tmp_path) == ["device.toml"]
@@ -45,7 +45,7 @@ def test_existing_ignore_file_is_kept(tmp_path):
 
 
 def test_renewal_adds_missing_ignore_files(tmp_path):
-    fleet = Fleet(tmp_path, now_ms=wall_ms())
+    fleet = FleetIdentities(tmp_path, now_ms=wall_ms())
     folder = fleet.join("lot-1")
     for made in (folder, fleet.authority):
         (made / ".gitignore").unlink()

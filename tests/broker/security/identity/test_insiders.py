@@ -31,7 +31,7 @@ from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.storage.store.state_store import Store
 from tests.agent.inference.models.manifests import manifest
 from tests.broker.node.fleet import Listener, established
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import client_context
 from tests.support.waiting import until
 
@@ -118,7 +118,7 @@ class Scene:
 
     def __init__(self, directory, strength):
         self.directory, self.strength = directory, strength
-        self.fleet = Fleet(directory, now_ms=int(time.time() * 1000))
+        self.fleet = FleetIdentities(directory, now_ms=int(time.time() * 1000))
         self._stack = contextlib.AsyncExitStack()
 
     async def __aenter__(self):

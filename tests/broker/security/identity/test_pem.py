@@ -13,7 +13,7 @@ from flockmq_broker.security.identity.pem import (
     read_pem,
 )
 from flockmq_broker.security.signing.strength import TagStrength
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 
 ABOVE = b"Bag Attributes\n    friendlyName: lot-1\n"
 SAVED = {
@@ -30,7 +30,7 @@ SAVED = {
 
 @pytest.mark.parametrize("saved", SAVED.values(), ids=SAVED)
 def test_identity_files_are_read_however_they_were_saved(tmp_path, saved):
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     folder = fleet.join("lot-1")
     for name in ("ca.pem", "own.pem", "own.key", "fleet-key.pem"):
         path = folder / name
@@ -43,7 +43,7 @@ def test_identity_files_are_read_however_they_were_saved(tmp_path, saved):
 
 def test_certificates_may_be_in_any_order(tmp_path):
     """Files of whole chains begin with the authority, or with the device."""
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     folder = fleet.join("lot-1")
     authority, own = (folder / name for name in ("ca.pem", "own.pem"))
     both = authority.read_bytes(), own.read_bytes()
@@ -83,7 +83,7 @@ def test_key_with_a_password_is_refused():
 
 
 def test_error_says_that_the_certificate_cannot_be_read(tmp_path, monkeypatch):
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     fleet.join("lot-1")
 
     def refused(path, _):

@@ -9,7 +9,7 @@ from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity import certificates
 from flockmq_broker.security.identity.limits import DAY_MS
 from flockmq_broker.security.signing.strength import TagStrength
-from tests.broker.security.identity.fleet import T_MS, Fleet
+from tests.broker.security.identity.fleet import T_MS, FleetIdentities
 from tests.support.program import device, member_toml, output_of, poll_until, report
 
 
@@ -27,7 +27,7 @@ def catch_up(fleet, found):
 
 
 def test_what_it_signs_counts_again(tmp_path):
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     for name in ("a", "b", "c"):
         fleet.join(name)
     copy = shutil.copytree(fleet.authority, tmp_path / "copy")
@@ -59,7 +59,7 @@ def test_what_it_signs_counts_again(tmp_path):
 def test_older_copy_renews_a_revoked_member_in_vain_and_keeps_its_successor(
     tmp_path, monkeypatch, is_of_0_3_0
 ):
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     with monkeypatch.context() as patch:
         if is_of_0_3_0:  # its serial numbers say nothing about the key
             patch.setattr(certificates, "_serial_of", lambda _: 2**150 + 7)
@@ -83,7 +83,7 @@ def test_older_copy_renews_a_revoked_member_in_vain_and_keeps_its_successor(
 
 
 def test_successor_from_the_second_of_the_revocation_is_not_revoked_by_an_older_copy(tmp_path):
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     fleet.join("a").rename(tmp_path / "stolen")
     fleet.revoke("a")
     copy = shutil.copytree(fleet.authority, tmp_path / "copy")
@@ -117,7 +117,7 @@ def test_device_is_revoked_with_an_older_copy(tmp_path):
 def test_renewed_certificate_is_revoked_although_nothing_else_shows_that_the_copy_is_older(
     tmp_path,
 ):
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     fleet.join("a")
     copy = shutil.copytree(fleet.authority, tmp_path / "copy")
     renewed = fleet.renew("a", T_MS)
@@ -132,7 +132,7 @@ def test_renewed_certificate_is_revoked_although_nothing_else_shows_that_the_cop
 
 def test_copy_that_has_signed_as_much_as_the_original_is_older(tmp_path):
     """Its numbers are those that the devices know."""
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     for name in ("a", "b", "c"):
         fleet.join(name)
     copy = shutil.copytree(fleet.authority, tmp_path / "copy")
@@ -151,7 +151,7 @@ def test_copy_that_has_signed_as_much_as_the_original_is_older(tmp_path):
 
 
 def test_certificate_that_the_copy_renewed_stays_the_newest(tmp_path):
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     fleet.join("a")
     copy = shutil.copytree(fleet.authority, tmp_path / "copy")
     earlier = fleet.renew("a", T_MS + DAY_MS)
@@ -167,7 +167,7 @@ def test_full_record_keeps_the_revocations_that_it_takes_over(tmp_path, monkeypa
     monkeypatch.setattr(
         "flockmq_broker.security.authority.certificate_authority.CERTIFICATES_MAX", 2
     )
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     fleet.join("old", days=60, at_ms=T_MS - 100 * DAY_MS)
     copy = shutil.copytree(fleet.authority, tmp_path / "copy")
     fleet.join("stolen")

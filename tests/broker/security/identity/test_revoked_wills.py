@@ -8,7 +8,7 @@ from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.server.links.link import Neighbour
 from tests.broker.node.fleet import Listener
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import client_context, running
 from tests.broker.server.clients.client5 import Client5
 from tests.support.waiting import until
@@ -26,7 +26,7 @@ async def with_will(port, topic, context=None):
 
 @pytest.mark.event_loop("uvloop")
 async def test_wills_of_a_revoked_client_and_of_a_revoked_neighbour_are_dropped(tmp_path):
-    fleet, members = Fleet(tmp_path, now_ms=wall_ms()), []
+    fleet, members = FleetIdentities(tmp_path, now_ms=wall_ms()), []
     for name in ("a", "b"):
         tls = fleet.tls(name)
         members.append((name, tmp_path, tls._replace(seals=tls.trust.seals("mac"))))

@@ -16,11 +16,11 @@ from flockmq_broker.security.signing.signers import Signers
 from flockmq_broker.security.trust import Trust
 from flockmq_broker.services.credentials import CredentialUpdater, pem_payload
 from flockmq_broker.topics.topic_names import certificate_topic, revocation_topic
-from tests.broker.security.identity.fleet import T_MS, Fleet
+from tests.broker.security.identity.fleet import T_MS, FleetIdentities
 from tests.support.waiting import until
 
 
-class Sites(Fleet):
+class Sites(FleetIdentities):
     """A fleet whose identity folders are in `directory/SITE-NAME`."""
 
     def create_identity_folder(self, name, site="", role=Role.DEVICE):

@@ -18,7 +18,7 @@ from flockmq_broker.security.identity.tls import serve_tls_1_2
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services.discovery.introduction import IntroductionError, identify_device
 from tests.broker.node.fleet import Listener, established
-from tests.broker.security.identity.fleet import T_MS, Fleet
+from tests.broker.security.identity.fleet import T_MS, FleetIdentities
 from tests.broker.security.identity.nodes import client_context, running
 from tests.support.waiting import DEADLINE_S, until
 
@@ -41,7 +41,7 @@ async def link(tmp_path, dialler, dialled):
 
 @pytest.fixture
 def fleet(tmp_path):
-    return Fleet(tmp_path)
+    return FleetIdentities(tmp_path)
 
 
 def clock_at(now_ms, *, synchronised=True):
@@ -83,7 +83,7 @@ async def refusals(fleet, tmp_path, other_tls, name, *, clock=None, dialled="a")
 async def test_device_of_another_fleet_is_refused(fleet, tmp_path):
     """Both sides refuse the other's certificate."""
     (tmp_path / "x").mkdir()
-    other_tls = Fleet(tmp_path / "x").tls("b")
+    other_tls = FleetIdentities(tmp_path / "x").tls("b")
     _, theirs, error = await refusals(fleet, tmp_path, other_tls, "b")
     assert theirs == {"its certificate is not signed by this fleet's authority"}
     assert error == "its certificate is not signed by this fleet's authority"
@@ -287,7 +287,7 @@ async def connack(port, secured, client_id="phone"):
 async def test_refused_clients_are_counted_by_reason(fleet, tmp_path):
     a_tls = fleet.tls("a")
     (tmp_path / "x").mkdir()
-    other = Fleet(tmp_path / "x")
+    other = FleetIdentities(tmp_path / "x")
     of_another = client_context(other, "spy")
     of_another.load_verify_locations(fleet.authority / "ca.pem")
     old = client_context(fleet, "old")
@@ -349,7 +349,7 @@ async def test_clients_may_use_tls_1_2_if_allowed_but_links_may_not(fleet, tmp_p
 @pytest.mark.parametrize("allowed", [True, False])
 @pytest.mark.event_loop("uvloop")
 async def test_tls_1_2_is_allowed_in_device_toml(tmp_path, allowed):
-    fleet = Fleet(tmp_path, now_ms=int(time.time() * 1000))
+    fleet = FleetIdentities(tmp_path, now_ms=int(time.time() * 1000))
     fleet.join("a")
     chip = by_tls_1_2(fleet, "chip")
     tls = f'identity = "a"\nhost = "127.0.0.1"\nport = 0\ntls_1_2 = {str(allowed).lower()}\n'
@@ -414,7 +414,7 @@ async def test_mosquitto_sub_can_connect(fleet, tmp_path):
         pytest.skip("mosquitto-clients is not installed")
 
     (tmp_path / "now").mkdir()
-    today = Fleet(tmp_path / "now", now_ms=time.time_ns() // 1_000_000)
+    today = FleetIdentities(tmp_path / "now", now_ms=time.time_ns() // 1_000_000)
     a_tls = today.tls("a")
     folder = today.join("screen", Role.VIEWER)
     files = [

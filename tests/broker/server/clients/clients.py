@@ -9,7 +9,7 @@ from websockets.asyncio.client import connect as websocket_connect
 
 from flockmq_broker.mqtt import packets
 from flockmq_broker.security.identity.member import Role
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import client_context
 from tests.broker.server.clients.harness import FakeNode, program
 from tests.support.waiting import DEADLINE_S
@@ -60,7 +60,7 @@ class Browser:
 
 
 @contextlib.asynccontextmanager
-async def by_tls(node: FakeNode, fleet: Fleet, name: str, role: Role):
+async def by_tls(node: FakeNode, fleet: FleetIdentities, name: str, role: Role):
     secured = client_context(fleet, name, role)
     reader, writer = await asyncio.open_connection("localhost", node.broker.link_port, ssl=secured)
     try:

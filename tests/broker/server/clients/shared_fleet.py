@@ -173,7 +173,7 @@ class Device:
         self.request_flush()
 
 
-class Fleet:
+class SharedSubscriptionFleet:
     """Devices that are connected to those of the same part."""
 
     def __init__(self, seed, count=4, *, work_s=2.0, limits=None):
@@ -308,7 +308,7 @@ def simulate(monkeypatch, story, *args, **options):
     """Run a story with a fleet on virtual time."""
 
     async def run():
-        fleet = Fleet(*args, **options)
+        fleet = SharedSubscriptionFleet(*args, **options)
         try:
             await story(fleet)
         finally:

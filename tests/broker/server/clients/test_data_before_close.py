@@ -18,7 +18,7 @@ from flockmq_broker.security.identity.member import Role
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.transport.lost_transport import LostTransport
 from flockmq_broker.server.transport.sockets import has_closed
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import client_context
 from tests.broker.server.clients.clients import UPGRADE
 from tests.broker.server.clients.harness import client, connect_packet, running
@@ -85,7 +85,7 @@ def last_words(messages):
 @asynccontextmanager
 async def device(tmp_path, transport):
     """Run a device. Yields it, and a function that opens a connection to it."""
-    fleet, pumps = Fleet(tmp_path), []
+    fleet, pumps = FleetIdentities(tmp_path), []
 
     async def open_connection():
         pumps.append(await asyncio.to_thread(Pump, node, fleet, transport))

@@ -9,7 +9,7 @@ from flockmq_broker.mqtt import packets
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
 from flockmq_broker.server.limits import Limits
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import client_context
 from tests.broker.server.clients.harness import RawClient, connect_packet, running, socket_to
 from tests.support.users import STORED, written
@@ -54,7 +54,7 @@ async def read_while_sending(port: int, sent: bytes, context: ssl.SSLContext | N
 async def test_client_that_is_sending_reads_the_reason(
     tmp_path, quick_hashes, by_tls, case
 ) -> None:
-    fleet, context = Fleet(tmp_path), None
+    fleet, context = FleetIdentities(tmp_path), None
     users = UsersAt(Users(written(tmp_path / "users", f"bob device {STORED}")), Anonymous.DEVICE)
     if by_tls:
         context = client_context(fleet, "desk", Role.VIEWER)

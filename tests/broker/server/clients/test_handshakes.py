@@ -10,7 +10,7 @@ import pytest
 from flockmq_broker.mqtt import packets
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.server.limits import Limits
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import client_context
 from tests.broker.server.clients.clients import UPGRADE, browser
 from tests.broker.server.clients.harness import client, connect_packet, running, socket_to
@@ -19,7 +19,7 @@ from tests.support.waiting import DEADLINE_S, until
 
 @pytest.fixture
 def fleet(tmp_path):
-    return Fleet(tmp_path)
+    return FleetIdentities(tmp_path)
 
 
 @contextlib.asynccontextmanager

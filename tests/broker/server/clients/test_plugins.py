@@ -18,7 +18,7 @@ from flockmq_broker.server.admission.topic_access import TopicAccess
 from flockmq_broker.server.clients.broker import EmbeddedBroker
 from flockmq_broker.server.clients.sessions.router import Router
 from flockmq_broker.server.limits import Limits
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.server.clients.client5 import client5, publish5
 from tests.broker.server.clients.clients import by_tls
 from tests.broker.server.clients.example_plugins import Secrets, Unreliable
@@ -350,7 +350,7 @@ async def test_blocked_plugin_does_not_delay_shutdown(blocking) -> None:
 
 
 async def test_plugins_are_not_asked_about_clients_with_a_certificate(tmp_path) -> None:
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     plugins = {HERE + "OnlyNames": {"names": []}}
     async with running(tls=fleet.tls("self"), plugins=plugins) as node:
         assert await connack(node, username="anna") == 5

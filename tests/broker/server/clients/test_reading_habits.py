@@ -6,7 +6,7 @@ import paho.mqtt.client as paho
 import pytest
 
 from flockmq_broker.security.identity.member import Role
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import client_context
 from tests.broker.server.clients.harness import running
 from tests.support.waiting import DEADLINE_S
@@ -44,7 +44,7 @@ class OnePacketReader:
 @pytest.mark.parametrize("qos", [0, 1])
 @pytest.mark.parametrize("transport", ["tls", "tcp", "websockets"])
 async def test_each_message_of_a_turn_is_read(tmp_path, transport, qos):
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     async with running(tls=fleet.tls("self"), websocket=True) as node:
         reader = OnePacketReader(transport=transport.replace("tls", "tcp"))
         port = {"tcp": node.broker.port, "websockets": node.broker.websocket_port}

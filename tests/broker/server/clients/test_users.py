@@ -19,7 +19,7 @@ from flockmq_broker.security.users.users_file import Anonymous, User, Users, Use
 from flockmq_broker.server.admission.admitted_client import AdmittedClient
 from flockmq_broker.server.clients import broker as embedded_broker
 from flockmq_broker.server.limits import Limits
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.server.clients.clients import Browser, browser, by_tls, line, run
 from tests.broker.server.clients.harness import (
     FakeNode,
@@ -265,7 +265,7 @@ async def tls_may(node, fleet, name: str, role: Role, **options: object) -> set[
 
 
 async def test_client_with_certificate_and_password_may_do_what_both_may(path, tmp_path) -> None:
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
     anna = {"username": "anna", "password": SECRET}
     olga = {"username": "olga", "password": SECRET}
     async with running(users=at(path), tls=fleet.tls("self")) as node:

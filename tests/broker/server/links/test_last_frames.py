@@ -10,7 +10,7 @@ import flockmq
 from flockmq.loop_thread import LoopThread
 from flockmq_broker.base.runtime.event_loop import loop_factory
 from flockmq_broker.base.runtime.wall_clock import wall_ms
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.waiting import until
 
 
@@ -35,7 +35,7 @@ async def publish_and_die(node):
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, loop_factory()])
 @pytest.mark.parametrize("is_tls", [False, True])
 def test_last_frames_on_a_dialled_link_arrive(new_loop, is_tls, tmp_path):
-    fleet = Fleet(tmp_path, now_ms=wall_ms())
+    fleet = FleetIdentities(tmp_path, now_ms=wall_ms())
 
     def options(name):
         return (

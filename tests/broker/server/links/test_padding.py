@@ -17,7 +17,7 @@ from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.links.padding import BEAT_S, BEATS_MAX, ConstantRatePacer
 from tests.broker.node.fleet import Listener, established, start
 from tests.broker.node.virtual import run
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.waiting import until
 
 FIELD = string_field("mesh/v1/b/a")
@@ -264,7 +264,7 @@ def test_seconds_are_counted_in_which_more_waits_than_the_link_carries():
 
 @pytest.mark.parametrize("who", ["dials", "accepts"])
 async def test_a_device_is_steady_whichever_side_dials_and_whatever_the_other_does(tmp_path, who):
-    fleet, watcher = Fleet(tmp_path), Watcher()
+    fleet, watcher = FleetIdentities(tmp_path), Watcher()
     tls = {name: fleet.tls(name) for name in ("dials", "accepts")}
     tls[who] = tls[who]._replace(steady_kbit_s=200)
     b = await start("accepts", tmp_path / "b", tls=tls["accepts"])

@@ -25,7 +25,7 @@ def link(a, b):
     return (a, b) if a < b else (b, a)
 
 
-class Fleet:
+class TopologySimulation:
     """Simulates many devices in virtual seconds: which know and can reach each other, and their links."""
 
     def __init__(self, seed, kind, count, *, known=None, mends=False, **options):
@@ -182,7 +182,7 @@ KINDS = ["ring", "full", "nearest"]
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(4))
 def test_graph_stays_connected_while_devices_join_and_round_trips_change(kind, seed):
-    fleet = Fleet(seed, kind, 2 + seed * 5)
+    fleet = TopologySimulation(seed, kind, 2 + seed * 5)
     fleet.until_connected(20)
     for moment in range(100):
         before = fleet.part_of("d000")
@@ -201,7 +201,7 @@ def test_graph_stays_connected_while_devices_join_and_round_trips_change(kind, s
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(4))
 def test_remaining_devices_connect_after_many_have_died(kind, seed):
-    fleet = Fleet(seed, kind, 30)
+    fleet = TopologySimulation(seed, kind, 30)
     fleet.run(20)
     for _ in range(4):
         for name in fleet.random.sample(sorted(fleet.devices), len(fleet.devices) // 3):
@@ -215,7 +215,7 @@ def test_remaining_devices_connect_after_many_have_died(kind, seed):
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(4))
 def test_halves_of_a_partitioned_fleet_stay_connected_and_join_later(kind, seed):
-    fleet = Fleet(seed, kind, 20)
+    fleet = TopologySimulation(seed, kind, 20)
     fleet.run(20)
     names = sorted(fleet.devices)
     half = fleet.random.sample(names, 10) if seed % 2 else names[:10]
@@ -242,7 +242,7 @@ def test_parts_join_when_no_device_knows_all_others(kind, seed):
     known = {names[0]: []}
     for at, name in enumerate(names[1:], start=1):
         known[name] = random.sample(names[:at], min(at, random.randrange(1, 4)))
-    fleet = Fleet(seed, kind, 20, known=known, mends=True)
+    fleet = TopologySimulation(seed, kind, 20, known=known, mends=True)
     fleet.run(120)  # the first near links may be closed, which disconnects the graph once
     fleet.until_connected(20)
     for _ in range(100):
@@ -259,7 +259,7 @@ def test_two_fleets_join_through_one_known_device(kind, seed):
     halves = names[:12], names[12:]
     known = {name: list(half) for half in halves for name in half}
     known[names[0]].append(names[-1])
-    fleet = Fleet(seed, kind, 24, known=known, mends=True)
+    fleet = TopologySimulation(seed, kind, 24, known=known, mends=True)
     fleet.run(120)  # the first near links may be closed, which disconnects the graph once
     fleet.until_connected(20)
     for _ in range(100):
@@ -269,7 +269,7 @@ def test_two_fleets_join_through_one_known_device(kind, seed):
 
 @pytest.mark.parametrize("seed", range(4))
 def test_two_distant_racks_form_one_graph(seed):
-    fleet = Fleet(seed, "nearest", 20, near=3, far=0)
+    fleet = TopologySimulation(seed, "nearest", 20, near=3, far=0)
     for number, name in enumerate(sorted(fleet.devices)):
         fleet.move(name, (10_000 * (number % 2), fleet.random.random()))
     fleet.until_connected(20)
@@ -280,7 +280,7 @@ def test_two_distant_racks_form_one_graph(seed):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.long)])
 def test_degrees_stay_within_their_limits(seed):
-    fleet = Fleet(seed, "nearest", 40)
+    fleet = TopologySimulation(seed, "nearest", 40)
     for moment in range(150):
         fleet.step()
         for name, dialled in fleet.dialled.items():

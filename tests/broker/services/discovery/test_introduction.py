@@ -18,7 +18,7 @@ from flockmq_broker.services.discovery.introduction import (
     introduction,
 )
 from tests.broker.node.fleet import start
-from tests.broker.security.identity.fleet import Fleet
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.ports import closed_port
 from tests.support.waiting import DEADLINE_S
 
@@ -104,7 +104,7 @@ async def test_wrong_answers_are_rejected_quickly(answer):
 
 async def test_silent_server_with_tls_does_not_delay_the_result(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_broker.services.discovery.introduction.ASK_TIMEOUT_S", 0.5)
-    fleet = Fleet(tmp_path)
+    fleet = FleetIdentities(tmp_path)
 
     silent = []
 
