@@ -1,7 +1,7 @@
 """Roles of `placement`: a junction that decides for itself, one that asks a centre, and the centre.
 
 All use the shipped traffic trace and forecaster. A junction that decides for itself is a complete device
-(`agent.device.Device`) with its worker process. The centre gets the readings of all junctions, fills the same features
+(`flockmq.Device`) with its worker process. The centre gets the readings of all junctions, fills the same features
 and runs the same model in its own process, which gives it an advantage.
 """
 

@@ -1,1 +1,16 @@
-"""The broker layer: the topic contract, the mesh, its links and the embedded MQTT broker. Independent of `agent`."""
+"""The MQTT broker of a device, and the mesh that joins the brokers. It imports nothing of the agent.
+
+Each entry imports only those below it:
+
+    api/       the names that the agent and the package `flockmq` may import
+    services/  remote procedure calls, discovery, credentials and tracing
+    node/      connects all that follows, and runs it turn by turn
+    bridge/    bridges and hubs: connections to third-party brokers
+    server/    MQTT clients and their sessions, links to neighbours, and session migration
+    storage/   the state store and the delivery log
+    security/  identities, the certificate authority, users, access control and signatures
+    mqtt/      the MQTT packet codec
+    topics/    the topic contract
+    base/      errors, logging, files and the event loop
+    mesh/      the protocol between devices, as a state machine without I/O
+"""

@@ -13,8 +13,8 @@
     └── RecordingError      a file of recorded messages cannot be read or written
 
 Each message is one line: what is wrong, where, and what to do. The command line prints it and exits with status 2. Any
-other error that reaches the command line, except `broker.errors.FlockmqError`, is a bug. Errors that a running device
-handles have their own types, such as `agent.infer.backend.InferenceError` and `agent.messages.PayloadInvalid`.
+other error that reaches the command line, except `FlockmqError`, is a bug. Errors that a running device
+handles have their own types, such as `InferenceError` and `PayloadInvalid`.
 """
 
 from flockmq_broker.api.errors import FlockmqError

@@ -191,7 +191,7 @@ class TaskSet(Payload, frozen=True):
 
 
 class Model(Payload, frozen=True):
-    """The identity of a model's current version; `agent.models.package.manifest` has the rest of the manifest."""
+    """The identity of a model's current version; `inference/models/manifest.py` has the rest of the manifest."""
 
     site: Id
     """The site, as in the topic."""
@@ -204,7 +204,7 @@ class Model(Payload, frozen=True):
 
 
 class SignedModel(Payload, frozen=True):
-    """A manifest with its signature (`broker.signing.model_envelope`), ranked by its counter."""
+    """A manifest with its signature (`flockmq_broker.security.signing.model_envelope`), ranked by its counter."""
 
     manifest: Model
 
@@ -362,7 +362,7 @@ def decode(class_name: str, payload: bytes) -> Payload:
     returns every reading in the same form.
 
     Args:
-        class_name: The topic class, `broker.topics.TopicClass.name`.
+        class_name: The topic class, `TopicClass.name`.
         payload: The payload as published.
 
     Raises:

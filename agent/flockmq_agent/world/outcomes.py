@@ -1,4 +1,4 @@
-"""Input and result types of `agent.world.world`."""
+"""Input and result types of `reducer.py`."""
 
 from collections.abc import Mapping
 from enum import StrEnum
@@ -11,7 +11,7 @@ __all__ = ["Applied", "Invalid", "Outcome", "Statistics"]
 class Applied(Protocol):
     """A message to apply to the world, as the node delivers it.
 
-    Programs may pass their own message objects. These may lack two attributes of `broker.delivered.Delivered` that
+    Programs may pass their own message objects. These may lack two attributes of `Delivered` that
     release 0.1.0 did not have: `incarnation` (default 0) and `made_ns` (default: the current time).
     """
 
@@ -71,7 +71,7 @@ class Statistics(NamedTuple):
     last_invalid: Mapping[str, Invalid]
     """The newest invalid payload, by topic class."""
     evicted: int
-    """The number of topics evicted because of a limit in `agent.limits`."""
+    """The number of topics evicted because of a limit in `contract/limits.py`."""
     kept_topics: int
     fresh_topics: int
     obstacles: int

@@ -229,7 +229,7 @@ class Node:
         return self._broker.admission
 
     def set_all_devices_alive(self, *, are_alive: bool) -> None:
-        """See `Mesh.set_all_there`."""
+        """See `Mesh.set_all_devices_alive`."""
         self._mesh.set_all_devices_alive(are_alive=are_alive)
 
     def disable_replicas(self) -> None:

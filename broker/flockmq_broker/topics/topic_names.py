@@ -1,7 +1,7 @@
 """The syntax of topics: MQTT's rules for names and filters, and functions that build the contract's topics.
 
 Raises `TopicError` with a short reason for an invalid name, filter or id. Text is as Python decodes it from UTF-8.
-`broker.topics` describes what the topics mean. Source: MQTT 3.1.1, section 4.7, and section 1.5.3 for the characters.
+`contract.py` describes what the topics mean. Source: MQTT 3.1.1, section 4.7, and section 1.5.3 for the characters.
 """
 
 import re

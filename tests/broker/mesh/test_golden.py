@@ -1,6 +1,6 @@
 """The wire format does not change, and docs/developers/protocol.md describes it completely.
 
-The decoder below was written from that page alone. It uses nothing from `broker.mesh`.
+The decoder below was written from that page alone. It uses nothing from `flockmq_broker.mesh`.
 """
 
 import hmac

@@ -9,6 +9,6 @@
     fleet/      the device processes: starting and stopping them, faults, identities, and their messages
     measure/    the figures: deliveries, latencies, healing, memory and CPU time, and the final result
 
-The devices are real (`agent.device`). All figures come from what their agents published and received, and from the
+The devices are real (`flockmq.Device`). All figures come from what their agents published and received, and from the
 kernel.
 """

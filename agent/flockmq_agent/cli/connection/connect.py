@@ -51,7 +51,7 @@ TIMEOUT_S: Final = 10.0
 NO_DELAY: Final = (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 """Disables Nagle's algorithm, which cuts the time to publish many messages in a row by a quarter (measured)."""
 LOGIN_TIMEOUT_S: Final = 30.0
-"""Connection timeout with a password, which is slow to verify (`admission_s` in flockmq_broker/server/limits.py)."""
+"""Connection timeout with a password, which is slow to verify (the broker's limit `authentication_s`)."""
 _VERSION_TOPIC: Final = "$SYS/broker/version"
 """The topic on which flockmq (since 0.2.0), Mosquitto and other brokers identify themselves immediately."""
 WAIT_S: Final = 10.0

@@ -30,7 +30,7 @@ REVOKED_SHOWN: Final = 16
 """Maximum number of revoked devices that the report names. An estimate of how many a person reads."""
 
 SHARES: Final = ("programs", "flockmq", "control")
-"""Names of the quotas for retained values, in the order of `broker.mesh.retained.room`."""
+"""Names of the quotas for retained values, in the order of `flockmq_broker.mesh.retained.quotas`."""
 _CLIENT_COUNTERS: Final = (
     "shed",
     "dropped_offline",
@@ -49,7 +49,7 @@ _CLIENT_COUNTERS: Final = (
     "handshakes_dropped",
     "timed_out",
 )
-"""Counters of MQTT clients, from `broker.embedded.statistics`."""
+"""Counters of MQTT clients, from `flockmq_broker.server.statistics`."""
 
 
 def node_report(statistics: NodeStatistics, uptime_s: float) -> dict[str, Any]:

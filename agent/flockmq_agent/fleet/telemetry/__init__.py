@@ -1,1 +1,1 @@
-"""Publishes a device's own state: presence, resources, links, counters and Home Assistant discovery."""
+"""Publishes a device's own state: presence, resources, links and counters. Deletes the topics of removed devices."""

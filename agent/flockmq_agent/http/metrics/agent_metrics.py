@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 __all__ = ["report_metrics", "world_metrics"]
 
 _SKIPPED: Final = ("superseded", "late", "stale", "failed")
-"""Reasons why a reading led to no result, as `agent.infer.loop` counts them."""
+"""Reasons why a reading led to no result, as `inference/loop.py` counts them."""
 
 
 def world_metrics(world: World) -> Families:

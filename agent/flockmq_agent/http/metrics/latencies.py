@@ -21,7 +21,7 @@ __all__ = ["LatencyHistograms"]
 
 
 class _Inference(msgspec.Struct):
-    """The one field of `agent.messages.Inference` that the histogram needs."""
+    """The one field of `Inference` that the histogram needs."""
 
     latency_ms: float
 

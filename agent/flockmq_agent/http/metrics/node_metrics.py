@@ -23,7 +23,7 @@ _DROPPED: Final = {
     "reserved topic": "ignored",
     "too long or invalid": "unfit",
 }
-"""For dropped messages of MQTT clients: maps each `reason` label to a counter of `broker.embedded.statistics`."""
+"""For dropped messages of MQTT clients: maps each `reason` label to a counter of `flockmq_broker.server.statistics`."""
 _REFUSED: Final = {
     "too many connections": "connections_refused",
     "too many handshakes": "handshakes_dropped",
@@ -35,7 +35,7 @@ _REFUSED: Final = {
     "reads too slowly": "slow_consumers",
     "not stored": "not_committed",
 }
-"""For refused or disconnected clients: maps each `reason` label to a counter of `broker.embedded.statistics`."""
+"""For refused or disconnected clients: maps each `reason` label to a counter of `flockmq_broker.server.statistics`."""
 
 
 def node_metrics(node: NodeStatistics) -> Families:

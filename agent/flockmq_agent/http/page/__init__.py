@@ -1,6 +1,7 @@
 """The live page: a web dashboard of the fleet as one device sees it.
 
-page        adds the page to the HTTP server, and answers the browser's requests
+routes      adds the page to the HTTP server
+requests    the JSON API: queries, and operators' actions
 files       the page's static files, which browsers cache
 live        the live feed: one stream of changes for all open pages
 fleet_view  the fleet as records for the browser, with change detection

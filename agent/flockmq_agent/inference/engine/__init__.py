@@ -1,1 +1,1 @@
-"""Local inference: the worker process that runs a model, its client, and the loop that supplies inputs."""
+"""Runs models: the worker process, its runtimes and tensors, and the client that calls it."""

@@ -73,7 +73,7 @@ MANIFEST_BYTES_MAX: Final = 224 * 1024
 message. Three variants of 64 MiB, the largest size that is loaded, need 50 KB for the digests of their chunks; the
 largest sample needs 45 KB."""
 VALUES_MAX: Final = 4 * 1024 * 1024
-"""Maximum number of values in all inputs together, or in all outputs: 16 MiB as float32, as in `agent.infer.limits`."""
+"""Maximum number of values in all inputs together, or in all outputs: 16 MiB as float32, as in `engine/limits.py`."""
 INPUT_BYTES_MAX: Final = 16 * 1024
 """Maximum size of a sample's input in the manifest. A larger one is generated from a seed."""
 EXPECTED_MAX: Final = 1_024

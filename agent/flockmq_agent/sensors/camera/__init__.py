@@ -1,1 +1,1 @@
-"""Computer vision for cameras: preprocessing images, decoding detectors' outputs into boxes, zones and lines."""
+"""The camera sensor: captures frames, detects and tracks objects, and counts them in zones and over lines."""

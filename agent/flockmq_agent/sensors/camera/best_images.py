@@ -32,7 +32,7 @@ CUT_OFF: Final = 0.1
 
 
 class CameraImages:
-    """The images of one camera; see `agent.interfaces.pictures.SensorImages`.
+    """The images of one camera; see `flockmq_agent.core.interfaces.images.SensorImages`.
 
     Args:
         access: Who may see the images.

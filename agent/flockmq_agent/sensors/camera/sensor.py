@@ -1,7 +1,7 @@
 """The camera sensor: runs a detection model on frames, and reports the detections as obstacles and counts.
 
 Frames (`capture/reader.py`) go through the model in its own worker process: always the newest frame, and none older
-than `deadline_ms` (`agent.infer.loop`). The model's outputs become detections (`detection/model.py`), and detections
+than `deadline_ms` (`inference/loop.py`). The model's outputs become detections (`detection/model.py`), and detections
 become observations (`scene.py`).
 
 While the camera or the runtime is unavailable, the sensor waits and yields nothing, so other devices forget its

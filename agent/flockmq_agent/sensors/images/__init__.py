@@ -1,7 +1,7 @@
 """Images from a device's cameras. No image is kept or shown unless the sensor's `pictures` option allows it.
 
-device_pictures  keeps the best image of each object, and shows the newest frame
-album            the files, within `pictures_mb` and `days`
-jpeg             encodes images; needs OpenCV
-limits           limits, with the reason for each number
+part    keeps the best image of each object, and shows the newest frame
+store   the files, within `pictures_mb` and `days`
+jpeg    encodes images; needs OpenCV
+limits  limits, with the reason for each number
 """

@@ -1,1 +1,1 @@
-"""Authentication: the fleet's certificate authority, certificates, enrolment, and a device's password users."""
+"""A member's identity: its certificate and role, its folder of keys, revocation lists, and TLS contexts."""

@@ -123,7 +123,7 @@ def signed_bytes(covered: bytes, tag: bytes) -> bytes:
 
 
 class BundleAuthenticator:
-    """Creates and checks the tags of one device: its `broker.mesh.wire.tags.Authenticator`.
+    """Creates and checks the tags of one device: its `flockmq_broker.mesh.wire.tags.Authenticator`.
 
     Args:
         directory: The device's identity folder.

@@ -44,7 +44,7 @@ _AtMs: TypeAlias = Annotated[int, Meta(ge=0, le=2**47 - 1)]
 
 
 class ManifestHead(msgspec.Struct, frozen=True):
-    """The fields of a manifest that its signature depends on. `agent.models.package.manifest` has the others."""
+    """The fields of a manifest that its signature depends on. The agent's `models/manifest.py` has the others."""
 
     site: Id
     name: Id

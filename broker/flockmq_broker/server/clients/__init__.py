@@ -1,4 +1,1 @@
-"""The embedded MQTT broker of a device. The node calls `broker.py`, which calls back through `server/ingress.py`.
-
-This is the only folder that imports amqtt.
-"""
+"""The embedded MQTT broker of a device. The node calls `broker.py`, which calls back through `server/ingress.py`."""

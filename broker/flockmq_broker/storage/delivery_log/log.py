@@ -128,8 +128,8 @@ class DeliveryLog:
     def append(self, readers: list[LogReader], entry: LogEntry) -> None:
         """Log a message for these readers, filling in its position, time and slots.
 
-        If all readers have `takes_groups`, the entry is batched with following entries for the same readers, which is
-        cheaper. The batch is logged at the latest before the next mesh event, or at the end of the turn.
+        If all readers have `allows_batching`, the entry is batched with following entries for the same readers, which
+        is cheaper. The batch is logged at the latest before the next mesh event, or at the end of the turn.
         """
         if readers != self._readers:
             self.log_group()

@@ -18,7 +18,7 @@ from flockmq_broker.mqtt.client_packets import NEVER_S
 from flockmq_broker.storage.delivery_log.store_interface import LogChanges
 
 Change = tuple[str, tuple[object, ...]]
-"""The name of a method of `broker.store.session_table`, and its arguments."""
+"""The name of a method of `tables/sessions.py`, and its arguments."""
 
 # Serials count up from here, or down for messages that are put in front, with room for a trillion either way.
 FIRST_SERIAL: Final = 1 << 40

@@ -1,1 +1,1 @@
-"""`flockmq ca`: manages the fleet's certificate authority."""
+"""`flockmq fleet`, also called `flockmq ca`: manages the fleet's certificate authority."""

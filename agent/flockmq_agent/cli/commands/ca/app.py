@@ -100,7 +100,7 @@ def _publisher(*, backbone: bool) -> Callable[[Path, str], str] | None:
 
 
 class RoleName(StrEnum):
-    """A copy of the values of `broker.identity.identity.Role`, whose module is slow to import."""
+    """A copy of the values of `flockmq_broker.security.identity.member.Role`, whose module is slow to import."""
 
     OPERATOR = "operator"
     DEVICE = "device"

@@ -72,7 +72,7 @@ class DeviceView(msgspec.Struct, frozen=True):
 
     alive: bool = False
     state: str = ""
-    """`up`, `lost`, `stopped` or `unheard`: see `agent.world.snapshot`."""
+    """`up`, `lost`, `stopped` or `unheard`: see `flockmq_agent.world.snapshot`."""
     resources: ResourcesView = ResourcesView()
     models: dict[str, RunningView] = {}
     inferences: dict[str, InferenceView] = {}

@@ -1,10 +1,10 @@
 """`flockmq status --watch`: a live view of the fleet, as one device sees it.
 
-follow       polls the device once a second
-picture      builds the displayed data from the device's reports
+polling      polls the device once a second
+view_model   builds the displayed data from the device's reports
 topic_rates  measures the message rate of each topic
-sheets       the tables: columns, sorting and scrolling
+tables       the tables: columns, sorting and scrolling
 layout       arranges the tables on a terminal of any size
 terminal     switches the terminal to full-screen mode, and restores it
-top          runs the live view, or prints it once
+watch        runs the live view, or prints it once
 """

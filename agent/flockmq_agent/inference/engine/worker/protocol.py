@@ -15,8 +15,8 @@ A reply repeats the number of its request. A worker handles one request at a tim
                                                     FAILED       tail: the reason
                                                     REFUSED      like FAILED, but the input is at fault
 
-The device has a separate socket for the fork server (template.py). On that socket several requests may be pending, and
-the number of a FORK request identifies the worker from then on.
+The device has a separate socket for the fork server (`fork_server/main.py`). On that socket several requests may be
+pending, and the number of a FORK request identifies the worker from then on.
 
     device -> fork server                           fork server -> device
                                                     READY        all imports are done

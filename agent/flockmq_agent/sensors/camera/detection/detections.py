@@ -69,7 +69,7 @@ def detections_of(
     """Return the detections in a model's output, best score first.
 
     Args:
-        rows: Shape (1, rows, COLUMNS), see `agent.infer.detection`.
+        rows: Shape (1, rows, COLUMNS), see `detection_outputs.py`.
         labels: Class number to name; an unnamed class is called by its number.
         kinds: Wanted names; empty: all.
         score_min: Minimum score of a detection.

@@ -1,7 +1,7 @@
 """The formats of detection models: the input image that each expects, and how to decode its outputs.
 
 Several formats have outputs of the same shape, so the user names the format. `classes_of` rejects outputs that cannot
-belong to that format. `decode` returns rows as `agent.infer.detection` describes them, in fractions of the model's
+belong to that format. `decode` returns rows as `detection_outputs.py` describes them, in fractions of the model's
 input size. This module does no I/O.
 
 Sources: the papers and the exporters of YOLOv5 and later, YOLOX, DETR, RF-DETR, RT-DETR and D-FINE.
@@ -382,4 +382,4 @@ FORMATS: Final = {
         parts=("boxes", "labels", "scores"),
     ),
 }
-"""All formats but `ssd`, whose outputs `agent.infer.detection` decodes."""
+"""All formats but `ssd`, whose outputs `detection_outputs.py` decodes."""

@@ -78,7 +78,7 @@ def unpad_boxes(
     """Convert the boxes in `rows` from fractions of the model's input to fractions of the image, without padding.
 
     Args:
-        rows: As `agent.infer.detection` describes them; changed in place.
+        rows: As `detection_outputs.py` describes them; changed in place.
         size: Height and width of the image that was placed.
         aspect: The image's aspect ratio (width / height) before it was resized.
         placing: How the image was fitted.

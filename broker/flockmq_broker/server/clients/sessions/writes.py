@@ -29,7 +29,9 @@ class WriteScheduler:
         self.lagging: set[SessionOutput] = (
             set()
         )  # connections that publishers wait for; see `Session`
-        self.slowed_topics: set[str] = set()  # topics whose publishers wait for the log; see `Pace`
+        self.slowed_topics: set[str] = (
+            set()
+        )  # topics whose publishers wait for the log; see `PublisherThrottle`
         self.fill: Callable[[Session], None] = lambda _: None  # reads the log for a session
         self._request_flush = request_flush
         self._slices = slices

@@ -1,6 +1,6 @@
 """Stores persistent MQTT sessions in SQLite.
 
-`broker.embedded.sessions.session_journal` describes the changes. The store calls this within a transaction. If that
+`session_journal.py` describes the changes. The store calls this within a transaction. If that
 fails, it is rolled back, and the store still has the changes.
 """
 

@@ -1,7 +1,7 @@
 """Forks the first fork server from the device process, while that has imported only Python and numpy.
 
 Both processes then share 6 MB of memory and import these modules once, which saves 0.1 s of CPU time (measured). If
-this fork server is lost, its successor is started as a new program (template_process.py). A later fork would also
+this fork server is lost, its successor is started as a new program (`process.py`). A later fork would also
 inherit the device's modules, and reference counting would soon make both processes copy half of their shared pages.
 """
 

@@ -16,8 +16,8 @@ process, and it provides neither a pidfd nor the worker's standard error.
 
 If the kernel refuses a fork, the reply contains the reason. The fork server exits when the device's socket closes;
 workers have their own sockets. Signals to the process group are handled by the device. `flockmq run` forks the first
-fork server (first_template.py). Otherwise the device starts this module with `python -m
-flockmq_agent.inference.engine.worker.fork_server.main` (template_process.py).
+fork server (`bootstrap.py`). Otherwise the device starts this module with `python -m
+flockmq_agent.inference.engine.worker.fork_server.main` (`process.py`).
 """
 
 from __future__ import annotations

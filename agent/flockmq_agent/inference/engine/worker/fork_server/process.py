@@ -1,6 +1,6 @@
 """The device's handle to one fork server process: starts it, requests workers, and stops it.
 
-`flockmq run` has already forked the first fork server (first_template.py). Later ones are started as new programs.
+`flockmq run` has already forked the first fork server (`bootstrap.py`). Later ones are started as new programs.
 
 A fork server is lost when a reply times out or its socket closes. It is then killed and never reused. Its workers keep
 running; their pidfds still show when they exit, but their exit status is no longer available. Callers that wait for a

@@ -68,7 +68,7 @@ class PeerStatus(NamedTuple):
     """A device's published status for the manifest."""
 
     state: str
-    """A state of `agent.messages.ModelStatus`."""
+    """A state of `ModelStatus`."""
     reason: str = ""
 
 
