@@ -21,7 +21,7 @@ BENCHMARKS := reading chain fleet overhead heal slow idle memory watched placeme
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install develop demo bench fuzz test test-all tests test-long arm64 sweep check compiled wheels clean
+.PHONY: help install develop demo bench fuzz test test-all tests test-long arm64 sweep check lock compiled wheels clean
 
 help:
 	@echo "make demo      five devices on this machine; Ctrl-C ends them"
@@ -33,6 +33,7 @@ help:
 	@echo "make arm64     a device on an emulated arm64 Debian; 90 seconds"
 	@echo "make sweep     simulated fleets under faults, seed after seed, until Ctrl-C or SWEEP_SECONDS"
 	@echo "make check     lint and types only"
+	@echo "make lock      write constraints.txt again after a change of dependencies; OPTIONS=--upgrade raises all versions"
 	@echo "make compiled  broker and mesh as machine code, into .compiled, for make bench; takes minutes"
 	@echo "make wheels    into dist, with machine code, for this machine's architecture and each Python from 3.11 to 3.14 here"
 	@echo "make install   prepare $(VENV) with what runs; make demo calls it"
@@ -86,6 +87,15 @@ check: develop
 	$(BIN)/mypy
 	@if $(BIOME) --version >/dev/null 2>&1; then $(BIOME) lint --error-on-warnings; \
 	else echo "not linted: the page's JavaScript, for which Biome needs npx (Debian: npm) and its registry"; fi
+
+# Versions stay as they are unless pyproject.toml or OPTIONS ask for others. It does not depend on `develop`, which
+# fails while the two files disagree. The extras that are left out have environments of their own, in tools/.
+lock:
+	[ -e $(BIN)/pip ] || $(PYTHON) -m venv $(VENV)
+	$(BIN)/pip install --quiet --disable-pip-version-check -c constraints.txt uv
+	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --annotation-style line \
+	  $(addprefix --extra ,dev camera cut grpc bench fuzz browser) --group packaging \
+	  --custom-compile-command "make lock" --output-file constraints.txt pyproject.toml $(OPTIONS)
 
 # Lint and types run beside the tests, and are printed after them. The first time, one process compiles the tests, or each
 # worker would.
