@@ -21,7 +21,7 @@ BENCHMARKS := reading chain fleet overhead heal slow idle memory watched placeme
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install develop demo bench fuzz test test-all tests test-long arm64 sweep check lock compiled wheels clean
+.PHONY: help install develop demo bench fuzz test test-all tests test-long coverage arm64 sweep check lock compiled wheels clean
 
 help:
 	@echo "make demo      five devices on this machine; Ctrl-C ends them"
@@ -30,6 +30,7 @@ help:
 	@echo "make test      lint, types and the tests that are quick; three to four minutes on two cores"
 	@echo "make test-all  the same and the slow tests"
 	@echo "make test-long the remaining seeds, rounds and cases, and others' tools; before a release"
+	@echo "make coverage  which lines the quick tests run, into .coverage-report; a report, not a gate"
 	@echo "make arm64     a device on an emulated arm64 Debian; 90 seconds"
 	@echo "make sweep     simulated fleets under faults, seed after seed, until Ctrl-C or SWEEP_SECONDS"
 	@echo "make check     lint and types only"
@@ -118,6 +119,14 @@ test-long: develop
 	tools/check_sklearn.sh -q
 	tools/check_tritonclient.sh -q
 
+# A test that fails while it is measured, and so is slower, does not prevent the report.
+coverage: develop
+	rm -rf .coverage-report
+	-$(BIN)/coverage run -m pytest $(PARALLEL) --hypothesis-profile quick -m "not slow and not long and $(HERE)"
+	$(BIN)/coverage combine --quiet
+	$(BIN)/coverage report
+	$(BIN)/coverage html
+
 arm64: develop
 	tools/check_arm64.sh
 
@@ -143,5 +152,5 @@ sweep: develop
 
 clean:
 	rm -rf $(VENV) .venv-tflite .venv-triton .venv-upgrade
-	rm -rf .compiled .mypy_cache .ruff_cache .import_linter_cache .pytest_cache .hypothesis .fuzz *.egg-info
+	rm -rf .compiled .coverage-report .mypy_cache .ruff_cache .import_linter_cache .pytest_cache .hypothesis .fuzz *.egg-info
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
