@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import flockmq
+import flockmq_agent
 from bench.common.processes import BenchFailed
 from bench.common.result import BenchResult
 from bench.common.waiting import until
@@ -40,7 +41,7 @@ ROUNDS: Final = 200
 AT_ONCE: Final = 500
 """Readings in a round."""
 READING: Final = {"rms": 0.42, "peak": 1.7, "rpm": 1450, "celsius": 41.5}
-_AGENT: Final = Path(messages.__file__).parent
+_AGENT: Final = Path(flockmq_agent.__file__).parent
 
 
 class _CountingSensor:
