@@ -175,7 +175,7 @@ def test_clock_that_is_not_set_counts_nothing(tmp_path):
 
 
 @pytest.mark.slow
-async def test_no_hour_has_two_values_and_no_sighting_counts_twice(tmp_path, quiet):
+def test_no_hour_has_two_values_and_no_sighting_counts_twice(tmp_path, quiet):
     """A clock that jumps, crashes at any step, and a disk that is full at times."""
     random, here, seen = Random(2), Here(tmp_path), 0
     write = ledger.write_file
@@ -197,7 +197,7 @@ async def test_no_hour_has_two_values_and_no_sighting_counts_twice(tmp_path, qui
                     here.look()
                 case 1:  # killed before it is published
                     here.counts._follow_clock()
-                    await here.counts._ledger.save()
+                    asyncio.run(here.counts._ledger.save())
                     here.start()
                 case 2:
                     here.start()

@@ -206,4 +206,5 @@ async def test_no_descriptor_or_process_is_left_open(own_fork_server):
             with pytest.raises(WorkerLost):
                 await answers(client)
             await answers(client)
+    del client  # its shared memory stays mapped as long as the object exists
     assert held() == before
