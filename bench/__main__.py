@@ -51,7 +51,7 @@ NAMES: Final = (
     "steady",
     "sites",
 )
-REPLAYS: Final = ("tracker",)
+REPLAYS: Final = ("tracker", "floor")
 """The benchmarks that replay recordings, which are not part of the project."""
 
 
@@ -85,12 +85,19 @@ def main() -> int:
     )
     parser.add_argument("--only", action="append", help="measure only this system; may be repeated")
     parser.add_argument("--data", type=Path, metavar="FOLDER", help="the recordings to replay")
+    parser.add_argument(
+        "--out", type=Path, metavar="FILE", help="for floor: write the objects there"
+    )
     arguments = parser.parse_args()
     options = {"quick": arguments.quick, "only": arguments.only}
     if arguments.name in REPLAYS:
         options["data"] = arguments.data or parser.error(f"{arguments.name} needs --data FOLDER")
     elif arguments.data:
         parser.error(f"--data is only for {', '.join(REPLAYS)}")
+    if arguments.out:
+        options["out"] = arguments.out
+        if arguments.name != "floor":
+            parser.error("--out is only for floor")
     try:
         with asyncio.Runner(loop_factory=loop_factory()) as runner:  # as devices run
             result = runner.run(_run(arguments.name, options))

@@ -36,11 +36,13 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.config.device_config import load as load_config
     from flockmq_agent.core.interfaces.observer import Observer
-    from flockmq_agent.core.interfaces.sensor import Observation, Sensor, Sighting
+    from flockmq_agent.core.interfaces.sensor import FloorScan, Observation, Sensor, Sighting
     from flockmq_agent.core.program_api.messages import Message, MessageStream, QoS, Will
     from flockmq_agent.device import Device
     from flockmq_agent.inference.offload.fleet_models import Answered
     from flockmq_agent.world.changes import Change, ChangeKind, ChangeStream
+    from flockmq_agent.world.floor.objects import FloorObject
+    from flockmq_agent.world.floor.view import Floor, Zone
     from flockmq_agent.world.snapshot import Heard, Seen, Snapshot
     from flockmq_agent.world.values.newest_readings import NewestReadings
     from flockmq_broker.api.errors import (
@@ -78,6 +80,9 @@ __all__ = [
     "Device",
     "Fleet",
     "FlockmqError",
+    "Floor",
+    "FloorObject",
+    "FloorScan",
     "Handler",
     "Heard",
     "Message",
@@ -107,6 +112,7 @@ __all__ = [
     "TooLong",
     "Unreachable",
     "Will",
+    "Zone",
     "connect",
     "load_config",
 ]
@@ -125,7 +131,9 @@ _MODULES: Final = {
         "NotTaught",
         "SensorError",
     ),
-    "flockmq_agent.core.interfaces.sensor": ("Observation", "Sensor", "Sighting"),
+    "flockmq_agent.core.interfaces.sensor": ("FloorScan", "Observation", "Sensor", "Sighting"),
+    "flockmq_agent.world.floor.objects": ("FloorObject",),
+    "flockmq_agent.world.floor.view": ("Floor", "Zone"),
     "flockmq_agent.world.changes": ("Change", "ChangeKind", "ChangeStream"),
     "flockmq_agent.world.snapshot": ("Heard", "Seen", "Snapshot"),
     "flockmq_broker.api.node": ("Handler", "Neighbour", "Request"),

@@ -21,12 +21,13 @@ from flockmq_agent.contract.errors import ConfigError, NoDevice
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
 from flockmq_agent.contract.text.typed_values import expanded
 from flockmq_agent.core.config.addresses import AddressError, parse_address
+from flockmq_agent.core.interfaces.sensor import UNNAMED
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.world.changes import WorldChanges
 from flockmq_agent.world.reducer import World
 from flockmq_broker.api.node import COMMANDS_PREFIX, Calls, Neighbour
 from flockmq_broker.api.security import Trust, system_moment
-from flockmq_broker.api.topics import Delivered, resources_topic, sensor_topic
+from flockmq_broker.api.topics import Delivered, resources_topic, sensor_topic, topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -239,8 +240,14 @@ async def _fetch_world_report(
 
 
 def _values(report: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield the topic and fields of each reading and each `Resources` message in a world report."""
+    """Yield the topic and fields of each track report, reading and `Resources` message in a world report."""
     site = report["site"]
+    for floor in report.get("floors", {}).values():
+        for each in floor["observers"]:
+            topic = topic_names.tracks_topic(
+                site=site, device=each["device"], sensor=each["sensor"] or UNNAMED
+            )
+            yield topic, {**each["report"], "age_ms": each["age_ms"]}
     for device, known in report["devices"].items():
         if "resources" in known:
             yield resources_topic(site=site, device=device), known["resources"]

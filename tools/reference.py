@@ -66,12 +66,17 @@ GROUPS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
         "Change": (),
         "ChangeKind": (),
         "ChangeStream": ("close",),
-        "Snapshot": ("alive", "states", "age_ns"),
+        "Snapshot": ("alive", "states", "age_ns", "objects", "floor"),
         "Heard": (),
         "Seen": (),
         "Observer": (),
     },
-    "Sensors": {"Sensor": ("observations",), "Observation": (), "Sighting": ()},
+    "Sensors": {"Sensor": ("observations",), "Observation": (), "Sighting": (), "FloorScan": ()},
+    "The floor": {
+        "FloorObject": ("age_ms", "position_at"),
+        "Floor": ("nearest", "is_watched"),
+        "Zone": ("count", "at_least", "is_watched", "kinds"),
+    },
     "Tests": {
         "testing.LocalFleet": (
             "add",
@@ -97,7 +102,7 @@ Everything in the Python package `flockmq`. [python.md](python.md) shows how to 
 """
 LISTS: Final = {"Args": "Parameters", "Attributes": "Attributes", "Raises": "Raises"}
 """The sections of a docstring that are lists, and their titles on the page."""
-RETURNED: Final = {"BlockingStream", "NewestReadings"}
+RETURNED: Final = {"Floor", "Zone", "BlockingStream", "NewestReadings"}
 """Classes without fields that only flockmq creates."""
 WIDTH: Final = 100
 

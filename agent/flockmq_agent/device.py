@@ -115,7 +115,8 @@ PARTS: Final = (
         "http.kserve:KServePart",
         lambda context: context.config.http and _uses_offloading(context),
     ),
-    _PartSpec("sensors", "sensors:SensorsPart", lambda context: context.sensors),
+    _PartSpec("floor", "sensors.floor:FloorPart"),
+    _PartSpec("sensors", "sensors:SensorsPart"),
 )
 """All parts in start order. A part may use the parts above it."""
 
@@ -228,8 +229,7 @@ class Device(Startable):
 
     def stop_sensors(self) -> None:
         """Stop the sensors only."""
-        if self._context.sensors:
-            self._parts.cancel("sensors")
+        self._parts.cancel("sensors")
 
     def clock(self) -> int:
         """Return the hybrid logical clock's time."""
@@ -277,8 +277,8 @@ class Device(Startable):
         """Return a stream of `Change`s: first the current state of the fleet, then each change to it.
 
         Args:
-            kinds: `reading`, `obstacle`, `result`, `alert`, `status`, `model`, `count`, `task` or `setting`. The
-                default is all kinds.
+            kinds: `reading`, `obstacle`, `result`, `alert`, `status`, `model`, `count`, `task`, `setting`,
+                `object` or `zone`. The default is all but the last two, which may change with every scan.
 
         Raises:
             ValueError: There is no such kind.

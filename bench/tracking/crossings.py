@@ -6,8 +6,8 @@ from collections import defaultdict
 from itertools import groupby, pairwise
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.sensors.camera.geometry.polygons import cross_product
 from flockmq_agent.sensors.tracking.assignment import assign
+from flockmq_agent.world.floor.geometry import cross_product
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence

@@ -53,6 +53,8 @@ READINGS_PER_DEVICE_MAX: Final = 256
 other devices."""
 OBSTACLES_MAX: Final = 8_192
 """Maximum unexpired obstacles, including removed ones: 100 devices with 80 each, about 6 MB."""
+TRACK_REPORTS_MAX: Final = 1_024
+"""Maximum unexpired track reports, one for each observer: 64 devices with sixteen each."""
 
 # Liveness
 PEERS_MAX: Final = 1_024

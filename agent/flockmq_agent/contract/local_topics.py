@@ -4,11 +4,13 @@ from typing import Final
 
 __all__ = [
     "COUNT_TOPIC",
+    "FLOOR_TOPIC",
     "LABELS_TOPIC",
     "LABEL_TOPIC",
     "NODE_TOPIC",
     "REMOVED_TOPIC",
     "REMOVE_TOPIC",
+    "SCAN_TOPIC",
     "SETTINGS_TOPIC",
     "SETTING_TOPIC",
     "STATUS_TOPIC",
@@ -24,6 +26,10 @@ NODE_TOPIC: Final = "local/flockmq/node"
 """The status report of a broker without an agent, retained."""
 WORLD_TOPIC: Final = "local/flockmq/world"
 """The device's view of the fleet. Built only for a client that subscribes to exactly this topic."""
+SCAN_TOPIC: Final = "local/flockmq/scan/"
+"""Prefix of the topics on which programs publish their scans, each under its own name."""
+FLOOR_TOPIC: Final = "local/flockmq/floor/"
+"""Prefix of the topics with each frame's objects and zones. They are built only while a client subscribes."""
 VERSIONS_TOPIC: Final = "local/flockmq/versions"
 """The model versions that the device has accepted. Built only for a client that subscribes to exactly this topic."""
 SETTINGS_TOPIC: Final = "local/flockmq/settings"

@@ -40,6 +40,7 @@ from flockmq_agent.contract.payloads.base import (
     is_deeper,
 )
 from flockmq_agent.contract.payloads.counted import Count, Hourly
+from flockmq_agent.contract.payloads.floor import Coordinate, FloorLayout, Landmark, TrackReport
 from flockmq_agent.contract.payloads.junction import JUNCTION_FIELDS, JunctionReading
 from flockmq_agent.contract.payloads.lesson import Lesson
 from flockmq_agent.contract.payloads.resources import Offer, Resources
@@ -96,8 +97,8 @@ class PayloadInvalid(ValueError):
 ModelState: TypeAlias = Literal[
     "missing", "waiting", "held", "watched", "active", "failed", "rolled-back", "refused"
 ]
-Coordinate: TypeAlias = Annotated[float, Meta(ge=-1e8, le=1e8)]
-"""Metres; the range includes coordinates from the Earth's centre."""
+Share: TypeAlias = Annotated[float, Meta(ge=0, le=1)]
+Rate: TypeAlias = Annotated[float, Meta(ge=-1e4, le=1e4)]
 
 
 Output: TypeAlias = Annotated[float, Meta(ge=-3.5e38, le=3.5e38)]
@@ -159,7 +160,17 @@ class Obstacle(Payload, frozen=True, omit_defaults=True):
     frame: Annotated[str, Meta(max_length=32)] = ""
     """Coordinate frame of `x_m`, `y_m` and `z_m`, as named by the observer."""
     zones: Annotated[tuple[Id, ...], Meta(max_length=32)] = ()
-    """The observer's zones that contain the obstacle."""
+    """The zones that contain the obstacle: the observer's own, and those of the floor."""
+    box: tuple[Share, Share, Share, Share] | None = None
+    """Left, top, right and bottom of the obstacle in a camera's image, as shares of the image."""
+    box_velocity: tuple[Rate, Rate] | None = None
+    """How fast the box moves to the right and downwards, in shares of the image per second."""
+    score: Share | None = None
+    """The detector's confidence."""
+    velocity_mps: tuple[Rate, Rate] | None = None
+    """Velocity along x and y, metres per second."""
+    tracked: bool = False
+    """Whether the observer's track reports follow the obstacle, so that it is no object of its own on the floor."""
 
 
 Replica: TypeAlias = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,32}:(0|[1-9][0-9]{0,9})\Z")]
@@ -303,7 +314,8 @@ class MessageClass(NamedTuple):
     """How the world stores a value. `kept` (reliable): part of the digest until replaced. `fresh` (best-effort): only
     the newest value, and not part of the digest. `expiring`: until the value expires."""
     quota_kib: int
-    """Memory quota for one device's messages of this class (`world/writer_quotas.py`). All quotas add up to 16 MiB."""
+    """Memory quota for one device's messages of this class (`world/writer_quotas.py`). All quotas add up to 20.5
+    MiB."""
     is_free_form: bool = False
     """Whether the payload has arbitrary fields, so that a decoded value can be much larger than its payload."""
     is_user_written: bool = False
@@ -335,6 +347,11 @@ CLASSES: Final[Mapping[str, MessageClass]] = {
     "heartbeat": MessageClass(Heartbeat, "", "fresh", 192),
     # The 512 obstacles that a device reports at most
     "obstacle": MessageClass(Obstacle, "obstacles", "expiring", 1280, is_user_written=True),
+    # Three observers with the most tracks, or sixteen with 50 each
+    "tracks": MessageClass(TrackReport, "", "expiring", 2048),
+    # The 1,000 landmarks of a floor
+    "landmark": MessageClass(Landmark, "", "kept", 2048),
+    "floor": MessageClass(FloorLayout, "layouts", "kept", 512, deleted_with_device=True),
     "task": MessageClass(TaskSet, "tasks", "kept", 768, is_free_form=True, is_user_written=True),
     # Ten of the largest manifests
     "model": MessageClass(SignedModel, "models", "kept", 768),
@@ -475,8 +492,10 @@ def encode(message: Payload) -> bytes:
     except TypeError as error:
         raise PayloadInvalid(f"{name}: {_reason(error)}") from None
     decode(name, payload)
-    if b'_m":null' in payload:
-        raise PayloadInvalid(f"{name}: a coordinate is NaN or infinite")  # orjson writes null
+    if name == "obstacle" and (b'_m":null' in payload or b'"score":null' in payload):
+        raise PayloadInvalid(
+            f"{name}: a coordinate or the score is NaN or infinite"
+        )  # orjson writes null
     return payload
 
 

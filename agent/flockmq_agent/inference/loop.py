@@ -146,12 +146,12 @@ class InferenceLoop(Generic[R]):
         on_decision: Callable[[Decision[R]], None],
         *,
         limits: LoopLimits | None = None,
-        clock: Callable[[], int] = time.monotonic_ns,
+        clock: Callable[[], int] | None = None,
     ) -> None:
         self._client = client
         self._fill = fill
         self._on_decision = on_decision
-        self._clock = clock
+        self._clock = clock or time.monotonic_ns
         limits = limits or LoopLimits()
         self._deadline_ns = limits.deadline_ms * 1_000_000
         self._state_age_max_ns = limits.state_age_max_ms * 1_000_000

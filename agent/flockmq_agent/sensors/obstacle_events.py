@@ -1,7 +1,8 @@
 """Turns a sensor's sightings into obstacle events: present, still present, gone.
 
-An obstacle in sight is republished when it enters or leaves a zone, and at half its lifetime, so that it expires only
-if the device has died.
+An obstacle in sight is republished when its zones or its kind change, and at half its lifetime, so that it expires only
+if the device has died. On a floor, its movement travels in track reports, which need no disk. Any other obstacle is
+also republished when it has moved much.
 
 The versions of an id increase for as long as an event with that id may exist anywhere. They start at `incarnation <<
 BOOT_BITS`, so a restarted device never reuses one, even before it has its old events back. The old events are passed to
@@ -14,6 +15,7 @@ does not make obstacles expire.
 
 from __future__ import annotations
 
+import math
 import time
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
@@ -31,6 +33,11 @@ cars."""
 BOOT_BITS: Final = 20
 """Low bits of a version: a million events per id and incarnation. With 32 bits of incarnation above them, versions stay
 exact in JSON."""
+MOVE_NS: Final = 1_000_000_000
+"""Minimum time between two events for an obstacle's movement, since each is written to disk."""
+MOVED_M: Final = 0.5
+MOVED_FACTOR: Final = 1.25
+"""An obstacle has moved much if its distance has changed by `MOVED_M` and by this factor: near ones matter most."""
 
 
 class _Reported(NamedTuple):
@@ -49,7 +56,7 @@ class ObstacleTracker:
     Args:
         ttl_ms: Lifetime of every event.
         incarnation: Returns this start's incarnation, which the mesh may raise after a disk was lost.
-        clock: Returns monotonic time in nanoseconds.
+        clock: Returns monotonic time in nanoseconds; default: `time.monotonic_ns`.
         others: Returns how many obstacles the device's other sensors have in sight.
     """
 
@@ -57,12 +64,12 @@ class ObstacleTracker:
         self,
         ttl_ms: int,
         incarnation: Callable[[], int],
-        clock: Callable[[], int] = time.monotonic_ns,
+        clock: Callable[[], int] | None = None,
         others: Callable[[], int] = int,
     ) -> None:
         self._ttl_ms = ttl_ms
         self._ttl_ns = ttl_ms * 1_000_000
-        self._clock = clock
+        self._clock = clock or time.monotonic_ns
         self._incarnation = incarnation
         self._others = others
         self.appeared = 0
@@ -85,6 +92,7 @@ class ObstacleTracker:
                 event.z_m,
                 event.frame,
                 event.zones,
+                tracked=event.tracked,
             )
             present = event.state == "present"
             due_ns = self._clock() + (0 if present else self._ttl_ns)
@@ -119,8 +127,7 @@ class ObstacleTracker:
                 break
             seen.add(sighting.id)
             known = self._reported.get(sighting.id)
-            is_new = known is None or not known.present or known.sighting.zones != sighting.zones
-            if known is None or is_new or now_ns >= known.due_ns:
+            if known is None or self._is_news(known, sighting, now_ns):
                 events.append((sighting.id, self._event(sighting, "present", at_ms)))
         self.in_sight = len(seen)
         for obstacle, known in list(self._reported.items()):
@@ -129,6 +136,17 @@ class ObstacleTracker:
             elif not known.present and now_ns > known.due_ns:
                 del self._reported[obstacle]
         return events
+
+    def _is_news(self, known: _Reported, sighting: Sighting, now_ns: int) -> bool:
+        old = known.sighting
+        if not known.present or now_ns >= known.due_ns:
+            return True
+        if (old.zones, old.kind, old.tracked) != (sighting.zones, sighting.kind, sighting.tracked):
+            return True
+        published_ns = known.due_ns - self._ttl_ns // 2
+        return (
+            not sighting.tracked and now_ns - published_ns >= MOVE_NS and _has_moved(old, sighting)
+        )
 
     def _event(self, sighting: Sighting, state: Literal["present", "gone"], at_ms: int) -> Obstacle:
         known = self._reported.get(sighting.id)
@@ -149,7 +167,23 @@ class ObstacleTracker:
             z_m=sighting.z_m,
             frame=sighting.frame,
             zones=sighting.zones,
+            box=sighting.box,
+            box_velocity=sighting.box_velocity,
+            score=sighting.score,
+            velocity_mps=sighting.velocity_mps,
+            tracked=sighting.tracked,
             version=version,
             at_ms=at_ms,
             ttl_ms=self._ttl_ms,
         )
+
+
+def _has_moved(old: Sighting, new: Sighting) -> bool:
+    """Return whether an obstacle's direction, distance or position has changed much."""
+    try:
+        nearer, further = sorted((old.distance_m, new.distance_m))
+        enough_m = max(MOVED_M, nearer * (MOVED_FACTOR - 1))
+        shift_m = math.hypot((new.x_m or 0) - (old.x_m or 0), (new.y_m or 0) - (old.y_m or 0))
+    except TypeError:
+        return True  # the event is then refused with its reason
+    return old.approach != new.approach or max(further - nearer, shift_m) > enough_m

@@ -2,7 +2,7 @@
 
 Each sensor has its own task and its own set of obstacles. A sensor reports all obstacles that it sees, so with a common
 set one camera would remove the obstacles of another. A sensor that fails is restarted (`runner.py`) without
-disturbing the others.
+disturbing the others. A program that publishes scans (`floor/scans.py`) becomes a sensor with its first scan.
 """
 
 # ruff: noqa: D102 - `Part` describes them
@@ -13,16 +13,24 @@ import asyncio
 import time
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 
-from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX, SENSOR_STATE_CHARACTERS_MAX
+from flockmq_agent.contract.limits import (
+    READINGS_PER_DEVICE_MAX,
+    SENSOR_STATE_CHARACTERS_MAX,
+    SENSORS_MAX,
+)
+from flockmq_agent.contract.local_topics import SCAN_TOPIC
 from flockmq_agent.contract.messages import Obstacle, PayloadInvalid, decode
 from flockmq_agent.contract.payloads.alert import Alert
+from flockmq_agent.contract.text.names import as_id
+from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.sensor import UNNAMED, WORKING_STATES
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import SilentReadingsEvent
+from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.sensors.capabilities import AsksOthers, DynamicFieldSensor
 from flockmq_agent.sensors.expected_readings import RegularReadings
 from flockmq_agent.sensors.mqtt.client_messages import ClientMessages, ClientSubscriber
@@ -31,13 +39,19 @@ from flockmq_broker.api.node import ReadingsLog
 from flockmq_broker.api.topics import contract
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from flockmq_agent.contract.messages import Resources
+    from flockmq_agent.core.interfaces.sensor import Sensor
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
+    from flockmq_agent.sensors.floor.scans import ScanSensor
     from flockmq_broker.api.topics import Delivered
 
 __all__ = ["SensorsPart"]
 
+SCAN_NAME_CHARACTERS_MAX: Final = 15
+"""As for the name of a sensor, which must leave room for the ids of its obstacles."""
 SILENCE_CHECK_S: Final = 5.0
 """Interval between `SilentReadingsEvent`s; equal to the interval at which sensor states are published."""
 
@@ -48,12 +62,17 @@ class SensorsPart(Part):
     def __init__(self, context: PartContext) -> None:
         self._device = context.config.device
         self._parts = context.parts
+        self._context = context
         self._sensors = {
-            name: PublishingSensor(
-                context, name, partial(self._in_sight_of_others, name), self._owner_of
-            )
-            for name in context.sensors
+            name: self._publishing(name, each) for name, each in context.sensors.items()
         }
+        self._scanning: asyncio.Queue[str] = asyncio.Queue()
+        """The names of new scan sensors, until their tasks start. At most SENSORS_MAX exist."""
+        self._refused_scan: tuple[str, int] = ("", 0)
+        """Why the last scan topic got no sensor, and how often that has happened."""
+        for name in context.config.floor.observers if context.config.floor else ():
+            if name not in self._sensors and not (name == UNNAMED and "" in self._sensors):
+                self._add_scan_sensor(name, is_expected=True)
         self._forgetting = [
             s for s in context.sensors.values() if isinstance(s, DynamicFieldSensor)
         ]
@@ -79,10 +98,16 @@ class SensorsPart(Part):
 
     def listens(self) -> Listeners:
         alerts = {"alert": self._keep_field} if self._forgetting else {}
-        return {"obstacle": self._resume, **alerts}
+        return {"obstacle": self._resume, "local": self._on_local, **alerts}
 
     def runs(self) -> PartTasks:
-        runs = {f"sensor {name}".rstrip(): each.runner.run for name, each in self._sensors.items()}
+        runs = {
+            f"sensor {name}".rstrip(): self._sensors[name].runner.run
+            for name in self._context.sensors
+        }
+        runs["scans"] = self._run_scan_sensors
+        if not self._context.sensors:
+            return runs
         if self._parts.has_listeners(SilentReadingsEvent):
             runs["silent readings"] = self._emit_silent
         return runs | {"regular readings": self._regular.run}
@@ -90,8 +115,53 @@ class SensorsPart(Part):
     async def stop(self) -> None:
         await self._regular.write()
 
+    def problems(self) -> Iterable[ProblemFinding]:
+        why, times = self._refused_scan
+        if times:
+            why, _, do = why.rpartition("; ")
+            yield ProblemFinding("scan", "scans are dropped", why, do, times=times)
+
+    def _publishing(self, name: str, sensor: Sensor) -> PublishingSensor:
+        others = partial(self._in_sight_of_others, name)
+        return PublishingSensor(self._context, name, sensor, others, self._owner_of)
+
+    def _on_local(self, message: Delivered, _: object) -> None:
+        """Pass a program's scan to the sensor of its topic, which the first scan creates."""
+        if not f"{message.topic}/".startswith(SCAN_TOPIC) or message.rebuild:
+            return
+        name = as_id(message.topic[len(SCAN_TOPIC) :], SCAN_NAME_CHARACTERS_MAX) or "scan"
+        if name in self._context.sensors or name == UNNAMED:
+            why = f"{message.topic} has the name of a sensor; choose another last level"
+        elif name not in self._sensors and len(self._sensors) >= SENSORS_MAX:
+            why = f"{message.topic} would be sensor number {SENSORS_MAX + 1}; publish under fewer names"
+        else:
+            if name not in self._sensors:
+                self._add_scan_sensor(name, is_expected=False)
+            cast("ScanSensor", self._sensors[name].sensor).put(message.payload)
+            return
+        self._refused_scan = why, self._refused_scan[1] + 1
+
+    def _add_scan_sensor(self, name: str, *, is_expected: bool) -> None:
+        from flockmq_agent.sensors.floor.scans import ScanSensor  # noqa: PLC0415 - few devices get scans
+
+        sensor = ScanSensor(self._context.config.floor or FloorConfig(), is_expected=is_expected)
+        self._sensors[name] = self._publishing(name, sensor)
+        sensor.reject = self._sensors[name].runner.reject
+        self._scanning.put_nowait(name)
+
+    async def _run_scan_sensors(self) -> None:
+        async def run(name: str) -> None:
+            await self._sensors[name].runner.run()
+            del self._sensors[name]
+
+        async with asyncio.TaskGroup() as group:
+            while True:
+                group.create_task(run(await self._scanning.get()))
+
     def read(self, topic: str) -> bool:
         """Return whether a sensor reads what clients publish on a topic."""
+        if topic.startswith(SCAN_TOPIC):
+            return True
         return self._messages is not None and self._messages.read(topic)
 
     async def _emit_silent(self) -> None:

@@ -4,27 +4,31 @@ from __future__ import annotations
 
 import math
 import time
-from numbers import Real
+from functools import lru_cache
+from numbers import Integral, Real
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.messages import PayloadInvalid, encode, encode_reading
-from flockmq_agent.contract.text.names import ID_CHARACTERS_MAX, shortened
-from flockmq_agent.core.interfaces.sensor import SENSOR_NAME
+from flockmq_agent.contract.text.names import ID_CHARACTERS_MAX, as_id, short_hash, shortened
+from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, UNNAMED
 from flockmq_agent.core.parts.events import CountEvent, ObservationEvent, ObstaclePublishedEvent
 from flockmq_agent.fleet.telemetry.counters import OBSTACLES_COUNT
-from flockmq_agent.sensors.obstacle_events import ObstacleTracker
+from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX, ObstacleTracker
 from flockmq_agent.sensors.runner import SensorRunner
+from flockmq_agent.world.floor.state import OWN_FRAME
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.node import with_expiry
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable, Iterator
 
     from flockmq_agent.contract.messages import Obstacle
-    from flockmq_agent.core.interfaces.sensor import Observation
+    from flockmq_agent.core.interfaces.sensor import Observation, Sensor, Sighting
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.sensors.floor.observer import FloorObserver
+    from flockmq_agent.sensors.floor.part import FloorPart
 
 __all__ = ["ObservationPublisher", "PublishingSensor"]
 
@@ -42,6 +46,7 @@ class PublishingSensor:
     Args:
         context: The device's services.
         name: The sensor's name; empty if it has none.
+        sensor: The sensor.
         others: Returns how many obstacles the device's other sensors have in sight.
         owner_of: Given a reading name and this sensor's name, returns the sensor that owns the reading name. Called
             only if one sensor's name is a prefix of another's.
@@ -51,10 +56,11 @@ class PublishingSensor:
         self,
         context: PartContext,
         name: str,
+        sensor: Sensor,
         others: Callable[[], int],
         owner_of: Callable[[str, str], str],
     ) -> None:
-        self.sensor = sensor = context.sensors[name]
+        self.sensor = sensor
         self._context = context
         self._name = name
         shares_prefix = any(
@@ -73,9 +79,13 @@ class PublishingSensor:
             here, self.obstacles, self.runner.reject, name, keep_s
         )
 
+        self._floor: FloorPart = context.parts.get("floor")
+        self._observer: FloorObserver | None = None
+        """Created at the first scan that belongs on a floor."""
+
     async def _take(self, observation: Observation) -> None:
         """Publish an observation."""
-        obstacles = self.obstacles
+        obstacles, refused = self.obstacles, self.runner.sightings_rejected
         observation = self._observations.with_topic_names(
             self._observations.on_monotonic_clock(observation)
         )
@@ -87,8 +97,15 @@ class PublishingSensor:
             )
             observation = observation._replace(reading=None)
         observation = self._observations.with_valid_counts(observation)
+        if observation.reading is not None:
+            self._floor.take_reading(observation.name, observation.reading, observation.captured_ns)
+        given = observation.sightings
+        if given is not None and self._is_on_floor(observation):
+            observation = observation._replace(sightings=self._put_on_floor(observation))
         appeared, rejected = obstacles.appeared, self.runner.readings_rejected
         published = self._observations.publish(observation)
+        if given is not None:
+            self.runner.note_scan(len(given) - (self.runner.sightings_rejected - refused))
         if observation.reading is not None and self.runner.readings_rejected == rejected:
             self.runner.silence.hear(str(observation.name), time.monotonic())
         appeared, parts = obstacles.appeared - appeared, self._context.parts
@@ -100,6 +117,28 @@ class PublishingSensor:
             await self._context.node.committed()
             for key, published_ns in published:
                 parts.emit(ObstaclePublishedEvent(key, published_ns))
+
+    def _is_on_floor(self, observation: Observation) -> bool:
+        """Return whether the sensor is an observer of a floor. It stays one from its first such scan on."""
+        if self._observer is not None or observation.floor is not None:
+            return True
+        frames = {each.frame for each in observation.sightings or () if each.x_m is not None}
+        if (floor := self._context.config.floor) is not None:
+            return bool(frames) or (self._name or UNNAMED) in floor.observers
+        return bool(frames - {"", OWN_FRAME})
+
+    def _put_on_floor(self, observation: Observation) -> tuple[Sighting, ...]:
+        if self._observer is None:
+            from flockmq_agent.sensors.floor.observer import FloorObserver  # noqa: PLC0415 - most sensors measure no places
+
+            self._observer = FloorObserver(
+                self._context, self._name, self.sensor.ttl_ms, self._floor.poses, self.runner.reject
+            )
+        return tuple(
+            self._observer.see(
+                observation.sightings or (), observation.floor, observation.captured_ns
+            )
+        )
 
 
 class ObservationPublisher:
@@ -148,14 +187,35 @@ class ObservationPublisher:
         return observation._replace(captured_ns=now_ns)
 
     def with_topic_names(self, observation: Observation) -> Observation:
-        """Return the observation with its reading name and sighting ids prefixed by the sensor's name."""
-        sensor, name, sightings = self._sensor, observation.name, observation.sightings
-        if not sensor:
-            return observation
+        """Return the observation with its reading name and sighting ids as topics have them."""
+        sensor, name, sightings, scan = (
+            self._sensor,
+            observation.name,
+            observation.sightings,
+            observation.floor,
+        )
         if sightings is not None:
-            sightings = tuple(each._replace(id=_prefixed(sensor, each.id)) for each in sightings)
-        name = sensor if name == SENSOR_NAME else _prefixed(sensor, name)
-        return observation._replace(name=name, sightings=sightings)
+            sightings = tuple(self._with_topic_ids(sightings))
+        if sensor and scan is not None and scan.detections:
+            named = (each._replace(id=_prefixed(sensor, each.id)) for each in scan.detections)
+            scan = scan._replace(detections=tuple(named))
+        if sensor:
+            name = sensor if name == SENSOR_NAME else _prefixed(sensor, name)
+        return observation._replace(name=name, sightings=sightings, floor=scan)
+
+    def _with_topic_ids(self, sightings: Iterable[Sighting]) -> Iterator[Sighting]:
+        """Yield the sightings with valid and distinct ids: `Person_7` becomes `person-7`, after the sensor's name."""
+        taken: dict[str, str] = {}
+        for sighting in sightings:
+            given: object = sighting.id
+            if not isinstance(given, str | Integral) or given == "":
+                yield sighting  # one without an id is for the floor, and any other is refused later
+                continue
+            obstacle = _topic_id(text := str(given))
+            if taken.setdefault(obstacle, text) != text:
+                obstacle = shortened(f"{obstacle}-{short_hash(text)}", ID_CHARACTERS_MAX)
+            obstacle = _prefixed(self._sensor, obstacle) if self._sensor else obstacle
+            yield sighting if obstacle == given else sighting._replace(id=obstacle)
 
     def with_valid_counts(self, observation: Observation) -> Observation:
         """Return the observation without the counts whose name or number is invalid."""
@@ -240,6 +300,12 @@ def _not_finite(event: Obstacle) -> str:
         if isinstance(number, Real) and not math.isfinite(number):
             return f"{name} is {number}; leave out a sighting whose position is unknown"
     return ""
+
+
+@lru_cache(maxsize=OBSTACLES_MAX)
+def _topic_id(text: str) -> str:
+    """Return a sensor's id for an obstacle as a level of a topic. One that is valid already stays as it is."""
+    return text if topic_names.is_id(text) else as_id(text) or short_hash(text)
 
 
 def _prefixed(sensor: str, name: str) -> str:

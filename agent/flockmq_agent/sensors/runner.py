@@ -17,8 +17,9 @@ from msgspec import UNSET
 
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX, REASON_CHARACTERS_MAX
-from flockmq_agent.core.interfaces.sensor import Reporting, SensorReport
+from flockmq_agent.core.interfaces.sensor import HUNG, WORKING_STATES, Reporting, SensorReport
 from flockmq_agent.core.reports.fields import SensorState, SilentReading
+from flockmq_agent.sensors.scan_watchdog import ScanWatchdog
 from flockmq_broker.api.runtime import get_logger, reason_of, traceback_of, without_secrets
 
 if TYPE_CHECKING:
@@ -86,6 +87,7 @@ class SensorRunner:
         self._has_name = has_name
         self._loop_share = SensorThrottle(device)
         self.silence = SilenceWatch()
+        self._scans = ScanWatchdog(sensor.ttl_ms)
         self._state = ""
         self._heard = False
         """Whether the sensor has yielded an observation."""
@@ -133,12 +135,27 @@ class SensorRunner:
             logger.warning("%s: %s", self._device, problem)
             self._logged.append(problem)
         self._last_problem = problem
+        if what in {"scan", "sighting", "obstacle"}:
+            self._scans.refuse(time.monotonic())
+
+    def note_scan(self, accepted: int) -> None:
+        """Note an observation with sightings, and how many of them were accepted."""
+        self._scans.note(time.monotonic(), accepted)
+
+    @property
+    def sightings_rejected(self) -> int:
+        """How many sightings could not be published."""
+        return self._counters["sightings rejected"] + self._counters["obstacles rejected"]
 
     @property
     def state(self) -> str:
         """The sensor's state: `delivering` if all is well, `starting` before its first observation."""
         own = None if self._state else self._own_report()
-        return self._state or (own and own.state) or self._default_state
+        return self._state or self._checked_state((own and own.state) or self._default_state)
+
+    def _checked_state(self, state: str) -> str:
+        """Return `hung` or `blind` for a sensor that seems to work, but whose sightings do not arrive."""
+        return (state in WORKING_STATES and self._scans.state(time.monotonic())) or state
 
     @property
     def _default_state(self) -> str:
@@ -155,7 +172,8 @@ class SensorRunner:
         """Return the sensor's state for `flockmq status`; None if there is nothing to report."""
         own, quiet_s = self._own_report(), time.monotonic() - self._heard_s
         is_quiet = quiet_s >= QUIET_S
-        if not (own or self._state or self._counters or self._has_name or is_quiet):
+        is_hung = self._scans.state(time.monotonic()) == HUNG
+        if not (own or self._state or self._counters or self._has_name or is_quiet or is_hung):
             return None
         report_or_default = own or SensorReport(
             type(self._sensor).__module__, self._default_state, "", {}
@@ -163,9 +181,12 @@ class SensorRunner:
         problem = report_or_default.last_problem
         if self._state or not problem or report_or_default.state == "delivering":
             problem = self._last_problem or problem
+        state = self._state or self._checked_state(report_or_default.state)
+        if state == HUNG:
+            problem = f"it has made no scan for over {self._sensor.ttl_ms} ms, so its objects have expired"
         return SensorState(
             report_or_default.source,
-            self._state or report_or_default.state,
+            state,
             problem,
             runs_on=own.runs_on if own else UNSET,
             counters={**report_or_default.counters, **self._counters},

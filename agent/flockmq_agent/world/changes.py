@@ -25,7 +25,17 @@ if TYPE_CHECKING:
 __all__ = ["Change", "ChangeKind", "ChangeStream", "WorldChanges"]
 
 ChangeKind: TypeAlias = Literal[
-    "reading", "obstacle", "result", "alert", "status", "model", "count", "task", "setting"
+    "reading",
+    "obstacle",
+    "result",
+    "alert",
+    "status",
+    "model",
+    "count",
+    "task",
+    "setting",
+    "object",
+    "zone",
 ]
 """The kinds of value that can change: sensor readings, obstacles, model results, rule alerts, and so on."""
 _FIELDS: Final[dict[ChangeKind, str]] = {
@@ -40,6 +50,8 @@ _FIELDS: Final[dict[ChangeKind, str]] = {
     "setting": "settings",
 }
 """The field of `Snapshot` with the values of each kind."""
+_FLOOR_KINDS: Final[tuple[ChangeKind, ...]] = ("object", "zone")
+"""Kinds that a stream has only if they are named, since they may change with every scan."""
 EXPIRY_S: Final = 1.0
 """Polling interval for obstacle expiry, which no message announces."""
 
@@ -49,7 +61,7 @@ class Change(NamedTuple):
 
     kind: ChangeKind
     key: Any
-    """The value's key as in `Snapshot`, such as (device, name) for a reading."""
+    """The value's key as in `Snapshot`, such as (device, name) for a reading, or (frame, name) for a zone."""
     value: Any
     """The new value; None if it was removed. A reading is a dictionary."""
 
@@ -94,11 +106,20 @@ class ChangeStream:
             if self._waiting:
                 return self._waiting.popleft()
             try:
-                async with asyncio.timeout(EXPIRY_S):
+                async with asyncio.timeout(self._wait_s()):
                     await self._changed.wait()
             except TimeoutError:
                 continue
         raise StopAsyncIteration
+
+    def _wait_s(self) -> float:
+        """Return how long nothing can expire unnoticed."""
+        expiry_ns = self._world.next_floor_expiry_ns
+        return (
+            EXPIRY_S
+            if expiry_ns is None
+            else min((expiry_ns - time.monotonic_ns()) / 1e9, EXPIRY_S)
+        )
 
     def close(self) -> None:
         """End the stream."""
@@ -126,9 +147,9 @@ class WorldChanges:
 
     def stream(self, kinds: tuple[ChangeKind, ...]) -> ChangeStream:
         """Return a new stream; see `Device.changes`."""
-        if unknown := [each for each in kinds if each not in tuple(_FIELDS)]:
+        if unknown := [each for each in kinds if each not in (*_FIELDS, *_FLOOR_KINDS)]:
             raise ValueError(
-                f"{unknown[0]!r} is not a kind of change; choose from {', '.join(_FIELDS)}"
+                f"{unknown[0]!r} is not a kind of change; choose from {', '.join((*_FIELDS, *_FLOOR_KINDS))}"
             )
         stream = ChangeStream(self._world, kinds or tuple(_FIELDS))
         self._subscribe()
@@ -153,6 +174,10 @@ def _changes(
     before: Snapshot | None, now: Snapshot, kinds: tuple[ChangeKind, ...]
 ) -> Iterator[Change]:
     for kind in kinds:
+        if kind in _FLOOR_KINDS:
+            if before is None or before.floors is not now.floors:
+                yield from _floor_changes(kind, before, now)
+            continue
         old = {} if before is None else getattr(before, _FIELDS[kind])
         new = getattr(now, _FIELDS[kind])
         if old is new:
@@ -163,6 +188,33 @@ def _changes(
             if old.get(key) is not value:
                 plain = _plain(value)
                 yield Change(kind, key, fields_of(plain) if kind == "reading" else plain)
+
+
+def _floor_changes(kind: ChangeKind, before: Snapshot | None, now: Snapshot) -> Iterator[Change]:
+    """Yield the objects that have come, gone or moved, or the zones whose objects or watch have changed."""
+    of = _objects if kind == "object" else _zones
+    old, new = {} if before is None else of(before), of(now)
+    for key in old.keys() - new.keys():
+        yield Change(kind, key, None)
+    for key, (value, essence) in new.items():
+        if key not in old or old[key][1] != essence:
+            yield Change(kind, key, value)
+
+
+def _objects(world: Snapshot) -> dict[Any, tuple[object, object]]:
+    """Return each object by id, with what counts as a change: a newer scan of the same place does not."""
+    return {
+        key: (each, (round(each.x_m, 2), round(each.y_m, 2), each.observers))
+        for key, each in world.objects.items()
+    }
+
+
+def _zones(world: Snapshot) -> dict[Any, tuple[object, object]]:
+    return {
+        (frame, name): (zone, (zone.is_watched(), {each.id for each in zone.objects}))
+        for frame, floor in world.floors.items()
+        for name, zone in floor.zones.items()
+    }
 
 
 def _plain(value: object) -> Any:

@@ -14,6 +14,7 @@ import orjson
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
 from flockmq_agent.contract.messages import encode
 from flockmq_agent.world.earlier_views import report_entry
+from flockmq_agent.world.floor.summary import floor_summary
 from flockmq_broker.api.topics import obstacle_topic, topic_matcher
 
 if TYPE_CHECKING:
@@ -81,6 +82,10 @@ def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
             {"device": device, "id": obstacle, **msgspec.to_builtins(seen.event)}
             for (device, obstacle), seen in sorted(world.obstacles.items())
         ],
+        "floors": {
+            frame: floor_summary(floor, world.device, now_ns)
+            for frame, floor in world.floors.items()
+        },
         "models": {name: msgspec.to_builtins(model) for name, model in world.models.items()},
         "counts": dict(world.counts),
         "hourly": [

@@ -2,9 +2,10 @@
 
 Theory of operation. Every topic has one last-writer-wins register, ordered by (rank, clock, origin) like the broker's
 retained map. Obstacles are registers too, ranked by their version. They are kept until the latest expiry among their
-events, even after their removal, since an older event could still arrive and bring them back. Counts and task sets are
-joined over all devices. The state therefore depends only on the set of received messages, not on their order or on
-duplicates. `CLASSES` in `messages.py` defines how each topic class is stored.
+events, even after their removal, since an older event could still arrive and bring them back. Track reports expire too;
+`floor/` makes objects of them. Counts and task sets are joined over all devices. The state therefore depends only on
+the set of received messages, not on their order or on duplicates. `CLASSES` in `messages.py` defines how each topic
+class is stored.
 
 The reducer decides whether a message is applied, stale or invalid; it assumes that the broker has checked who may write
 where. An invalid payload is counted and its reason recorded, and the previous value stays until the next valid one.
@@ -22,7 +23,12 @@ from typing import Any, Final
 
 import msgspec
 
-from flockmq_agent.contract.limits import FRESH_TOPICS_MAX, KEPT_TOPICS_MAX, OBSTACLES_MAX
+from flockmq_agent.contract.limits import (
+    FRESH_TOPICS_MAX,
+    KEPT_TOPICS_MAX,
+    OBSTACLES_MAX,
+    TRACK_REPORTS_MAX,
+)
 from flockmq_agent.contract.messages import (
     CLASSES,
     DEVICE_OWNED_CLASSES,
@@ -44,11 +50,14 @@ from flockmq_agent.contract.messages import (
     decode,
     decode_reading,
 )
+from flockmq_agent.contract.payloads.floor import FloorLayout, Landmark, TrackReport
 from flockmq_agent.world.crdt.counters import PnCounter
 from flockmq_agent.world.crdt.maps import JoinMap, NewestMap
 from flockmq_agent.world.crdt.orset import OrSet
 from flockmq_agent.world.crdt.registers import Register
 from flockmq_agent.world.earlier_views import JunctionReadings, OtherReadings
+from flockmq_agent.world.floor.state import FloorState
+from flockmq_agent.world.floor.view import Floor
 from flockmq_agent.world.liveness import Liveness
 from flockmq_agent.world.outcomes import Applied, Invalid, Outcome, Statistics
 from flockmq_agent.world.replicas import counter_of, prune_context, task_set_of
@@ -112,7 +121,8 @@ class World:
         self._kept: NewestMap[Payload] = NewestMap(KEPT_TOPICS_MAX)
         self._fresh: NewestMap[Payload] = NewestMap(FRESH_TOPICS_MAX)
         self._obstacles: NewestMap[Payload] = NewestMap(OBSTACLES_MAX)
-        self._bounded = self._kept, self._fresh, self._obstacles
+        self._reports: NewestMap[Payload] = NewestMap(TRACK_REPORTS_MAX)
+        self._bounded = self._kept, self._fresh, self._obstacles, self._reports
         self._writers = WriterQuotas()
         self._counters: JoinMap[PnCounter] = JoinMap()
         self._task_sets: JoinMap[OrSet] = JoinMap()
@@ -128,11 +138,12 @@ class World:
         }
         """The view of each topic class."""
         self._views["sensor"] = self._readings.newest
-        self._seen = self._views["obstacle"]
+        self._floor = FloorState(self._views["obstacle"], self._views["floor"])
         self.settings: View[str, Any] = View()
         """The fleet-wide settings. The device writes them here after checking their signatures."""
         pools = {"kept": self._kept, "fresh": self._fresh, "expiring": self._obstacles}
         self._pools = {name: pools[row.held] for name, row in CLASSES.items()}
+        self._pools["tracks"] = self._reports
 
     def apply(self, message: Applied, now_ns: int) -> Outcome:
         """Apply one message."""
@@ -183,8 +194,10 @@ class World:
                 self._readings.remove((device, parse(excess)["name"]))
 
     def expire_until(self, now_ns: int) -> int:
-        """Remove obstacles that have expired by `now_ns`, and return how many."""
+        """Remove the obstacles and track reports that have expired by `now_ns`, and return how many obstacles."""
         self._expired_until = max(self._expired_until, now_ns)
+        self._floor.expire_until(self._expired_until)
+        self._forget(self._reports.pop_until(self._expired_until))
         return self._forget(self._obstacles.pop_until(self._expired_until))
 
     def obstacle_events(self, now_ns: int) -> Iterator[tuple[str, bytes]]:
@@ -195,6 +208,19 @@ class World:
         self.expire_until(now_ns)
         for topic, entry in self._obstacles.items():
             yield topic, entry.register.payload
+
+    @property
+    def next_floor_expiry_ns(self) -> int | None:
+        """When the next track report expires; None if there is none."""
+        return self._floor.next_expiry_ns
+
+    def floors(self) -> Mapping[str, Floor]:
+        """Return the floor of each frame. Cheaper than a snapshot after each message."""
+        return self._floor.floors()
+
+    def floor(self, frame: str) -> Floor:
+        """Return the floor of a frame; an empty one if nothing is known about it."""
+        return self._floor.floors().get(frame) or Floor(frame)
 
     def counter(self, name: str) -> PnCounter:
         """Return the counter `name`, joined over all devices; writers add to it."""
@@ -231,7 +257,8 @@ class World:
 
     def remove_influence(self, devices: Container[str]) -> None:
         """Hide these devices' values that influence others, such as lessons, model statuses and obstacles."""
-        for name in (*DEVICE_OWNED_CLASSES, "obstacle"):
+        self._floor.remove_devices(devices)
+        for name in DEVICE_OWNED_CLASSES:
             _remove_keys(self._views[name], devices)
 
     def forget_deleted(self, topic: str) -> None:
@@ -264,6 +291,7 @@ class World:
             readings=JunctionReadings(readings),
             measurements=OtherReadings(readings),
             settings=self.settings.frozen(),
+            floors=self._floor.floors(),
             **{CLASSES[name].field: view.frozen() for name, view in self._views.items()},
         )
 
@@ -306,7 +334,9 @@ class World:
         if pool is not None and ids["site"] != self.site:
             pool = None
         counts = self._outcomes.setdefault(name, {})
-        handler = self._apply_obstacle if pool is self._obstacles else self._apply
+        handler = self._apply
+        if pool is self._obstacles or pool is self._reports:
+            handler = self._apply_obstacle if name == "obstacle" else self._apply_report
         key, quota = _key(ids) if pool is not None else "", CLASS_QUOTAS.get(name, ClassQuota(0))
         route = _TopicRoute(
             name, ids, key, pool, counts, handler, quota.small_bytes, quota.small_cost
@@ -325,7 +355,8 @@ class World:
         except PayloadInvalid as error:
             return self._refuse(route, message, error)
         assert isinstance(event, Obstacle)
-        until = (getattr(message, "made_ns", 0) or now_ns) + event.ttl_ms * _MS
+        published_ns = getattr(message, "made_ns", 0) or now_ns
+        until = published_ns + event.ttl_ms * _MS
         if until <= self._expired_until:
             return Outcome.EXPIRED
         pool, origin = self._obstacles, message.origin
@@ -334,9 +365,31 @@ class World:
             return Outcome.STALE
         device, obstacle = route.key
         seen = Seen(device, obstacle, event, clock) if event.state == "present" else None
-        self._seen.set(route.key, seen)
+        self._floor.set_obstacle(route.key, seen, published_ns)
         if route.cost != route.small_cost or len(payload) > route.small_bytes:
             self._charge_quota(route, message, pool)
+        return _APPLIED
+
+    def _apply_report(self, route: _TopicRoute, message: Applied, now_ns: int) -> Outcome:
+        """Apply a track report, which is ordered like a reading and expires like an obstacle."""
+        payload, clock, origin = message.payload, message.clock, message.origin
+        try:
+            report = decode("tracks", payload)
+        except PayloadInvalid as error:
+            return self._refuse(route, message, error)
+        assert isinstance(report, TrackReport)
+        published_ns = getattr(message, "made_ns", 0) or now_ns
+        until = published_ns + report.ttl_ms * _MS
+        if until <= self._expired_until:
+            return Outcome.EXPIRED
+        stamp = getattr(message, "incarnation", 0), clock, origin
+        if not self._reports.put(
+            message.topic, Register(stamp, payload, None), (until, clock, origin)
+        ):
+            return Outcome.STALE
+        self._floor.set_report(route.key, report, published_ns, clock)
+        if route.cost != route.small_cost or len(payload) > route.small_bytes:
+            self._charge_quota(route, message, self._reports)
         return _APPLIED
 
     def _apply(self, route: _TopicRoute, message: Applied, now_ns: int) -> Outcome:
@@ -404,6 +457,10 @@ class World:
                 self._views[name].set(route.key, Heard(value, now_ns, message.clock))
                 if isinstance(value, Link) and value.state == "down":
                     self.liveness.link_lost(ids["neighbour"])
+            case Landmark():
+                self._floor.set_landmark(route.key, value, now_ns)
+            case FloorLayout():
+                self._floor.set_layout(route.key, value)
             case SignedModel():
                 self._views["model"].set(route.key, value.manifest)
             case None:
@@ -427,6 +484,14 @@ class World:
             self._join_tasks(ids, None)
         elif name == "sensor":
             self._readings.remove((ids["device"], ids["name"]))
+        elif name == "obstacle":
+            self._floor.set_obstacle((ids["device"], ids["id"]), None)
+        elif name == "tracks":
+            self._floor.set_report((ids["device"], ids["sensor"]), None)
+        elif name == "landmark":
+            self._floor.set_landmark(ids["id"], None)
+        elif name == "floor":
+            self._floor.set_layout((ids["device"], ids["name"]), None)
         elif name in self._views:
             self._views[name].set(_key(ids), None)
 

@@ -18,26 +18,17 @@ from flockmq_agent.contract.messages import (
     Link,
     Model,
     ModelStatus,
-    Obstacle,
     Resources,
     Status,
 )
+from flockmq_agent.contract.payloads.floor import FloorLayout
+from flockmq_agent.world.floor.objects import FloorObject
+from flockmq_agent.world.floor.state import is_on_floor
+from flockmq_agent.world.floor.view import Floor
 from flockmq_agent.world.liveness import PeerLiveness
-from flockmq_agent.world.view import Heard
+from flockmq_agent.world.view import Heard, Seen
 
 __all__ = ["Heard", "Seen", "Snapshot"]
-
-
-class Seen(msgspec.Struct, frozen=True, gc=False):
-    """An obstacle that is present."""
-
-    device: str
-    """The device that observes the obstacle."""
-    obstacle: str
-    """The observer's id for the obstacle."""
-    event: Obstacle
-    clock: int
-    """The observer's hybrid logical clock when the event was published."""
 
 
 class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -60,7 +51,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     status: Mapping[str, Status]
     """By device: its status, published by the device itself or, if it is lost, by a neighbour."""
     obstacles: Mapping[tuple[str, str], Seen]
-    """By (device, id): the obstacles that are currently present."""
+    """By (device, id): what each observer has in sight. `objects` has each real object once."""
     models: Mapping[str, Model]
     """By name: the versions that an operator has published."""
     counts: Mapping[str, int]
@@ -90,6 +81,40 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     settings: Mapping[str, Any] = {}
     """By name: the fleet-wide settings, which operators set with `flockmq setting`."""
+
+    layouts: Mapping[tuple[str, str], FloorLayout] = {}
+    """By (device, frame): the zones and the fixed place that the device has configured."""
+    floors: Mapping[str, Floor] = {}
+    """By frame: the objects, observers and zones on a floor."""
+
+    @property
+    def objects(self) -> Mapping[str, FloorObject]:
+        """By id: each real object on all floors once, however many observers see it."""
+        if len(self.floors) == 1:
+            return next(iter(self.floors.values())).objects
+        return {key: each for floor in self.floors.values() for key, each in floor.objects.items()}
+
+    def floor(self, frame: str = "") -> Floor:
+        """Return the floor of a frame, which is empty if nothing is known about it.
+
+        Args:
+            frame: The frame's name; may be left out while there is only one.
+
+        Raises:
+            ValueError: There are several frames, and none is named.
+        """
+        if not frame and len(self.floors) > 1:
+            raise ValueError(f"name one of the frames {', '.join(self.floors)}")
+        frame = frame or next(iter(self.floors), "")
+        return self.floors.get(frame) or Floor(frame)
+
+    def unplaced(self) -> list[Seen]:
+        """Return the obstacles that are on no floor, and so among no `objects`: they have no shared coordinates."""
+        return [each for each in self.obstacles.values() if not is_on_floor(each.event)]
+
+    def object_count(self) -> int:
+        """Return the number of known objects: those on floors, and the obstacles without a place."""
+        return len(self.objects) + len(self.unplaced())
 
     def age_ns(self, now_ns: int) -> int | None:
         """Return the time since the newest message was applied; None if there was none."""

@@ -8,10 +8,13 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any, Generic, NamedTuple, TypeVar
 
+import msgspec
+
 from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
+from flockmq_agent.contract.messages import Obstacle
 from flockmq_broker.api.runtime import EvictionPolicy, describe_common_prefix
 
-__all__ = ["Heard", "ReadingView", "View"]
+__all__ = ["Heard", "ReadingView", "Seen", "View"]
 
 KeyT = TypeVar("KeyT")
 ValueT = TypeVar("ValueT")
@@ -27,6 +30,18 @@ class Heard(NamedTuple, Generic[ValueT]):
     """Monotonic time of arrival on this device."""
     clock: int
     """The writer's hybrid logical clock."""
+
+
+class Seen(msgspec.Struct, frozen=True, gc=False):
+    """An obstacle that is present."""
+
+    device: str
+    """The device that observes the obstacle."""
+    obstacle: str
+    """The observer's id for the obstacle."""
+    event: Obstacle
+    clock: int
+    """The observer's hybrid logical clock when the event was published."""
 
 
 class View(Generic[KeyT, ValueT]):

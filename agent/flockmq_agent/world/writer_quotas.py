@@ -49,7 +49,9 @@ class ClassQuota(NamedTuple):
 
 CLASS_QUOTAS: Final = {
     name: ClassQuota(
-        row.quota_kib * KIB, row.is_free_form, has_tables=name in {"count", "model-status"}
+        row.quota_kib * KIB,
+        row.is_free_form,
+        has_tables=name in {"count", "model-status", "tracks", "floor"},
     )
     for name, row in CLASSES.items()
 }

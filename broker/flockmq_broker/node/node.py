@@ -438,6 +438,10 @@ class Node:
         """Return this device's MQTT clients."""
         return list_clients(self._broker.sessions.values())
 
+    def has_subscribers(self, topic: str) -> bool:
+        """Return whether an MQTT client of this device subscribes to a topic."""
+        return bool(self.clients.filters.match(topic)[0])
+
     def writers_of(self, topic: str) -> list[str]:
         """Return this device's clients that have recently published on a topic."""
         return writers_of(self._broker.sessions.values(), topic)

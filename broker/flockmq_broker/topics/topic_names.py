@@ -23,6 +23,7 @@ __all__ = [
     "chunk_topic",
     "count_topic",
     "fleet_key_topic",
+    "floor_topic",
     "forbidden_character",
     "frame_topic",
     "heartbeat_topic",
@@ -30,6 +31,7 @@ __all__ = [
     "inference_topic",
     "is_id",
     "is_of_other_site",
+    "landmark_topic",
     "lesson_topic",
     "link_topic",
     "model_status_topic",
@@ -43,6 +45,7 @@ __all__ = [
     "status_topic",
     "task_topic",
     "topic_matcher",
+    "tracks_topic",
     "wanted_topic",
 ]
 
@@ -218,6 +221,21 @@ def resources_topic(*, site: str, device: str) -> str:
 def sensor_topic(*, site: str, device: str, name: str) -> str:
     """Topic of the readings of a device's sensor."""
     return _join(f"flock/v1/{_id(site)}/sensor", device, name)
+
+
+def tracks_topic(*, site: str, device: str, sensor: str) -> str:
+    """Topic of the track reports of one of a device's observers."""
+    return _join(f"flock/v1/{_id(site)}/tracks", device, sensor)
+
+
+def landmark_topic(*, site: str, object_id: str) -> str:
+    """Topic of a remembered object."""
+    return _join(f"flock/v1/{_id(site)}/landmark", object_id)
+
+
+def floor_topic(*, site: str, device: str, name: str) -> str:
+    """Topic of the zones and the place that a device defines in one frame."""
+    return _join(f"flock/v1/{_id(site)}/floor", device, name)
 
 
 def picture_topic(*, site: str, device: str, sensor: str) -> str:

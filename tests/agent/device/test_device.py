@@ -196,7 +196,7 @@ class Sensor:
         yield Observation(now_ns, {"text": 70_000 * "c"}, name="log")
         yield Observation(now_ns, {"ppm": 1}, name="Gas_1")
         sightings = (
-            Sighting("Row_1", "car", "", 1.0),
+            Sighting(None, "car", "", 1.0),
             Sighting("row-2", "car", "", numpy.float32(1.0), x_m=numpy.float64(3), frame="map"),
             Sighting("row-3", "car", "", 1.0, x_m=math.inf),
         )

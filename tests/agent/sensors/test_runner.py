@@ -203,6 +203,8 @@ def test_sensor_whose_readings_are_all_rejected_does_not_deliver(monkeypatch):
     )
 
     class Broken:
+        ttl_ms = 10_000
+
         async def observations(self):
             nonlocal now_s
             for is_valid in (False, True, False, False, True):

@@ -17,7 +17,7 @@ from msgspec import Meta
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.limits import RULES_MAX
 from flockmq_agent.contract.text.printable import one_line
-from flockmq_agent.contract.text.typed_values import exists
+from flockmq_agent.contract.text.typed_values import exists, expanded
 from flockmq_agent.core.config.addresses import is_loopback, parse_address
 from flockmq_agent.core.config.file import read_table
 from flockmq_agent.core.config.normalisation import normalize_values
@@ -27,6 +27,12 @@ from flockmq_agent.core.config.tables.brokers import (
     CrossingConfig,
     HubConfig,
     foreign_problem,
+)
+from flockmq_agent.core.config.tables.floor import (
+    FloorConfig,
+    ObserverConfig,
+    PlanConfig,
+    floor_problem,
 )
 from flockmq_agent.core.config.tables.hourly import HOURLY_MAX, HourlyConfig, hourly_problem
 from flockmq_agent.core.config.tables.models import EDGE_TPU_PATTERN, LearnConfig, ModelConfig
@@ -246,6 +252,8 @@ class Config(ConfigTable, frozen=True):
     """If absent, there is no HTTP server."""
     history: HistoryConfig | None = None
     """If absent, no history is recorded."""
+    floor: FloorConfig | None = None
+    """If absent, the device has no pose and defines no zones. It still fuses sightings that name a frame."""
 
     @property
     def sensors(self) -> tuple[SensorConfig, ...]:
@@ -331,8 +339,15 @@ def load(path: Path | str | Mapping[str, Any]) -> Config:
     http = config.http
     if http is not None and http.operator:
         http = msgspec.structs.replace(http, operator=str(path.parent / http.operator))
+    floor = config.floor
+    if floor is not None and floor.plan is not None:
+        plan = msgspec.structs.replace(
+            floor.plan, file=str(path.parent / expanded(floor.plan.file))
+        )
+        floor = msgspec.structs.replace(floor, plan=plan)
     return msgspec.structs.replace(
         config,
+        floor=floor,
         state=str(state),
         tls=tls,
         users=users,
@@ -377,6 +392,7 @@ def _problem(config: Config) -> str:
             )
     return (
         sensor_problem(config.sensor)
+        or floor_problem(config.floor, config.device)
         or store_problem(config.store)
         or _port_problem(config)
         or _loop_problem(config)
@@ -500,6 +516,9 @@ def _explain(error: str) -> str:
             "in": CrossingConfig,
             "out": CrossingConfig,
             "sensor": SensorConfig,
+            "floor": FloorConfig,
+            "observers": ObserverConfig,
+            "plan": PlanConfig,
             "model": ModelConfig,
             "learn": LearnConfig,
             "share": ShareConfig,

@@ -12,9 +12,13 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
 
 __all__ = [
+    "BLIND",
+    "HUNG",
     "SENSOR_NAME",
     "UNNAMED",
     "ChecksModel",
+    "FloorDetection",
+    "FloorScan",
     "KnowsName",
     "Observation",
     "Reporting",
@@ -31,13 +35,18 @@ UNNAMED: Final = "sensor"
 """The placeholder for an unnamed sensor wherever a name is required."""
 WORKING_STATES: Final = ("delivering", "starting", "opening")
 """States of a sensor that need no attention."""
+HUNG: Final = "hung"
+"""The state of a sensor that has stopped reporting what it sees."""
+BLIND: Final = "blind"
+"""The state of a sensor all of whose sightings are refused."""
 
 
 class Sighting(NamedTuple):
     """An obstacle that the sensor sees now."""
 
     id: str
-    """The sensor's id for the obstacle, `[a-z0-9-]{1,32}`; the same from one observation to the next."""
+    """The sensor's id for the obstacle, such as `Person_7`; the same from one observation to the next. In topics it
+    becomes `person-7`. It may be empty for a sighting with a position, which the floor's tracker then follows."""
     kind: str
     """The type of obstacle, 1 to 32 characters."""
     approach: str
@@ -49,9 +58,57 @@ class Sighting(NamedTuple):
     z_m: float | None = None
     """The obstacle's position in metres, if the sensor knows it."""
     frame: str = ""
-    """The coordinate frame of `x_m`, `y_m` and `z_m`, such as `map`; at most 32 characters."""
+    """The coordinate frame of `x_m`, `y_m` and `z_m`, such as `map`; at most 32 characters. Sightings in one frame are
+    fused into objects. `self` is relative to the sensor: x ahead, y to the left. Empty: the frame of `[floor]`."""
     zones: tuple[str, ...] = ()
     """Names of the zones that contain the obstacle, `[a-z0-9-]{1,32}`; at most 32."""
+    error_m: float | None = None
+    """The standard deviation of the position, if the sensor knows it."""
+    velocity_mps: tuple[float, float] | None = None
+    """The velocity along x and y, for obstacle events. On a floor the device measures it."""
+    score: float | None = None
+    """The detector's confidence, 0 to 1."""
+    box: tuple[float, float, float, float] | None = None
+    """Left, top, right and bottom in a camera's image, as shares from 0 to 1."""
+    box_velocity: tuple[float, float] | None = None
+    """How fast the box moves to the right and downwards, in shares of the image per second."""
+    tracked: bool = False
+    """Set by the device, for a sighting that it has put on the floor."""
+
+
+class FloorDetection(NamedTuple):
+    """One detection of one scan, in floor coordinates."""
+
+    kind: str
+    x_m: float
+    y_m: float
+    covariance: tuple[float, float, float]
+    """The error of the position as xx, xy and yy, in m²."""
+    id: str = ""
+    """The id of the sighting that it belongs to, if any."""
+    is_tracked: bool = False
+    """Whether the same `id` is certain to be the same object."""
+    is_weak: bool = False
+    """Whether its score is so low that it may only continue an object."""
+
+
+class FloorScan(NamedTuple):
+    """What a sensor knows about a scan besides its sightings. All coordinates are on the floor."""
+
+    pose: tuple[float, float, float] | None = None
+    """The sensor's x, y and heading in radians during the scan; default: from `[floor]`."""
+    covers: tuple[tuple[float, float], ...] | None = None
+    """The polygon in which the scan would have found an object; default: from `[floor]`."""
+    blind: tuple[tuple[tuple[float, float], ...], ...] = ()
+    """Polygons within `covers` that the scan could not see."""
+    kinds: tuple[str, ...] = ()
+    """The kinds that the sensor detects; empty: all."""
+    frame: str = ""
+    """The floor's frame, on a device without `[floor]`."""
+    detections: tuple[FloorDetection, ...] | None = None
+    """A camera's raw detections, which the floor tracks in place of its sightings."""
+    is_whole: bool = True
+    """False if something was detected and left out, so that the scan does not show its view to be empty."""
 
 
 class Observation(NamedTuple):
@@ -71,6 +128,8 @@ class Observation(NamedTuple):
     counts: tuple[tuple[str, int], ...] = ()
     """Increments for the fleet's counters, `flock/v1/{site}/count/{device}/{name}`, as (name, number). A negative
     number counts down. The same name may occur twice."""
+    floor: FloorScan | None = None
+    """The sensor's pose and coverage during this scan, if it knows them better than `[floor]`."""
 
 
 class Sensor(Protocol):

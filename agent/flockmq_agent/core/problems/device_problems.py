@@ -32,9 +32,9 @@ class DeviceProblems:
         clock: Returns monotonic time in nanoseconds.
     """
 
-    def __init__(self, world: World, clock: Callable[[], int] = time.monotonic_ns) -> None:
+    def __init__(self, world: World, clock: Callable[[], int] | None = None) -> None:
         self._world = world
-        self._clock = clock
+        self._clock = clock or time.monotonic_ns
         self._list = ProblemList()
         self._was_linked = False
         self.now: tuple[Problem, ...] = ()

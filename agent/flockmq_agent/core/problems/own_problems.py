@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.payloads.problem import BAD, FAILING, NOTE
-from flockmq_agent.core.interfaces.sensor import UNNAMED, WORKING_STATES
+from flockmq_agent.core.interfaces.sensor import BLIND, UNNAMED, WORKING_STATES
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_broker.api.node import LossCause, ReaderKind
 from flockmq_broker.api.security import UNFINISHED_HANDSHAKES
@@ -197,7 +197,12 @@ def _sensors(report: DeviceReport) -> Iterator[tuple[str, SensorState]]:
 
 
 def _sensor(name: str, sensor: SensorState) -> Iterator[ProblemFinding]:
-    if sensor.state not in {"", *WORKING_STATES}:
+    if sensor.state == BLIND:
+        yield ProblemFinding(
+            "sensor", f"{name} is blind: all that it sees is refused", sensor.last_problem,
+            "correct what it reports, or [floor] in device.toml", about=name,
+        )  # fmt: skip
+    elif sensor.state not in {"", *WORKING_STATES}:
         yield ProblemFinding(
             "sensor", f"{name} is silent", sensor.last_problem or f"it is {sensor.state}",
             f"check its power, cable and address; {_LOG}", about=name, for_s=sensor.quiet_s or 0,

@@ -129,7 +129,7 @@ def device_report(statistics: NodeStatistics, world: World, uptime_s: float) -> 
     return report | {
         "site": world.site,
         "peers": {name: name in alive for name in sorted(snapshot.peers)},
-        "obstacles": len(snapshot.obstacles),
+        "obstacles": snapshot.object_count(),
         "invalid": {
             name: outcomes[Outcome.INVALID]
             for name, outcomes in counted.outcomes.items()

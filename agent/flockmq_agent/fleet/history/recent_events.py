@@ -58,8 +58,8 @@ class EventJournal:
         clock: Returns monotonic time in nanoseconds.
     """
 
-    def __init__(self, clock: Callable[[], int] = time.monotonic_ns) -> None:
-        self._clock = clock
+    def __init__(self, clock: Callable[[], int] | None = None) -> None:
+        self._clock = clock or time.monotonic_ns
         self.events: deque[JournalEvent] = deque(maxlen=EVENTS_MAX)
         self.seconds: deque[LatencySample] = deque(maxlen=SECONDS_MAX)
         self.figures: dict[str, Any] = {}

@@ -62,8 +62,7 @@ class NetworkPart(Part):
             report["identity"] = identity_report(self.trust, self.credentials)
 
     def _is_read(self, topic: str) -> bool:
-        sensors = self._context.parts.get("sensors")
-        return sensors is not None and sensors.read(topic)
+        return bool(self._context.parts.get("sensors").read(topic))
 
     def _on_model(self, message: Delivered, _: object) -> None:
         """Forget the deletion of a manifest, so that a version with any counter may follow it.

@@ -26,7 +26,7 @@ def world_metrics(world: World) -> Families:
     alive = len(snapshot.alive(time.monotonic_ns()))
     devices = {"alive": alive, "silent": len(snapshot.peers) - alive}
     yield gauges("devices", "Other devices, alive or silent", "state", devices)
-    yield gauge("obstacles", "Objects that the device knows", len(snapshot.obstacles))
+    yield gauge("obstacles", "Objects that the device knows", snapshot.object_count())
     yield counts(
         "world_messages",
         "Messages that the world has read, by topic class and outcome",

@@ -60,11 +60,9 @@ class TopicTree:
         clock: Returns monotonic time in nanoseconds.
     """
 
-    def __init__(
-        self, node: Node | RemoteSiteView, clock: Callable[[], int] = time.monotonic_ns
-    ) -> None:
+    def __init__(self, node: Node | RemoteSiteView, clock: Callable[[], int] | None = None) -> None:
         self._node = node
-        self._clock = clock
+        self._clock = clock or time.monotonic_ns
         self.is_watched = False
         """Whether a page is open."""
         self._clear()

@@ -10,7 +10,8 @@ from msgspec import Meta
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.config.sensor_options import read_options
 from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS
-from flockmq_agent.sensors.camera.geometry.polygons import flaw_of
+from flockmq_agent.sensors.camera.geometry.homography import calibration_flaw
+from flockmq_agent.sensors.camera.geometry.polygons import image_flaw_of
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
@@ -83,6 +84,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """Polylines by name. Looking along a line, an object that crosses it from left to right counts as coming in."""
     masks: tuple[Points, ...] = ()
     """Polygons that are blacked out, both for the model and in saved images."""
+    floor: tuple[tuple[float, float, float, float], ...] = ()
+    """Four or more points on the floor, each as x and y in the image, then x and y in metres. They place the camera."""
     pictures: Literal["off", "device", "fleet"] = "off"
     """Whether the best image of each object is kept. `device`: no image leaves the device; `fleet`: images may leave
     it."""
@@ -111,6 +114,8 @@ def read_camera_options(options: Mapping[str, Any]) -> Options:
         raise SensorError(
             "[sensor]: set model to a file, or detector to a model that other devices share; see docs/camera.md"
         )
+    if chosen.floor and (flaw := calibration_flaw(chosen.floor)):
+        raise SensorError(f"floor in [sensor] {flaw}; see docs/floor.md")
     _check_regions("zones", chosen.zones)
     _check_regions("lines", chosen.lines)
     _check_regions("masks", {str(number): each for number, each in enumerate(chosen.masks, 1)})
@@ -132,6 +137,6 @@ def _check_regions(option: str, regions: Mapping[str, Points]) -> None:
             raise SensorError(
                 f'lines in [sensor]: "{name}" is the name of a built-in counter; rename it'
             )
-        flaw = flaw_of(points, is_line=option == "lines")
+        flaw = image_flaw_of(points, is_line=option == "lines")
         if flaw:
             raise SensorError(f"{option}.{name} in [sensor] {flaw}; see docs/camera.md")

@@ -17,8 +17,8 @@ from flockmq_agent.sensors.camera.capture.opencv import prepared
 from flockmq_agent.sensors.camera.capture.reader import Frame
 from flockmq_agent.sensors.camera.detection.letterbox import Masks
 from flockmq_agent.sensors.camera.detection.local_detector import LocalDetector
-from flockmq_agent.sensors.camera.geometry.polygons import contains_point, sides_of
 from flockmq_agent.sensors.camera.tracking.regions import foot_of
+from flockmq_agent.world.floor.geometry import contains
 from flockmq_broker.api.errors import SecretUnusable
 from flockmq_broker.api.runtime import write_file
 
@@ -104,11 +104,12 @@ async def find_objects(options: Options, photo: Picture) -> PhotoResult:
     frame = Frame(picture, captured_ns=0, aspect=photo.shape[1] / photo.shape[0])
     found = detector.model.read(result.outputs, takes, frame, options.score_min)
     height, width = size
-    zones = {name: sides_of(zone) for name, zone in options.zones.items()}
     objects = [
         (
             each,
-            tuple(name for name, zone in zones.items() if contains_point(zone, foot_of(each.box))),
+            tuple(
+                name for name, zone in options.zones.items() if contains(zone, *foot_of(each.box))
+            ),
         )
         for each in found
     ]

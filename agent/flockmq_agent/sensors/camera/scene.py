@@ -12,6 +12,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, Observation, Sighting
+from flockmq_agent.sensors.camera.floor_view import FloorView
 from flockmq_agent.sensors.camera.junction_reading import ApproachCounter
 from flockmq_agent.sensors.camera.tracking.regions import Regions
 from flockmq_agent.sensors.camera.tracking.tracker import Tracker
@@ -58,6 +59,7 @@ class Scene:
         self._kinds: EvictionPolicy = EvictionPolicy(KINDS_MAX)
         """The kinds that readings count, including kinds that were seen earlier."""
         self._frames = 0
+        self._floor: FloorView | None = None
         self.objects: list[Track] = []
         """The confirmed objects, including lost ones: these stay obstacles until they are gone, but do not count."""
         self.name = ""
@@ -79,37 +81,52 @@ class Scene:
         tracks = self.objects = self._tracker.see(detections, captured_ns)
         crossed = self._regions.see(self._tracker.tracks, captured_ns)
         self._crossed.update(crossed)
-        sightings = tuple(
-            Sighting(
-                track.id,
-                track.kind,
-                lens.approach(track.box),
-                lens.distance_m(track.kind, track.box),
-                zones=self._regions.zones_of(track),
-            )
-            for track in tracks
-        )
+        if self._options.floor and (self._floor is None or self._floor.aspect != aspect):
+            self._floor = FloorView(self._options, aspect)
+        sightings = tuple(self._sighting(track, lens) for track in tracks)
         self._approaches.track(self._tracker.tracks, lens, aspect)
         self._frames += 1
         strong = [each for each in detections if each.score >= self._options.score_min]
-        if strong and self._counts_kinds and self._frames < self._options.frames_min:
+        is_starting = strong and self._frames < self._options.frames_min
+        if is_starting and self._counts_kinds and self._floor is None:
             return []
         counted = [track for track in tracks if not track.lost]
         readings: dict[str, Any] = {}
-        if self._counts_kinds:
+        if self._counts_kinds and not is_starting:
             readings[SENSOR_NAME if self.name else OBJECTS_NAME] = self._count(counted, captured_ns)
         readings |= self._approaches.readings(self.name, strong, counted, lens, captured_ns)
         observations = [
             Observation(captured_ns, reading, name=name) for name, reading in readings.items()
-        ]
-        observations[0] = observations[0]._replace(sightings=sightings, counts=tuple(crossed))
+        ] or [Observation(captured_ns, None)]
+        scan = self._floor.scan(detections, tracks, self._wanted) if self._floor else None
+        observations[0] = observations[0]._replace(
+            sightings=sightings, counts=tuple(crossed), floor=scan
+        )
         return observations
+
+    def _sighting(self, track: Track, lens: Lens) -> Sighting:
+        top, left, bottom, right = (round(min(max(float(each), 0.0), 1.0), 3) for each in track.box)
+        x_m, y_m = self._floor.place(track.kind, track.box) if self._floor else (None, None)
+        return Sighting(
+            track.id,
+            track.kind,
+            lens.approach(track.box),
+            lens.distance_m(track.kind, track.box),
+            x_m,
+            y_m,
+            zones=self._regions.zones_of(track),
+            score=round(min(float(track.score), 1.0), 2),
+            box=(left, top, right, bottom),
+            box_velocity=(round(track.velocity[0], 3), round(track.velocity[1], 3)),
+        )
 
     @property
     def _counts_kinds(self) -> bool:
         """Whether to publish the reading that counts kinds. Settings from earlier releases do not gain it."""
         options = self._options
-        return bool(self.name or options.zones or options.lines or options.format != "ssd")
+        return bool(
+            self.name or options.zones or options.lines or options.floor or options.format != "ssd"
+        )
 
     def _count(self, tracks: Iterable[Track], captured_ns: int) -> dict[str, Any]:
         """Return the reading with the number of objects of each kind."""

@@ -12,6 +12,7 @@ SITE = "flock/v1/town"
 OWN = (
     "heartbeat/a", "status/a", "obstacle/a/x", "count/a/x", "hourly/a/x", "task/a/x", "model-status/a/x",
     "resources/a", "sensor/a/x", "inference/a/x", "link/a/b", "lesson/a/x", "bridge/a/x", "picture/a/x",
+    "tracks/a/x", "floor/a/x",
 )  # fmt: skip
 NEEDED = {
     "home/lamp": Right.OTHER,
@@ -25,6 +26,7 @@ NEEDED = {
     f"{SITE}/call/a/door/b/1": None,
     f"{SITE}/call/b/elsewhere/a/1": None,
     f"{SITE}/alert/gas/b/x": Right.ALERTS,
+    f"{SITE}/landmark/1-x": Right.ALERTS,
     f"{SITE}/outdone/model/x": Right.ALERTS,
     f"{SITE}/model/x": Right.SIGNED,  # the device here checks no signatures
     f"{SITE}/setting/x": Right.SIGNED,

@@ -11,6 +11,7 @@ import msgspec
 from rich.table import Table
 
 from flockmq_agent.apps.traffic.summary import summarise_junction
+from flockmq_agent.cli.commands.status.objects import render_objects
 from flockmq_agent.cli.commands.status.world_fields import WorldView
 from flockmq_agent.cli.connection.connect import WAIT_S, decoded, first_payload
 from flockmq_agent.cli.output.tables import console_for_tables, escaped
@@ -79,16 +80,7 @@ def render(view: WorldView, console: Console) -> None:
         for sensor in silent_sensors(sensors):
             console.print(f"[red]{escaped(sensor)} of {escaped(name)} is silent[/red]")
     _render_values(view, console)
-    if view.obstacles:
-        obstacles = Table("object", "seen by", "where", "distance", box=None, pad_edge=False)
-        for each in view.obstacles:
-            what = escaped(f"{each.kind} {each.id}")
-            obstacles.add_row(
-                what, escaped(each.device), escaped(each.approach), _number(each.distance_m, " m")
-            )
-        console.print(obstacles)
-    else:
-        console.print("no objects")
+    render_objects(view, console)
     for alert in view.alerts:
         if alert.state == "on":
             about = f"{alert.device}/{alert.name} is {msgspec.json.encode(alert.value).decode()}"

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-__all__ = ["DeviceView", "LinkView", "WorldView"]
+__all__ = ["DeviceView", "FloorView", "LinkView", "WorldView"]
 
 
 class ObstacleView(msgspec.Struct, frozen=True):
@@ -19,6 +19,39 @@ class ObstacleView(msgspec.Struct, frozen=True):
     kind: str = ""
     approach: str = ""
     distance_m: float = 0.0
+    x_m: float | None = None
+    y_m: float | None = None
+    frame: str = ""
+
+
+class ObjectView(msgspec.Struct, frozen=True):
+    """An object on a floor."""
+
+    id: str
+    kind: str = ""
+    x_m: float = 0.0
+    y_m: float = 0.0
+    vx_mps: float = 0.0
+    vy_mps: float = 0.0
+    error_m: float = 0.0
+    age_ms: float = 0.0
+    observers: tuple[str, ...] = ()
+    distance_m: float | None = None
+
+
+class ZoneView(msgspec.Struct, frozen=True):
+    """A zone on a floor."""
+
+    watched: bool = False
+    kinds: dict[str, int] = {}
+
+
+class FloorView(msgspec.Struct, frozen=True):
+    """The objects, zones and devices in one frame."""
+
+    objects: tuple[ObjectView, ...] = ()
+    zones: dict[str, ZoneView] = {}
+    poses: dict[str, tuple[float, float, float]] = {}
 
 
 class ReadingView(msgspec.Struct, frozen=True):
@@ -110,6 +143,7 @@ class WorldView(msgspec.Struct, frozen=True):
     site: str
     devices: dict[str, DeviceView] = {}
     obstacles: tuple[ObstacleView, ...] = ()
+    floors: dict[str, FloorView] = {}
     counts: dict[str, int] = {}
     hourly: tuple[HourlyView, ...] = ()
     tasks: dict[str, tuple[str, ...]] = {}

@@ -116,7 +116,7 @@ def summarise(world: Snapshot, now_ns: int, at_ms: int, known: ProblemList) -> S
         missing=tuple(missing[:NAMES_MAX]),
         models={name: dict(models[name]) for name in list(models)[:NAMES_MAX]},
         counters={name: each.counter for name, each in sorted(world.models.items())[:NAMES_MAX]},
-        obstacles=len(world.obstacles),
+        obstacles=world.object_count(),
         counts=dict(sorted(counts.items())[:NAMES_MAX]),
         problems=tuple(problems[:NAMES_MAX]),
     )

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final, Protocol
 
-from flockmq_agent.sensors.camera.geometry.polygons import contains_point, cross_product, sides_of
+from flockmq_agent.world.floor.geometry import contains, cross_product
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -76,7 +76,7 @@ class Regions:
     def __init__(
         self, zones: Mapping[str, Sequence[Point]], lines: Mapping[str, Sequence[Point]]
     ) -> None:
-        self._zones = {name: sides_of(zone) for name, zone in zones.items()}
+        self._zones = zones
         self._lines = lines
         self._states: dict[str, _ObjectState] = {}
 
@@ -116,7 +116,7 @@ class Regions:
 
     def _update_zones(self, state: _ObjectState, foot: Point) -> None:
         for name, zone in self._zones.items():
-            if contains_point(zone, foot) == (name in state.within):
+            if contains(zone, *foot) == (name in state.within):
                 state.zones.pop(name, None)
                 continue
             frames = state.zones[name] = state.zones.get(name, 0) + 1

@@ -1,0 +1,135 @@
+"""The payloads from which every device builds the floor: track reports, landmarks and layouts.
+
+Coordinates are metres in a named frame, with x to the right and y upwards on the map. Headings are radians,
+counter-clockwise from the x axis.
+"""
+
+from typing import Annotated, Final, Literal, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from flockmq_agent.contract.payloads.base import DurationMs, Id, Payload
+from flockmq_broker.api.topics import TTL_MS_MAX
+
+__all__ = [
+    "BLIND_SPOTS_MAX",
+    "KINDS_MAX",
+    "POLYGON_POINTS_MAX",
+    "SPEED_MPS_MAX",
+    "TRACKS_MAX",
+    "ZONES_MAX",
+    "Coordinate",
+    "Coverage",
+    "FloorLayout",
+    "Frame",
+    "Kind",
+    "Landmark",
+    "Point",
+    "Polygon",
+    "Pose",
+    "Track",
+    "TrackReport",
+    "TrackState",
+]
+
+TRACKS_MAX: Final = 256
+"""Maximum tracks of one observer. That many fill most of the 64 KB of a payload; a busy square has about 40."""
+POLYGON_POINTS_MAX: Final = 128
+"""Maximum points of a polygon: enough for the outline of a LiDAR's scan in steps of 3 degrees."""
+BLIND_SPOTS_MAX: Final = 32
+"""Maximum blind spots of one observer, which is the number of masks that a camera may have."""
+ZONES_MAX: Final = 32
+"""Maximum zones that one device defines, which is the number that an obstacle event can name."""
+KINDS_MAX: Final = 100
+"""Maximum kinds that an observer lists. COCO has 80."""
+SPEED_MPS_MAX: Final = 100.0
+"""Maximum speed along an axis: 360 km/h."""
+
+Coordinate: TypeAlias = Annotated[float, Meta(ge=-1e8, le=1e8)]
+"""Metres; the range includes coordinates from the Earth's centre."""
+Point: TypeAlias = tuple[Coordinate, Coordinate]
+Polygon: TypeAlias = Annotated[tuple[Point, ...], Meta(min_length=3, max_length=POLYGON_POINTS_MAX)]
+Pose: TypeAlias = tuple[Coordinate, Coordinate, Annotated[float, Meta(ge=-7, le=7)]]
+"""x, y and heading."""
+Frame: TypeAlias = Annotated[str, Meta(min_length=1, max_length=32)]
+Kind: TypeAlias = Annotated[str, Meta(min_length=1, max_length=32)]
+ObjectId: TypeAlias = Annotated[str, Meta(pattern=r"^(0|[1-9][0-9]{0,11})-[a-z0-9]{1,12}\Z")]
+"""`{number}-{hash}`. Of two ids for the same object, the one with the lower number, then the lower hash, stays."""
+TrackState: TypeAlias = Literal["new", "seen", "doubted", "hidden"]
+"""`new`: detected too briefly to count. `seen`: detected. `doubted`: detected where other observers should see it
+too, so it counts only once one of them does. `hidden`: no longer detected; its id is kept for a moment."""
+_Speed: TypeAlias = Annotated[float, Meta(ge=-SPEED_MPS_MAX, le=SPEED_MPS_MAX)]
+_Variance: TypeAlias = Annotated[float, Meta(ge=1e-4, le=1e4)]
+
+
+class Track(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """One observer's estimate of one object."""
+
+    object: ObjectId
+    """The id that all observers of this object share."""
+    kind: Kind
+    position: Point
+    velocity: tuple[_Speed, _Speed]
+    """Metres per second."""
+    variance: tuple[_Variance, float, _Variance, _Variance]
+    """The position's covariance as xx, xy and yy in m², and the velocity's variance in m²/s²."""
+    state: TrackState = "seen"
+    age_ms: DurationMs = 0.0
+    """Time from the last detection to the scan that the report describes."""
+    obstacle: Id | None = None
+    """The id in the observer's obstacle events."""
+
+    def __post_init__(self) -> None:
+        """Reject a covariance that cannot be inverted."""
+        xx, xy, yy, _ = self.variance
+        if not xy * xy <= 0.999 * xx * yy:
+            raise ValueError("variance is not positive definite")
+
+
+class Coverage(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """The part of the floor on which an observer would detect an object."""
+
+    outline: Polygon
+    blind: Annotated[tuple[Polygon, ...], Meta(max_length=BLIND_SPOTS_MAX)] = ()
+    """Areas within the outline that the observer does not see."""
+    kinds: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
+    """The kinds that the observer detects; empty: all."""
+
+
+class TrackReport(Payload, frozen=True, omit_defaults=True):
+    """Everything that one observer knows after one scan. It replaces the observer's previous report."""
+
+    frame: Frame
+    ttl_ms: Annotated[int, Meta(ge=1, le=TTL_MS_MAX)]
+    """Time from publish to expiry."""
+    period_ms: DurationMs
+    """The longest recent time between two reports. An observer that takes much longer is late."""
+    tracks: Annotated[tuple[Track, ...], Meta(max_length=TRACKS_MAX)] = ()
+    delay_ms: DurationMs = 0.0
+    """Time from the scan to the publish. No wall clock is involved, so clocks need not agree."""
+    pose: Pose | None = None
+    """Where the observer was during the scan, if that is known."""
+    covers: Coverage | None = None
+    """Absent if the observer does not say what it covers; it then never makes a zone count as watched."""
+
+
+class Landmark(Payload, frozen=True):
+    """A standing object that is remembered while nobody sees it. It is retained under the object's id."""
+
+    frame: Frame
+    kind: Kind
+    position: Point
+    error_m: Annotated[float, Meta(ge=0.01, le=100)]
+    """The standard deviation of the position."""
+
+
+class FloorLayout(Payload, frozen=True, omit_defaults=True):
+    """What one device's `[floor]` says about a frame. Every device knows the zones of all."""
+
+    frame: Frame
+    zones: Annotated[dict[Id, Polygon], Meta(max_length=ZONES_MAX)] = msgspec.field(
+        default_factory=dict
+    )
+    pose: Pose | None = None
+    """Where the device stands, if it never moves."""

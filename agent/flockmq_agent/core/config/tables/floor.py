@@ -1,0 +1,175 @@
+"""`[floor]` of device.toml: where this device and its observers are, and the zones that it defines."""
+
+from __future__ import annotations
+
+import math
+import re
+from typing import TYPE_CHECKING, Annotated, Any, Final, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from flockmq_agent.contract.limits import SENSORS_MAX
+from flockmq_agent.contract.payloads.floor import (
+    BLIND_SPOTS_MAX,
+    KINDS_MAX,
+    POLYGON_POINTS_MAX,
+    ZONES_MAX,
+    Frame,
+    Kind,
+)
+from flockmq_agent.core.config.tables.sensors import SENSOR_NAME_PATTERN, SENSOR_NAME_WORDS
+from flockmq_agent.core.config.tables.types import ID_WORDS, ConfigTable
+from flockmq_agent.world.floor.geometry import flaw_of
+from flockmq_agent.world.floor.state import OWN_FRAME
+from flockmq_broker.api.topics import is_id
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+__all__ = [
+    "FloorConfig",
+    "ObserverConfig",
+    "PlanConfig",
+    "floor_problem",
+    "place_problem",
+    "polygon_problem",
+    "pose_problem",
+]
+
+Points: TypeAlias = tuple[tuple[float, float], ...]
+Place: TypeAlias = tuple[float, float, float]
+HEADING_RAD_MAX: Final = 2 * math.pi + 0.01
+"""A heading beyond a full turn is taken to be in degrees."""
+
+
+class ObserverConfig(ConfigTable, frozen=True):
+    """`[floor.observers.NAME]`: one sensor, or one program that publishes scans."""
+
+    mount: Place | None = None
+    """x, y and heading in radians: relative to the device's `pose`, or on the floor if the device has none."""
+    range_m: Annotated[float, Meta(gt=0, le=10_000)] | None = None
+    """How far the observer detects objects. With `view_deg` it gives the area that the observer covers."""
+    view_deg: Annotated[float, Meta(gt=0, le=360)] = 360.0
+    """The horizontal angle of view, centred on the observer's heading."""
+    covers: Points | None = None
+    """The polygon on the floor that a fixed observer covers, in place of `range_m`."""
+    blind: Annotated[tuple[Points, ...], Meta(max_length=BLIND_SPOTS_MAX)] = ()
+    """Polygons on the floor that the observer cannot see, such as the ground behind a shelf."""
+    kinds: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
+    """The kinds that the observer detects; default: all. A zone is watched only for these."""
+    error_m: Annotated[float, Meta(ge=0.01, le=10)] = 0.08
+    """The standard deviation of a position. With a known pose, 4 % of the distance is added along the line of sight."""
+    needs_witness: bool | None = None
+    """Whether a detection that two other devices cover counts only once a second observer sees it. Default: for
+    cameras."""
+
+
+class PlanConfig(ConfigTable, frozen=True):
+    """`[floor.plan]`: a floor plan that the page draws below the map."""
+
+    file: str
+    """A PNG or JPEG file, with north upwards."""
+    area: tuple[float, float, float, float]
+    """The least x, least y, greatest x and greatest y of the image's edges, in metres."""
+
+
+class FloorConfig(ConfigTable, frozen=True):
+    """`[floor]`: the coordinate frame in which this device's sightings are fused with those of others."""
+
+    frame: Frame = "map"
+    """The frame's name. Only sightings in the same frame are fused."""
+    pose: Place | str | None = None
+    """A fixed device's x, y and heading in radians; or the name of the reading in which a robot gives its pose."""
+    zones: Annotated[dict[str, Points], Meta(max_length=ZONES_MAX)] = msgspec.field(
+        default_factory=dict
+    )
+    """Polygons by name, in metres. All devices learn them."""
+    remember: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
+    """Kinds that stand still, and stay on the map after they have left all views."""
+    accelerations_mps2: dict[Kind, Annotated[float, Meta(ge=0.01, le=100)]] = msgspec.field(
+        default_factory=dict
+    )
+    """By kind: how much its velocity usually changes in a second. Default: 0.5, as for people who walk."""
+    extent_m: Annotated[float, Meta(ge=1, le=1e8)] = 1_000.0
+    """How far from the origin a position may be. One that is further away is refused: it is probably not in metres."""
+    observers: Annotated[dict[str, ObserverConfig], Meta(max_length=SENSORS_MAX)] = msgspec.field(
+        default_factory=dict
+    )
+    """By the name of a sensor or of a scan topic. A sensor without a name is `sensor`."""
+    plan: PlanConfig | None = None
+    """If absent, the map has no floor plan."""
+
+    @property
+    def pose_reading(self) -> str:
+        """The name of the reading with the pose; empty if the device has no pose, or a fixed one."""
+        return self.pose.rpartition("/")[2] if isinstance(self.pose, str) else ""
+
+
+def floor_problem(floor: FloorConfig | None, device: str) -> str:
+    """Check the rules that types cannot express. Return the first error, or an empty string."""
+    return "" if floor is None else next(filter(None, _problems(floor, device)), "")
+
+
+def _problems(floor: FloorConfig, device: str) -> Iterator[str]:
+    extent_m = floor.extent_m
+    if floor.frame == OWN_FRAME:
+        yield f'frame in [floor] is "{OWN_FRAME}", which means: relative to an observer; rename it'
+    if isinstance(floor.pose, str):
+        name = floor.pose_reading
+        if not is_id(name) or floor.pose not in {name, f"sensor/{device}/{name}"}:
+            yield f'pose in [floor] is "{floor.pose[:64]}"; name one of its readings, or write [x, y, heading]'
+    elif floor.pose is not None:
+        yield _at("pose in [floor]", pose_problem(floor.pose, extent_m))
+    for name, points in floor.zones.items():
+        if not is_id(name):
+            yield f'zones in [floor]: the name "{name[:64]}" must be {ID_WORDS}; rename it'
+        yield _at(f"zones.{name} in [floor]", polygon_problem(points, extent_m))
+    for name, observer in floor.observers.items():
+        where = f"[floor.observers.{name[:64]}]"
+        if not (name and re.match(SENSOR_NAME_PATTERN, name)):
+            yield f"{where}: the name must be that of a sensor or a scan topic, {SENSOR_NAME_WORDS}"
+        if observer.mount is not None:
+            yield _at(f"mount in {where}", pose_problem(observer.mount, extent_m))
+        if observer.covers is not None:
+            yield _at(f"covers in {where}", polygon_problem(observer.covers, extent_m))
+            if observer.range_m is not None:
+                yield f"{where} has covers and range_m; remove one"
+        for points in observer.blind:
+            yield _at(f"blind in {where}", polygon_problem(points, extent_m))
+    if floor.plan is not None:
+        left, bottom, right, top = floor.plan.area
+        if not (left < right and bottom < top and math.isfinite(right - left + top - bottom)):
+            yield "area in [floor.plan] is empty; write the least x, least y, greatest x and greatest y"
+
+
+def _at(where: str, problem: str) -> str:
+    return problem and f"{where} {problem}"
+
+
+def place_problem(x: float, y: float, extent_m: float) -> str:
+    """Return why a position cannot be on the floor, as the end of a sentence; empty if it can."""
+    if not (math.isfinite(x) and math.isfinite(y)):
+        return f"has the position ({x}, {y}); leave out what has no known position"
+    if max(abs(x), abs(y)) > extent_m:
+        return (
+            f"is at ({x:g}, {y:g}), {math.hypot(x, y) / 1000:.3g} km from the origin; give metres, "
+            "or raise extent_m in [floor]"
+        )
+    return ""
+
+
+def pose_problem(pose: Sequence[float], extent_m: float) -> str:
+    """Return why x, y and heading are no pose on the floor, as the end of a sentence; empty if they are one."""
+    x, y, heading = pose
+    if not math.isfinite(heading):
+        return f"has the heading {heading}; give radians"
+    if abs(heading) > HEADING_RAD_MAX:
+        return f"has the heading {heading:g}, which is more than a full turn; give radians, not degrees"
+    return place_problem(x, y, extent_m)
+
+
+def polygon_problem(points: Sequence[Any], extent_m: float) -> str:
+    """Return why points are no polygon on the floor, as the end of a sentence; empty if they are one."""
+    places = (place_problem(x, y, extent_m) for x, y in points)
+    return next(filter(None, places), "") or flaw_of(points, POLYGON_POINTS_MAX)

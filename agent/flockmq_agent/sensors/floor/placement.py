@@ -1,0 +1,101 @@
+"""Places one observer's sightings on the floor, each with the ellipse of its error, and says what the observer covers.
+
+This module does no I/O.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.contract.payloads.floor import BLIND_SPOTS_MAX, Coverage
+from flockmq_agent.core.config.tables.floor import place_problem
+from flockmq_agent.core.interfaces.sensor import FloorDetection
+from flockmq_agent.sensors.floor.poses import PlacementError
+from flockmq_agent.world.floor.geometry import from_pose
+from flockmq_agent.world.floor.state import OWN_FRAME, kind_name
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from flockmq_agent.contract.payloads.floor import Point, Polygon, Pose
+    from flockmq_agent.core.config.tables.floor import ObserverConfig
+    from flockmq_agent.core.interfaces.sensor import FloorScan, Sighting
+
+__all__ = ["coverage_of", "detection_of", "mounted"]
+
+RANGE_ERROR: Final = 0.04
+"""The error of a distance as a share of it, as measured for the cameras of small robots (MRCLAM)."""
+ARC_STEP_DEG: Final = 15.0
+"""The angle between the points of a field of view's arc. Its polygon is then at most 1 % short of the range."""
+ERROR_M_RANGE: Final = (0.01, 100.0)
+"""The errors that a sighting may state. Others are clamped, so that every covariance can be inverted."""
+
+
+def mounted(device: Pose | None, mount: Pose | None) -> Pose | None:
+    """Return an observer's pose on the floor, from its device's pose and its place on the device."""
+    if device is None or mount is None:
+        return device or mount
+    return (*from_pose(device, *mount[:2]), math.remainder(device[2] + mount[2], math.tau))
+
+
+def detection_of(
+    sighting: Sighting, pose: Pose | None, config: ObserverConfig, extent_m: float
+) -> FloorDetection:
+    """Return a sighting with coordinates as a detection on the floor.
+
+    Raises:
+        PlacementError: Its position is no number, is far off the floor, or is relative to an unknown pose.
+    """
+    try:
+        x, y = float(sighting.x_m), float(sighting.y_m)  # type: ignore[arg-type]  # None raises
+        across = config.error_m if sighting.error_m is None else float(sighting.error_m)
+    except (TypeError, ValueError):
+        given = sighting.x_m, sighting.y_m, sighting.error_m
+        raise PlacementError(f"x_m, y_m and error_m are {given!r:.80}; give numbers") from None
+    if not isinstance(sighting.kind, str) or not sighting.kind.strip():  # type: ignore[redundant-expr]  # a user's value
+        raise PlacementError(f"its kind is {sighting.kind!r:.40}; give text, such as person")
+    if math.isnan(across):
+        raise PlacementError("error_m is nan; give metres, or leave it out")
+    if sighting.frame == OWN_FRAME and math.isfinite(x) and math.isfinite(y):
+        if pose is None:
+            raise PlacementError(
+                f'its frame is "{OWN_FRAME}", but the observer has no pose; set pose in [floor]'
+            )
+        x, y = from_pose(pose, x, y)
+    if problem := place_problem(x, y, extent_m):
+        raise PlacementError(f"a {sighting.kind[:32]} {problem}")
+    across = min(max(across, ERROR_M_RANGE[0]), ERROR_M_RANGE[1])
+    covariance = across * across, 0.0, across * across
+    if pose is not None and sighting.error_m is None:
+        # A distance is less certain than a bearing, so the ellipse is long along the line of sight.
+        dx, dy = (x - pose[0]) * RANGE_ERROR, (y - pose[1]) * RANGE_ERROR
+        covariance = covariance[0] + dx * dx, dx * dy, covariance[2] + dy * dy
+    kind = kind_name(sighting.kind)
+    return FloorDetection(kind, x, y, covariance, sighting.id, is_tracked=bool(sighting.id))
+
+
+def coverage_of(config: ObserverConfig, scan: FloorScan, pose: Pose | None) -> Coverage | None:
+    """Return what an observer covers in a scan; None if that is unknown. The settings outrank the sensor."""
+    outline: Polygon | None = config.covers
+    if config.range_m is not None and pose is not None:
+        outline = _field_of_view(pose, config.range_m, config.view_deg)
+    outline = outline or scan.covers
+    if not outline:
+        return None
+    blind = tuple(map(_rounded, (*config.blind, *scan.blind)))
+    if len(blind) > BLIND_SPOTS_MAX:
+        return None
+    kinds = tuple(sorted({kind_name(each) for each in config.kinds or scan.kinds}))
+    return Coverage(_rounded(outline), blind, kinds)
+
+
+def _field_of_view(pose: Pose, range_m: float, view_deg: float) -> Polygon:
+    steps = math.ceil(view_deg / ARC_STEP_DEG)
+    angles = [math.radians(view_deg * (step / steps - 0.5)) for step in range(steps + 1)]
+    arc = [from_pose(pose, range_m * math.cos(each), range_m * math.sin(each)) for each in angles]
+    return tuple(arc[:-1]) if view_deg == 360 else (pose[:2], *arc)
+
+
+def _rounded(points: Iterable[Point]) -> Polygon:
+    return tuple([(round(x, 2), round(y, 2)) for x, y in points])

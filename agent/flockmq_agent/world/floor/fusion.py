@@ -1,0 +1,126 @@
+"""Track fusion: combines the tracks that share an object id into one estimate.
+
+Each track measures only its own observer's detections, so their errors are independent, and the best estimate is their
+mean weighted by inverse covariance (Bar-Shalom, Li and Kirubarajan 2001, section 2.2). Tracks are first moved to a
+common time along their own velocities, and are summed in a fixed order.
+
+An id is a claim that any observer can make. Tracks that contradict each other are therefore not averaged, but split
+into clusters. Every track ends within `AGREEMENT_MAX` of its cluster's estimate, by its own covariance, so a faulty
+observer can add an object but cannot drag one away from those who see it. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from flockmq_agent.contract.payloads.floor import Track
+
+__all__ = ["Estimate", "Member", "clusters", "fuse"]
+
+AGREEMENT_MAX: Final = 36.0
+"""The squared Mahalanobis distance between a track and its object at which they are split: six standard deviations.
+Honest observers in a crowd stay below it (measured)."""
+VELOCITY_GAP_MPS: Final = 5.0
+"""By how much a track's velocity may differ from its object's, beyond the track's own uncertainty."""
+NEW_VELOCITY_WEIGHT: Final = 0.01
+"""The weight of a new track's velocity, which is unknown rather than zero."""
+
+
+class Member(NamedTuple):
+    """A track, with the observer that reports it."""
+
+    device: str
+    sensor: str
+    track: Track
+    at_ns: int
+    """When the observer made the scan, on this device's monotonic clock."""
+    due_ns: int
+    """By when the observer's next report is expected. After that, the track's position is no longer relied on."""
+
+
+class Estimate(NamedTuple):
+    """The fused state of an object at one time."""
+
+    x: float
+    y: float
+    vx: float
+    vy: float
+    covariance: tuple[float, float, float]
+    velocity_variance: float
+
+
+def fuse(members: Sequence[Member], at_ns: int) -> Estimate:
+    """Return the weighted mean of one or more tracks at a time."""
+    # Sums of information matrices (inverse covariances), and of these times position and velocity.
+    pxx = pxy = pyy = px = py = vxx = vxy = vyy = sum_vx = sum_vy = 0.0
+    velocity_variance = float("inf")
+    for _, _, track, scanned_ns, _ in members:
+        (x, y), (vx, vy), (xx, xy, yy, vv) = track.position, track.velocity, track.variance
+        seconds = (at_ns - scanned_ns) / 1e9
+        x, y = x + vx * seconds, y + vy * seconds
+        if len(members) == 1:
+            return Estimate(x, y, vx, vy, (xx, xy, yy), vv)
+        determinant = xx * yy - xy * xy
+        a, b, c = yy / determinant, -xy / determinant, xx / determinant
+        pxx, pxy, pyy = pxx + a, pxy + b, pyy + c
+        px, py = px + a * x + b * y, py + b * x + c * y
+        if track.state == "new":
+            a, b, c = a * NEW_VELOCITY_WEIGHT, b * NEW_VELOCITY_WEIGHT, c * NEW_VELOCITY_WEIGHT
+        vxx, vxy, vyy = vxx + a, vxy + b, vyy + c
+        sum_vx, sum_vy = sum_vx + a * vx + b * vy, sum_vy + b * vx + c * vy
+        # Observers share the object's manoeuvres, so more of them do not make its velocity more certain.
+        if vv < velocity_variance:  # noqa: PLR1730 - `min` costs a call for each track
+            velocity_variance = vv
+    p, v = pxx * pyy - pxy * pxy, vxx * vyy - vxy * vxy
+    return Estimate(
+        (pyy * px - pxy * py) / p,
+        (pxx * py - pxy * px) / p,
+        (vyy * sum_vx - vxy * sum_vy) / v,
+        (vxx * sum_vy - vxy * sum_vx) / v,
+        (pyy / p, -pxy / p, pxx / p),
+        velocity_variance,
+    )
+
+
+def clusters(members: Sequence[Member], at_ns: int) -> list[tuple[Sequence[Member], Estimate]]:
+    """Split the tracks of one id into groups that agree, each with its estimate. The best attested comes first."""
+    estimate = fuse(members, at_ns)
+    if len(members) == 1 or _agree(members, estimate, at_ns):
+        return [(members, estimate)]
+    groups: list[list[Member]] = []
+    for member in members:
+        for group in groups:
+            joined = [*group, member]
+            if _agree(joined, fuse(joined, at_ns), at_ns):
+                group.append(member)
+                break
+        else:
+            groups.append([member])
+    groups.sort(key=lambda group: -len({member.device for member in group}))
+    return [(group, fuse(group, at_ns)) for group in groups]
+
+
+def _agree(members: Sequence[Member], estimate: Estimate, at_ns: int) -> bool:
+    """Return whether every track is consistent with an estimate."""
+    kind, (mean_x, mean_y, mean_vx, mean_vy, _, _) = members[0].track.kind, estimate
+    for _, _, track, scanned_ns, _ in members:
+        (x, y), (vx, vy), (xx, xy, yy, vv) = track.position, track.velocity, track.variance
+        seconds = (at_ns - scanned_ns) / 1e9
+        drift = vv * seconds * seconds
+        dx, dy, xx, yy = (
+            x + vx * seconds - mean_x,
+            y + vy * seconds - mean_y,
+            xx + drift,
+            yy + drift,
+        )
+        dvx, dvy = vx - mean_vx, vy - mean_vy
+        if (
+            dx * dx * yy - 2 * dx * dy * xy + dy * dy * xx > AGREEMENT_MAX * (xx * yy - xy * xy)
+            or dvx * dvx + dvy * dvy > VELOCITY_GAP_MPS * VELOCITY_GAP_MPS + AGREEMENT_MAX * vv
+            or track.kind != kind
+        ):
+            return False
+    return True

@@ -1,0 +1,193 @@
+"""Plane geometry for zones and coverage, on the floor and in images.
+
+Polygons may be concave, and their points may go either way round.
+"""
+
+from __future__ import annotations
+
+import math
+from functools import lru_cache
+from itertools import combinations, pairwise
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from flockmq_agent.contract.payloads.floor import Coverage, Point, Polygon, Pose
+
+__all__ = [
+    "contains",
+    "covers_point",
+    "covers_zone",
+    "cross_product",
+    "depth_in",
+    "flaw_of",
+    "from_pose",
+    "sides_of",
+    "to_pose",
+]
+
+GAP_M: Final = 0.1
+"""A gap in the coverage that is narrower than this hides nobody. It also absorbs the rounding of coordinates."""
+LINES_MAX: Final = 256
+"""Maximum scan lines through a zone. They are `GAP_M` apart in zones of up to 25 m."""
+_Interval = tuple[float, float]
+
+
+def from_pose(pose: Pose, ahead_m: float, left_m: float) -> Point:
+    """Return the floor coordinates of a point that is given relative to a pose."""
+    x, y, heading = pose
+    cos, sin = math.cos(heading), math.sin(heading)
+    return x + ahead_m * cos - left_m * sin, y + ahead_m * sin + left_m * cos
+
+
+def to_pose(pose: Pose, x: float, y: float) -> Point:
+    """Return how far a point on the floor is ahead of a pose, and to its left."""
+    dx, dy, cos, sin = x - pose[0], y - pose[1], math.cos(pose[2]), math.sin(pose[2])
+    return dx * cos + dy * sin, dy * cos - dx * sin
+
+
+def contains(polygon: Sequence[Point], x: float, y: float) -> bool:
+    """Return whether a point is in a polygon."""
+    is_inside = False
+    x1, y1 = polygon[-1]
+    for x2, y2 in polygon:
+        if (y1 > y) != (y2 > y) and x < x1 + (y - y1) / (y2 - y1) * (x2 - x1):
+            is_inside = not is_inside
+        x1, y1 = x2, y2
+    return is_inside
+
+
+def depth_in(polygon: Sequence[Point], x: float, y: float) -> float:
+    """Return the distance from a point to the edge of a polygon: positive inside, and negative outside."""
+    nearest = math.inf
+    x1, y1 = polygon[-1]
+    for x2, y2 in polygon:
+        dx, dy = x2 - x1, y2 - y1
+        along = ((x - x1) * dx + (y - y1) * dy) / (dx * dx + dy * dy or 1.0)
+        along = min(max(along, 0.0), 1.0)
+        nearest = min(nearest, math.hypot(x1 + along * dx - x, y1 + along * dy - y))
+        x1, y1 = x2, y2
+    return nearest if contains(polygon, x, y) else -nearest
+
+
+def covers_point(coverage: Coverage, x: float, y: float, kind: str = "") -> bool:
+    """Return whether an observer would detect an object of a kind at a point; without a kind, any object."""
+    return (
+        (not kind or not coverage.kinds or kind in coverage.kinds)
+        and contains(coverage.outline, x, y)
+        and not any(contains(spot, x, y) for spot in coverage.blind)
+    )
+
+
+@lru_cache(maxsize=256)  # fixed observers ask the same question after every scan
+def covers_zone(coverages: tuple[Coverage, ...], zone: Polygon) -> bool:
+    """Return whether observers together cover all of a zone.
+
+    The zone is cut by horizontal scan lines. On each, the observers' intervals must cover the zone's.
+    """
+    low, high = min(y for _, y in zone), max(y for _, y in zone)
+    lines = min(max(math.ceil((high - low) / GAP_M), 1), LINES_MAX)
+    for line in range(lines):
+        y = low + (line + 0.5) * (high - low) / lines
+        gaps = _intervals(zone, y)
+        for coverage in coverages:
+            blind = (each for spot in coverage.blind for each in _intervals(spot, y))
+            gaps = _without(gaps, _without(_intervals(coverage.outline, y), blind))
+            if not gaps:
+                break
+        if any(end - start > GAP_M for start, end in gaps):
+            return False
+    x, y = _inner_point(zone)
+    return any(depth_in(each.outline, x, y) > -GAP_M for each in coverages)
+
+
+def _inner_point(polygon: Polygon) -> Point:
+    """Return a point inside a polygon, so that even a zone narrower than `GAP_M` needs an observer."""
+    y = (min(y for _, y in polygon) + max(y for _, y in polygon)) / 2
+    start, end = next(iter(_intervals(polygon, y)), (polygon[0][0], polygon[0][0]))
+    return (start + end) / 2, y
+
+
+def _intervals(polygon: Polygon, y: float) -> list[_Interval]:
+    """Return the intervals of x in which a horizontal line is inside a polygon."""
+    crossings = []
+    x1, y1 = polygon[-1]
+    for x2, y2 in polygon:
+        if (y1 > y) != (y2 > y):
+            crossings.append(x1 + (y - y1) / (y2 - y1) * (x2 - x1))
+        x1, y1 = x2, y2
+    crossings.sort()
+    return list(zip(crossings[::2], crossings[1::2], strict=True))
+
+
+def _without(intervals: list[_Interval], removed: Iterable[_Interval]) -> list[_Interval]:
+    for cut in removed:
+        intervals = [rest for interval in intervals for rest in _rests(interval, cut)]
+    return intervals
+
+
+def _rests(interval: _Interval, cut: _Interval) -> Iterator[_Interval]:
+    start, end = interval
+    if start < cut[0]:
+        yield start, min(end, cut[0])
+    if cut[1] < end:
+        yield max(start, cut[1]), end
+
+
+def flaw_of(points: Sequence[Point], points_max: int, *, is_line: bool = False) -> str:
+    """Return what is wrong with a polygon or a line, and the remedy; empty if nothing."""
+    least = 2 if is_line else 3
+    if len(points) < least:
+        return f"has too few points: {len(points)}; give at least {least}"
+    if len(points) > points_max:
+        return f"has {len(points)} points; give at most {points_max}"
+    sides = list(pairwise(points)) if is_line else sides_of(points)
+    if any(start == end for start, end in sides):
+        return "has a point twice in a row; leave one out"
+    if not is_line and not any(cross_product(points[0], points[1], point) for point in points):
+        return "has all its points on one straight line; move one away"
+    for (i, first), (j, second) in combinations(enumerate(sides), 2):
+        adjacent = j == i + 1 or (not is_line and i == 0 and j == len(sides) - 1)
+        if _meet(first, second, adjacent=adjacent):
+            return "crosses itself; give its points in the order in which you would draw it"
+    return ""
+
+
+def sides_of(points: Sequence[Point]) -> list[tuple[Point, Point]]:
+    """Return the sides of a polygon."""
+    return list(zip(points, (*points[1:], points[0]), strict=True))
+
+
+def cross_product(a: Point, b: Point, c: Point) -> float:
+    """Return the cross product: its sign tells on which side of the line from `a` to `b` the point `c` is."""
+    return (b[0] - a[0]) * (c[1] - a[1]) - (b[1] - a[1]) * (c[0] - a[0])
+
+
+def _meet(first: tuple[Point, Point], second: tuple[Point, Point], *, adjacent: bool) -> bool:
+    """Return whether two sides have a common point, other than the one that adjacent sides share."""
+    (a, b), (c, d) = first, second
+    if adjacent:
+        shared = b if b in second else a
+        one, other = (a if shared == b else b), (d if shared == c else c)
+        back = (one[0] - shared[0]) * (other[0] - shared[0]) + (one[1] - shared[1]) * (
+            other[1] - shared[1]
+        )
+        return (
+            cross_product(shared, one, other) == 0 and back > 0
+        )  # the outline doubles back on itself
+    sides = (
+        cross_product(a, b, c),
+        cross_product(a, b, d),
+        cross_product(c, d, a),
+        cross_product(c, d, b),
+    )
+    if sides[0] * sides[1] < 0 and sides[2] * sides[3] < 0:
+        return True
+    touching = ((a, b, c), (a, b, d), (c, d, a), (c, d, b))
+    return any(side == 0 and _is_on(*three) for side, three in zip(sides, touching, strict=True))
+
+
+def _is_on(a: Point, b: Point, c: Point) -> bool:
+    """Return whether `c`, which is collinear with `a` and `b`, lies between them."""
+    return min(a[0], b[0]) <= c[0] <= max(a[0], b[0]) and min(a[1], b[1]) <= c[1] <= max(a[1], b[1])

@@ -1,0 +1,133 @@
+"""`FloorObject`: one real object on the floor, and the rules for which tracks and landmarks become one.
+
+This module does no I/O. Its results depend on the tracks alone, and on no wall clock.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_agent.world.floor.fusion import clusters
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from flockmq_agent.contract.payloads.floor import Landmark
+    from flockmq_agent.world.floor.fusion import Estimate, Member
+
+__all__ = ["FloorObject", "objects_of", "seniority"]
+
+SAME_PLACE_M: Final = 0.4
+"""A landmark this near to another object of its kind is that object: half the width of a pallet."""
+PREDICTION_S_MAX: Final = 1.0
+"""How far `position_at` predicts. A walker's direction says little beyond that."""
+
+
+class FloorObject(msgspec.Struct, frozen=True, gc=False):
+    """A real object, once, however many observers see it."""
+
+    id: str
+    """The same on all devices, for as long as any observer follows the object."""
+    kind: str
+    """In lower case, such as `person`."""
+    frame: str
+    x_m: float
+    y_m: float
+    vx_mps: float
+    vy_mps: float
+    error_m: float
+    """The standard deviation of the position, in the direction in which it is least certain."""
+    observers: tuple[str, ...]
+    """Who sees the object, as `device` or `device/sensor`, sorted. Empty if the object is only remembered."""
+    at_ns: int
+    """The monotonic time for which the position holds: that of the newest scan, or of a landmark's arrival."""
+
+    @property
+    def age_ms(self) -> float:
+        """The time since `at_ns`."""
+        return (time.monotonic_ns() - self.at_ns) / 1e6
+
+    def position_at(self, at_ns: int) -> tuple[float, float]:
+        """Return x and y at a monotonic time, predicted from the velocity for a second at most."""
+        seconds = min(max((at_ns - self.at_ns) / 1e9, -PREDICTION_S_MAX), PREDICTION_S_MAX)
+        return self.x_m + self.vx_mps * seconds, self.y_m + self.vy_mps * seconds
+
+
+def seniority(object_id: str) -> tuple[int, str]:
+    """Return the sort key of an id. The first is the oldest: each new id has a number above all that were known."""
+    return object_id.find("-"), object_id
+
+
+def objects_of(
+    frame: str,
+    groups: Mapping[str, Sequence[Member]],
+    landmarks: Mapping[str, tuple[Landmark, int]],
+) -> dict[str, FloorObject]:
+    """Return the objects of a frame by id.
+
+    Args:
+        frame: The frame's name.
+        groups: The tracks of each object id, sorted by observer.
+        landmarks: Each landmark and its time of arrival, by object id.
+    """
+    objects: dict[str, FloorObject] = {}
+    for object_id, members in groups.items():
+        seen = [each for each in members if each.track.state in {"seen", "doubted"}]
+        if not seen:
+            continue
+        at_ns = max([each.at_ns for each in seen])
+        # An observer that has died leaves tracks that go straight on. They still attest the object, but do not place
+        # it.
+        punctual = [each for each in seen if each.due_ns >= at_ns] or seen
+        for cluster, estimate in clusters(punctual, at_ns):
+            if object_id not in objects and _counts(cluster, len(seen) - len(punctual)):
+                objects[object_id] = _object(object_id, frame, cluster, estimate, at_ns)
+            elif _counts(cluster, 0):
+                split_id = f"{object_id}-{cluster[0].device}-{cluster[0].sensor}"
+                objects[split_id] = _object(split_id, frame, cluster, estimate, at_ns)
+    if landmarks:
+        _add_remembered(objects, landmarks)
+    return objects
+
+
+def _counts(cluster: Sequence[Member], late_observers: int) -> bool:
+    """Return whether tracks make an object. A doubted track needs a second observer."""
+    return len(cluster) + late_observers > 1 or cluster[0].track.state == "seen"
+
+
+def _object(
+    object_id: str, frame: str, cluster: Sequence[Member], estimate: Estimate, at_ns: int
+) -> FloorObject:
+    x, y, vx, vy, (xx, xy, yy), _ = estimate
+    error_m = math.sqrt((xx + yy) / 2 + math.hypot((xx - yy) / 2, xy))
+    observers = tuple([f"{each[0]}/{each[1]}" if each[1] else each[0] for each in cluster])
+    kind = cluster[0].track.kind
+    return FloorObject(object_id, kind, frame, x, y, vx, vy, error_m, observers, at_ns)
+
+
+def _add_remembered(
+    objects: dict[str, FloorObject], landmarks: Mapping[str, tuple[Landmark, int]]
+) -> None:
+    """Add the landmarks that nobody sees, unless the object is already there under another id.
+
+    Two parts of a split network remember the same pallet under different ids.
+    """
+    cells: dict[tuple[str, float, float], list[FloorObject]] = {}
+    for each in objects.values():
+        cells.setdefault((each.kind, each.x_m // 1, each.y_m // 1), []).append(each)
+    for object_id in sorted(landmarks.keys() - objects.keys(), key=seniority):
+        landmark, at_ns = landmarks[object_id]
+        kind, (x, y) = landmark.kind, landmark.position
+        columns, rows = (
+            {(each - SAME_PLACE_M) // 1, (each + SAME_PLACE_M) // 1} for each in (x, y)
+        )
+        near = (each for i in columns for j in rows for each in cells.get((kind, i, j), ()))
+        if all(math.hypot(each.x_m - x, each.y_m - y) > SAME_PLACE_M for each in near):
+            objects[object_id] = remembered = FloorObject(
+                object_id, kind, landmark.frame, x, y, 0.0, 0.0, landmark.error_m, (), at_ns
+            )
+            cells.setdefault((kind, x // 1, y // 1), []).append(remembered)

@@ -1,0 +1,84 @@
+"""A floor as plain values for JSON: for `flockmq status --world`, the page, and the `local/flockmq/floor/` topics."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from flockmq_agent.world.floor.geometry import to_pose
+
+if TYPE_CHECKING:
+    from flockmq_agent.contract.payloads.floor import Pose
+    from flockmq_agent.world.floor.objects import FloorObject
+    from flockmq_agent.world.floor.view import Floor, Zone
+
+__all__ = ["floor_summary", "nearest_summary", "objects_summary", "zone_summary"]
+
+
+def floor_summary(floor: Floor, device: str, now_ns: int) -> dict[str, Any]:
+    """Return the objects, zones, observers and poses of a floor, as a device knows them."""
+    return {
+        "objects": objects_summary(floor, device, now_ns),
+        "zones": {
+            name: {**zone_summary(zone), "outline": zone.outline}
+            for name, zone in floor.zones.items()
+        },
+        "observers": [
+            {
+                "device": each.device,
+                "sensor": each.sensor,
+                "age_ms": (now_ns - each.published_ns) // 1_000_000,
+                "report": msgspec.to_builtins(each.report),
+            }
+            for each in floor.observers
+        ],
+        "poses": dict(floor.poses),
+    }
+
+
+def objects_summary(floor: Floor, device: str, now_ns: int) -> list[dict[str, Any]]:
+    """Return all objects: the nearest to the device first if it has a pose, otherwise by id."""
+    pose = floor.poses.get(device)
+    if pose is None:
+        ordered = [floor.objects[each] for each in sorted(floor.objects)]
+    else:
+        ordered = floor.nearest(pose[0], pose[1], len(floor.objects))
+    return [_object_summary(each, pose, now_ns) for each in ordered]
+
+
+def nearest_summary(objects: list[dict[str, Any]]) -> dict[str, dict[str, Any]]:
+    """Return the nearest object of each kind, from the result of `objects_summary` for a device with a pose."""
+    return {each["kind"]: each for each in reversed(objects)}
+
+
+def zone_summary(zone: Zone) -> dict[str, Any]:
+    """Return what is known about a zone. Its `count` is null, never 0, while it is not watched."""
+    count = zone.count()
+    return {
+        "watched": count is not None,
+        "count": count,
+        "at_least": zone.at_least(),
+        "kinds": dict(sorted(zone.kinds.items())),
+        "objects": sorted(each.id for each in zone.objects),
+    }
+
+
+def _object_summary(each: FloorObject, pose: Pose | None, now_ns: int) -> dict[str, Any]:
+    summary = {
+        "id": each.id,
+        "kind": each.kind,
+        "x_m": round(each.x_m, 2),
+        "y_m": round(each.y_m, 2),
+        "vx_mps": round(each.vx_mps, 2),
+        "vy_mps": round(each.vy_mps, 2),
+        "error_m": round(each.error_m, 2),
+        "age_ms": max(now_ns - each.at_ns, 0) // 1_000_000,
+        "observers": each.observers,
+    }
+    if pose is not None:
+        ahead_m, left_m = to_pose(pose, each.x_m, each.y_m)
+        summary["distance_m"] = round(math.hypot(ahead_m, left_m), 2)
+        summary["bearing_rad"] = round(math.atan2(left_m, ahead_m), 3)
+    return summary

@@ -1,0 +1,187 @@
+"""`floor --data FOLDER --out FILE`: replays a recording through real devices, and writes what another one knows.
+
+Each observer of the recording is a device of a `LocalFleet`, on virtual time. A camera's boxes go through the camera's
+own `Scene`, calibrated by its point pairs; a robot reports its pose, and what it sees relative to itself. One more
+device has no sensor. Its objects are read `READ_S` after each step of the truth, and written as `time,id,x,y`.
+
+Each scan takes a random time of up to `DETECTION_S`, since real observers do not finish at the same instant. The system
+`together` takes none, so that no observer hears of a frame before it has decided on its own. Settings differ between
+cameras and robots, but not between recordings. If there is a truth, the result is scored within `GATE_M`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import csv
+import math
+import random
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+from bench.common.processes import BenchFailed
+from bench.common.result import BenchResult
+from bench.tracking.floor_recording import read_recording
+from bench.tracking.scores import score_tracks
+from flockmq import Observation, Sighting
+from flockmq.testing import LocalFleet
+from flockmq.testing import run as run_on_virtual_time
+from flockmq_agent.contract.text.names import as_id
+from flockmq_agent.sensors.camera.detection.detections import Detection
+from flockmq_agent.sensors.camera.options import read_camera_options
+from flockmq_agent.sensors.camera.scene import Scene
+from flockmq_agent.sensors.camera.tracking.lens import Lens
+from flockmq_agent.sensors.camera.tracking.tracker import WEAK_SHARE
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Iterable
+    from pathlib import Path
+
+    from bench.tracking.floor_recording import Recording, Row, Scan
+
+    Observe = Callable[[Scan, int], Iterable[Observation]]
+
+__all__ = ["replay", "run"]
+
+READ_S: Final = 0.02
+DETECTION_S: Final = 0.015
+GATE_M: Final = 0.5
+CAMERA: Final = {"source": 0, "model": "recorded", "score_min": 0.8}
+"""The options of every camera, besides its point pairs. Faster R-CNN's scores are higher than those of small models."""
+ROBOT_ACCELERATION_MPS2: Final = 0.1
+"""For everything that robots see: other small robots, and posts."""
+QUICK_S: Final = 5.0
+
+
+async def run(
+    *, data: Path, out: Path | None = None, quick: bool = False, only: list[str] | None = None
+) -> BenchResult:
+    """Replay the recording in `data`; if `quick`, only its start. `only` may name the system `together`."""
+    recording, result = read_recording(data), BenchResult("floor")
+    if quick:
+        truth = [row for row in recording.truth if row[0] <= QUICK_S]
+        steps_s = [each for each in recording.steps_s if each <= QUICK_S]
+        recording = recording._replace(steps_s=steps_s, truth=truth)
+    is_together = "together" in (only or ())
+    story = replay(recording, 0.0 if is_together else DETECTION_S)
+    timeout_s = recording.steps_s[-1] + 600
+    rows = await asyncio.to_thread(run_on_virtual_time, story, timeout=timeout_s)
+    if out is not None:
+        _write(rows, out)
+    name = f"{data.name}, together" if is_together else data.name
+    if recording.truth:
+        scores = score_tracks(recording.truth, rows, math.dist, GATE_M)
+        mota, idf1 = 100 * scores.mota, 100 * scores.idf1
+        result.add(name, mota_percent=mota, idf1_percent=idf1, switches=scores.switches)
+    else:
+        result.add(name, rows=len(rows))
+    return result
+
+
+async def replay(recording: Recording, detection_s: float, seed: int = 0) -> list[Row]:
+    """Return what a device without sensors knows at each step. Run it on virtual time."""
+    started: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+    kinds = {
+        row["class"] for scans in recording.scans.values() for scan in scans for row in scan.found
+    }
+    async with LocalFleet() as fleet:
+        reader = await fleet.add_device({"device": "reader"})
+        for name, calibration in recording.calibrations.items():
+            floor: dict[str, Any] = {}
+            if "pairs" not in calibration:
+                floor = {
+                    "pose": "pose",
+                    "accelerations_mps2": dict.fromkeys(kinds, ROBOT_ACCELERATION_MPS2),
+                }
+            observe = _camera(calibration) if "pairs" in calibration else _robot
+            delays = random.Random(f"{seed} {name}")
+            sensor = _Replay(recording.scans[name], observe, started, delays, detection_s)
+            await fleet.add_device(
+                {"device": f"observer-{as_id(name, 20)}", "floor": floor}, sensor=sensor
+            )
+        started.set_result(start_ns := time.monotonic_ns() + 10**9)
+        left, bottom, right, top = recording.area
+        rows: list[Row] = []
+        for step_s in recording.steps_s:
+            await _sleep_until(start_ns + round((step_s + READ_S) * 1e9))
+            for each in reader.world.snapshot().objects.values():
+                x, y = each.position_at(start_ns + round(step_s * 1e9))
+                if left <= x <= right and bottom <= y <= top:
+                    rows.append((step_s, each.id, (x, y)))
+        return rows
+
+
+class _Replay:
+    """A sensor that yields recorded scans at their times."""
+
+    ttl_ms = 10_000
+
+    def __init__(
+        self,
+        scans: list[Scan],
+        observe: Observe,
+        started: asyncio.Future[int],
+        delays: random.Random,
+        detection_s: float,
+    ) -> None:
+        self._scans, self._observe, self._started = scans, observe, started
+        self._delays, self._detection_s = delays, detection_s
+
+    async def observations(self) -> AsyncIterator[Observation]:
+        start_ns = await asyncio.shield(self._started)
+        for scan in self._scans:
+            captured_ns = start_ns + round(scan.time_s * 1e9)
+            await _sleep_until(
+                captured_ns + round(self._delays.uniform(0, self._detection_s) * 1e9)
+            )
+            for observation in self._observe(scan, captured_ns):
+                yield observation
+
+
+def _camera(calibration: dict[str, Any]) -> Observe:
+    pairs = [(*pair["picture"], *pair["floor"]) for pair in calibration["pairs"]]
+    options = read_camera_options({**CAMERA, "floor": pairs})
+    scene, lens = Scene(options), Lens(options.view_deg, {}, options.approaches)
+    width, height = calibration["size"]
+
+    def observe(scan: Scan, captured_ns: int) -> list[Observation]:
+        detections = []
+        for row in scan.found:
+            top, left, bottom, right = (
+                float(row[side]) for side in ("top", "left", "bottom", "right")
+            )
+            if (score := float(row["score"])) >= WEAK_SHARE * options.score_min:
+                detections.append(Detection(row["class"], score, (top, left, bottom, right)))
+        detections.sort(key=lambda each: -each.score)
+        return scene.see(detections, lens, captured_ns, width / height)
+
+    return observe
+
+
+def _robot(scan: Scan, captured_ns: int) -> list[Observation]:
+    sightings = []
+    for row in scan.found:
+        range_m, bearing = float(row["range_m"]), float(row["bearing_rad"])
+        ahead_m, left_m = range_m * math.cos(bearing), range_m * math.sin(bearing)
+        sightings.append(Sighting("", row["class"], "", range_m, ahead_m, left_m, frame="self"))
+    pose = scan.pose and {
+        "x_m": scan.pose[0],
+        "y_m": scan.pose[1],
+        "heading_deg": math.degrees(scan.pose[2]),
+    }
+    return [Observation(captured_ns, pose, tuple(sightings), name="pose")]
+
+
+async def _sleep_until(at_ns: int) -> None:
+    await asyncio.sleep(max(at_ns - time.monotonic_ns(), 0) / 1e9)
+
+
+def _write(rows: Iterable[Row], out: Path) -> None:
+    try:
+        with out.open("w", newline="") as file:
+            writer = csv.writer(file)
+            writer.writerow(("time", "id", "x", "y"))
+            writer.writerows(
+                (f"{at:.3f}", name, f"{x:.3f}", f"{y:.3f}") for at, name, (x, y) in rows
+            )
+    except OSError as error:
+        raise BenchFailed(f"{out} cannot be written: {error.strerror}") from None
