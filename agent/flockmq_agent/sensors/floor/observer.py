@@ -160,7 +160,7 @@ class FloorObserver:
         detections, placed, is_whole = [], [], scan.is_whole
         for sighting in sightings:
             is_elsewhere = sighting.frame != self._frame and not self._is_strict(scan)
-            if is_elsewhere or (sighting.x_m is None and sighting.y_m is None):
+            if is_elsewhere or sighting.x_m is None or sighting.y_m is None:
                 placed.append(sighting)
                 is_whole = False
                 continue
