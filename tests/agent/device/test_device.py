@@ -246,7 +246,7 @@ async def test_invalid_observations_are_counted_and_the_sensor_continues(
         "gas: ppm is NaN",
         "log: 70011 bytes; send at most",
         "its name 'Gas_1'",
-        "its id 'Row_1'",
+        "its id None",
     ):
         assert f"rejected: {reason}" in caplog.text or reason in caplog.text
 
