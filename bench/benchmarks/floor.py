@@ -45,9 +45,9 @@ __all__ = ["replay", "run"]
 READ_S: Final = 0.02
 DETECTION_S: Final = 0.015
 GATE_M: Final = 0.5
-CAMERA: Final = {"source": 0, "model": "recorded", "score_min": 0.8}
+CAMERA: Final = {"source": 0, "model": "recorded", "score_min": 0.9}
 """The options of every camera, besides its point pairs. Faster R-CNN's scores are higher than those of small models."""
-ROBOT_ACCELERATION_MPS2: Final = 0.1
+ROBOT_ACCELERATION_MPS2: Final = 0.05
 """For everything that robots see: other small robots, and posts."""
 QUICK_S: Final = 5.0
 

@@ -37,10 +37,10 @@ if TYPE_CHECKING:
 
 __all__ = ["FloorObserver"]
 
-DETECTOR: Final = (2, 0.3)
+DETECTOR: Final = (3, 0.3)
 """Scans until a track counts, and seconds until it is hidden, for a camera. Its detector sees things that are not
 there, and rarely misses the same object twice."""
-PROGRAM: Final = (1, 0.6)
+PROGRAM: Final = (1, 0.8)
 """The same for other sensors and programs, whose word is taken at once."""
 REPORT_S: Final = 0.2
 """A report that would say nothing new is left out, but never for longer than this."""

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 __all__ = ["FloorTracker", "OwnTrack", "TrackerSettings"]
 
 # The values below were chosen on recordings of people and robots; docs/developers/floor.md has the method.
-BIAS_M: Final = 0.12
+BIAS_M: Final = 0.1
 """The error of an observer's calibration or pose. It does not average out over scans."""
 GATE: Final = 16.0
 """The squared Mahalanobis distance up to which a detection may belong to an object: four standard deviations."""
@@ -52,7 +52,7 @@ JOIN_COST: Final = 2.0
 """The extra cost of joining an object that only others follow, rather than continuing an own track."""
 UNCONFIRMED_COST: Final = 5.0
 """The extra cost of an object that no observer has confirmed yet."""
-MERGE_GATE: Final = 10.0
+MERGE_GATE: Final = 12.0
 """The squared Mahalanobis distance, of position and velocity together, up to which two objects are one."""
 KEEP_S: Final = 2.0
 """How long the id of a hidden object is kept, for its return or for an observer of the next view."""
