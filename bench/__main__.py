@@ -50,6 +50,7 @@ NAMES: Final = (
     "learn",
     "steady",
     "sites",
+    "walkers",
 )
 REPLAYS: Final = ("tracker", "floor")
 """The benchmarks that replay recordings, which are not part of the project."""
