@@ -83,6 +83,14 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         future.add_done_callback(self._on_thread_end)
         return future
 
+    async def shutdown_default_executor(self, *timeout: float | None) -> None:
+        """Wait for the executor's threads on real time, or the time-out of newer Pythons would pass at once."""
+        self._virtual.threads += 1
+        try:
+            await super().shutdown_default_executor(*timeout)
+        finally:
+            self._virtual.threads -= 1
+
     def _on_thread_end(self, _: object) -> None:
         self._virtual.threads -= 1
 

@@ -3,6 +3,7 @@
 import asyncio
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import aiomqtt
 import pytest
@@ -189,3 +190,14 @@ def test_mistakes_are_named():
     run(story())
     with pytest.raises(TypeError, match="call the function"):
         run(story)
+
+
+@pytest.mark.virtual_time
+async def test_clock_does_not_jump_while_the_executor_shuts_down():
+    """Python 3.13 gives the threads 300 s, and warns if the loop's clock passes that."""
+    loop = asyncio.get_running_loop()
+    executor = ThreadPoolExecutor()
+    loop.set_default_executor(executor)
+    executor.submit(time.sleep, 0.05)
+    async with asyncio.timeout(300):
+        await loop.shutdown_default_executor()
