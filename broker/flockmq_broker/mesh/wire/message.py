@@ -56,11 +56,6 @@ class Message(msgspec.Struct, array_like=True, gc=False, frozen=True):
         return (self.flags >> QOS_SHIFT) & 3
 
     @property
-    def via(self) -> int:
-        """Return the mark of the bridge that the message came through; 0 for none."""
-        return self.flags >> VIA_SHIFT
-
-    @property
     def properties(self) -> bytes:
         """Return the MQTT 5 properties for subscribers, encoded as in a PUBLISH; empty if there are none."""
         return b""

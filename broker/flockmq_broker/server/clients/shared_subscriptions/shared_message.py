@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mqtt.packets import FLAG_RETAIN
 from flockmq_broker.mqtt.properties import take_block, with_length
 from flockmq_broker.server.clients.queues.queued_message import (
     HAS_PROPERTIES,
@@ -71,11 +70,6 @@ class SharedMessage:
     def qos(self) -> int:
         """The QoS that it was published with."""
         return self.flags >> 1 & 3
-
-    @property
-    def retained(self) -> bool:
-        """Whether it was published as retained."""
-        return bool(self.flags & FLAG_RETAIN)
 
     @property
     def size_bytes(self) -> int:
