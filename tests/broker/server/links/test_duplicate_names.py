@@ -41,7 +41,7 @@ async def test_first_device_stays_while_it_answers(tmp_path):
         first = await boot("twin", "first", hub)
         await until(lambda: "twin" in established(hub), "the first link")
         second = await boot("twin", "second", hub)
-        await until(lambda: "there already" in problem(second), "the second one to say why")
+        await until(lambda: "already in the mesh" in problem(second), "the second one to say why")
         await until(lambda: "asks for links" in problem(first), "the first one to say why")
         assert "--name" in problem(second)
         failures = second.statistics
@@ -61,7 +61,7 @@ async def test_namesakes_without_a_common_neighbour_are_found(tmp_path):
         first = await boot("twin", "first", a)
         await until(lambda: "twin" in established(a), "the first link")
         second = await boot("twin", "second", c)
-        await until(lambda: "there already" in problem(second), "the second one to say why")
+        await until(lambda: "already in the mesh" in problem(second), "the second one to say why")
         await until(lambda: "asks for links" in problem(first), "the first one to say why")
         assert "twin" in established(a)
 
