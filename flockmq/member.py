@@ -19,9 +19,9 @@ from flockmq_agent.cli.connection.device_client import ConnectionEndedError, Dev
 from flockmq_agent.cli.connection.fleet_tls import FleetTls
 from flockmq_agent.contract.errors import ConfigError, NoDevice
 from flockmq_agent.contract.local_topics import WORLD_TOPIC
+from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.contract.text.typed_values import expanded
 from flockmq_agent.core.config.addresses import AddressError, parse_address
-from flockmq_agent.core.interfaces.sensor import UNNAMED
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.world.changes import WorldChanges
 from flockmq_agent.world.reducer import World

@@ -25,9 +25,9 @@ from flockmq_agent.contract.limits import (
 from flockmq_agent.contract.local_topics import SCAN_TOPIC
 from flockmq_agent.contract.messages import Obstacle, PayloadInvalid, decode
 from flockmq_agent.contract.payloads.alert import Alert
-from flockmq_agent.contract.text.names import as_id
+from flockmq_agent.contract.text.names import UNNAMED, as_id
 from flockmq_agent.core.config.tables.floor import FloorConfig
-from flockmq_agent.core.interfaces.sensor import UNNAMED, WORKING_STATES
+from flockmq_agent.core.interfaces.sensor import WORKING_STATES
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import SilentReadingsEvent
 from flockmq_agent.core.problems.finding import ProblemFinding

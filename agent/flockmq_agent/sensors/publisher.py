@@ -9,8 +9,14 @@ from numbers import Integral, Real
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.messages import PayloadInvalid, encode, encode_reading
-from flockmq_agent.contract.text.names import ID_CHARACTERS_MAX, as_id, short_hash, shortened
-from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, UNNAMED
+from flockmq_agent.contract.text.names import (
+    ID_CHARACTERS_MAX,
+    UNNAMED,
+    as_id,
+    short_hash,
+    shortened,
+)
+from flockmq_agent.core.interfaces.sensor import SENSOR_NAME
 from flockmq_agent.core.parts.events import CountEvent, ObservationEvent, ObstaclePublishedEvent
 from flockmq_agent.fleet.telemetry.counters import OBSTACLES_COUNT
 from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX, ObstacleTracker

@@ -19,10 +19,12 @@ from typing import TYPE_CHECKING, Final, Literal
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-__all__ = ["ID_CHARACTERS_MAX", "as_id", "short_hash", "shortened", "shortened_distinct"]
+__all__ = ["ID_CHARACTERS_MAX", "UNNAMED", "as_id", "short_hash", "shortened", "shortened_distinct"]
 
 ID_CHARACTERS_MAX: Final = 32
 """Maximum length of an id in a topic (`flockmq_broker/topics/topic_names.py`)."""
+UNNAMED: Final = "sensor"
+"""The placeholder for an unnamed sensor wherever a name is required."""
 _MICRO: Final = "\u00b5"
 """The micro sign of units. It becomes `u`, because transliterating it as Greek would give the `m` of milli."""
 _TAIL_FRACTION: Final = 0.5

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
-from flockmq_agent.core.interfaces.sensor import UNNAMED
+from flockmq_agent.contract.text.names import UNNAMED
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -15,7 +15,6 @@ __all__ = [
     "BLIND",
     "HUNG",
     "SENSOR_NAME",
-    "UNNAMED",
     "ChecksModel",
     "FloorDetection",
     "FloorScan",
@@ -31,8 +30,6 @@ __all__ = [
 
 SENSOR_NAME: Final = "junction"
 """The default name of a reading in its topic."""
-UNNAMED: Final = "sensor"
-"""The placeholder for an unnamed sensor wherever a name is required."""
 WORKING_STATES: Final = ("delivering", "starting", "opening")
 """States of a sensor that need no attention."""
 HUNG: Final = "hung"

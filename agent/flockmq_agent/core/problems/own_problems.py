@@ -9,7 +9,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.payloads.problem import BAD, FAILING, NOTE
-from flockmq_agent.core.interfaces.sensor import BLIND, UNNAMED, WORKING_STATES
+from flockmq_agent.contract.text.names import UNNAMED
+from flockmq_agent.core.interfaces.sensor import BLIND, WORKING_STATES
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_broker.api.node import LossCause, ReaderKind
 from flockmq_broker.api.security import UNFINISHED_HANDSHAKES

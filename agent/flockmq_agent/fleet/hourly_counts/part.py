@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.messages import PayloadInvalid, read_fields
 from flockmq_agent.contract.payloads.counted import Hourly
-from flockmq_agent.core.interfaces.sensor import UNNAMED, WORKING_STATES
+from flockmq_agent.contract.text.names import UNNAMED
+from flockmq_agent.core.interfaces.sensor import WORKING_STATES
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import CountEvent
 from flockmq_agent.core.privacy_noise import noise

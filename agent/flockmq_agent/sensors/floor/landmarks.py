@@ -39,12 +39,10 @@ class LandmarkKeeper:
     """The landmarks as one observer maintains them.
 
     Args:
-        frame: The observer's frame.
         kinds: The kinds that stand still. The observer leaves landmarks of other kinds alone.
     """
 
-    def __init__(self, frame: str, kinds: Collection[str]) -> None:
-        self._frame = frame
+    def __init__(self, kinds: Collection[str]) -> None:
         self._kinds = kinds
         self._absent_since: dict[str, int] = {}
         self._written_ns: dict[str, int] = {}
@@ -64,25 +62,24 @@ class LandmarkKeeper:
         self._written_ns.update((object_id, at_ns) for object_id, _ in changes)
         return changes
 
+    def _may_change(self, object_id: str, kind: str) -> bool:
+        return kind in self._kinds and object_id not in self._written_ns
+
     def _writes(self, tracks: Iterable[Track], floor: Floor) -> Iterator[tuple[str, Landmark]]:
         room = LANDMARKS_MAX - len(floor.landmarks)
         self.is_full = False
         for track in tracks:
-            stands = track.state == "seen" or track.object in floor.objects
-            stands = stands and math.hypot(*track.velocity) < STANDING_MPS
-            if track.kind not in self._kinds or not stands or track.object in self._written_ns:
+            if not self._may_change(track.object, track.kind) or not _stands(track, floor):
                 continue
             known = floor.landmarks.get(track.object)
-            if track.state in {"new", "hidden"} or (
-                known and math.dist(known[0].position, track.position) < MOVED_M
-            ):
+            if known and math.dist(known[0].position, track.position) < MOVED_M:
                 continue
             room -= known is None
             if known is None and room < 0:
                 self.is_full = True
                 continue
             error_m = min(round(math.sqrt(max(track.variance[0], track.variance[2])), 2), 100.0)
-            yield track.object, Landmark(self._frame, track.kind, track.position, error_m)
+            yield track.object, Landmark(floor.frame, track.kind, track.position, error_m)
 
     def _deletions(
         self, tracks: Iterable[Track], covers: Coverage | None, floor: Floor, at_ns: int
@@ -91,7 +88,7 @@ class LandmarkKeeper:
         own = {each.object: each for each in tracks if each.state != "hidden"}
         absent: dict[str, int] = {}
         for object_id, (landmark, _) in floor.landmarks.items():
-            if landmark.kind not in self._kinds or object_id in self._written_ns:
+            if not self._may_change(object_id, landmark.kind):
                 continue
             if object_id in own:
                 track = own[object_id]
@@ -103,6 +100,12 @@ class LandmarkKeeper:
                 if at_ns - absent[object_id] >= ABSENT_S * 1e9:
                     yield object_id, None
         self._absent_since = absent
+
+
+def _stands(track: Track, floor: Floor) -> bool:
+    """Return whether a track is that of an object which is in sight and stands still."""
+    counts = track.state == "seen" or (track.state == "doubted" and track.object in floor.objects)
+    return counts and math.hypot(*track.velocity) < STANDING_MPS
 
 
 def _is_in_view(landmark: Landmark, covers: Coverage | None) -> bool:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.floor import ObserverConfig
     from flockmq_agent.core.interfaces.sensor import FloorScan, Sighting
 
-__all__ = ["coverage_of", "detection_of", "mounted"]
+__all__ = ["coverage_of", "detection_of", "event_distance_m", "mounted"]
 
 RANGE_ERROR: Final = 0.04
 """The error of a distance as a share of it, as measured for the cameras of small robots (MRCLAM)."""
@@ -30,6 +30,13 @@ ARC_STEP_DEG: Final = 15.0
 """The angle between the points of a field of view's arc. Its polygon is then at most 1 % short of the range."""
 ERROR_M_RANGE: Final = (0.01, 100.0)
 """The errors that a sighting may state. Others are clamped, so that every covariance can be inverted."""
+DISTANCE_M_MAX: Final = 10_000.0
+"""The limit of `Obstacle.distance_m`."""
+
+
+def event_distance_m(pose: Pose | None, position: Point) -> float:
+    """Return the `distance_m` of an obstacle event: that from the observer, or 0 if its pose is unknown."""
+    return min(round(math.dist(pose[:2], position), 2), DISTANCE_M_MAX) if pose else 0.0
 
 
 def mounted(device: Pose | None, mount: Pose | None) -> Pose | None:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_agent.contract.payloads.floor import POLYGON_POINTS_MAX, TRACKS_MAX
 from flockmq_agent.core.config.tables.floor import place_problem
 from flockmq_agent.core.interfaces.sensor import FloorScan, Observation, Sighting
+from flockmq_agent.sensors.floor.placement import event_distance_m
 from flockmq_agent.sensors.floor.poses import PlacementError, read_pose
 from flockmq_agent.world.floor.geometry import from_pose
 from flockmq_agent.world.floor.state import OWN_FRAME
@@ -156,8 +157,7 @@ def _sighting(entry: object, frame: str, pose: Pose | None) -> Sighting:
         raise PlacementError(
             f"a {kind[:32]} has no position, but {_keys(entry)}; give x and y in metres, or range_m and bearing_rad"
         )
-    origin = (0.0, 0.0) if frame == OWN_FRAME else pose[:2] if pose else (x, y)
-    distance_m = min(round(math.dist(origin, (x, y)), 2), 10_000.0)
+    distance_m = event_distance_m((0.0, 0.0, 0.0) if frame == OWN_FRAME else pose, (x, y))
     score = _number(entry, "score")
     if score is not None and not 0 <= score <= 1:
         raise PlacementError(f"score is {score:g}; give a number from 0 to 1")

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from flockmq_agent.contract.payloads.floor import Track
-from flockmq_agent.contract.text.names import short_hash
+from flockmq_agent.contract.text.names import UNNAMED, short_hash
 from flockmq_agent.world.floor.fusion import Member
 from flockmq_agent.world.floor.view import Floor, FloorInputs, Observing
 from flockmq_agent.world.view import Seen, View
@@ -22,13 +22,11 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.messages import Obstacle
     from flockmq_agent.contract.payloads.floor import FloorLayout, Landmark, TrackReport
 
-__all__ = ["OWN_FRAME", "UNNAMED_OBSERVER", "FloorState", "is_on_floor", "kind_name"]
+__all__ = ["OWN_FRAME", "FloorState", "is_on_floor", "kind_name"]
 
 _Key = tuple[str, str]
 OWN_FRAME: Final = "self"
 """The frame of coordinates that are relative to their observer: x ahead, and y to the left."""
-UNNAMED_OBSERVER: Final = "sensor"
-"""Stands for a device's unnamed sensor in the topic of its reports."""
 UNTRACKED_VARIANCE: Final = (0.09, 0.0, 0.09, 1.0)
 """The uncertainty assumed for an obstacle without a track: 0.3 m, and 1 m/s for its unknown velocity."""
 UNTRACKED_DUE_NS: Final = 1_000_000_000
@@ -83,7 +81,7 @@ class FloorState:
         for obstacle in moved:
             self._moves.pop(obstacle, None)
         if report is not None:
-            name = "" if sensor == UNNAMED_OBSERVER else sensor
+            name = "" if sensor == UNNAMED else sensor
             self._reports[key] = observing = Observing(device, name, report, published_ns)
             self.next_expiry_ns = min(
                 self.next_expiry_ns or observing.expires_ns, observing.expires_ns

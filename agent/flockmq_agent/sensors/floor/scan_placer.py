@@ -1,0 +1,152 @@
+"""Puts a whole scan on the floor: finds its frame and pose, and sorts out the sightings that have no place there.
+
+A scan of which anything was refused claims no coverage: the observer cannot say that the rest of its view is empty.
+This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.core.config.tables.floor import FloorConfig
+from flockmq_agent.core.interfaces.sensor import FloorScan
+from flockmq_agent.sensors.floor.placement import coverage_of, detection_of, mounted
+from flockmq_agent.sensors.floor.poses import PlacementError
+from flockmq_agent.world.floor.state import OWN_FRAME
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+
+    from flockmq_agent.contract.payloads.floor import Coverage, Pose
+    from flockmq_agent.core.config.tables.floor import ObserverConfig
+    from flockmq_agent.core.interfaces.sensor import FloorDetection, Sighting
+    from flockmq_agent.sensors.floor.poses import PoseHistory
+
+__all__ = ["PlacedScan", "ScanPlacer"]
+
+FRAME_CHARACTERS_MAX: Final = 32
+"""The limit of `Frame`."""
+EXTENT_M_MAX: Final = 1e8
+"""The limit of `Coordinate`."""
+
+
+class PlacedScan(NamedTuple):
+    """A scan in floor coordinates."""
+
+    frame: str
+    at_ns: int
+    pose: Pose | None
+    covers: Coverage | None
+    detections: Sequence[FloorDetection]
+    """What the tracker gets."""
+    sightings: list[Sighting]
+    """What becomes obstacle events: the placed sightings that have an id, and those that are not on this floor."""
+    is_camera: bool
+    is_blind: bool
+    """Whether something was left out, and nothing is left."""
+
+
+class ScanPlacer:
+    """Places the scans of one observer.
+
+    Args:
+        floor: The device's `[floor]`. Without it, the frame is the first that the sensor names.
+        config: The observer's settings.
+        poses: The device's poses.
+        reject: Called with the kind of a value that is refused, and the reason.
+    """
+
+    def __init__(
+        self,
+        floor: FloorConfig | None,
+        config: ObserverConfig,
+        poses: PoseHistory,
+        reject: Callable[[str, str], None],
+    ) -> None:
+        self._config, self._poses, self._reject = config, poses, reject
+        self._is_configured = floor is not None
+        self._floor = floor or FloorConfig()
+        self._frame = floor.frame if floor else ""
+
+    def place(
+        self, sightings: Sequence[Sighting], scan: FloorScan | None, at_ns: int
+    ) -> PlacedScan:
+        """Return a scan on the floor. What cannot be placed is passed to `reject`."""
+        # A sensor that knows nothing of floors, on a device without one, may use any frames and any extent.
+        is_strict = self._is_configured or scan is not None
+        scan = scan or FloorScan()
+        self._frame = self._frame or self._first_frame(sightings, scan)
+        pose, pose_problem = self._pose(scan, at_ns)
+        if pose is None and self._config.range_m is not None:
+            needed = "range_m needs the observer's pose; set pose in [floor]"
+            self._reject("pose", pose_problem or needed)
+        detections: Sequence[FloorDetection]
+        if scan.detections is not None:  # a camera has placed both itself
+            detections = scan.detections
+            placed = [each if each.x_m is None else self._on_floor(each) for each in sightings]
+            is_whole = True
+        else:
+            detections, placed = self._place_all(sightings, pose, pose_problem, is_strict=is_strict)
+            is_whole = scan.is_whole and len(detections) == len(sightings)
+        if problem := self._frame_problem(scan.frame):
+            self._reject("scan", problem)
+            is_whole = False
+        covers = coverage_of(self._config, scan, pose) if is_whole else None
+        is_camera, is_blind = scan.detections is not None, not (is_whole or detections)
+        return PlacedScan(self._frame, at_ns, pose, covers, detections, placed, is_camera, is_blind)
+
+    def _first_frame(self, sightings: Iterable[Sighting], scan: FloorScan) -> str:
+        frames: list[object] = [scan.frame]
+        frames += [each.frame for each in sightings if each.x_m is not None]
+        named = (each for each in frames if isinstance(each, str) and each not in {"", OWN_FRAME})
+        return next(named, self._floor.frame)[:FRAME_CHARACTERS_MAX]
+
+    def _pose(self, scan: FloorScan, at_ns: int) -> tuple[Pose | None, str]:
+        """Return the observer's pose during a scan, or None and the reason why a robot has none."""
+        if scan.pose is not None:
+            return scan.pose, ""
+        try:
+            return mounted(self._poses.at(at_ns), self._config.mount), ""
+        except PlacementError as error:
+            return None, str(error)
+
+    def _place_all(
+        self, sightings: Iterable[Sighting], pose: Pose | None, no_pose: str, *, is_strict: bool
+    ) -> tuple[list[FloorDetection], list[Sighting]]:
+        """Return the `detections` and `sightings` of a `PlacedScan`. `no_pose` is why a robot has no pose."""
+        extent_m = self._floor.extent_m if is_strict else EXTENT_M_MAX
+        detections, placed = [], []
+        for sighting in sightings:
+            has_place = sighting.x_m is not None and sighting.y_m is not None
+            if not has_place or not (is_strict or sighting.frame == self._frame):
+                placed.append(sighting)
+                continue
+            try:
+                self._check_frame(sighting, no_pose)
+                detection = detection_of(sighting, pose, self._config, extent_m)
+            except PlacementError as error:
+                self._reject("sighting", str(error))
+                if sighting.id and sighting.frame not in ("", self._frame):
+                    placed.append(sighting)  # it is still an obstacle, in its own frame
+                continue
+            detections.append(detection)
+            if sighting.id:
+                moved = sighting._replace(x_m=detection.x_m, y_m=detection.y_m)
+                placed.append(self._on_floor(moved))
+        return detections, placed
+
+    def _check_frame(self, sighting: Sighting, no_pose: str) -> None:
+        problem = no_pose if sighting.frame == OWN_FRAME else self._frame_problem(sighting.frame)
+        if problem:
+            raise PlacementError(problem)
+
+    def _frame_problem(self, frame: object) -> str:
+        if frame in ("", OWN_FRAME, self._frame):
+            return ""
+        return (
+            f'its frame {frame!r:.40} is unknown; use "{self._frame}", or "{OWN_FRAME}" for '
+            "coordinates relative to the observer, or set frame in [floor]"
+        )
+
+    def _on_floor(self, sighting: Sighting) -> Sighting:
+        return sighting._replace(frame=self._frame, tracked=True)
