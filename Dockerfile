@@ -38,14 +38,14 @@ RUN wheel="/build/bin/pip wheel -q --no-deps --no-build-isolation -w /dist ." \
 FROM python:3.11-slim-bookworm
 
 # mosquitto_sub and mosquitto_pub are for `docker compose exec`, since no port is published, and for the health check:
-# that takes 5 ms of processor time, where `flockmq status` takes 200 ms, most of it to start Python.
+# that takes 5 ms of CPU time, where `flockmq status` takes 200 ms, most of it to start Python.
 RUN apt-get update -qq \
  && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends mosquitto-clients \
  && rm -rf /var/lib/apt/lists/* /var/cache/apt/* \
  && useradd --uid 10001 --user-group --no-create-home --home-dir /var/lib/flockmq --shell /usr/sbin/nologin flockmq \
  && install -d -o flockmq -g flockmq -m 700 /var/lib/flockmq
 
-# The image has no bytecode of the standard library. Without it each start takes 0.4 s of processor time more (measured).
+# The image has no bytecode of the standard library. Without it each start takes 0.4 s of CPU time more (measured).
 RUN python3 -m compileall -q -x 'idlelib|lib2to3|site-packages|tkinter|turtledemo' /usr/local/lib/python3.11
 
 COPY --from=builder /opt/flockmq /opt/flockmq

@@ -9,7 +9,7 @@ DEVELOPED := $(VENV)/.developed
 EXTRAS ?= dev
 SWEEP_SECONDS ?= 0
 FUZZ_SECONDS ?= 300
-# More than two workers for each processor, since tests mostly wait for processes and sockets.
+# More than two workers for each CPU, since tests mostly wait for processes and sockets.
 PARALLEL := -n $(shell expr 2 \* $$(getconf _NPROCESSORS_ONLN) + 1) --dist worksteal
 # The quick tests wait more.
 QUICK := -n $(shell expr 4 \* $$(getconf _NPROCESSORS_ONLN)) --dist worksteal
@@ -21,14 +21,15 @@ BENCHMARKS := walkers reading chain fleet overhead heal slow idle memory watched
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install develop demo bench fuzz test test-all tests test-long coverage arm64 sweep check lock compiled wheels clean
+.PHONY: help install develop demo bench fuzz test test-slow test-all test-long coverage arm64 sweep check lock compiled wheels clean
 
 help:
 	@echo "make demo      five devices on this machine; Ctrl-C ends them"
 	@echo "make bench     all benchmarks, beside Mosquitto, zenoh and NATS; half an hour"
 	@echo "make fuzz      100,000 malformed MQTT packets, then coverage-guided bytes into the mesh, for FUZZ_SECONDS (300)"
 	@echo "make test      lint, types and the tests that are quick; three to four minutes on two cores"
-	@echo "make test-all  the same and the slow tests"
+	@echo "make test-slow the slow tests"
+	@echo "make test-all  both"
 	@echo "make test-long the remaining seeds, rounds and cases, and others' tools; before a release"
 	@echo "make coverage  which lines the quick tests run, into .coverage-report; a report, not a gate"
 	@echo "make arm64     a device on an emulated arm64 Debian; 90 seconds"
@@ -107,10 +108,12 @@ test: develop
 	wait $$!; checked=$$?; cat $$log; rm $$log; \
 	[ $$tests = 0 ] || echo "make test: tests have failed, see above"; [ $$tests$$checked = 00 ]
 
-test-all: check tests
+# Hypothesis's tests are among them, since `make test` draws only a fifth of their examples.
+test-slow: develop
+	$(BIN)/pytest $(PARALLEL) -m "(slow or hypothesis) and not long and $(HERE)"
 
-tests: develop
-	$(BIN)/pytest $(PARALLEL) -m "not long and $(HERE)"
+test-all: test
+	$(MAKE) test-slow
 
 test-long: develop
 	$(BIN)/pytest $(PARALLEL) -m "long and not docker"
