@@ -44,10 +44,14 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import ValueReplaced
     from flockmq_broker.security.trust import TlsAt
     from flockmq_broker.server.admission.plugins import Plugins
+    from flockmq_broker.server.clients.sessions.migration_interface import MessageTap
     from flockmq_broker.server.clients.sessions.session import Session
+    from flockmq_broker.server.clients.sessions.trie import Trie
     from flockmq_broker.server.clients.shared_subscriptions.registry import SharedSubscriptions
+    from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
     from flockmq_broker.server.clients.wills.registry import Wills
     from flockmq_broker.server.ingress import Ingress, LinkIngress, TurnResult
+    from flockmq_broker.server.statistics import Counters
     from flockmq_broker.storage.delivery_log.reader import LogReader
     from flockmq_broker.storage.delivery_log.store_interface import LogChanges, StoredLog
     from flockmq_broker.storage.store.session_journal import SessionChanges, StoredSession
@@ -125,9 +129,13 @@ class EmbeddedBroker:
             self._router.wills, links, device, limits, secured=tls is not None
         )
         self.route = self._router.route  # bound directly, to save a call per message
-        self.filters = self._router.trie
+        # mypyc cannot infer the types of these two where compiled modules read them.
+        self.filters: Trie[Session | SharedSubscription | LogReader | MessageTap] = (
+            self._router.trie
+        )
         """The topic filters of all subscribers."""
-        self.counters = counters = self._router.counters
+        self.counters: Counters = self._router.counters
+        counters = self.counters
         self._connections = ConnectionTable(limits, counters, self._router.slices)
         self._trust = tls.trust if tls is not None else None
         self._seals = tls.seals if tls is not None else None
