@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.offload.runner import JobResult
-    from flockmq_agent.inference.offload.scheduling.remote_workers import RemoteWorker
+    from flockmq_agent.inference.offload.scheduling.worker_selection import RemoteWorker
     from flockmq_agent.world.snapshot import Snapshot
     from flockmq_broker.topics.delivered import Delivered
 

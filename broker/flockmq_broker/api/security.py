@@ -79,7 +79,7 @@ if TYPE_CHECKING:
         read_users,
     )
     from flockmq_broker.server.admission.admitted_client import AdmittedClient
-    from flockmq_broker.server.admission.logins import ClientRefusedError
+    from flockmq_broker.server.admission.password_logins import ClientRefusedError
     from flockmq_broker.server.admission.plugins import check_plugins
     from flockmq_broker.server.admission.tls_listener import TlsListener
     from flockmq_broker.services.credentials import (

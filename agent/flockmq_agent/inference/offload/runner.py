@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.inference.offload.privacy import Privacy
-    from flockmq_agent.inference.offload.scheduling.remote_workers import (
+    from flockmq_agent.inference.offload.scheduling.worker_selection import (
         RemoteWorker,
         RemoteWorkerSelector,
     )

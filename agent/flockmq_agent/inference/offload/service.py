@@ -32,14 +32,14 @@ from flockmq_agent.inference.offload.fleet_models import SharedModels
 from flockmq_agent.inference.offload.privacy import FILE, Privacy, PrivacyBudget
 from flockmq_agent.inference.offload.published_models import PublishedModels
 from flockmq_agent.inference.offload.runner import JobRunner
-from flockmq_agent.inference.offload.scheduling.remote_workers import (
-    RemoteWorkerSelector,
-    SelectionPenalties,
-)
 from flockmq_agent.inference.offload.scheduling.status import (
     OffloadTarget,
     describe,
     offload_targets,
+)
+from flockmq_agent.inference.offload.scheduling.worker_selection import (
+    RemoteWorkerSelector,
+    SelectionPenalties,
 )
 from flockmq_agent.inference.offload.serving.second_worker import SecondWorker
 from flockmq_agent.inference.offload.serving.served_model import ServedModel
@@ -62,7 +62,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.models.manifest import Manifest
     from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
     from flockmq_agent.inference.models.rollout.follower import ModelFollower
-    from flockmq_agent.inference.offload.scheduling.remote_workers import RemoteWorker
+    from flockmq_agent.inference.offload.scheduling.worker_selection import RemoteWorker
     from flockmq_agent.inference.offload.strategies.base import OffloadPlan
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.node import Calls

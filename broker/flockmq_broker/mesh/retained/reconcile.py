@@ -36,7 +36,7 @@ from flockmq_broker.mesh.retained.map_exchange import enqueue
 from flockmq_broker.mesh.retained.ranges import DIGITS, WIDTH, contains
 from flockmq_broker.mesh.retained.retained_map import RetainedEntry, retained_message
 from flockmq_broker.mesh.spread.log import EncodedBundle
-from flockmq_broker.mesh.spread.wills import is_copy
+from flockmq_broker.mesh.spread.will_deduplication import is_copy
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import (
     INTEGER_MAX,

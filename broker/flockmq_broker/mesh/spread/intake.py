@@ -24,7 +24,7 @@ from flockmq_broker.mesh.retained.retained_map import entry_of
 from flockmq_broker.mesh.spread.large_messages import drop_unfinished, join_pieces
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.spread.streams import AcceptResult, BestEffortStream, ReliableStream
-from flockmq_broker.mesh.spread.wills import PublishedWills, as_published, is_copy
+from flockmq_broker.mesh.spread.will_deduplication import PublishedWills, as_published, is_copy
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import (
     FLAG_RETAINED,

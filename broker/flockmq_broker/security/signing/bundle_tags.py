@@ -108,7 +108,7 @@ class _FleetKey(NamedTuple):
 
     mac: MacKey
     until: int
-    """The first stamp for which the key is no longer valid."""
+    """The first hybrid clock value at which the key is no longer valid."""
 
 
 def mac_tag(number: bytes, key: MacKey, covered: bytes, body: bytes) -> bytes:

@@ -53,7 +53,7 @@ class Signer(NamedTuple):
     serial: int
     public_key: PublicKey
     until: int
-    """The first stamp for which the certificate is no longer valid, after its grace period."""
+    """The first hybrid clock value at which the certificate is no longer valid, after its grace period."""
     der: bytes
     """The certificate."""
 

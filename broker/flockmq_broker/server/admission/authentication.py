@@ -3,8 +3,9 @@
 Decides, in this order:
 
 1. With TLS, the certificate identifies the client (`flockmq_broker/security/trust.py`).
-2. If there are local users, a user name must come with its password. A plain client without a name is refused unless
-   the configuration gives it rights. A client with both a certificate and a password may do only what both allow.
+2. If there are local users, a user name must come with its password (`password_logins.py`). A plain client
+   without a name is refused unless the configuration gives it rights. A client with both a certificate and a password
+   may do only what both allow.
 3. If the fleet has identities, links must use TLS. Otherwise a link is accepted only where an anonymous client may act
    as a program of the device.
 4. amqtt's authentication plugins are asked last, and only about plain clients.
@@ -22,7 +23,7 @@ from flockmq_broker.mqtt.client_packets import REFUSED_NOT_AUTHORIZED, REFUSED_U
 from flockmq_broker.security.identity.tls import is_for_links
 from flockmq_broker.security.users.users_file import ANYBODY, Anonymous, User
 from flockmq_broker.server.admission.admitted_client import AdmittedClient
-from flockmq_broker.server.admission.logins import ClientRefusedError, PasswordLogins
+from flockmq_broker.server.admission.password_logins import ClientRefusedError, PasswordLogins
 from flockmq_broker.server.admission.topic_access import PUBLISH, PluginFailedError, TopicAccess
 from flockmq_broker.server.links.link import claimed_device
 from flockmq_broker.server.transport.sockets import peer_address

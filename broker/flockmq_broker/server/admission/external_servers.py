@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from flockmq_broker.mqtt.client_packets import ACCEPTED, Connect
 from flockmq_broker.security.users.users_file import ANYBODY
 from flockmq_broker.server.admission.admitted_client import AdmittedClient
-from flockmq_broker.server.admission.logins import ClientRefusedError, PasswordLogins
+from flockmq_broker.server.admission.password_logins import ClientRefusedError, PasswordLogins
 from flockmq_broker.server.transport.sockets import peer_address
 
 if TYPE_CHECKING:

@@ -27,7 +27,7 @@ from flockmq_broker.security.identity.member import CertificateStatus
 from flockmq_broker.security.users.users_file import Anonymous, UsersAt
 from flockmq_broker.server.admission.authentication import ClientAuthenticator
 from flockmq_broker.server.admission.external_servers import Admission
-from flockmq_broker.server.admission.logins import PasswordLogins
+from flockmq_broker.server.admission.password_logins import PasswordLogins
 from flockmq_broker.server.clients.connection import Connection
 from flockmq_broker.server.clients.sessions.router import Router
 from flockmq_broker.server.clients.wills.replicas import WillReplicator

@@ -45,7 +45,7 @@ from flockmq_broker.mqtt.reason_codes import (
     UNSPECIFIED_ERROR,
 )
 from flockmq_broker.mqtt.topic_aliases import IncomingAliases
-from flockmq_broker.server.admission.logins import ClientRefusedError
+from flockmq_broker.server.admission.password_logins import ClientRefusedError
 from flockmq_broker.server.admission.topic_access import (
     PUBLISH,
     SUBSCRIBE,

@@ -25,7 +25,7 @@ from tests.agent.inference.engine import tiny_models
 from tests.agent.inference.engine.dense_client import DENSE, OTHER, X, answers, load
 from tests.agent.inference.engine.processes import children, descriptors, wait_for_end
 from tests.support.paths import IMPORT_PATH
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, until
 
 SETTINGS = WorkerSettings((Kind.TFLITE,), 1, 1024, 0.001, EdgeTpu())
 
@@ -207,4 +207,4 @@ async def test_no_descriptor_or_process_is_left_open(own_fork_server):
                 await answers(client)
             await answers(client)
     del client  # its shared memory stays mapped as long as the object exists
-    assert held() == before
+    await until(lambda: held() == before, "the descriptors and processes of the start")

@@ -9,8 +9,8 @@ from flockmq_agent.core.config.tables.offload import AskConfig
 from flockmq_agent.core.reports.fields import OffloadedModelStatus
 from flockmq_agent.inference.models.manifest import NOT_SHARED
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
-from flockmq_agent.inference.offload.scheduling.remote_workers import RemoteWorker
 from flockmq_agent.inference.offload.scheduling.status import describe, offload_targets
+from flockmq_agent.inference.offload.scheduling.worker_selection import RemoteWorker
 
 DRAFT = PackageFolder().package("forecaster", "2").draft
 WHOLE = DRAFT.variants[0].content.sha256

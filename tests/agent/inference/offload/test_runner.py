@@ -11,7 +11,7 @@ from flockmq_agent.contract.errors import NoAnswer
 from flockmq_agent.contract.messages import Offer
 from flockmq_agent.inference.offload.fleet_models import SharedModels
 from flockmq_agent.inference.offload.runner import InferenceJob, JobRunner
-from flockmq_agent.inference.offload.scheduling.remote_workers import (
+from flockmq_agent.inference.offload.scheduling.worker_selection import (
     RemoteWorker,
     RemoteWorkerSelector,
     SelectionPenalties,

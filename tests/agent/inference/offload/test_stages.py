@@ -10,7 +10,7 @@ from flockmq_agent.contract.messages import Offer
 from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.inference.offload.runner import JobResult, JobRunner
-from flockmq_agent.inference.offload.scheduling.remote_workers import (
+from flockmq_agent.inference.offload.scheduling.worker_selection import (
     RemoteWorker,
     RemoteWorkerSelector,
     SelectionPenalties,

@@ -9,8 +9,8 @@ import pytest
 
 from flockmq_broker.security.users.passwords import DUMMY_HASH
 from flockmq_broker.security.users.users_file import Users, change_users
-from flockmq_broker.server.admission import logins
-from flockmq_broker.server.admission.logins import ClientRefusedError, PasswordLogins
+from flockmq_broker.server.admission import password_logins
+from flockmq_broker.server.admission.password_logins import ClientRefusedError, PasswordLogins
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.statistics import Counters
 from tests.support.users import OTHER, STORED, written
@@ -44,7 +44,7 @@ class Trials:
 @pytest.fixture
 def trials(monkeypatch) -> Trials:
     made = Trials()
-    monkeypatch.setattr(logins, "matches", made)
+    monkeypatch.setattr(password_logins, "matches", made)
     return made
 
 
@@ -191,7 +191,7 @@ async def test_pause_after_a_wrong_password_is_a_multiple_of_its_check(
 
     took_s = iter((1.0, 1.5, 10.0, 12.0, 20.0, 20.25))
     monkeypatch.setattr(logins.asyncio, "sleep", sleep)
-    monkeypatch.setattr(logins, "_clock_s", lambda: next(took_s))
+    monkeypatch.setattr(password_logins, "_clock_s", lambda: next(took_s))
     assert await code(made, "anna", b"guess") == 4
     assert await code(made, "anna", b"right") == 0
     assert await code(made, "bob", b"guess") == 4
@@ -262,7 +262,7 @@ async def test_login_without_a_thread_for_the_check_is_refused_and_may_be_retrie
 
 
 async def test_number_of_remembered_passwords_is_limited(trials, path, monkeypatch) -> None:
-    monkeypatch.setattr(logins, "_CACHE_MAX", 4)
+    monkeypatch.setattr(password_logins, "_CACHE_MAX", 4)
     made, _ = at(path)
     assert await code(made, "anna", b"right") == 0
     for number in range(10):

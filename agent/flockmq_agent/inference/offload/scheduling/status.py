@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.config.tables.offload import AskConfig
     from flockmq_agent.inference.models.manifest import Manifest
-    from flockmq_agent.inference.offload.scheduling.remote_workers import RemoteWorker
+    from flockmq_agent.inference.offload.scheduling.worker_selection import RemoteWorker
 
 __all__ = ["OffloadTarget", "describe", "offload_targets"]
 

@@ -1,4 +1,4 @@
-"""Default offloading plan: runs the whole model on the device with the lowest expected latency."""
+"""Default offloading plan: offloads the whole model if a remote worker is expected to answer before the local one."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import FloatArray
     from flockmq_agent.inference.engine.results import InferenceResult
     from flockmq_agent.inference.offload.runner import InferenceJob, JobRunner
-    from flockmq_agent.inference.offload.scheduling.remote_workers import (
+    from flockmq_agent.inference.offload.scheduling.worker_selection import (
         RemoteWorker,
         RemoteWorkerSelector,
     )

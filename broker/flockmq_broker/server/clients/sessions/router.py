@@ -262,7 +262,11 @@ class Router:
         entry: LogEntry,
         source: MessageSource | None,
     ) -> None:
-        """Log a message for readers, and give it to the taps of other devices' sessions."""
+        """Append a message to the delivery log for `readers`.
+
+        A QoS 1 or 2 message with a `source` is first offered to `taps`, which collect messages for the sessions of
+        other devices, and may add readers.
+        """
         if source is None:
             self.ingress.request_flush()
         elif taps and entry.qos:

@@ -11,7 +11,7 @@ from flockmq_agent.contract.limits import SERVED_MAX
 from flockmq_agent.contract.messages import Offer, Resources
 from flockmq_agent.inference.offload.limits import BAN_FIRST_S, SUSPECT_FIRST_S
 from flockmq_agent.inference.offload.scheduling.latency_estimate import LatencyEstimate
-from flockmq_agent.inference.offload.scheduling.remote_workers import (
+from flockmq_agent.inference.offload.scheduling.worker_selection import (
     RemoteWorkerSelector,
     SelectionPenalties,
 )
