@@ -351,7 +351,7 @@ CLASSES: Final[Mapping[str, MessageClass]] = {
     "tracks": MessageClass(TrackReport, "", "expiring", 2048),
     # The 1,000 landmarks of a floor
     "landmark": MessageClass(Landmark, "", "kept", 2048),
-    "floor": MessageClass(FloorLayout, "layouts", "kept", 512, deleted_with_device=True),
+    "floor": MessageClass(FloorLayout, "layouts", "kept", 512, path="FRAME/FIELD", deleted_with_device=True),
     "task": MessageClass(TaskSet, "tasks", "kept", 768, is_free_form=True, is_user_written=True),
     # Ten of the largest manifests
     "model": MessageClass(SignedModel, "models", "kept", 768),

@@ -104,7 +104,7 @@ class InferencePart(Part):
             "model": lambda message, _: self.models.on_manifest(message.topic),
             "outdone": lambda message, _: self.conflicts.take(message.topic, message.payload),
             ObservationEvent: lambda observed: self.observe(observed.observation),
-            **({BatchEvent: own.hear} if own is not None and own.paths else {}),
+            **({BatchEvent: own.hear} if own is not None and own.follows_world else {}),
         }
 
     async def start(self) -> None:

@@ -57,7 +57,7 @@ from flockmq_agent.world.crdt.orset import OrSet
 from flockmq_agent.world.crdt.registers import Register
 from flockmq_agent.world.earlier_views import JunctionReadings, OtherReadings
 from flockmq_agent.world.floor.state import FloorState
-from flockmq_agent.world.floor.view import Floor
+from flockmq_agent.world.floor.view import Floor, OwnPose
 from flockmq_agent.world.liveness import Liveness
 from flockmq_agent.world.outcomes import Applied, Invalid, Outcome, Statistics
 from flockmq_agent.world.replicas import counter_of, prune_context, task_set_of
@@ -118,6 +118,8 @@ class World:
         self.own_labels: dict[str, tuple[int, str]] = {}
         """By model: the timestamp and label of this device's newest result, if the label is withheld from other
         devices."""
+        self.own_pose: OwnPose | None = None
+        """The newest pose of this device, if it is a robot."""
         self._kept: NewestMap[Payload] = NewestMap(KEPT_TOPICS_MAX)
         self._fresh: NewestMap[Payload] = NewestMap(FRESH_TOPICS_MAX)
         self._obstacles: NewestMap[Payload] = NewestMap(OBSTACLES_MAX)

@@ -143,6 +143,19 @@ class TensorInfo(NamedTuple):
         """Whether the tensor's elements are strings."""
         return self.dtype == "str"
 
+    @property
+    def shape_text(self) -> str:
+        """The shape as messages show it, such as `(any, 4)`."""
+        lengths = ("any" if at in self.open else str(each) for at, each in enumerate(self.shape))
+        return f"({', '.join(lengths)})"
+
+    def takes(self, shape: tuple[int, ...]) -> bool:
+        """Return whether an array of a shape fits the tensor."""
+        return len(shape) == len(self.shape) and all(
+            length == wanted or at in self.open
+            for at, (length, wanted) in enumerate(zip(shape, self.shape, strict=True))
+        )
+
 
 class Backend(Protocol):
     """A loaded model, ready to run. Not thread-safe."""

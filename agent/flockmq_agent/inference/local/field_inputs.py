@@ -11,8 +11,10 @@
 
 Each model input has one source or a list of sources. A path (`flockmq_agent/world/values/paths.py`) selects a number, a
 boolean, a string, or an array of these, which contributes all its elements. Booleans become 1 and 0 unless `on` and
-`off` give them names. `value` is a constant. `last` is a sliding window of readings (`windows.py`). The model runs
-whenever a message with one of the values arrives.
+`off` give them names. `value` is a constant. `last` is a sliding window of readings (`windows.py`). `nearest`, `grid`
+and `floor/` paths come from the floor (`floor_inputs.py`). The model runs whenever one of the values changes.
+
+The inputs need no running device: call `fit` with the model's inputs, `look` with a world and a time, then `inputs`.
 
 Values are never imputed: the model does not run while a value is missing, null, of the wrong type, or older than
 `state_age_max_ms` in `[model]`. `flockmq status` names the value.
@@ -33,6 +35,13 @@ from flockmq_agent.inference.engine.tensors.named_arrays import (
     flatten_value,
     match_keras_name,
 )
+from flockmq_agent.inference.local.floor_inputs import (
+    FloorReader,
+    FloorSource,
+    FloorValue,
+    read_floor_table,
+    shape_for,
+)
 from flockmq_agent.inference.local.windows import (
     VALUES_MAX,
     LastReadings,
@@ -46,6 +55,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from flockmq_agent.core.interfaces.backend import TensorInfo
+    from flockmq_agent.world.reducer import World
     from flockmq_agent.world.snapshot import Snapshot
     from flockmq_broker.api.topics import Delivered
 
@@ -71,22 +81,32 @@ class LatestValue(NamedTuple):
     """Strings that replace false and true; empty to keep the booleans."""
 
 
-InputSource: TypeAlias = LatestValue | Window | float | str
-"""A source of values for one input: the latest value at a path, a window of readings, or a constant."""
+InputSource: TypeAlias = LatestValue | Window | FloorSource | float | str
+"""A source of values for one input: the latest value at a path, a window of readings, the floor, or a constant."""
 
 
 class ValueFields:
     """Features that read the model's inputs from paths in the world.
 
     Args:
+        device: This device's id.
         inputs: The sources of each input, keyed by the input's name in the model file.
     """
 
     horizon_s = 0.0
 
-    def __init__(self, inputs: Mapping[str, Sequence[InputSource]]) -> None:
+    def __init__(self, device: str, inputs: Mapping[str, Sequence[InputSource]]) -> None:
+        self._device = device
         self._inputs = inputs
         self.paths = tuple(dict.fromkeys(_paths(inputs)))
+        """The paths of the values that messages carry."""
+        sources = [source for _, source in _floor_sources(inputs)]
+        self.floor = FloorReader(device, sources) if sources else None
+        """Computes the inputs that come from the floor; None if there are none."""
+        self._now_ns: int | None = None
+        """The moment that `look` has chosen; None for the present."""
+        self._shapes: dict[str, tuple[int, ...]] = {}
+        """By input that consists of `nearest` or `grid`: the shape in which the model takes it."""
         self._world: Snapshot | None = None
         self._oldest_ns = 0
         self.oldest = ""
@@ -99,13 +119,24 @@ class ValueFields:
     def note(self, observation: object, world: Snapshot) -> None:
         """Store the snapshot of the world. Called just before the model runs."""
         del observation
-        self._world = world
+        self._world, self._now_ns = world, None
+        if self.floor is not None:
+            self.floor.look(world.floors, time.monotonic_ns())
+
+    def look(self, world: World, now_ns: int) -> None:
+        """Make `inputs` describe a world at a time. Unlike `note`, this takes no snapshot for floor inputs."""
+        self._now_ns = now_ns
+        if self.floor is not None:
+            world.expire_until(now_ns)
+            self.floor.look(world.floors(), now_ns, world.own_pose)
+        if self.paths:
+            self._world = world.snapshot()
 
     def fit(self, tensors: Sequence[TensorInfo]) -> None:
         """Adapt to the inputs of the model that is about to run.
 
         Raises:
-            InputRefused: The model's input names differ from the configured names.
+            InputRefused: The model's input names or shapes differ from the configured ones.
         """
         if tensors is self._fitted:
             return
@@ -113,8 +144,14 @@ class ValueFields:
         self._inputs = match_keras_name(self._inputs, tensors)
         wrong = describe_name_mismatch(self._inputs, tensors)
         if wrong:
-            raise InputRefused(wrong)
+            shapes = ", ".join(f"{each.name} {each.shape_text}" for each in tensors)
+            raise InputRefused(f"{wrong}; the model takes {shapes}")
         self._tensors = {tensor.name: tensor for tensor in tensors}
+        self._shapes = {
+            name: shape_for(f"inputs.{name}", source, self._tensors[name])
+            for name, source in _floor_sources(self._inputs)
+            if len(self._inputs[name]) == 1 and not isinstance(source, FloorValue)
+        }
         self._texts = {tensor.name for tensor in tensors if tensor.is_text}
         self._fitted = tensors
 
@@ -125,15 +162,20 @@ class ValueFields:
             InputRefused: A value is missing, or its type is not the one that the model expects.
         """
         self._oldest_ns = 0
-        now_ns = time.monotonic_ns()
+        now_ns = time.monotonic_ns() if self._now_ns is None else self._now_ns
         found: dict[str, Any] = {}
         for name, parts in self._inputs.items():
-            if len(parts) == 1 and isinstance(parts[0], Window):
+            if name in self._shapes:
+                found[name] = self._values(name, parts[0], now_ns).reshape(self._shapes[name])
+            elif len(parts) == 1 and isinstance(parts[0], Window):
                 found[name] = self._values(name, parts[0], now_ns, alone=True)
             else:
                 found[name] = [
                     value for part in parts for value in self._values(name, part, now_ns)
                 ]
+        if self.floor is not None:
+            age_ns, oldest = self.floor.oldest()
+            self._note_age(oldest, age_ns)
         return found
 
     def missing(self, world: Snapshot) -> str:
@@ -147,6 +189,17 @@ class ValueFields:
                         f"inputs.{name}: there is no value at {path}; publish one, or correct the path"
                         + (f", since there is {others}" if others else "")
                     )
+        return "" if self.floor is None else self._missing_on_floor(world, now_ns)
+
+    def _missing_on_floor(self, world: Snapshot, now_ns: int) -> str:
+        sources = list(_floor_sources(self._inputs))
+        floor = FloorReader(self._device, [source for _, source in sources])
+        floor.look(world.floors, now_ns)
+        try:
+            for name, source in sources:
+                floor.values(f"inputs.{name}", source)
+        except InputRefused as problem:
+            return problem.reason
         return ""
 
     def state_age_ns(self) -> int:
@@ -159,8 +212,11 @@ class ValueFields:
             values = part.values(self._tensors.get(name), alone=alone)
             self._note_age(f"a reading in the window of {part.paths[0]}", part.age_ns(now_ns))
             return values
-        if not isinstance(part, LatestValue):
+        if isinstance(part, float | str):
             return [part]
+        if not isinstance(part, LatestValue):
+            assert self.floor is not None
+            return self.floor.values(f"inputs.{name}", part)
         path = part.path
         found = None if self._world is None else next(path.find(self._world, now_ns), None)
         setting, is_text = f"inputs.{name}", name in self._texts
@@ -177,8 +233,8 @@ class ValueFields:
 class WindowFields(ValueFields):
     """Features with sliding windows, which must see every message and not only the latest values."""
 
-    def __init__(self, inputs: Mapping[str, Sequence[InputSource]]) -> None:
-        super().__init__(inputs)
+    def __init__(self, device: str, inputs: Mapping[str, Sequence[InputSource]]) -> None:
+        super().__init__(device, inputs)
         parts = [part for parts in inputs.values() for part in parts]
         self._windows = [part for part in parts if isinstance(part, Window)]
         self._newest = {
@@ -186,9 +242,11 @@ class WindowFields(ValueFields):
         }
         """Topics, without the site prefix, of which only the latest value is used."""
 
-    def hear(self, messages: Sequence[Delivered], world: Snapshot) -> bool:
-        """Feed messages to the windows, in order. Return whether the model should run."""
-        now_ns = time.monotonic_ns()
+    def hear(
+        self, messages: Sequence[Delivered], world: Snapshot, now_ns: int | None = None
+    ) -> bool:
+        """Feed messages to the windows, in order, at `now_ns` or at present. Return whether the model should run."""
+        now_ns = time.monotonic_ns() if now_ns is None else now_ns
         runs = False
         for message in messages:
             name = message.topic.split("/", 3)[-1]
@@ -206,6 +264,16 @@ def _paths(inputs: Mapping[str, Sequence[InputSource]]) -> Iterator[ValuePath]:
                 yield from part.paths
             elif isinstance(part, LatestValue):
                 yield part.path
+
+
+def _floor_sources(
+    inputs: Mapping[str, Sequence[InputSource]],
+) -> Iterator[tuple[str, FloorSource]]:
+    """Yield each source that comes from the floor, with the name of its input."""
+    for name, parts in inputs.items():
+        for part in parts:
+            if isinstance(part, FloorSource):
+                yield name, part
 
 
 def make(device: str, options: Mapping[str, Any]) -> ValueFields:
@@ -230,12 +298,12 @@ def make(device: str, options: Mapping[str, Any]) -> ValueFields:
             f"[model]: inputs has {count} paths, and {PATHS_MAX} are possible; publish the values as an array, "
             "and name that"
         )
-    if not count:
+    if not count and not any(_floor_sources(read)):
         raise ConfigError(
             "[model]: inputs has only fixed values, so the model would never run; add a path such as "
             '"sensor/pump/motor/rms"'
         )
-    return WindowFields(read) if windows else ValueFields(read)
+    return WindowFields(device, read) if windows else ValueFields(device, read)
 
 
 def _is_window(part: object) -> bool:
@@ -252,11 +320,16 @@ def _read_parts(name: str, parts: list[Any], device: str, values_max: int) -> li
             f"or {name} = {{ value = 21.5 }}"
         )
     return [
-        LatestValue(_read_path(setting, part))
+        _source_at(_read_path(setting, part))
         if isinstance(part, str)
         else _read_table(name, part, device, values_max)
         for part in parts
     ]
+
+
+def _source_at(path: ValuePath) -> LatestValue | FloorValue:
+    field = path.floor_field
+    return LatestValue(path) if field is None else FloorValue(path.name, field)
 
 
 def _read_path(setting: str, text: str) -> ValuePath:
@@ -275,6 +348,8 @@ def _read_path(setting: str, text: str) -> ValuePath:
 def _read_table(name: str, table: dict[str, Any], device: str, values_max: int) -> InputSource:
     """Parse an input source that is written as a TOML table. Raises ConfigError."""
     setting = f"[model]: inputs.{name}"
+    if "nearest" in table or "grid" in table:
+        return read_floor_table(setting, table)
     if _is_window(table):
         _check_keys(setting, table, "last", "of", "every_s", "on", "off")
         return _read_window(f"inputs.{name}", setting, table, values_max)
@@ -334,9 +409,10 @@ def _read_window(shown: str, setting: str, table: dict[str, Any], values_max: in
                 f"{setting}: {read[0]} and the others come in different messages; add every_s, the seconds between two "
                 "rows, such as every_s = 1"
             )
-        if read[0].kind == "count":
+        if read[0].kind in {"count", "floor"}:
+            what = "a total" if read[0].kind == "count" else "a value of the floor"
             raise ConfigError(
-                f"{setting}: {read[0]} is a total, not a reading; add every_s, the seconds between two rows"
+                f"{setting}: {read[0]} is {what}, not a reading; add every_s, the seconds between two rows"
             )
         return LastReadings(shown, read, int(last), values_max, names)
     is_number = isinstance(every_s, int | float) and not isinstance(every_s, bool)

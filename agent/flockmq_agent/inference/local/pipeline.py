@@ -38,6 +38,7 @@ from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY, EdgeTpu
 from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs, arrays_of
 from flockmq_agent.inference.engine.tensors.outputs import named_outputs, published_outputs
+from flockmq_agent.inference.local.field_inputs import ValueFields
 from flockmq_agent.inference.local.forecast_errors import VersionErrors
 from flockmq_agent.inference.loop import Decision, InferenceLoop, InputAge, NamedInputAdapter
 from flockmq_agent.world.outcomes import Outcome
@@ -69,6 +70,8 @@ NEEDS_NAMES: Final = "the model takes text, so the features need inputs() instea
 LOGGED_MAX: Final = 8
 """Maximum number of distinct feature errors that are logged. An error that quotes a value differs for each reading. An
 estimate."""
+FLOOR_PERIOD_NS: Final = 100_000_000
+"""Longest time between two runs of a model with floor inputs, which change without messages as objects move on."""
 PUBLISHED_WITHIN_S: Final = 10.0
 """Time after start-up by which a device with a neighbour knows the published version."""
 
@@ -123,7 +126,16 @@ class OwnModel:
         """The features, if they adapt to the model's input tensors."""
         follows = self._by_name is not None and isinstance(features, FollowsValues)
         self.paths: Sequence[ValuePath] = features.paths if follows else ()
-        """Paths whose updates trigger the model; empty if this device's sensor triggers it."""
+        """Paths whose updates trigger the model."""
+        self._fields = features if isinstance(features, ValueFields) else None
+        """The features, if they are the built-in ones."""
+        self._floor = None if self._fields is None else self._fields.floor
+        self.follows_world = bool(self.paths) or self._floor is not None
+        """Whether changes of the world trigger the model, rather than this device's sensor."""
+        self._floors: object = None
+        """The floors that last triggered the model. The world hands out the same object until they change."""
+        self._triggered_ns = self._scan_ns = 0
+        """When the model was last triggered by the world, and the newest scan that it has been given."""
         self._message_features: HearsMessages | None = (
             features if follows and isinstance(features, HearsMessages) else None
         )
@@ -216,6 +228,8 @@ class OwnModel:
                 parts.create_task(self.follower.run())
                 parts.create_task(self._loop.run())
                 parts.create_task(self._warn_if_unpublished())
+                if self._floor is not None:
+                    parts.create_task(self._keep_deciding())
                 if self._errors is not None:
                     parts.create_task(self._errors.run())
                 if self.learner is not None:
@@ -225,6 +239,18 @@ class OwnModel:
             self.follower.publish_stopped(f"inference has ended because of a bug: {self._ended}")
             await run_to_completion(self._client.stop())
             raise
+
+    async def _keep_deciding(self) -> None:
+        """Trigger the model whenever nothing else has for `FLOOR_PERIOD_NS`."""
+        while True:
+            if time.monotonic_ns() - self._triggered_ns >= FLOOR_PERIOD_NS - 2_000_000:
+                self._trigger()  # the margin allows for timers, which are rounded to milliseconds
+            await asyncio.sleep((self._triggered_ns + FLOOR_PERIOD_NS - time.monotonic_ns()) / 1e9)
+
+    def _trigger(self) -> None:
+        self._triggered_ns = now_ns = time.monotonic_ns()
+        if self._client.in_use is not None:
+            self._loop.submit_nowait(_AcceptedObservation(Observation(now_ns, None), None))
 
     async def _warn_if_unpublished(self) -> None:
         """Log a warning if the fleet has no version of the model; packing one does not publish it."""
@@ -242,7 +268,12 @@ class OwnModel:
         await self._client.stop()
 
     def hear(self, batch: BatchEvent) -> None:
-        """Run the model if one of the values at `paths` is in a batch that the world has applied."""
+        """Run the model if a batch that the world has applied changes the floor, or a value at `paths`."""
+        if self._floor is not None and (floors := self._world.floors()) is not self._floors:
+            self._floors = floors
+            self._trigger()
+        if not self.paths:
+            return
         messages = [
             message
             for message, outcome in zip(batch.messages, batch.outcomes, strict=True)
@@ -259,14 +290,12 @@ class OwnModel:
             except Exception as error:  # noqa: BLE001 - users' features may raise anything
                 self._loop.refuse_nowait(self._features_failed(error))
                 return
-        if runs and self._client.in_use is not None:
-            self._loop.submit_nowait(
-                _AcceptedObservation(Observation(time.monotonic_ns(), None), None)
-            )
+        if runs:
+            self._trigger()
 
     def observe(self, observation: Observation) -> None:
         """Pass an observation to the features, score an earlier forecast against it, and request a new forecast."""
-        if self.paths:
+        if self.follows_world:
             return
         try:
             if self._features.note(observation, self._world.snapshot()) is False:
@@ -403,7 +432,9 @@ class OwnModel:
 
     def _fill_named(self, noted: _AcceptedObservation, into: NamedInputs) -> InputAge:
         try:
-            if self.paths:
+            if self._fields is not None:
+                self._fields.look(self._world, time.monotonic_ns())
+            elif self.paths:
                 self._features.note(noted.observation, self._world.snapshot())
             into.update(self._inputs(into.tensors))
             age_ns = int(self._features.state_age_ns())
@@ -413,7 +444,14 @@ class OwnModel:
         except Exception as error:
             raise InputRefused(reason_of(error)) from error
         oldest = self._fitting_features.oldest if self._fitting_features is not None else ""
-        return InputAge(noted.observation.captured_ns, age_ns, oldest)
+        return InputAge(self._captured_ns(noted.observation), age_ns, oldest)
+
+    def _captured_ns(self, observation: Observation) -> int:
+        """Return where a decision's latency starts: at the newest scan if that is new, else at the trigger."""
+        if self._floor is None:
+            return observation.captured_ns
+        before_ns, self._scan_ns = self._scan_ns, self._floor.newest_scan_ns()
+        return self._scan_ns if self._scan_ns > before_ns else observation.captured_ns
 
     def _fill(self, noted: _AcceptedObservation, into: FloatArray) -> InputAge:
         info = self._client.in_use

@@ -282,14 +282,6 @@ def reshape_window(setting: str, rows: Array, tensor: TensorInfo) -> Array:
         InputRefused: No supported layout matches the input's shape.
     """
     times, values = rows.shape
-    free = tensor.open
-
-    def fits(shape: tuple[int, ...]) -> bool:
-        return len(shape) == len(tensor.shape) and all(
-            at in free or length == wanted
-            for at, (length, wanted) in enumerate(zip(shape, tensor.shape, strict=True))
-        )
-
     layouts = [
         (rows, (1, times, values)),
         (rows, (1, times * values)),
@@ -304,12 +296,9 @@ def reshape_window(setting: str, rows: Array, tensor: TensorInfo) -> Array:
         (rows.T, (values, times)),
     ]
     for array, shape in layouts:
-        if fits(shape):
+        if tensor.takes(shape):
             return array.reshape(shape)
-    wanted = ", ".join(
-        "any" if at in free else str(length) for at, length in enumerate(tensor.shape)
-    )
     raise InputRefused(
-        f"{setting}: {times} readings of {values} values do not fit the model, which takes ({wanted}); "
+        f"{setting}: {times} readings of {values} values do not fit the model, which takes {tensor.shape_text}; "
         "change last or of"
     )

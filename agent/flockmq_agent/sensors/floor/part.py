@@ -23,9 +23,9 @@ from flockmq_agent.contract.text.names import as_id
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.sensors.floor.poses import POSE_AGE_MAX_S, PlacementError, PoseHistory
+from flockmq_agent.sensors.floor.poses import PlacementError, PoseHistory
 from flockmq_agent.world.floor.summary import nearest_summary, objects_summary, zone_summary
-from flockmq_agent.world.floor.view import POSE_REPORT
+from flockmq_agent.world.floor.view import POSE_AGE_MAX_S, POSE_REPORT, OwnPose
 from flockmq_broker.api.topics import topic_matcher, topic_names
 
 if TYPE_CHECKING:
@@ -156,6 +156,7 @@ class FloorPart(Part):
         self.poses.add(decode_reading(payload).values, at_ns)
         if self.poses.problem or self.poses.newest is None:
             return
+        self._world.own_pose = OwnPose(self._config.frame, *self.poses.newest)
         x, y, heading = self.poses.newest[1]
         pose = round(x, 2), round(y, 2), round(heading, 3)
         if at_ns - self._reported[0] >= (STANDING_S if pose == self._reported[1] else POSE_S) * 1e9:

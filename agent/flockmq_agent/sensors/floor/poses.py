@@ -8,6 +8,7 @@ from numbers import Real
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.core.config.tables.floor import pose_problem
+from flockmq_agent.world.floor.view import POSE_AGE_MAX_S
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -15,10 +16,8 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Pose
     from flockmq_agent.core.config.tables.floor import FloorConfig
 
-__all__ = ["POSE_AGE_MAX_S", "PlacementError", "PoseHistory", "read_pose"]
+__all__ = ["PlacementError", "PoseHistory", "read_pose"]
 
-POSE_AGE_MAX_S: Final = 1.0
-"""Maximum time between a scan and the nearest pose. An indoor robot is a metre further by then."""
 POSES_MAX: Final = 256
 """Poses that are kept: over two seconds at 100 Hz, which is longer than a detector takes."""
 _WANTED: Final = "x_m, y_m, and heading_rad or heading_deg"

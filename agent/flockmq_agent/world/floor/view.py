@@ -31,10 +31,12 @@ if TYPE_CHECKING:
     )
     from flockmq_agent.world.floor.objects import FloorObject
 
-__all__ = ["POSE_REPORT", "Floor", "FloorInputs", "Observing", "Zone"]
+__all__ = ["POSE_AGE_MAX_S", "POSE_REPORT", "Floor", "FloorInputs", "Observing", "OwnPose", "Zone"]
 
 POSE_REPORT: Final = "pose-of-this-device"
 """The name under which a robot reports its own pose, without tracks. Names of sensors are shorter."""
+POSE_AGE_MAX_S: Final = 1.0
+"""For how long a robot's pose is current. An indoor robot is a metre further by then."""
 LATE_PERIODS: Final = 1.5
 """An observer is late once it has let half a period pass beyond its usual one."""
 
@@ -63,6 +65,14 @@ class Observing(NamedTuple):
     def expires_ns(self) -> int:
         """When the observer no longer counts as living."""
         return self.published_ns + self.report.ttl_ms * 1_000_000
+
+
+class OwnPose(NamedTuple):
+    """The newest pose of this robot, which it reports to others at a limited rate."""
+
+    frame: str
+    at_ns: int
+    pose: Pose
 
 
 class FloorInputs(NamedTuple):
@@ -136,6 +146,11 @@ class Floor:
             if each.sensor == POSE_REPORT and each.report.pose:
                 poses[each.device] = each.report.pose
         return MappingProxyType(poses)
+
+    def reported_ns(self, device: str) -> int | None:
+        """Return when a robot reported its pose; None for a fixed device, or one without a pose."""
+        poses = (each for each in self._inputs.reports if each.sensor == POSE_REPORT)
+        return next((each.published_ns for each in poses if each.device == device), None)
 
     @cached_property
     def outlines(self) -> Mapping[str, Polygon]:

@@ -8,6 +8,7 @@ A path is the topic below `flock/v1/{site}/`, then a field, with dots for nested
     inference/+/vibration/forecast.0      a number after a dot is an array index, from 0
     hourly/shop/visitors/count            a device's count for its last hour, with noise
     count/entry                           the total of the fleet, without device and field
+    floor/hall/zones.press.person         a value that is derived from a floor (`floor_values.py`)
 
 Missing and null values do not match. An invalid path raises `ValuePathError`, whose message is one sentence with the
 remedy. This module does no I/O and keeps no state.
@@ -22,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 import msgspec
 
 from flockmq_agent.contract.messages import CLASSES
+from flockmq_agent.world.values.floor_values import FIELD_FORMS, FloorField, FloorMoment, read_field
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
@@ -53,7 +55,7 @@ __all__ = [
 ]
 
 FLEET: Final = "fleet"
-"""Placeholder for the device of a value that belongs to no device: the total of a count."""
+"""Placeholder for the device of a value that belongs to no device: the total of a count, or that of a floor."""
 PATH_CHARACTERS_MAX: Final = 256
 """Maximum length of a path, of which ids take at most 80 characters. An estimate."""
 LEAVES_MAX: Final = 256
@@ -113,7 +115,7 @@ class ValuePath(NamedTuple):
     device: str
     """A device id, or `+` for any device."""
     name: str
-    """A name, or `+` for any name."""
+    """A name, or `+` for any name. For a floor, its frame."""
     field: str
     """The field, with dots for nested fields; empty for a count."""
 
@@ -121,6 +123,8 @@ class ValuePath(NamedTuple):
         """Return the text that `parse_path` reads."""
         if self.kind == "count":
             return f"count/{self.name}"
+        if self.kind == "floor":
+            return f"floor/{self.name}/{self.field}"
         name = f"{self.name}/" if self.kind in _NAMED else ""
         return f"{self.kind}/{self.device}/{name}{self.field}"
 
@@ -129,8 +133,15 @@ class ValuePath(NamedTuple):
         """Whether the path's values are published periodically, not only when they change."""
         return CLASSES[self.kind].is_regular
 
+    @property
+    def floor_field(self) -> FloorField | None:
+        """The parsed field of a floor path; None for other paths."""
+        return read_field(self.field) if self.kind == "floor" else None
+
     def topic_filter(self, site: str) -> str:
         """Return the MQTT topic filter for the messages that carry the path's values."""
+        if self.kind == "floor":
+            return f"flock/v1/{site}/tracks/+/+"
         device = "+" if self.kind == "count" else self.device
         name = f"/{self.name}" if self.kind in {*_NAMED, "count"} else ""
         return f"flock/v1/{site}/{self.kind}/{device}{name}"
@@ -141,6 +152,11 @@ class ValuePath(NamedTuple):
 
     def find(self, world: Snapshot, now_ns: int) -> Iterator[PathMatch]:
         """Yield the values that the path currently matches, in the order in which they first appeared."""
+        if (field := self.floor_field) is not None:
+            derived = FloorMoment(world.floors, self.name, world.device, now_ns).value(field)
+            if derived is not None:
+                yield PathMatch(self.device, self.name, derived, None)
+            return
         for device, name, message, heard_ns in self._entries(world):
             value = value_at(message, self.field)
             if value is not None:
@@ -193,8 +209,12 @@ def parse_path(text: str) -> ValuePath:
         raise ValuePathError(
             f"{shown} does not name a field; write {form}, with dots for nested fields"
         )
-    if kind == "count":
-        return ValuePath(kind, FLEET, levels[0], "")
+    if kind == "floor" and levels[0] == "+":
+        raise ValuePathError(f"{shown} has a + for the frame; write the frame of [floor]")
+    if kind == "floor" and read_field(field) is None:
+        raise ValuePathError(f"{shown} is no value of a floor; write {FIELD_FORMS}")
+    if kind in {"count", "floor"}:
+        return ValuePath(kind, FLEET, levels[0], field)
     return ValuePath(kind, levels[0], levels[1] if kind in _NAMED else kind, field)
 
 
@@ -261,7 +281,7 @@ def similar_paths(path: ValuePath, world: Snapshot) -> Iterator[str]:
 
     The suggestions come from the same message if it exists, else from the same device, else from any device.
     """
-    found = list(entries(world, path.kind))
+    found = [] if path.kind == "floor" else list(entries(world, path.kind))
     same_device = [each for each in found if each.device == path.device]
     same_message = [each for each in same_device if each.name == path.name]
     for device, name, message, _ in same_message or same_device or found:

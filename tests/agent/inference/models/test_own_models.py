@@ -11,6 +11,7 @@ import pytest
 
 from flockmq_agent.contract.errors import ModelUnusable, NoAnswer
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, ModelConfig, load
+from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.device import Device
@@ -22,6 +23,7 @@ from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, check_sample, pack
 from tests.agent.inference.models.follow import SITE, payload
+from tests.agent.world.floor_messages import scan, thing
 from tests.support.waiting import until
 
 pytest.importorskip("onnx", reason="these models are built with onnx")
@@ -43,7 +45,7 @@ def packed(folder, model, version="1"):
     return draft
 
 
-def device(tmp_path, features=FIELDS, **options):
+def device(tmp_path, features=FIELDS, floor=None, **options):
     """Return a device that runs the model."""
     model = ModelConfig(
         name="own",
@@ -54,7 +56,14 @@ def device(tmp_path, features=FIELDS, **options):
     )
     state = str(tmp_path / "state")
     return Device(
-        Config(device="a", site=SITE, state=state, broker=BrokerConfig(port=0), model=model)
+        Config(
+            device="a",
+            site=SITE,
+            state=state,
+            broker=BrokerConfig(port=0),
+            model=model,
+            floor=floor,
+        )
     )
 
 
@@ -95,6 +104,27 @@ async def test_settings_alone_run_a_classifier_on_readings(tmp_path):
         ):
             await each.node.publish(TOPIC, json.dumps(reading))
             await until(lambda reason=reason: reason in failure(each), reason)
+
+
+async def test_robot_without_a_sensor_decides_from_the_floor(tmp_path):
+    draft = packed(tmp_path / "models", onnx_models.echo(1, 2, 2))
+    inputs = {"x": {"nearest": 2, "of": ["x", "y"]}}
+
+    async with device(tmp_path, floor=FloorConfig("hall", "pose"), inputs=inputs) as each:
+        await run_version(each, draft)
+        assert "no current pose" in failure(each)
+        await each.node.publish(
+            f"flock/v1/{SITE}/sensor/a/pose", '{"x_m": 1, "y_m": 1, "heading_rad": 0}'
+        )
+        report = scan(thing(1, 4, 3), ttl_ms=60_000, delay_ms=250).payload
+        await each.node.publish(f"flock/v1/{SITE}/tracks/a/door", report)
+        await until(lambda: result(each), "a result")
+        assert result(each).outputs == {"y": [[[3, 2], [0, 0]]]}
+        assert result(each).state_age_ms >= 250
+        runs = each.report()["worker"]["inferences"]
+        await until(
+            lambda: each.report()["worker"]["inferences"] > runs + 1, "runs without messages"
+        )
 
 
 def test_texts_and_windows_come_from_readings(tmp_path):

@@ -172,16 +172,10 @@ def _array_of(values: Any, tensor: TensorInfo, dtype: np.dtype[Any]) -> Array:
             raise InputRefused(
                 f"{name} has {array.size} values, but the model takes {math.prod(tensor.shape)}; add or remove some"
             ) from None
-    lengths = zip(array.shape, tensor.shape, strict=False)
-    fits = array.ndim == len(tensor.shape) and all(
-        length > 0 and (length == wanted or at in tensor.open)
-        for at, (length, wanted) in enumerate(lengths)
-    )
-    if not fits:
-        wanted = ", ".join(
-            "any" if at in tensor.open else str(length) for at, length in enumerate(tensor.shape)
+    if not (array.size and tensor.takes(array.shape)):
+        raise InputRefused(
+            f"{name} has the shape {array.shape}, but the model takes {tensor.shape_text}"
         )
-        raise InputRefused(f"{name} has the shape {array.shape}, but the model takes ({wanted})")
     if tensor.open == (0,) and len(array) > ROWS_MAX:
         raise InputRefused(f"{name} has {len(array)} rows; give at most {ROWS_MAX} at once")
     if array.dtype != dtype and not tensor.is_text:

@@ -1,0 +1,262 @@
+"""Model inputs from the floor: the nearest objects, an occupancy grid, and the values at `floor/` paths.
+
+    inputs.near = { nearest = 4, kinds = ["person"], of = ["x", "y", "vx", "vy", "present"] }
+    inputs.around = { grid = [32, 32], cell_m = 0.25 }
+    inputs.state = ["floor/hall/zones.press.person", "floor/hall/zones.press.watched"]
+
+Positions are predicted to the moment of the decision, and are relative to the device's newest pose. A model must not
+mistake "nobody looks" for "nobody is there". It therefore waits while a zone is unwatched or the floor has no observer,
+unless one of its inputs tells it so. This module does no I/O and reads no clock.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+
+import numpy as np
+
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.inference.local.occupancy_grid import OccupancyGrid
+from flockmq_agent.world.floor.state import kind_name
+from flockmq_agent.world.values.floor_values import FloorField, FloorMoment
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from flockmq_agent.core.interfaces.backend import FloatArray, TensorInfo
+    from flockmq_agent.world.floor.view import Floor, OwnPose
+
+__all__ = [
+    "FloorReader",
+    "FloorSource",
+    "FloorValue",
+    "NearestObjects",
+    "read_floor_table",
+    "shape_for",
+]
+
+NEAREST_MAX: Final = 256
+"""Maximum rows of `nearest`, which is the number of tracks that one observer may have."""
+GRID_SIDE_MAX: Final = 128
+"""Maximum rows or columns of a grid. A grid is computed for each decision, on the device's event loop."""
+COLUMNS: Final = ("x", "y", "vx", "vy", "distance", "bearing", "error", "age", "present")
+"""What `of` may name."""
+DEFAULT_COLUMNS: Final = ["x", "y", "vx", "vy", "present"]
+NEAREST_EXAMPLE: Final = '{ nearest = 4, kinds = ["person"], of = ["x", "y", "present"] }'
+GRID_EXAMPLE: Final = "{ grid = [32, 32], cell_m = 0.25 }"
+_ANY_OBJECT: Final = FloorField("", "", "present")
+"""Has a value exactly when the device has a pose on a floor that somebody observes."""
+
+
+class NearestObjects(NamedTuple):
+    """The input source `{ nearest = N }`: a row for each object, the nearest first, and then rows of zeros."""
+
+    rows: int
+    columns: tuple[int, ...]
+    """Indices in `COLUMNS`."""
+    kinds: frozenset[str]
+    """Empty for objects of all kinds."""
+
+    @property
+    def shape(self) -> tuple[int, int]:
+        """Rows and columns."""
+        return self.rows, len(self.columns)
+
+    def values(self, moment: FloorMoment) -> FloatArray:
+        """Return the rows, one after the other. The device must have a pose."""
+        assert moment.pose is not None
+        cos, sin = math.cos(moment.pose[2]), math.sin(moment.pose[2])
+        values: list[float] = []
+        for distance, ahead, left, each in moment.nearby(self.kinds)[: self.rows]:
+            vx, vy = each.vx_mps, each.vy_mps
+            age_s = max(moment.now_ns - each.at_ns, 0) / 1e9
+            row = (
+                ahead, left, vx * cos + vy * sin, vy * cos - vx * sin,
+                distance, math.atan2(left, ahead), each.error_m, age_s, 1.0,
+            )  # fmt: skip
+            values += [row[column] for column in self.columns]
+        values += [0.0] * (self.rows * len(self.columns) - len(values))
+        return np.array(values, np.float32)
+
+
+class FloorValue(NamedTuple):
+    """The input source for a `floor/` path."""
+
+    frame: str
+    field: FloorField
+
+
+FloorSource: TypeAlias = NearestObjects | OccupancyGrid | FloorValue
+
+
+class FloorReader:
+    """Computes the floor inputs of one model.
+
+    Args:
+        device: This device's id.
+        sources: All floor sources of the model.
+    """
+
+    def __init__(self, device: str, sources: Sequence[FloorSource]) -> None:
+        self._device = device
+        self._frames = {_frame_of(each) for each in sources}
+        self._flags = [
+            each
+            for each in sources
+            if isinstance(each, FloorValue) and each.field.measure == "watched"
+        ]
+        self._sees_blindness = bool(self._flags) or any(
+            isinstance(each, OccupancyGrid) for each in sources
+        )
+        """Whether an input tells the model that nobody observes."""
+        self._relative = {_frame_of(each) for each in sources if _needs_pose(each)}
+        self._moments: dict[str, FloorMoment] = {}
+        self.look({}, 0)
+
+    def look(self, floors: Mapping[str, Floor], now_ns: int, own: OwnPose | None = None) -> None:
+        """Choose the floors and the moment that the other methods describe."""
+        self._moments = {
+            frame: FloorMoment(floors, frame, self._device, now_ns, own) for frame in self._frames
+        }
+
+    def values(self, setting: str, source: FloorSource) -> FloatArray | list[float]:
+        """Return the values of one source, flat.
+
+        Raises:
+            InputRefused: The floor does not have them.
+        """
+        moment = self._moments[_frame_of(source)]
+        if isinstance(source, FloorValue):
+            value = moment.value(source.field)
+            if value is None and (value := self._lower_bound(source, moment)) is None:
+                raise InputRefused(f"{setting}: {moment.explain(source.field)}")
+            return [float(value)]
+        if moment.pose is None or not (self._sees_blindness or moment.is_observed):
+            raise InputRefused(f"{setting}: {moment.explain(_ANY_OBJECT)}")
+        return source.values(moment).ravel()
+
+    def _lower_bound(self, source: FloorValue, moment: FloorMoment) -> float | None:
+        """Return what is known of a missing value if another input tells the model that it is incomplete."""
+        field = source.field
+        if not field.zone:
+            return moment.nearest_value(field) if self._sees_blindness else None
+        for frame, flag in self._flags:
+            is_about = (frame, flag.zone) == (source.frame, field.zone)
+            if is_about and flag.kind in {"", field.kind} and moment.value(flag) is False:
+                return moment.value(field._replace(measure="at_least"))
+        return None
+
+    def oldest(self) -> tuple[int, str]:
+        """Return the age and the name of the oldest scan or pose on which the inputs rest."""
+        oldest = 0, ""
+        for frame, moment in self._moments.items():
+            if frame in self._relative:
+                oldest = max(oldest, (moment.pose_age_ns, "the pose of this device"))
+            if moment.floor.observers:
+                first = min(moment.floor.observers, key=lambda each: each.scanned_ns)
+                oldest = max(
+                    oldest, (moment.now_ns - first.scanned_ns, f"the scan of {first.name}")
+                )
+        return oldest
+
+    def newest_scan_ns(self) -> int:
+        """Return when the newest scan was made; 0 if there is no observer."""
+        observers = (each for moment in self._moments.values() for each in moment.floor.observers)
+        return max((each.scanned_ns for each in observers), default=0)
+
+
+def _frame_of(source: FloorSource) -> str:
+    return source.frame if isinstance(source, FloorValue) else ""
+
+
+def _needs_pose(source: FloorSource) -> bool:
+    return not (isinstance(source, FloorValue) and source.field.zone)
+
+
+def shape_for(
+    setting: str, source: NearestObjects | OccupancyGrid, tensor: TensorInfo
+) -> tuple[int, ...]:
+    """Return the shape in which a model takes a source that is alone in its input.
+
+    Raises:
+        InputRefused: The input has none of the supported layouts.
+    """
+    rows, columns = source.shape
+    layouts = (
+        (1, rows, columns), (1, rows * columns), (rows, columns), (rows * columns,),
+        (1, rows, columns, 1), (1, 1, rows, columns),
+    )  # fmt: skip
+    for shape in layouts:
+        if tensor.takes(shape) and not tensor.is_text:
+            return shape
+    lengths = [length for length in tensor.shape if length > 1]
+    is_grid = isinstance(source, OccupancyGrid)
+    if len(lengths) == 2:
+        nearest = f"nearest = {lengths[0]} and {lengths[1]} names in of"
+        remedy = f"write grid = {lengths}" if is_grid else f"write {nearest}"
+    else:
+        remedy = (
+            f"change {'grid' if is_grid else 'nearest or of'} to give {math.prod(lengths)} values"
+        )
+    raise InputRefused(
+        f"{setting} has the shape ({rows}, {columns}), but the model takes {tensor.shape_text}; {remedy}"
+    )
+
+
+def read_floor_table(setting: str, table: Mapping[str, Any]) -> NearestObjects | OccupancyGrid:
+    """Parse a table with `nearest` or `grid`.
+
+    Raises:
+        ConfigError: The table is invalid.
+    """
+    is_grid = "grid" in table
+    known = ("grid", "cell_m", "kinds") if is_grid else ("nearest", "of", "kinds")
+    example = GRID_EXAMPLE if is_grid else NEAREST_EXAMPLE
+    for key in table:
+        if key not in known:
+            raise ConfigError(f"{setting}: {key} does not go with {known[0]}; write {example}")
+    kinds = frozenset(map(kind_name, _texts(setting, "kinds", table.get("kinds", []), example)))
+    return _read_grid(setting, table, kinds) if is_grid else _read_nearest(setting, table, kinds)
+
+
+def _read_nearest(setting: str, table: Mapping[str, Any], kinds: frozenset[str]) -> NearestObjects:
+    rows = table["nearest"]
+    if not _is_count(rows, NEAREST_MAX):
+        raise ConfigError(
+            f"{setting}: nearest is {rows!r:.40}; write how many objects the model takes, from 1 to {NEAREST_MAX}"
+        )
+    names = _texts(setting, "of", table.get("of", DEFAULT_COLUMNS), NEAREST_EXAMPLE)
+    unknown = [name for name in names if name not in COLUMNS]
+    if unknown or not names:
+        what = f"has {unknown[0]!r:.40}" if unknown else "is empty"
+        raise ConfigError(f"{setting}: of {what}; choose from {', '.join(COLUMNS)}")
+    return NearestObjects(rows, tuple(map(COLUMNS.index, names)), kinds)
+
+
+def _read_grid(setting: str, table: Mapping[str, Any], kinds: frozenset[str]) -> OccupancyGrid:
+    shape, cell_m = table["grid"], table.get("cell_m")
+    is_pair = isinstance(shape, list | tuple) and len(shape) == 2
+    if not is_pair or not all(_is_count(side, GRID_SIDE_MAX) for side in shape):
+        raise ConfigError(
+            f"{setting}: grid is {shape!r:.40}; write rows and columns from 1 to {GRID_SIDE_MAX}, as in {GRID_EXAMPLE}"
+        )
+    if isinstance(cell_m, bool) or not isinstance(cell_m, int | float) or not 0.01 <= cell_m <= 100:
+        what = "missing" if cell_m is None else f"{cell_m!r:.40}"
+        raise ConfigError(
+            f"{setting}: cell_m is {what}; write the side of a cell in metres, from 0.01 to 100"
+        )
+    return OccupancyGrid((shape[0], shape[1]), cell_m, kinds)
+
+
+def _is_count(value: object, most: int) -> bool:
+    return type(value) is int and 1 <= value <= most
+
+
+def _texts(setting: str, key: str, value: object, example: str) -> list[str]:
+    """Return a text or a list of texts as a list. Raises ConfigError."""
+    texts = [value] if isinstance(value, str) else value
+    if not isinstance(texts, list | tuple) or not all(isinstance(each, str) for each in texts):
+        raise ConfigError(f"{setting}: {key} is {value!r:.40}; write names, as in {example}")
+    return list(texts)

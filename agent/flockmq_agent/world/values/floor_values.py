@@ -1,0 +1,174 @@
+"""The values at `floor/FRAME/FIELD`: what is in a zone, and which object is nearest to this device.
+
+    zones.press.count               the number of objects in a zone; no value while the zone is not watched
+    zones.press.at_least            the number that is known, watched or not
+    zones.press.watched             whether living observers cover all of the zone
+    zones.press.person              the count of one kind; also `zones.press.person.at_least` and `.watched`
+    nearest.person.distance_m       also `bearing_rad` and `present`; `nearest.distance_m` is of any kind
+
+This module does no I/O and reads no clock.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.contract.text.names import as_id
+from flockmq_agent.world.floor.state import kind_name
+from flockmq_agent.world.floor.view import POSE_AGE_MAX_S, Floor, OwnPose
+from flockmq_broker.api.topics import is_id
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from flockmq_agent.contract.payloads.floor import Pose
+    from flockmq_agent.world.floor.objects import FloorObject
+
+__all__ = ["FIELD_FORMS", "FloorField", "FloorMoment", "Nearby", "read_field"]
+
+FAR_M: Final = 100.0
+"""The distance of the nearest object when none is known, or none is nearer. A model needs a finite number."""
+FIELD_FORMS: Final = (
+    "zones.ZONE.KIND, zones.ZONE.count, zones.ZONE.at_least, zones.ZONE.watched, or nearest.KIND. with "
+    "distance_m, bearing_rad or present"
+)
+NO_POSE: Final = (
+    "this device has no current pose on the floor; set pose in [floor], and publish a robot's pose at least once a "
+    "second"
+)
+_OF_ZONES: Final = ("count", "at_least", "watched")
+_OF_NEAREST: Final = ("distance_m", "bearing_rad", "present")
+
+
+class FloorField(NamedTuple):
+    """The field of a floor path, parsed."""
+
+    zone: str
+    """Empty if the field is about the nearest object."""
+    kind: str
+    """Empty for objects of all kinds."""
+    measure: str
+
+
+class Nearby(NamedTuple):
+    """An object relative to this device, at its predicted position."""
+
+    distance_m: float
+    ahead_m: float
+    left_m: float
+    object: FloorObject
+
+
+def read_field(field: str) -> FloorField | None:
+    """Parse the field of a floor path; None if it has none of the `FIELD_FORMS`."""
+    match field.split("."):
+        case ["zones", zone, measure] if is_id(zone) and measure in _OF_ZONES:
+            return FloorField(zone, "", measure)
+        case ["zones", zone, kind] if is_id(zone):
+            return FloorField(zone, kind_name(kind), "count")
+        case ["zones", zone, kind, measure] if is_id(zone) and measure in _OF_ZONES:
+            return FloorField(zone, kind_name(kind), measure)
+        case ["nearest", measure] if measure in _OF_NEAREST:
+            return FloorField("", "", measure)
+        case ["nearest", kind, measure] if measure in _OF_NEAREST:
+            return FloorField("", kind_name(kind), measure)
+    return None
+
+
+class FloorMoment:
+    """One floor as a device sees it at one moment.
+
+    Args:
+        floors: The floors by frame.
+        frame: The frame as a path spells it; empty for the frame in which the device has its pose.
+        device: The device's id.
+        now_ns: The moment.
+        own: The robot's newest pose, which may be newer than the one that it has reported.
+
+    Attributes:
+        pose: The device's x, y and heading; None if it has no current pose on this floor.
+        pose_age_ns: The age of a robot's pose; 0 for a fixed device.
+    """
+
+    def __init__(
+        self,
+        floors: Mapping[str, Floor],
+        frame: str,
+        device: str,
+        now_ns: int,
+        own: OwnPose | None = None,
+    ) -> None:
+        self.floor = floor = _floor_of(floors, frame, device)
+        self.now_ns = now_ns
+        pose: Pose | None
+        if own is not None and own.frame == floor.frame:
+            pose, at_ns = own.pose, own.at_ns
+        else:
+            pose, at_ns = floor.poses.get(device), floor.reported_ns(device) or now_ns
+        self.pose_age_ns = max(now_ns - at_ns, 0)
+        self.pose = pose if self.pose_age_ns <= POSE_AGE_MAX_S * 1e9 else None
+
+    @property
+    def is_observed(self) -> bool:
+        """Whether anybody reports on this floor. If not, the absence of objects means nothing."""
+        return bool(self.floor.observers or self.floor.tracks)
+
+    def nearby(self, kinds: Collection[str] = ()) -> list[Nearby]:
+        """Return the objects of these kinds, or of all, the nearest first. The device must have a pose."""
+        assert self.pose is not None
+        own_x, own_y, heading = self.pose
+        cos, sin, found = math.cos(heading), math.sin(heading), []
+        for each in self.floor.objects.values():
+            if not kinds or each.kind in kinds:
+                x, y = each.position_at(self.now_ns)
+                dx, dy = x - own_x, y - own_y
+                found.append(
+                    Nearby(math.hypot(dx, dy), dx * cos + dy * sin, dy * cos - dx * sin, each)
+                )
+        found.sort(key=lambda each: (each.distance_m, each.object.id))
+        return found
+
+    def value(self, field: FloorField) -> float | None:
+        """Return the value of a field; None if it has none, for the reason that `explain` gives."""
+        if field.zone:
+            zone = self.floor.zones.get(field.zone)
+            if zone is None:
+                return None
+            if field.measure == "watched":
+                return zone.is_watched(field.kind)
+            return zone.count(field.kind) if field.measure == "count" else zone.at_least(field.kind)
+        return self.nearest_value(field) if self.is_observed else None
+
+    def nearest_value(self, field: FloorField) -> float | None:
+        """Return a field of the nearest known object, whether or not anybody observes; None without a pose."""
+        if self.pose is None:
+            return None
+        found = self.nearby((field.kind,) if field.kind else ())
+        if field.measure == "present":
+            return bool(found)
+        if field.measure == "distance_m":
+            return round(min(found[0].distance_m, FAR_M), 3) if found else FAR_M
+        return round(math.atan2(found[0].left_m, found[0].ahead_m), 3) if found else 0.0
+
+    def explain(self, field: FloorField) -> str:
+        """Return why a field has no value, and the remedy."""
+        frame = self.floor.frame
+        if not field.zone:
+            if self.pose is None:
+                return NO_POSE
+            return f"no observer reports on the floor {frame}; start one, or correct its frame in [floor]"
+        if field.zone not in self.floor.outlines:
+            known = ", ".join(self.floor.outlines) or "none"
+            return f"the floor {frame} has no zone {field.zone}; its zones are: {known}"
+        kind = f" for the kind {field.kind}" if field.kind else ""
+        return f"the zone {field.zone} is not watched{kind}, so it has no count; look at the map"
+
+
+def _floor_of(floors: Mapping[str, Floor], frame: str, device: str) -> Floor:
+    if frame in floors:
+        return floors[frame]
+    for name, floor in floors.items():
+        if as_id(name) == frame if frame else device in floor.poses:
+            return floor
+    return Floor(frame)

@@ -1,0 +1,187 @@
+"""Inputs that device.toml fills from the floor."""
+
+import json
+import math
+import re
+from random import Random
+
+import numpy as np
+import pytest
+
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.payloads.floor import Coverage
+from flockmq_agent.core.interfaces.backend import TensorInfo
+from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
+from flockmq_agent.inference.local.field_inputs import make
+from flockmq_agent.world.floor.geometry import from_pose
+from flockmq_agent.world.floor.view import OwnPose
+from flockmq_agent.world.reducer import World
+from tests.agent.world.floor_messages import HALL, layout, pose, scan, thing
+from tests.agent.world.world_inputs import SITE, S, measurement
+
+START_NS = 100 * S
+ZONE = "floor/hall/zones.press"
+NEAREST = "floor/hall/nearest"
+
+
+def world_of(*messages):
+    world = World(SITE, "robot")
+    world.apply_batch(messages, START_NS)
+    return world
+
+
+def fields_at(source, world, after_s=0.0):
+    fields = make("robot", {"inputs": {"x": source}})
+    fields.look(world, START_NS + int(after_s * S))
+    return fields
+
+
+def values(source, world, after_s=0.0):
+    return [round(float(each), 3) for each in fields_at(source, world, after_s).inputs()["x"]]
+
+
+def test_nearest_objects_are_relative_predicted_and_padded():
+    walker, far, pallet = thing(1, 10, 9, vy=-2), thing(2, 6.5, 5), thing(3, 10, 6, kind="pallet")
+    world = world_of(pose(10, 5, math.pi / 2), scan(walker, far, pallet))
+    near = {"nearest": 3, "kinds": ["Person"], "of": ["x", "y", "vx", "vy", "present"]}
+    assert values(near, world, 0.5) == [3, 0, -2, 0, 1, 0, 3.5, 0, 0, 1, 0, 0, 0, 0, 0]
+    polar = {"nearest": 1, "of": ["distance", "bearing", "error", "age"]}
+    assert values(polar, world, 0.5) == [1, 0, 0.2, 0.5]
+
+
+def test_own_pose_is_used_before_it_is_reported():
+    world = world_of(pose(0, 0), scan(thing(1, 4, 0)))
+    world.own_pose = OwnPose("hall", START_NS, (1, 0, 0))
+    assert values({"nearest": 1, "of": "x"}, world) == [3]
+
+
+@pytest.mark.parametrize(
+    "source", [{"nearest": 1}, {"grid": [2, 2], "cell_m": 1}, f"{NEAREST}.distance_m"]
+)
+def test_robot_without_a_current_pose_has_no_inputs(source):
+    world = world_of(pose(0, 0), scan(thing(1, 4, 0), ttl_ms=5_000))
+    assert values(source, world, 0.9)
+    for after_s in (1.1, 3):
+        with pytest.raises(InputRefused, match="no current pose"):
+            values(source, world, after_s)
+    assert values(source, world_of(layout("robot", (0, 0, 0)), scan(ttl_ms=5_000)), 3)
+
+
+@pytest.mark.parametrize("source", [{"nearest": 1, "of": "present"}, f"{NEAREST}.present"])
+def test_floor_without_observers_is_not_taken_for_empty(source):
+    world = world_of(layout("robot", (0, 0, 0)), scan())
+    assert values(source, world) == [0]
+    with pytest.raises(InputRefused, match="no observer reports on the floor hall"):
+        values(source, world, 1)
+    assert values([source, f"{ZONE}.watched"], world, 1) == [0, 0]
+
+
+def test_paths_count_zones_and_find_the_nearest():
+    things = thing(1, 4, 2), thing(2, 4.5, 2.5, kind="pallet"), thing(3, 0, 2)
+    world = world_of(layout(), pose(0, 0), scan(*things), measurement("robot", "load", kg=7))
+    expected = {
+        f"{ZONE}.person": 1, f"{ZONE}.count": 2, f"{ZONE}.at_least": 2, f"{ZONE}.watched": 1, f"{ZONE}.dog": 0,
+        f"{ZONE}.pallet.at_least": 1, f"{NEAREST}.person.distance_m": 2, f"{NEAREST}.bearing_rad": 1.571,
+        f"{NEAREST}.dog.distance_m": 100, f"{NEAREST}.dog.present": 0, "sensor/robot/load/kg": 7,
+    }  # fmt: skip
+    assert values(list(expected), world) == list(expected.values())
+
+
+def test_model_waits_for_an_unwatched_zone_unless_it_is_told():
+    world = world_of(layout(), scan(thing(1, 4, 2), covers=None))
+    reason = "inputs.x: the zone press is not watched for the kind person"
+    with pytest.raises(InputRefused, match=reason):
+        values(f"{ZONE}.person", world)
+    assert fields_at(f"{ZONE}.person", world).missing(world.snapshot()).startswith(reason)
+    assert values([f"{ZONE}.person", f"{ZONE}.watched"], world) == [1, 0]
+    with pytest.raises(InputRefused, match="has no zone pres; its zones are: press"):
+        values("floor/hall/zones.pres.watched", world)
+
+
+def test_zone_that_is_watched_for_other_kinds_has_no_count_of_people():
+    world = world_of(layout(), scan(covers=Coverage(HALL.outline, kinds=("pallet",))))
+    with pytest.raises(InputRefused, match="not watched for the kind person"):
+        values([f"{ZONE}.person", f"{ZONE}.watched"], world)
+    assert values([f"{ZONE}.person", f"{ZONE}.person.watched"], world) == [0, 0]
+
+
+def test_grid_is_a_view_from_above_with_the_device_facing_up():
+    north = Coverage(((-9, 0), (9, 0), (9, 9), (-9, 9)))
+    world = world_of(
+        pose(0, 0, math.pi / 2), scan(thing(1, -1.5, 1.5), thing(2, 2.1, 0), covers=north)
+    )
+    assert values({"grid": [4, 4], "cell_m": 1}, world) == [1] + 7 * [0] + 8 * [-1]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_grid_is_watched_where_the_floor_is(seed):
+    random = Random(seed)
+
+    def polygon(size):
+        x, y = random.uniform(-3, 3), random.uniform(-3, 3)
+        turns = sorted(random.uniform(0, math.tau) for _ in range(9))
+        return tuple(from_pose((x, y, turn), random.uniform(0.2, size), 0) for turn in turns)
+
+    for _ in range(10):
+        place = 0.3, -0.2, random.uniform(-3, 3)
+        scans = [scan(device=name, covers=Coverage(polygon(7), (polygon(2),))) for name in "ab"]
+        world = world_of(pose(*place), *scans)
+        centres = [(2.25 - row / 2, 3 - column / 2) for row in range(10) for column in range(13)]
+        expected = [world.floor("hall").is_watched(*from_pose(place, *at)) - 1 for at in centres]
+        assert values({"grid": [10, 13], "cell_m": 0.5}, world) == expected
+
+
+def test_age_is_that_of_the_oldest_scan():
+    world = world_of(pose(0, 0), scan(delay_ms=300), scan(device="near", delay_ms=20))
+    fields = fields_at({"nearest": 1}, world, 0.1)
+    fields.inputs()
+    assert (fields.state_age_ns(), fields.oldest) == (400_000_000, "the scan of camera/door")
+    assert fields.floor.newest_scan_ns() == START_NS - 20_000_000
+
+
+@pytest.mark.parametrize("shape", [(1, 4, 5), (1, 20), (4, 5), (20,), (1, 4, 5, 1), (1, 1, 4, 5)])
+def test_rows_take_the_shape_of_the_model(shape):
+    fields = fields_at({"nearest": 4}, world_of(pose(0, 0), scan(thing(1, 2, 1))))
+    tensors = [TensorInfo(shape, "float32", name="x")]
+    fields.fit(tensors)
+    (array,) = arrays_of(fields.inputs(), tensors)
+    assert array.shape == shape
+    assert np.ravel(array)[:6].tolist() == [2, 1, 0, 0, 1, 0]
+
+
+@pytest.mark.parametrize(
+    ("source", "name", "shape", "reason"),
+    [
+        ({"nearest": 4}, "x", (1, 5, 4), "(4, 5), but the model takes (1, 5, 4); write nearest = 5 and 4 names"),
+        ({"nearest": 4}, "x", (1, 12), "change nearest or of to give 12 values"),
+        ({"grid": [8, 8], "cell_m": 1}, "x", (1, 16, 32, 1), "write grid = [16, 32]"),
+        ({"nearest": 4}, "near", (1, 4, 5), "write near; the model takes near (1, 4, 5)"),
+    ],
+)  # fmt: skip
+def test_misfit_is_refused_with_what_would_fit(source, name, shape, reason):
+    with pytest.raises(InputRefused, match=re.escape(reason)):
+        fields_at(source, world_of()).fit([TensorInfo(shape, "float32", name=name)])
+
+
+@pytest.mark.parametrize(
+    ("source", "reason"),
+    [
+        ({"nearest": 0}, "nearest is 0; write how many"),
+        ({"nearest": True}, "nearest is True"),
+        ({"nearest": 2, "of": ["z"]}, "of has 'z'; choose from x, y, vx"),
+        ({"nearest": 2, "of": []}, "of is empty"),
+        ({"nearest": 2, "kinds": [1]}, "kinds is [1]"),
+        ({"nearest": 2, "cell_m": 1}, "cell_m does not go with nearest"),
+        ({"grid": 32, "cell_m": 1}, "grid is 32; write rows and columns"),
+        ({"grid": [32, 999], "cell_m": 1}, "from 1 to 128"),
+        ({"grid": [32, 32]}, "cell_m is missing"),
+        (json.loads('{"grid": [2, 2], "cell_m": NaN}'), "cell_m is nan"),
+        ("floor/hall/people", "is no value of a floor; write zones.ZONE.KIND"),
+        ("floor/+/zones.press.count", "has a + for the frame"),
+        ({"last": 4, "of": f"{ZONE}.count"}, "add every_s"),
+    ],
+)
+def test_invalid_source_is_refused(source, reason):
+    with pytest.raises(ConfigError, match=re.escape(reason)):
+        make("robot", {"inputs": {"x": source}})
