@@ -7,6 +7,8 @@ A model whose outputs are features may have a file of **labels**, by which devic
 Releases 0.1.0 and 0.2.0 ignore this file. The field is omitted if there is none, so the encoding of other manifests
 does not change.
 
+A version may have **cases** (`cases.py`), which devices run in their trial. Releases up to 0.4.0 ignore them.
+
 A **plain** model has one input and one output, of float32 or 8-bit values. For other models (several inputs or outputs,
 other number types, or text), `inputs` and `outputs` are empty, and `tensors` describes them. So releases 0.1.0 and
 0.2.0, which cannot run such a model, refuse the manifest as unreadable and keep their current version. If they failed
@@ -33,6 +35,7 @@ from flockmq_agent.contract.payloads.base import Id, Sha256, Version
 from flockmq_agent.contract.text.printable import one_line
 from flockmq_agent.inference.engine.limits import TENSORS_MAX
 from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.models.cases import CASES_MAX, Case
 from flockmq_agent.inference.models.content import Content
 from flockmq_agent.inference.models.limits import DELTAS_MAX
 from flockmq_broker.api.security import DAY_MS
@@ -207,6 +210,8 @@ class RolloutPolicy(msgspec.Struct, frozen=True, kw_only=True):
     The value is an estimate, not measured."""
     error_factor_max: Annotated[float, Meta(ge=0, le=1e6)] = 1.1
     """Maximum forecast error within the health window, as a multiple of the previous version's; 0 allows any."""
+    is_urgent: bool = False
+    """Whether devices start their trials without the random delay that spreads the load, as in a rollback."""
 
     @property
     def is_watched(self) -> bool:
@@ -301,6 +306,8 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     """The inputs and outputs of a model that is not plain."""
     labels_file: Content | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="labels")
     """See `labels`."""
+    cases: Annotated[tuple[Case, ...], Meta(max_length=CASES_MAX)] = ()
+    """What the version must do. A manifest also has the cases that it inherits from the manifest before it."""
 
     def __post_init__(self) -> None:
         """Refuse contradictions."""
@@ -361,6 +368,8 @@ class Manifest(Draft, frozen=True, kw_only=True):
     replaces: Annotated[str, Meta(pattern=r"^([0-9a-f]{64})?\Z")] = ""
     """SHA-256 of the manifest that was current when this one was signed. Empty if there was none, or if an earlier
     release signed this manifest."""
+    cases_since: Annotated[int, Meta(ge=0, le=COUNTER_MAX)] = 0
+    """The counter under which an operator last replaced the cases. Cases of manifests before it no longer hold."""
 
     def __post_init__(self) -> None:
         """Refuse contradictions."""
@@ -370,6 +379,12 @@ class Manifest(Draft, frozen=True, kw_only=True):
                 f"it expires {self.expires_ms - self.made_ms} ms after it was signed, which is not between 0 and "
                 f"{EXPIRY_DAYS_MAX} days"
             )
+
+    def cases_kept_from(self, running: "Manifest") -> tuple[Case, ...]:
+        """Return the cases of the running version that this version must pass besides its own."""
+        if running.counter < self.cases_since:
+            return ()
+        return tuple(case for case in running.cases if case not in self.cases)
 
 
 def status_name(model: str, stage: str = "") -> str:
@@ -392,6 +407,7 @@ def manifest_of_stage(manifest: AnyDraft, stage: Stage) -> AnyDraft:
         stages=(stage,),
         tensor_names=(),
         labels_file=msgspec.UNSET,
+        cases=(),
     )
 
 
@@ -404,7 +420,14 @@ def needs_of(manifest: Manifest) -> StageRequirements:
 
 
 def manifest_from_draft(
-    draft: Draft, *, site: str, counter: int, made_ms: int, expires_ms: int, replaces: str = ""
+    draft: Draft,
+    *,
+    site: str,
+    counter: int,
+    made_ms: int,
+    expires_ms: int,
+    replaces: str = "",
+    cases_since: int = 0,
 ) -> Manifest:
     """Return the manifest for a draft.
 
@@ -419,6 +442,7 @@ def manifest_from_draft(
         made_ms=made_ms,
         expires_ms=expires_ms,
         replaces=replaces,
+        cases_since=cases_since,
     )
 
 

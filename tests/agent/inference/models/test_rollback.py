@@ -14,7 +14,7 @@ from flockmq_agent.core.signed_documents.retained import FleetSnapshot
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.models.content import content_of, sha256_of
-from flockmq_agent.inference.models.manifest import Variant
+from flockmq_agent.inference.models.manifest import RolloutPolicy, Variant
 from flockmq_agent.inference.models.publishing import rollback
 from flockmq_agent.inference.models.publishing.history import remember
 from flockmq_agent.inference.models.publishing.rollback import PreparedRollback, prepare_rollback
@@ -23,6 +23,8 @@ from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.member import Role
 from tests.agent.inference.models.manifests import manifest
 from tests.broker.security.identity.fleet import FleetIdentities
+
+CAREFUL = RolloutPolicy(canary_share=0.3, health_window_s=600)
 
 
 class Desk:
@@ -40,7 +42,7 @@ class Desk:
     def publish(self, version, state):
         """Publish a version; the device then reports this state about it."""
         variant = Variant(kind=Kind.TFLITE, content=content_of(version.encode()))
-        draft = manifest(version=version, variants=(variant,))
+        draft = manifest(version=version, variants=(variant,), rollout=CAREFUL)
         self.add(
             sign_version(draft, self.fleet, Signer(self.identity, self.fleet.retained), days=1),
             state,
@@ -112,6 +114,20 @@ def test_rollback_to_a_version_that_no_device_has_seen_is_possible(tmp_path, mon
     desk.publish("1", "missing")
     desk.publish("2", "active")
     assert desk.roll_back() == "1"
+
+
+@pytest.mark.parametrize(
+    ("state", "to", "policy"),
+    [("active", "1", rollback.AT_ONCE), ("missing", "1", CAREFUL), ("active", "2", CAREFUL)],
+)
+def test_only_an_earlier_version_that_ran_returns_at_once(tmp_path, monkeypatch, state, to, policy):
+    desk = Desk(tmp_path, monkeypatch)
+    desk.publish("1", state)
+    desk.publish("2", "watched")
+    prepared = asyncio.run(prepare_rollback("forecast", desk, desk.identity, version=to))
+    signed = prepared.earlier.signed.manifest
+    assert signed.rollout == policy
+    assert signed.cases_since == signed.counter, "the cases of the bad version must not stop it"
 
 
 async def test_rollback_without_an_answer_says_how_to_repeat_it_safely():

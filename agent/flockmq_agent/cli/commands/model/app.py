@@ -142,6 +142,12 @@ def pack(
     size: ImageSizeOption = None,
     examples: Examples = None,
     features: FeaturesOutput = "",
+    cases: Annotated[
+        Path | None,
+        path_option(
+            help="TOML file with inputs, and the outputs that each device must get for them."
+        ),
+    ] = None,
     json: Json = False,
 ) -> None:
     """Create a package from model files.
@@ -154,6 +160,7 @@ def pack(
     from flockmq_agent.cli.output.text import print_result
     from flockmq_agent.inference.models.manifest import RolloutPolicy
     from flockmq_agent.inference.models.packing.builder import VersionDescription
+    from flockmq_agent.inference.models.packing.case_file import read_cases
 
     rollout = RolloutPolicy(
         canary_share=canary_share,
@@ -162,7 +169,10 @@ def pack(
         latency_factor_max=latency_factor,
         error_factor_max=error_factor,
     )
-    description = VersionDescription(name, version, task, rollout, low, high, seed, tolerance)
+    own_cases = () if cases is None else read_cases(cases)
+    description = VersionDescription(
+        name, version, task, rollout, low, high, seed, tolerance, own_cases
+    )
     folder = out or Path(f"{name}-{version}")
     detector_options = DetectorOptions(format, labels, size)
     lists = base or (), cut or (), stage or ()
@@ -258,6 +268,12 @@ def publish(
     error_share: Annotated[float | None, ERROR_SHARE] = None,
     latency_factor: Annotated[float | None, LATENCY_FACTOR] = None,
     error_factor: Annotated[float | None, ERROR_FACTOR] = None,
+    replace_cases: Annotated[
+        bool,
+        typer.Option(
+            "--replace-cases", help="Hold the version only to its own cases, not to earlier ones."
+        ),
+    ] = False,
     site: Annotated[
         list[str] | None,
         typer.Option(
@@ -294,6 +310,7 @@ def publish(
         devices=wait_for or wait,
         wait_s=within,
         sites=tuple(site or ()),
+        replace_cases=replace_cases,
     )
     target = connection.target()
     print_result(lambda: model_publish.publish(package, target, settings), as_json=json)

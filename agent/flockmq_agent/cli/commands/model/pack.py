@@ -139,6 +139,7 @@ def _described(draft: Draft, out: Path, labels: PackedLabels | None) -> dict[str
             {"name": stage.name, "files": _described_files(stage.variants)}
             for stage in draft.stages
         ],
+        "cases": [case.name for case in draft.cases],
         "labels": labels.described() if labels is not None else {},
     }
 

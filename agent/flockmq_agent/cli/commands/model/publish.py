@@ -65,6 +65,8 @@ class PublishSettings(NamedTuple):
     wait_s: float = 0.0
     sites: tuple[str, ...] = ()
     """Publish to these sites through the backbone; if empty, to the connected device's site."""
+    replace_cases: bool = False
+    """Hold the version only to its own cases."""
 
 
 def publish(package: str, target: Target, settings: PublishSettings) -> PublishResult:
@@ -108,6 +110,8 @@ def publish(package: str, target: Target, settings: PublishSettings) -> PublishR
                 # Another operator has published during the upload.
                 signed = _sign(draft, fleet, target, settings)
     published = asyncio.run(publish_signed(signed, target, loaded.folder))
+    if inherited := len(signed.manifest.cases) - len(draft.cases):
+        print_line(f"devices also hold it to {count_of(inherited, 'case')} of earlier versions")
     print_line(published.describe(settings.days))
     published.uploaded_bytes = uploaded_bytes
     if settings.devices:
@@ -127,7 +131,15 @@ def _publish_to_sites(package: Package, target: Target, settings: PublishSetting
     rollout = msgspec.structs.replace(draft.rollout, **settings.rollout)
     draft = msgspec.structs.replace(draft, rollout=rollout)
     published = asyncio.run(
-        publish_to_sites(target, package, draft, settings.sites, settings.days, settings.after)
+        publish_to_sites(
+            target,
+            package,
+            draft,
+            settings.sites,
+            settings.days,
+            settings.after,
+            replace_cases=settings.replace_cases,
+        )
     )
     for each in published:
         print_line(each.describe(settings.days))
@@ -179,7 +191,9 @@ def _sign(
     """Sign a version, and warn if there is no identity."""
     signer = Signer(target.identity, fleet.retained)
     signer.check_after(model_topic(site=fleet.site, name=draft.name), settings.after)
-    signed = sign_version(draft, fleet, signer, settings.days, settings.counter)
+    signed = sign_version(
+        draft, fleet, signer, settings.days, settings.counter, replace_cases=settings.replace_cases
+    )
     if target.identity is None:
         print_line(UNSIGNED)
     return signed

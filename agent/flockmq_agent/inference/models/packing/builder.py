@@ -42,6 +42,7 @@ from flockmq_agent.inference.models.manifest import (
     Tensors,
     Variant,
 )
+from flockmq_agent.inference.models.packing.case_file import check_case_names, run_cases
 from flockmq_agent.inference.models.packing.onnx_weights import embed_weights
 from flockmq_agent.inference.models.rollout.trial import sample_features, shape_mismatch
 
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from flockmq_agent.core.interfaces.backend import Backend, FloatArray, TensorInfo
+    from flockmq_agent.inference.models.cases import Case
 
 __all__ = [
     "REFERENCES",
@@ -97,6 +99,7 @@ class VersionDescription(NamedTuple):
     seed: int
     tolerance: float | None
     """The sample's tolerance; None uses the usual difference between runtimes."""
+    cases: tuple[Case, ...] = ()
 
 
 def kind_of(data: bytes) -> Kind:
@@ -199,6 +202,7 @@ def pack(
         )
     name, data = files[reference]
     backend = load(data, name, reference)
+    check_case_names(described.cases, backend)
     try:
         draft = Draft(
             name=described.name,
@@ -213,6 +217,7 @@ def pack(
             rollout=described.rollout,
             tensor_names=_tensor_names(backend) if backend.plain else (),
             tensors=None if backend.plain else tensors_of(backend),
+            cases=described.cases,
         )
     except ValueError as error:
         raise ModelUnusable(f"{name}: {error}") from None
@@ -231,10 +236,10 @@ def _tensor_names(backend: Backend) -> tuple[tuple[str, str], ...]:
 
 
 def check_sample(draft: Draft, kind: Kind, data: bytes, what: str) -> str:
-    """Run the sample on a variant if this machine can, and return a human-readable result.
+    """Run the sample and the cases on a variant if this machine can, and return a human-readable result.
 
     Raises:
-        ModelUnusable: The variant does not load or run, or its output differs from the expected one.
+        ModelUnusable: The variant does not load or run, its output differs from the expected one, or a case fails.
     """
     if kind is Kind.EDGETPU:
         return EDGETPU_UNTRIED
@@ -243,13 +248,16 @@ def check_sample(draft: Draft, kind: Kind, data: bytes, what: str) -> str:
             find_onnx()
         except RuntimeUnavailable as error:
             return f"not tried here: {error.reason}"
-    deviation, tolerance = difference(draft, load(data, what, kind)), draft.sample.tolerance
+    backend = load(data, what, kind)
+    deviation, tolerance = difference(draft, backend), draft.sample.tolerance
     if not deviation <= tolerance:
         raise ModelUnusable(
             f"{what}: the sample's output is off by {deviation:.3g}, and {tolerance:.3g} is allowed; pack the version "
             f"again for this runtime or, if the weights are the same, with --tolerance {1.2 * deviation:.2g}"
         )
-    return f"the sample's output is off by {deviation:.3g}; {tolerance:.3g} is allowed"
+    run_cases(draft.cases, backend, what)
+    passed = f"; cases passed: {len(draft.cases)}" if draft.cases else ""
+    return f"the sample's output is off by {deviation:.3g}; {tolerance:.3g} is allowed{passed}"
 
 
 def difference(draft: Draft, backend: Backend) -> float:

@@ -1,7 +1,8 @@
 """Rollback: republishes an earlier version of a model under a new counter, so counters never decrease.
 
 The operator's identity folder has the published versions (`history.py`). The files that still exist are uploaded first.
-The version is published even if the upload fails, because a rollback must stop a bad version.
+The version is published even if the upload fails, because a rollback must stop a bad version. For the same
+reason, a version that has run before returns to all devices at once, with its own cases only.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
 from flockmq_agent.core.signed_documents.history import TriedVersion
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.signer import Signer
+from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.publishing.history import REJECTED, read_published
 from flockmq_agent.inference.models.publishing.signing import (
@@ -41,6 +43,11 @@ __all__ = ["ROLLBACK_DAYS", "PreparedRollback", "RollbackResult", "prepare_rollb
 
 ROLLBACK_DAYS: Final = 365.0
 """Default number of days for which devices may adopt the republished version."""
+AT_ONCE: Final = RolloutPolicy(
+    error_share_max=1.0, latency_factor_max=0.0, error_factor_max=0.0, is_urgent=True
+)
+"""The rollout of a version that has run before. It has no canaries and no health window, and is not compared with the
+bad version, which may well be faster."""
 MISSING_FILES: Final = (
     "devices without them keep running their present version until a device has them"
 )
@@ -160,7 +167,7 @@ def _sign_earlier(
         raise ModelUnusable(
             f"version {current.version} of {name} is current, no longer {replaces}; check whether to roll that back"
         )
-    old, folder, _ = _find_earlier(known, current, version)
+    old, folder, unused = _find_earlier(known, current, version)
     counters = {each.manifest.counter for each in known}
     if replaces is not None and any(
         counter not in counters for counter in range(old.counter + 1, current.counter)
@@ -171,7 +178,9 @@ def _sign_earlier(
         )
     package = _package_of(old, folder)
     draft = old if package is not None else msgspec.structs.replace(old, deltas=())
-    return _Earlier(sign_version(draft, fleet, signer, days), folder, package)
+    if not unused and old.counter != current.counter:
+        draft = msgspec.structs.replace(draft, rollout=AT_ONCE)
+    return _Earlier(sign_version(draft, fleet, signer, days, replace_cases=True), folder, package)
 
 
 def _with_states(

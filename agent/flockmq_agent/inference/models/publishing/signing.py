@@ -20,6 +20,7 @@ from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
 from flockmq_agent.core.signed_documents.retained import publish_retained
 from flockmq_agent.core.signed_documents.selection import read_document
 from flockmq_agent.core.signed_documents.signer import SIGNED_TOPICS, trust_of
+from flockmq_agent.inference.models.cases import CASES_MAX, merge_cases
 from flockmq_agent.inference.models.manifest import (
     InvalidManifestError,
     Manifest,
@@ -109,10 +110,14 @@ def sign_version(
     signer: Signer,
     days: float,
     counter: int | None = None,
+    *,
+    replace_cases: bool = False,
 ) -> SignedVersion:
     """Create the manifest of a version, and sign it if there is an identity.
 
-    For rollbacks, the identity folder also remembers whether devices run the present version.
+    The manifest inherits the cases of the current one, so that they outlast any number of versions that leave them out,
+    and reach devices that join later. For rollbacks, the identity folder also remembers whether devices run the present
+    version.
 
     Args:
         draft: The version.
@@ -120,6 +125,7 @@ def sign_version(
         signer: The operator.
         days: For how long devices may adopt the version.
         counter: The value of --counter; None: one above the current counter.
+        replace_cases: Whether the version's own cases replace all earlier ones.
 
     Raises:
         ModelUnusable: The counter is too low, or the manifest would be invalid.
@@ -135,6 +141,10 @@ def sign_version(
         raise ModelUnusable(
             f"--counter {counter} is not above the current {current_counter}; devices accept only higher ones"
         )
+    current = current_manifest(signer, fleet.site, draft.name)
+    cases_since = counter if replace_cases else 0
+    if current is not None and not replace_cases:
+        draft, cases_since = _with_cases_of(current, draft), current.cases_since
     try:
         manifest = manifest_from_draft(
             draft,
@@ -143,15 +153,26 @@ def sign_version(
             made_ms=now_ms,
             expires_ms=now_ms + int(days * DAY_MS),
             replaces=signer.replaces(topic),
+            cases_since=cases_since,
         )
         data = encode_manifest(manifest)
     except ValueError as error:
         raise ModelUnusable(f"{draft.name} version {draft.version}: {error}") from None
     payload = signer.sign(topic, data, now_ms)
-    current = current_manifest(signer, fleet.site, draft.name)
     if signer.identity is not None and current is not None:
         note_states(signer.identity, current, _states(fleet, current.name, manifest.replaces))
     return SignedVersion(manifest, data, payload, signer)
+
+
+def _with_cases_of(current: Manifest, draft: Draft) -> Draft:
+    """Return a draft with the cases of the current manifest added. Raises ModelUnusable if they are too many."""
+    cases = merge_cases(draft.cases, current.cases)
+    if len(cases) > CASES_MAX:
+        raise ModelUnusable(
+            f"with those of version {current.version}, there are {len(cases)} cases, and the limit is {CASES_MAX}; "
+            "publish with --replace-cases"
+        )
+    return msgspec.structs.replace(draft, cases=cases)
 
 
 def _states(fleet: FleetSnapshot, name: str, digest: str) -> list[ModelState]:

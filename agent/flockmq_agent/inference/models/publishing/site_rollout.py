@@ -79,6 +79,8 @@ async def publish_to_sites(
     sites: Sequence[str],
     days: float,
     after: int | None = None,
+    *,
+    replace_cases: bool = False,
 ) -> list[PublishResult]:
     """Publish a version to several sites.
 
@@ -89,6 +91,7 @@ async def publish_to_sites(
         sites: The target sites; `all` means every site that has published a summary.
         days: For how long devices may adopt the version.
         after: Precondition: the counter that must be current at each of the sites; None accepts any.
+        replace_cases: Whether the version's own cases replace all earlier ones.
 
     Raises:
         ModelUnusable: The current counter is not `after`, or another operator has published concurrently.
@@ -104,7 +107,14 @@ async def publish_to_sites(
         listed = _listed(session.retained.get(f"{_LISTS}{draft.name}", b""))
         counter = session.next_counter(topics.values(), listed.counter)
         signed = {
-            topic: sign_version(draft, FleetSnapshot(site, "", {}), session.signer, days, counter)
+            topic: sign_version(
+                draft,
+                FleetSnapshot(site, "", {}),
+                session.signer,
+                days,
+                counter,
+                replace_cases=replace_cases,
+            )
             for site, topic in topics.items()
         }
         manifest = next(iter(signed.values())).manifest

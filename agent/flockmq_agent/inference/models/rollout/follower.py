@@ -348,7 +348,11 @@ class ModelFollower:
             with self._noticed_if_long(accepted):
                 # This may be hours later, and the operator may have been revoked.
                 await asyncio.to_thread(self._acceptance.accept_again, accepted)
-                attempt = self._trials.try_version(accepted, files, self._switcher.version)
+                # The last proven version may not have started yet, but its cases hold.
+                replaced = self.active or await asyncio.to_thread(self._acceptance.last_good)
+                attempt = self._trials.try_version(
+                    accepted, files, self._switcher.version, replaced
+                )
                 version, usual_ns = await self._unless_replaced(attempt)
         except ManifestRefusedError as error:
             self._pending = None

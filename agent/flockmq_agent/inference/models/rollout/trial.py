@@ -1,16 +1,18 @@
 """The trial of a new version: tests it beside the running version, before any of its results is used.
 
 A version passes if its input and output have the shapes in its manifest, this device's features fit its input, the
-manifest's sample gives the expected output, and its inferences are not much slower than those of the running version.
-The two versions are measured alternately. The trial has its own worker, so a hang or crash affects only the new
-version. Half of the time is left to the running version. A failed trial raises `VersionRejectedError`.
+manifest's sample gives the expected output, its cases and those of the running version hold, and its inferences are not
+much slower than those of the running version. The two versions are measured alternately. The trial has its own worker,
+so a hang or crash affects only the new version. Half of the time is left to the running version. A failed trial raises
+`VersionRejectedError`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 
@@ -19,20 +21,23 @@ from flockmq_agent.core.interfaces.backend import (
     InvokeFailed,
     LoadTimeoutError,
     NoRoom,
+    OutputNotFinite,
     with_categories,
 )
-from flockmq_agent.inference.engine.results import WorkerLost
+from flockmq_agent.inference.engine.results import InputRefused, WorkerLost
 from flockmq_agent.inference.engine.worker.process_exit import KILLED, LATE
+from flockmq_agent.inference.models.cases import describe_violation, inputs_of
 from flockmq_agent.inference.models.rollout.health import too_slow
 from flockmq_broker.api.runtime import run_to_completion
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Callable, Coroutine, Iterable
 
     from flockmq_agent.core.interfaces.backend import Backend, FloatArray, TensorInfo
     from flockmq_agent.inference.engine.failover_client import LoadedVersion
     from flockmq_agent.inference.engine.inference_client import InferenceClient
     from flockmq_agent.inference.engine.results import ModelInfo
+    from flockmq_agent.inference.models.cases import Case
     from flockmq_agent.inference.models.manifest import Draft, Manifest, Sample, TensorForm
 
 __all__ = [
@@ -85,6 +90,7 @@ async def run_trial(
     manifest: Manifest,
     running: LoadedVersion | None,
     describe_misfit: Callable[[ModelInfo], str],
+    replaced: Manifest | None = None,
 ) -> int | None:
     """Run the trial of a loaded version.
 
@@ -93,6 +99,7 @@ async def run_trial(
         manifest: The version's manifest.
         running: The version that it would replace; None if there is none.
         describe_misfit: Returns why this device's features do not fit a model; empty if they do.
+        replaced: The manifest of the version that it would replace, whose cases hold too.
 
     Returns:
         The fastest inference of the running version on the CPU, in nanoseconds; None if it was not measured.
@@ -114,6 +121,14 @@ async def run_trial(
         wrong = await sample_mismatch(version.client, manifest.sample, info)
         if wrong:
             raise VersionRejectedError("sample", wrong)
+        wrong = await _failed_case(version.client, info, manifest.cases)
+        if not wrong and replaced is not None:
+            kept = manifest.cases_kept_from(replaced)
+            wrong = await _failed_case(
+                version.client, info, kept, f" of version {replaced.version}"
+            )
+        if wrong:
+            raise VersionRejectedError("case", wrong)
         return await _compare_speed(version, running, manifest.rollout.latency_factor_max)
     except (WorkerLost, InvokeFailed) as problem:
         if problem.reason.startswith(KILLED):
@@ -172,6 +187,31 @@ async def sample_mismatch(client: InferenceClient, sample: Sample, info: ModelIn
     return f"the sample's output differs by more than {sample.tolerance:.3g} from its manifest"
 
 
+async def _failed_case(
+    client: InferenceClient, info: ModelInfo, cases: Iterable[Case], origin: str = ""
+) -> str:
+    """Describe the first case that fails, with `origin` after its name; empty if all hold.
+
+    Raises:
+        InferenceError: The worker failed.
+    """
+
+    def fill(case: Case, into: dict[str, Any]) -> None:
+        into.update(inputs_of(case, info.inputs))
+
+    for case in cases:
+        try:
+            _, result = await client.infer_named(partial(fill, case))
+            violation = describe_violation(case, result.outputs)
+        except InputRefused as error:
+            violation = f"does not fit (publish with --replace-cases): {error.reason}"
+        except OutputNotFinite:
+            violation = "gives NaN or infinity"
+        if violation:
+            return f"{case}{origin} {violation}"
+    return ""
+
+
 def accelerator_check(
     manifest: Manifest,
 ) -> Callable[[InferenceClient, ModelInfo], Coroutine[None, None, str]]:
@@ -181,7 +221,8 @@ def accelerator_check(
     """
 
     async def check(client: InferenceClient, info: ModelInfo) -> str:
-        return await sample_mismatch(client, manifest.sample, info)
+        wrong = await sample_mismatch(client, manifest.sample, info)
+        return wrong or await _failed_case(client, info, manifest.cases)
 
     return check
 

@@ -129,6 +129,7 @@ class TrialRunner:
         accepted: AcceptedManifest,
         files: Mapping[Kind, ModelFile],
         running: LoadedVersion | None,
+        replaced: AcceptedManifest | None,
     ) -> tuple[LoadedVersion, int | None]:
         """Load a version and run its trial.
 
@@ -136,6 +137,7 @@ class TrialRunner:
             accepted: The version's manifest.
             files: The version's files.
             running: The version that it would replace.
+            replaced: The manifest whose cases the version must pass besides its own.
 
         Returns:
             The loaded version, and the inference time of the running version in nanoseconds, if measured.
@@ -144,14 +146,19 @@ class TrialRunner:
             VersionRejectedError: The version must not be used.
             RetryLaterError: A temporary problem prevented the trial.
         """
-        if running is not None and self._context.fleet().alive:
+        is_urgent = accepted.manifest.rollout.is_urgent
+        if running is not None and not is_urgent and self._context.fleet().alive:
             await asyncio.sleep(SystemRandom().uniform(0.0, TRIAL_DELAY_MAX_S))
         self._check_memory(accepted)
         try:
             version = await self.load(accepted, files, partial(self._record_start, accepted))
             try:
                 return version, await run_trial(
-                    version, accepted.manifest, running, self._context.describe_misfit
+                    version,
+                    accepted.manifest,
+                    running,
+                    self._context.describe_misfit,
+                    None if replaced is None else replaced.manifest,
                 )
             except BaseException as error:
                 self._client.retire(version)
