@@ -11,13 +11,17 @@ from flockmq_agent.core.parts.base import Part
 from flockmq_agent.http.health import HealthCheck
 from flockmq_agent.http.metrics.endpoint import MetricsCollector
 from flockmq_agent.http.page.images import ImageRoutes
+from flockmq_agent.http.page.plan import FloorPlan
 from flockmq_agent.http.page.routes import LivePage
 from flockmq_agent.http.server import HttpServer
 from flockmq_agent.http.sites import SiteRoutes
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.parts.context import PartContext
+    from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.fleet.history.part import HistoryPart
     from flockmq_agent.fleet.sites.part import SitesPart
     from flockmq_agent.fleet.status.part import StatusPart
@@ -38,6 +42,8 @@ class HttpPart(Part):
         history: HistoryPart = context.parts.get("history")
         sites: SitesPart = context.parts.get("sites")
         health = HealthCheck(config.device, lambda: reports.known.now)
+        floor = config.floor
+        self._plan = FloorPlan(floor.frame, floor.plan) if floor and floor.plan else None
         self.page = LivePage(
             node,
             world,
@@ -47,6 +53,7 @@ class HttpPart(Part):
             _operator(config, context.tls.trust if context.tls is not None else None),
             sites,
             learns=config.learn is not None,
+            plan=self._plan,
         )
         routes = [
             health.add_to,
@@ -69,10 +76,15 @@ class HttpPart(Part):
         return self._server.port
 
     async def start(self) -> None:
+        if self._plan is not None:
+            await self._plan.read()
         await self._server.start()
 
     async def stop(self) -> None:
         await self._server.stop()
+
+    def problems(self) -> Iterable[ProblemFinding]:
+        return self._plan.problems() if self._plan else ()
 
     def report(self, report: dict[str, Any]) -> None:
         report["http"] = self._server.report()

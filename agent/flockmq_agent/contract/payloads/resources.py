@@ -79,3 +79,5 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     """The names of the device's rules. Of the live devices that have a rule, the first acts for all."""
     problems: Annotated[tuple[Problem, ...], Meta(max_length=PROBLEMS_SENT_MAX)] = ()
     """The device's problems, the worst first."""
+    digest: Annotated[str, Meta(max_length=32)] = ""
+    """The same on devices whose worlds agree (`world/agreement.py`); empty up to release 0.4.0."""

@@ -25,6 +25,8 @@ class ProblemFinding(NamedTuple):
     """Debounce time: the problem is listed only once it has lasted this long."""
     times: int = 0
     """For events, the number of occurrences. An event is listed only while this number keeps rising."""
+    is_cut_off: bool = False
+    """For a lost device: whether another one fell silent at the same moment, as in a split network."""
 
     @property
     def key(self) -> tuple[str, str, str]:

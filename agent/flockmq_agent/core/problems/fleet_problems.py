@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.payloads.problem import NOTE
@@ -19,6 +20,8 @@ __all__ = ["fleet_problems"]
 
 UNHEARD_S: Final = 10.0
 """Grace period after a start, before a device without heartbeats is reported. Heartbeats come at least every 3 s."""
+TOGETHER_NS: Final = 3_500_000_000
+"""Devices whose last heartbeats are this close fell silent at the same moment. Heartbeats come at least every 3 s."""
 ALERT_AGE_MAX_S: Final = 30 * 86_400
 """Maximum plausible age of an alert; above it, one of the two clocks is probably wrong. An estimate, not measured."""
 HOT_C: Final = 80.0
@@ -72,12 +75,19 @@ def fleet_problems(world: Snapshot, now_ns: int, *, without: str = "") -> Iterat
 
 
 def _lost(world: Snapshot, states: Mapping[str, str], now_ns: int) -> Iterator[ProblemFinding]:
-    for name in sorted(name for name, state in states.items() if state == "lost"):
+    lost = sorted(name for name, state in states.items() if state == "lost")
+    last_heard = sorted((world.peers[name].heard_ns, name) for name in lost if name in world.peers)
+    cut_off: set[str] = set()
+    for (first_ns, first), (second_ns, second) in pairwise(last_heard):
+        if second_ns - first_ns <= TOGETHER_NS:
+            cut_off |= {first, second}
+    for name in lost:
         peer = world.peers.get(name)
         yield ProblemFinding(
             "device", "is lost",
             do="check its power and network; if it will not return, use `flockmq fleet remove`",
             device=name, for_s=(now_ns - peer.heard_ns) / 1e9 if peer is not None else 0.0,
+            is_cut_off=name in cut_off,
         )  # fmt: skip
     for name, state in states.items():
         if state == "unheard":

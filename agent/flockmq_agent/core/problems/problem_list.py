@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 __all__ = ["ProblemList", "problem_of"]
 
+_Key = tuple[str, str, str]
+
 PROBLEMS_MAX: Final = 100
 """Maximum length of the list, which is more than anybody reads. The worst problems are kept."""
 ALIKE_MAX: Final = 8
@@ -27,7 +29,7 @@ RECENT_S: Final = 300.0
 LOST_TOGETHER: Final = 4
 """Number of lost devices from which they are merged into one problem, because the network may be partitioned."""
 NAMED_MAX: Final = 8
-"""Maximum number of devices that the merged problem names."""
+"""Maximum number of devices that a merged problem names."""
 
 
 class _ProblemHistory(NamedTuple):
@@ -43,7 +45,7 @@ class ProblemList:
     """Tracks since when each problem has existed."""
 
     def __init__(self) -> None:
-        self._histories: dict[tuple[str, str, str], _ProblemHistory] = {}
+        self._histories: dict[_Key, _ProblemHistory] = {}
 
     def update(self, findings: Iterable[ProblemFinding], now_s: float) -> tuple[Problem, ...]:
         """Record the current findings and return the problems to list, worst first.
@@ -53,14 +55,14 @@ class ProblemList:
                 if it has none.
             now_s: Monotonic time.
         """
-        merged: dict[tuple[str, str, str], ProblemFinding] = {}
+        merged: dict[_Key, ProblemFinding] = {}
         for each in findings:
             first = merged.setdefault(each.key, each)
             if not first.why and each.why:
                 merged[each.key] = first._replace(why=each.why)
         before, self._histories = self._histories, {}
         problems = []
-        for key, each in merged.items():
+        for key, each in _with_split(merged).items():
             history = _updated_history(each, before.get(key), now_s)
             self._histories[key] = history
             if each.times and now_s - history.rose_s >= RECENT_S:
@@ -91,15 +93,36 @@ def _worst(problems: Iterable[Problem]) -> tuple[Problem, ...]:
     return tuple(sorted((each for _, each in kept), key=_rank))
 
 
+def _with_split(findings: dict[_Key, ProblemFinding]) -> dict[_Key, ProblemFinding]:
+    """Replace the findings of devices that fell silent together with one, which comes first since it explains others.
+
+    From one side, a split network looks the same as devices that fail at the same moment, and the finding says so.
+    """
+    cut_off = [each for each in findings.values() if each.is_cut_off]
+    if not cut_off:
+        return findings
+    split = ProblemFinding(
+        "split", f"the network seems split: {len(cut_off)} devices are out of reach",
+        f"these fell silent at the same moment: {_named(each.device for each in cut_off)}",
+        "check the network between them and the others; if it works, they or a device that links them have failed",
+        for_s=max(each.for_s for each in cut_off),
+    )  # fmt: skip
+    return {split.key: split} | {key: each for key, each in findings.items() if not each.is_cut_off}
+
+
+def _named(devices: Iterable[str]) -> str:
+    names = sorted(devices)
+    more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
+    return f"{', '.join(names[:NAMED_MAX])}{more}"
+
+
 def _merge_lost_devices(problems: list[Problem]) -> list[Problem]:
     """Replace the problems of many lost devices with a single problem."""
     lost = [each for each in problems if each.kind == "device"]
     if len(lost) < LOST_TOGETHER:
         return problems
-    names = sorted(each.device for each in lost)
-    more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
     finding = ProblemFinding(
-        "devices", f"{len(names)} devices are lost", f"{', '.join(names[:NAMED_MAX])}{more}",
+        "devices", f"{len(lost)} devices are lost", _named(each.device for each in lost),
         "check the network first: it may be split",
     )  # fmt: skip
     since_s = sorted((each.for_s for each in lost), reverse=True)[LOST_TOGETHER - 1]

@@ -23,6 +23,7 @@ from flockmq_agent.fleet.telemetry.removal import (
     delete_former_names,
     remove_device,
 )
+from flockmq_agent.world.agreement import shared_digest
 from flockmq_agent.world.liveness import heartbeat_seconds
 from flockmq_broker.api.topics import topic_names
 
@@ -229,6 +230,7 @@ class TelemetryPart(Part):
             temperature_c=temperature_c(),
             at_ms=self._here.now_ms(),
             release=self._release,
+            digest=shared_digest(self._world.snapshot()),
         )
         topic = topic_names.resources_topic(site=self._site, device=self._device)
         self._here.publish(topic, self._parts.resources(resources))

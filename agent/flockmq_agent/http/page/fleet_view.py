@@ -9,7 +9,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
 from flockmq_agent.core.interfaces.sensor import silent_sensors
+from flockmq_agent.http.page import floor_records
+from flockmq_agent.http.page.caption import read_caption
 from flockmq_agent.http.page.limits import OBSTACLES_MAX
+from flockmq_agent.world.agreement import AgreementCheck
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -84,10 +87,17 @@ class FleetView:
         """When a lost or stopped device was last heard, in monotonic milliseconds."""
         self._clock_ms = 0.0
         """The offset of the hybrid clock from monotonic time."""
+        self._agreement = AgreementCheck()
         self._sections: dict[str, ViewSection[Any, Any]] = {
             "resources": ViewSection(self._resources),
             "links": ViewSection(_link),
             "obstacles": ViewSection(_obstacle, OBSTACLES_MAX),
+            "objects": ViewSection(floor_records.object_record, OBSTACLES_MAX),
+            "observers": ViewSection(floor_records.observer_record),
+            "zones": ViewSection(floor_records.zone_record),
+            "places": ViewSection(floor_records.place_record),
+            "agreement": ViewSection(lambda device, agreement: (device, agreement)),
+            "captions": ViewSection(lambda key, payload: (key, read_caption(payload))),
             "models": ViewSection(_model),
             "running": ViewSection(_running),
             "decisions": ViewSection(_decision),
@@ -95,17 +105,20 @@ class FleetView:
         }
 
     @property
-    def obstacles_left_out(self) -> int:
-        """The number of obstacles that are not sent to the page."""
-        return self._sections["obstacles"].left_out
+    def left_out(self) -> dict[str, int]:
+        """By section: the number of obstacles and objects that are not sent to the page."""
+        return {name: self._sections[name].left_out for name in ("obstacles", "objects")}
 
-    def update(self, world: Snapshot, now_ns: int, clock_ms: int) -> Changes:
+    def update(
+        self, world: Snapshot, now_ns: int, clock_ms: int, caption: bytes | None = None
+    ) -> Changes:
         """Return the records that have changed since the last call.
 
         Args:
             world: The current snapshot of the world.
             now_ns: Monotonic time.
             clock_ms: The hybrid clock, in milliseconds since 1970.
+            caption: The payload of the caption's topic, if it has one.
         """
         self._clock_ms = clock_ms - now_ns / 1e6
         changed = self._update_states(world.states(now_ns))
@@ -113,7 +126,10 @@ class FleetView:
         sources: dict[str, Mapping[Any, Any]] = {
             "resources": world.resources,
             "links": world.links,
-            "obstacles": world.obstacles,
+            "obstacles": {(each.device, each.obstacle): each for each in world.unplaced()},
+            **floor_records.floor_sources(world),
+            "agreement": self._agreement.update(world, now_ns) if world.device else {},
+            "captions": {"demo": caption} if caption else {},
             "models": world.models,
             "running": world.model_status,
             "decisions": world.inferences,
@@ -188,7 +204,7 @@ def _link(key: tuple[str, str], heard: Heard[Link]) -> tuple[str, Any]:
 def _obstacle(key: tuple[str, str], seen: Seen) -> tuple[str, Any]:
     event = seen.event
     record = [event.kind, event.approach, round(event.distance_m, 1)]
-    if event.x_m is not None and event.y_m is not None:
+    if event.x_m is not None and event.y_m is not None:  # relative to the observer, or in no frame
         record += [round(event.x_m, 1), round(event.y_m, 1), event.frame]
     return " ".join(key), record
 

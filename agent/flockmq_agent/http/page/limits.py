@@ -23,7 +23,11 @@ TICKET_S: Final = 10.0
 """Lifetime of a ticket for the live feed. A page usually redeems its ticket within one round trip."""
 
 OBSTACLES_MAX: Final = 1_000
-"""Maximum number of obstacles sent to the page; more cannot be told apart on a screen."""
+"""Maximum number of objects on maps, and of obstacles without a place, sent to the page; more cannot be told apart."""
+PLAN_BYTES_MAX: Final = 8 * MIB
+"""Size limit of a floor plan, which is held in memory while it is sent. A drawing usually has under 1 MiB."""
+CAPTION_BYTES_MAX: Final = KIB
+"""Size limit of a caption with its command: a few lines above the map."""
 
 VALUES_BYTES_MAX: Final = 16 * MIB
 """Memory limit for non-retained topics and payloads, held only while a page is open: about 40,000 small messages."""

@@ -5,7 +5,7 @@ A frame is JSON and is encoded once, however many pages are open. It holds the c
     now       this device's monotonic time in milliseconds, which all times in frames refer to
     fleet     records by section and key, null for removed ones (`fleet_view.py`)
     events, seconds, figures    the new entries of the journal
-    more      the number of obstacles that were left out
+    more      by section, the number of obstacles and objects that were left out
     silent    since when a remote site has been silent; 0 if that is unknown
     full      true if the frame replaces all earlier state
 
@@ -76,6 +76,7 @@ class LiveFeed:
         clock: Returns the hybrid clock.
         journal: The site's recent events and latencies.
         on_watched: Called with True when the first page opens, and with False when the last one closes.
+        caption: Returns the payload of the caption above the map, if there is one.
     """
 
     def __init__(
@@ -84,11 +85,13 @@ class LiveFeed:
         clock: Callable[[], int],
         journal: EventJournal,
         on_watched: Callable[[bool], None],
+        caption: Callable[[], bytes | None] = lambda: None,
     ) -> None:
         self._world = world
         self._clock = clock
         self._journal = journal
         self._on_watched = on_watched
+        self._caption = caption
         self._pages: dict[_PageQueue, None] = {}
         self._task: asyncio.Task[None] | None = None
         self._view = FleetView()
@@ -178,10 +181,12 @@ class LiveFeed:
         events = [event for event in journal.events if event.number > self._event]
         seconds = [second for second in journal.seconds if second.at_ms > self._second_ms]
         shown_ns, clock_ms = now_ns, wall_ms_of(self._clock())
-        if not isinstance(self._world, World):
+        if isinstance(self._world, World):
+            self._world.expire_until(now_ns)  # so that a silent observer watches no zone
+        else:
             shown_ns = self._world.shown_ns(now_ns)
             clock_ms -= (now_ns - shown_ns) // 1_000_000
-        changes = self._view.update(self._world.snapshot(), shown_ns, clock_ms)
+        changes = self._view.update(self._world.snapshot(), shown_ns, clock_ms, self._caption())
         if not (events or seconds or changes):
             return
         self._full = None
@@ -216,8 +221,8 @@ class LiveFeed:
         if new_seconds:
             frame["seconds"] = new_seconds
             frame["figures"] = self._journal.figures
-        if "obstacles" in fleet:
-            frame["more"] = self._view.obstacles_left_out
+        if any((left_out := self._view.left_out).values()):
+            frame["more"] = left_out
         if not isinstance(self._world, World):
             silent_ms = self._world.silent_since_ms(now_ns)
             if silent_ms is not None:

@@ -3,6 +3,7 @@
     GET  /              the page, with its other files below /page/ (`files.py`)
     POST /page/enter    the client's identity and rights, and a ticket for the live feed
     GET  /page/live     the live feed (`live.py`), which requires a ticket
+    GET  /page/plan     the floor plan (`plan.py`)
     POST /page/...      queries about topics, and operator actions (`requests.py`)
 
 With `?site=north`, the requests refer to a remote site (`remote_sites.py`).
@@ -21,6 +22,7 @@ from aiohttp import web
 from flockmq_agent.core.interfaces.http_routes import RouteAccess
 from flockmq_agent.http.client import HttpClient, client_of
 from flockmq_agent.http.connections import HttpConnection
+from flockmq_agent.http.page.caption import CAPTION_TOPIC
 from flockmq_agent.http.page.files import PageFiles
 from flockmq_agent.http.page.limits import TICKET_S, TICKETS_MAX
 from flockmq_agent.http.page.live import LiveFeed
@@ -36,6 +38,7 @@ if TYPE_CHECKING:
     from flockmq_agent.fleet.history.recent_events import EventJournal
     from flockmq_agent.fleet.history.recorder import HistoryRecorder
     from flockmq_agent.fleet.sites.part import SitesPart
+    from flockmq_agent.http.page.plan import FloorPlan
     from flockmq_agent.http.page.rollbacks import RollbackRunner
     from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
     from flockmq_agent.world.reducer import World
@@ -62,6 +65,7 @@ class LivePage:
         operator: Signs model rollbacks from the page; None disables them.
         sites: Subscribes to remote sites; None if the page shows only the device's own site.
         learns: Whether users can teach the device labels.
+        plan: The floor plan below the map, if the device has one.
     """
 
     def __init__(
@@ -75,10 +79,12 @@ class LivePage:
         sites: SitesPart | None = None,
         *,
         learns: bool = False,
+        plan: FloorPlan | None = None,
     ) -> None:
         self._node = node
         self._world = world
         self._learns = learns
+        self._plan = plan
         self._drills = tuple(drills or ())
         self.journal = journal
         self._rollbacks: RollbackRunner | None = None
@@ -93,7 +99,13 @@ class LivePage:
         self._requests = PageRequests(
             node, answers, self._others, self.journal, drills or {}, self._rollbacks, recorder
         )
-        self._live = LiveFeed(world, node.clock, self.journal, answers.watch)
+        self._live = LiveFeed(
+            world,
+            node.clock,
+            self.journal,
+            answers.watch,
+            lambda: node.retained_value(CAPTION_TOPIC),
+        )
         self._tickets: dict[str, _Ticket] = {}
 
     def add_to(self, routes: HttpRoutes) -> None:
@@ -105,6 +117,8 @@ class LivePage:
         routes.app.on_shutdown.append(self._others.stop)
         if self._rollbacks is not None:
             routes.app.on_shutdown.append(self._rollbacks.stop)
+        if self._plan is not None:
+            self._plan.add_to(routes)
         self._requests.add_to(routes)
 
     async def _enter(self, request: web.Request) -> web.Response:
@@ -131,6 +145,7 @@ class LivePage:
                 "secured": client.secured,
                 "records": self._records and other is None,
                 "learns": self._learns and other is None,
+                "plan": self._plan.placement if self._plan and other is None else None,
                 "drills": self._drills if may_act else (),
                 "signs": may_act and self._rollbacks is not None,
             }

@@ -1,13 +1,22 @@
 """Pages for tests: an HTTP server on a node without an agent, and a world that the test fills."""
 
 import contextlib
+import struct
 import time
+import zlib
 from typing import NamedTuple
 
 import aiohttp
 import msgspec
 
 from flockmq_agent.contract.messages import Heartbeat, Link, Obstacle, Resources, Status, encode
+from flockmq_agent.contract.payloads.floor import (
+    Coverage,
+    FloorLayout,
+    Landmark,
+    Track,
+    TrackReport,
+)
 from flockmq_agent.core.config.device_config import HttpConfig
 from flockmq_agent.core.problems.device_problems import DeviceProblems
 from flockmq_agent.core.reports.builder import device_report
@@ -18,6 +27,7 @@ from flockmq_agent.world.reducer import World
 from flockmq_broker.node.node import Node
 from flockmq_broker.topics import topic_names
 from tests.broker.node.fleet import start
+from tests.support.waiting import DEADLINE_S
 
 SITE = "town"
 
@@ -55,12 +65,12 @@ class Served(NamedTuple):
 
 
 @contextlib.asynccontextmanager
-async def served(directory, drills=None, recorder=None, **options):
+async def served(directory, drills=None, recorder=None, plan=None, **options):
     """Serve the page of a device `a`."""
     node = await start("a", directory, **options)
     world = World(SITE, "a")
     node.subscribe(lambda batch: world.apply_batch(batch, time.monotonic_ns()))
-    page = LivePage(node, world, EventJournal(), recorder, drills)
+    page = LivePage(node, world, EventJournal(), recorder, drills, plan=plan)
     server = HttpServer(HttpConfig(port=0), node, [page.add_to])
     await server.start()
     try:
@@ -103,3 +113,49 @@ def obstacle(device, name, state="present", version=1, **fields):
         kind="car", state=state, approach="north", distance_m=5, version=version, at_ms=0, ttl_ms=60_000, **fields
     )  # fmt: skip
     return topic_names.obstacle_topic(site=SITE, device=device, obstacle=name), encode(event)
+
+
+def track(object_id, kind, x, y, velocity=(0, 0)):
+    """Return an observer's estimate of an object."""
+    return Track(object_id, kind, (x, y), velocity, (0.01, 0, 0.01, 0.1))
+
+
+def scan(device, *tracks, sensor="sensor", covers=None, pose=None, ttl_ms=60_000):
+    """Return topic and payload of a track report in the frame `hall`."""
+    report = TrackReport("hall", ttl_ms, 200, tracks, pose=pose, covers=covers and Coverage(covers))
+    return topic_names.tracks_topic(site=SITE, device=device, sensor=sensor), encode(report)
+
+
+def layout(device, pose=None, **zones):
+    """Return topic and payload of a device's place and zones in the frame `hall`."""
+    topic = topic_names.floor_topic(site=SITE, device=device, name="hall")
+    return topic, encode(FloorLayout("hall", zones, pose))
+
+
+def landmark(object_id, kind, x, y):
+    """Return topic and payload of a remembered object in the frame `hall`."""
+    topic = topic_names.landmark_topic(site=SITE, object_id=object_id)
+    return topic, encode(Landmark("hall", kind, (x, y), 0.1))
+
+
+def rectangle(left, bottom, right, top):
+    """Return a polygon."""
+    return (left, bottom), (right, bottom), (right, top), (left, top)
+
+
+def white_png():
+    """Return an image of one white pixel."""
+    header = struct.pack(">IIBBBBB", 1, 1, 8, 0, 0, 0, 0)
+    chunks = b"IHDR" + header, b"IDAT" + zlib.compress(b"\0\xff"), b"IEND"
+    return b"\x89PNG\r\n\x1a\n" + b"".join(
+        struct.pack(">I", len(each) - 4) + each + struct.pack(">I", zlib.crc32(each))
+        for each in chunks
+    )
+
+
+async def frame_with(feed, section):
+    """Return the next frame of the live feed that changes a section."""
+    while True:
+        frame = await feed.receive_json(timeout=DEADLINE_S)
+        if frame["fleet"].get(section):
+            return frame

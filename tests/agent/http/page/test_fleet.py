@@ -57,3 +57,36 @@ def test_links_of_a_stopped_device_are_not_broken(tmp_path):
         ("b", "c"): "stopped",
         ("b", "d"): "down",
     }
+
+
+@pytest.mark.parametrize(
+    ("agreement", "lost", "level", "text"),
+    [
+        ({"b": "agrees", "c": "agrees"}, "", "good", "all 3 devices agree"),
+        ({"b": "agrees", "c": "comparing"}, "", "note", "comparing: 2 of 3 devices agree"),
+        ({"b": "agrees", "c": "differs"}, "", "bad", "c disagrees with a"),
+        ({"b": "agrees"}, "cd", "note", "2 devices agree; 2 out of reach"),
+        (
+            {"b": "untold"},
+            "",
+            "note",
+            "no device to compare with; 1 of an earlier release cannot tell",
+        ),
+    ],
+)
+def test_only_a_whole_fleet_agrees(tmp_path, agreement, lost, level, text):
+    states = dict.fromkeys(["a", *agreement], "up") | dict.fromkeys(lost, "lost")
+    found = ask(tmp_path, "agreed", states=states, agreement=agreement)
+    assert found == {"level": level, "text": text}
+
+
+def test_walker_is_predicted_for_a_second_and_a_correction_causes_no_jump(tmp_path):
+    program = """
+    import { Glide } from "./glide.js";
+    const glide = new Glide();
+    glide.aim([0], 0, [2]);
+    const shown = [glide.at(500)];
+    glide.aim([3], 500, [2]);
+    console.log(JSON.stringify([...shown, ...[500, 1000, 9000].map((ms) => glide.at(ms))].flat()));
+    """
+    assert run_script(tmp_path, program) == [1, 1, 4, 5]

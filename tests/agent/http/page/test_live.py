@@ -11,7 +11,15 @@ from flockmq_agent.http.page.limits import FRAMES_MAX
 from flockmq_agent.http.page.live import _PageQueue
 from flockmq_broker.security.users.passwords import hash_password
 from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
-from tests.agent.http.page.pages import heartbeat, link, obstacle, resources, served, status
+from tests.agent.http.page.pages import (
+    frame_with,
+    heartbeat,
+    link,
+    obstacle,
+    resources,
+    served,
+    status,
+)
 from tests.agent.http.servers import login
 from tests.support.users import STORED, written
 from tests.support.waiting import DEADLINE_S, until
@@ -22,14 +30,6 @@ IMAGE = '<img src=x onerror="alert(1)">'
 async def run(story, directory, **options):
     async with served(directory, **options) as here:
         return await story(here)
-
-
-async def frame_with(feed, section):
-    """Return the next frame that changes a section."""
-    while True:
-        frame = await feed.receive_json(timeout=DEADLINE_S)
-        if frame["fleet"].get(section):
-            return frame
 
 
 async def test_page_gets_the_fleet_and_then_what_changes(tmp_path):
@@ -43,9 +43,9 @@ async def test_page_gets_the_fleet_and_then_what_changes(tmp_path):
             assert full["fleet"]["states"] == {"a": "up", "b": "up"}
             assert full["fleet"]["links"] == {"a b": [True, 1.0]}
             await other.receive_json()
-            here.node.publish_nowait(*obstacle("b", "o-1", x_m=1, y_m=2, frame="map"))
+            here.node.publish_nowait(*obstacle("b", "o-1", x_m=1, y_m=2, frame="self"))
             seen = await frame_with(one, "obstacles")
-            assert seen["fleet"]["obstacles"] == {"b o-1": ["car", "north", 5.0, 1.0, 2.0, "map"]}
+            assert seen["fleet"]["obstacles"] == {"b o-1": ["car", "north", 5.0, 1.0, 2.0, "self"]}
             assert await frame_with(other, "obstacles") == seen
             here.node.publish_nowait(*obstacle("b", "o-1", "gone", version=2))
             assert (await frame_with(one, "obstacles"))["fleet"]["obstacles"] == {"b o-1": None}

@@ -1,9 +1,6 @@
 """The page in a real Chromium, on a device without a demo: odd values, readings, phones, and a computer that slept."""
 
 import asyncio
-import contextlib
-import os
-import shutil
 
 import pytest
 
@@ -11,50 +8,11 @@ from flockmq_broker.security.users.passwords import hash_password
 from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
 from flockmq_broker.topics import topic_names
 from tests.agent.http.page.measures import CONTRASTS, SHIFTED, WATCH_SHIFTS
-from tests.agent.http.page.pages import SITE, heartbeat, link, resources, served, status
+from tests.agent.http.page.pages import SITE, heartbeat, link, resources, status
 from tests.support.users import written
 from tests.support.waiting import DEADLINE_S, until
 
-playwright = pytest.importorskip(
-    "playwright.async_api", reason="Playwright is not installed: pip install playwright"
-)
-CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
-
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed: apt install chromium"),
-]
-
-
-@pytest.fixture(scope="module")
-def run():
-    """Runs a story with a device and a page that is not open yet. All share one browser, whose start takes seconds."""
-
-    async def tick(here):
-        while True:
-            here.update()
-            await asyncio.sleep(1)
-
-    async def whole(story, directory, options):
-        async with served(directory, **options) as here:
-            page = await browser.new_page(base_url=f"http://127.0.0.1:{here.server.port}")
-            page.set_default_timeout(1_000 * DEADLINE_S)
-            ticking = asyncio.create_task(tick(here))
-            try:
-                await story(here, page)
-            finally:
-                ticking.cancel()
-                with contextlib.suppress(asyncio.CancelledError):
-                    await ticking
-                await page.context.close()
-
-    arguments = ["--no-sandbox"] if os.geteuid() == 0 else []
-    with asyncio.Runner() as runner:
-        driver = runner.run(playwright.async_playwright().start())
-        browser = runner.run(driver.chromium.launch(executable_path=CHROMIUM, args=arguments))
-        yield lambda story, directory, **options: runner.run(whole(story, directory, options))
-        runner.run(browser.close())
-        runner.run(driver.stop())
+pytestmark = pytest.mark.slow
 
 
 def test_computer_that_slept_connects_again(run, tmp_path):
@@ -201,7 +159,7 @@ def test_lost_devices_and_silent_sensors_on_a_phone(run, tmp_path):
         table = page.locator("#devices .scroll")
         assert await table.evaluate("element => element.scrollWidth <= element.clientWidth")
         beating.cancel()
-        await page.get_by_role("heading", name="is lost").first.wait_for()
+        await page.get_by_role("heading", name="the network seems split").first.wait_for()
         await page.locator("#devices").get_by_text("lost since").first.wait_for()
 
     run(story, tmp_path)

@@ -105,7 +105,7 @@ def summarise(world: Snapshot, now_ns: int, at_ms: int, known: ProblemList) -> S
     problems = [
         f"{each.device}: {each.what}"[:TEXT_MAX]
         for each in found
-        if each.kind not in {"device", "devices"}  # lost devices are listed in `missing`
+        if each.kind not in {"device", "devices", "split"}  # `missing` lists lost devices
     ]
     # Drop totals that are out of range: remote sites would reject the whole summary.
     counts = {name: total for name, total in world.counts.items() if abs(total) <= COUNTER_MAX}

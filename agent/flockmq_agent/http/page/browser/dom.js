@@ -151,3 +151,10 @@ export function names(list, most = 4) {
   const last = shown.pop() ?? "";
   return shown.length ? `${shown.join(", ")} and ${last}` : last;
 }
+
+/** Return "6 × pallet and 1 × person" for a list of kinds, the most frequent first. */
+export function tally(kinds) {
+  const numbers = new Map();
+  for (const kind of kinds) numbers.set(kind, (numbers.get(kind) ?? 0) + 1);
+  return names([...numbers].sort(([, a], [, b]) => b - a).map(([kind, number]) => `${whole(number)} × ${kind}`), 3);
+}

@@ -1,8 +1,10 @@
 // The page's model of the fleet: the state from the live feed, and views derived from it.
 
-import { count, moment } from "./dom.js";
+import { count, moment, names } from "./dom.js";
+import { deviceOf } from "./floor.js";
 
-const SECTIONS = ["states", "since", "resources", "links", "obstacles", "models", "running", "decisions", "readings"];
+const SECTIONS = ["states", "since", "resources", "links", "obstacles", "objects", "observers", "zones", "places", "agreement", "captions", "models", "running", "decisions", "readings"];
+const NONE_LEFT_OUT = { obstacles: 0, objects: 0 };
 const EVENTS_MAX = 300;
 const SECONDS_MAX = 300;
 
@@ -23,7 +25,7 @@ export class Fleet {
     this.events = [];
     this.seconds = [];
     this.figures = { links: {}, problems: [], rate: 0 };
-    this.more = 0; // obstacles that the device left out
+    this.more = NONE_LEFT_OUT; // how many the device left out
     this.earlier = 0; // number of older events that are no longer kept
     this.silent = null; // since when a remote site has been silent, by the device's monotonic time; 0: never heard
     this.offset = 0; // from the device's monotonic time to this browser's clock
@@ -63,7 +65,7 @@ export class Fleet {
       this.figures = frame.figures;
       changed.add("figures");
     }
-    this.more = frame.more ?? this.more;
+    this.more = frame.more ?? NONE_LEFT_OUT;
     if (["states", "links", "figures"].some((name) => changed.has(name))) this.links_ = null;
     return changed;
   }
@@ -102,6 +104,31 @@ export class Fleet {
     return this.states.size === 1;
   }
 
+  /** The number of real objects: those on maps, and the obstacles without a place. */
+  get objectCount() {
+    return this.objects.size + this.obstacles.size + this.more.objects + this.more.obstacles;
+  }
+
+  /** Return whether a device is meant to run: it was neither stopped nor removed. */
+  isExpected(name) {
+    return (this.states.get(name) ?? "stopped") !== "stopped";
+  }
+
+  /** Return whether the devices agree, as `{level, text}`; null if there are none to compare. */
+  agreed() {
+    if (this.isAlone || this.reader.other) return null;
+    const those = (section, state) => [...section].filter(([, each]) => each === state).map(([name]) => name).sort();
+    const [agree, differ, untold] = ["agrees", "differs", "untold"].map((state) => those(this.agreement, state));
+    const lost = those(this.states, "lost").length;
+    const compared = this.agreement.size - untold.length;
+    const rest = [lost && `${lost} out of reach`, untold.length && `${untold.length} of an earlier release cannot tell`];
+    const say = (level, text) => ({ level, text: [text, ...rest].filter(Boolean).join("; ") });
+    if (differ.length) return say("bad", `${names(differ, 3)} ${differ.length > 1 ? "disagree" : "disagrees"} with ${this.reader.device}`);
+    if (!compared) return say("note", "no device to compare with");
+    if (agree.length < compared) return say("note", `comparing: ${agree.length + 1} of ${compared + 1} devices agree`);
+    return rest.some(Boolean) ? say("note", `${compared + 1} devices agree`) : say("good", `all ${compared + 1} devices agree`);
+  }
+
   /** Return a summary of each device, those with a problem first. */
   devices() {
     const found = new Map();
@@ -121,6 +148,9 @@ export class Fleet {
       device.models.push({ name, state, version, running, reason, errors }));
     each(this.decisions, (device, _name, ms) => (device.decision = Math.max(device.decision ?? 0, ms)));
     each(this.obstacles, (device) => device.obstacles++);
+    for (const { observers } of this.objects.values()) {
+      for (const name of new Set(observers.map(deviceOf))) if (found.has(name)) found.get(name).obstacles++;
+    }
     each(this.readings, (device) => (device.senses = true));
     for (const [a, b, state] of this.pairs()) {
       if (state !== "up") continue;
@@ -177,8 +207,9 @@ export class Fleet {
 /** Format a problem for display. */
 function inWords({ device, what, level = "bad", why, do: remedy, for_s: seconds = 0 }) {
   const since = seconds >= 1 && `since ${moment(Date.now() - 1000 * seconds)}`;
-  const sentences = [why, remedy, since].filter(Boolean).map((text) => `${text[0].toUpperCase()}${text.slice(1)}.`);
-  return { level: level === "note" ? "note" : "bad", title: device ? `${device}: ${what}` : what, text: sentences.join(" ") };
+  const sentences = [why, remedy, since].filter(Boolean).map((text) => `${capital(text)}.`);
+  return { level: level === "note" ? "note" : "bad", title: device ? `${device}: ${what}` : capital(what), text: sentences.join(" ") };
 }
 
+const capital = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}`;
 const pair = (a, b) => (a < b ? `${a} ${b}` : `${b} ${a}`);

@@ -8,6 +8,7 @@ import { follow } from "./feed.js";
 import { Fleet } from "./fleet.js";
 import { Labels } from "./labels.js";
 import { Latency } from "./latency.js";
+import { Caption, FloorMap } from "./map.js";
 import { Mesh } from "./mesh.js";
 import { Obstacles } from "./obstacles.js";
 import { Devices, Events, Models, Verdict } from "./panels.js";
@@ -37,6 +38,7 @@ const chosen = new Chosen(at("chosen"), (path) => sheet.showReading(path));
 const readings = new Readings(at("readings"), (path) => sheet.showReading(path), chosen);
 const topics = new Topics(at("topics"), (message) => sheet.showPublish(message));
 const showDevice = (name) => sheet.showDevice(name);
+const map = new FloorMap(at("map"), showDevice);
 const verdict = new Verdict(at("verdict"));
 
 /** The panels, each with the sections that trigger its redraw. Figures are redrawn once a second, to avoid flicker. */
@@ -44,10 +46,12 @@ const DEVICE = ["states", "links", "running", "seconds"];
 const parts = [
   [{ update: ({ isAlone }) => document.body.classList.toggle("alone", isAlone) }, ["states"]],
   [verdict, [...DEVICE, "models"]],
+  [new Caption(at("caption")), ["captions"]],
+  [map, ["objects", "observers", "places", "zones", "states", "agreement", "resources"]],
   [new Mesh(at("mesh"), showDevice), ["states", "links", "seconds"]],
   [new Latency(at("latency")), ["seconds"]],
   [new Obstacles(at("obstacles")), ["obstacles"]],
-  [{ update: showObstacles }, ["obstacles"]],
+  [{ update: showObstacles }, ["obstacles", "objects"]],
   [new Models(at("models"), (model) => sheet.showRollback(model)), ["models", "running", "states"]],
   [new Devices(at("devices"), showDevice), DEVICE],
   [new Events(at("events")), ["events"]],
@@ -56,9 +60,9 @@ const parts = [
 
 let changed = new Set();
 
-/** Count the obstacles, and show their panel once there is an obstacle. */
+/** Count the objects, and show the panel of those without a place once there is one. */
 function showObstacles(now) {
-  verdict.countObstacles(now);
+  verdict.countObjects(now);
   if (now.obstacles.size) at("obstacles").hidden = false;
 }
 
@@ -89,6 +93,7 @@ function onEnter(reader) {
   sites.own = reader.site;
   showOther(reader);
   labels.enter(reader);
+  map.enter(reader);
   topics.acts = reader.acts;
   readings.records = chosen.records = reader.records;
   at("place").replaceChildren(h("b", { text: fleet.reader.site }), " as seen by ", h("b", { text: reader.device }));

@@ -1,7 +1,7 @@
-// Draws obstacles: on a map if they have coordinates, otherwise around each device, by direction and distance.
+// Draws the obstacles that are on no floor: by their own coordinates, or around each device by direction and distance.
 
 import { Surface, nice } from "./canvas.js";
-import { count, names, whole } from "./dom.js";
+import { count, tally, whole } from "./dom.js";
 
 const DEGREES = {
   north: 0, n: 0, ahead: 0, front: 0, centre: 0, center: 0, middle: 0, ne: 45, east: 90, e: 90, right: 90, se: 135,
@@ -28,10 +28,10 @@ export class Obstacles {
   update(fleet) {
     const around = new Map();
     const frames = new Map();
-    const kinds = new Map();
+    const kinds = [];
     for (const [key, [kind, approach, metres, x, y, frame]] of fleet.obstacles) {
       const [device, id] = key.split(" ");
-      kinds.set(kind, (kinds.get(kind) ?? 0) + 1);
+      kinds.push(kind);
       if (x != null) {
         if (!frames.has(frame)) frames.set(frame, []);
         frames.get(frame).push({ device, kind, x, y });
@@ -45,16 +45,15 @@ export class Obstacles {
       if (!fleet.states.has(name)) this.known.delete(name);
       else if (!around.has(name)) around.set(name, []);
     }
-    this.kinds = [...kinds.keys()].sort();
+    this.kinds = [...new Set(kinds)].sort();
     this.around = [...around].sort(([a], [b]) => (a < b ? -1 : 1));
     this.placed = [...frames].sort(([, a], [, b]) => b.length - a.length);
     const distances = this.around.flatMap(([, all]) => all.map(({ metres }) => metres));
     this.metres = nice(Math.max(5, ...distances), [1, 1.5, 2, 3, 5, 7.5, 10]); // from each device to its outer circle
     const total = fleet.obstacles.size;
-    const sorted = [...kinds].sort(([, a], [, b]) => b - a).map(([kind, number]) => `${whole(number)} × ${kind}`);
     const reach = distances.length && !this.placed.length ? ` within ${this.metres} m` : "";
-    const left = fleet.more > 0 ? `; ${whole(fleet.more)} more are left out` : "";
-    this.about.textContent = total ? `${names(sorted, 3)}${reach}${left}` : "none in sight";
+    const left = fleet.more.obstacles ? `; ${whole(fleet.more.obstacles)} more are left out` : "";
+    this.about.textContent = total ? `${tally(kinds)}${reach}${left}` : "none in sight";
     const seen = this.around.map(([device, all]) => [device, all.length]).filter(([, number]) => number);
     this.canvas.setAttribute("aria-label", total
       ? `${count(total, "object")}: ${seen.slice(0, 20).map(([device, number]) => `${number} at ${device}`).join(", ")}`

@@ -33,7 +33,8 @@ export class Devices {
     const devices = fleet.devices();
     const up = devices.filter(({ state }) => state === "up").length;
     const left = devices.length - ROWS_MAX;
-    write(this.about, `${up} of ${devices.length} up${left > 0 ? `; ${whole(left)} are left out here` : ""}`);
+    const agreement = fleet.agreed();
+    write(this.about, `${up} of ${devices.length} up${agreement ? `; ${agreement.text}` : ""}${left > 0 ? `; ${whole(left)} are left out here` : ""}`);
     show(this.body, devices.slice(0, ROWS_MAX), ({ name }) => name, (device) => this.make(device), (row, device) => {
       if (row.dataset.state !== device.state) {
         row.dataset.state = device.state;
@@ -151,16 +152,16 @@ export class Verdict {
       ["Round trip", duration(second[3])],
       ["Inference", duration(decision[1])],
       ["Messages", `${whole(fleet.figures.rate)}/s`],
-      ["Objects", whole(fleet.obstacles.size + fleet.more)],
+      ["Objects", whole(fleet.objectCount)],
     ].filter(([, value]) => value !== "–" || !fleet.isAlone);
     show(this.figures, figures, ([name]) => name, ([name]) => h("div", {}, h("dt", { text: name }), h("dd")), (element, [, value]) => write(element.lastChild, value));
-    this.obstacles = this.figures.lastElementChild.lastChild;
+    this.objects = this.figures.lastElementChild.lastChild;
     document.title = `${level === "bad" ? "⚠ " : ""}${title} · ${fleet.reader.site}`;
   }
 
-  /** Show the number of obstacles in step with their drawing. */
-  countObstacles(fleet) {
-    if (this.obstacles) write(this.obstacles, whole(fleet.obstacles.size + fleet.more));
+  /** Show the number of objects in step with their drawing. */
+  countObjects(fleet) {
+    if (this.objects) write(this.objects, whole(fleet.objectCount));
   }
 
   say(level, title, text) {

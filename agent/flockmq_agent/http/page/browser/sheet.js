@@ -6,6 +6,11 @@ import { History } from "./history.js";
 import { role, runsOn, stateOf } from "./panels.js";
 import { nameOf, textOf } from "./readings.js";
 
+const AGREEMENT = {
+  agrees: "the same as on the device of this page",
+  comparing: "being compared",
+  differs: "other devices, models, alerts, zones, remembered objects or observers than on the device of this page, for over ten seconds",
+};
 const ROLLBACK_MS = 600_000; // the device first uploads missing files, which takes long over a weak radio link
 
 export class Sheet {
@@ -59,6 +64,7 @@ export class Sheet {
       ["Event loop", device.lag != null && `${device.lag} ms late at most`],
       ["Battery", device.battery != null && `${device.battery} %`],
       ["Objects", device.obstacles && whole(device.obstacles)],
+      ["World", AGREEMENT[this.fleet.agreement.get(device.name)]],
       ["Clock", off],
     ];
     const rows = facts.filter(([, value]) => value).map(([name, value]) => h("div", {}, h("dt", { text: name }), h("dd", { text: value })));

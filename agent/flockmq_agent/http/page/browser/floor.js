@@ -1,0 +1,105 @@
+// The map's model of one frame: the records of `floor_records.py`, with their movement, trails and extent.
+
+import { Glide } from "./glide.js";
+
+export const TRAIL_MS = 3000;
+const MARGIN_M = 0.75;
+const SPAN_M = 6; // the least width and height of a map
+const SHRINK_MS = 20_000; // the map grows at once, but shrinks only after this time, so that it does not pump
+
+export class Floor {
+  /** `area` is that of the floor plan, as `[left, bottom, right, top]`, if there is one. */
+  constructor(frame, area) {
+    this.frame = frame;
+    this.area = area;
+    this.objects = new Map();
+    this.observers = new Map();
+    this.places = new Map();
+    this.zones = new Map();
+    this.extent = new Glide();
+    this.fitted = 0; // when the extent last was no larger than twice what is needed
+  }
+
+  /** Take over the fleet's records. `now` is the browser's clock. */
+  update(fleet, now) {
+    const before = new Map(this.places);
+    this.follow(this.objects, fleet.objects, (object, { position, velocity, at }) => {
+      object.trail = (object.trail ?? []).filter(([time]) => now - time < TRAIL_MS);
+      object.glide.aim(position, now, velocity, at + fleet.offset);
+      object.trail.push([now, ...object.glide.at(now)]);
+    });
+    this.follow(this.observers, fleet.observers, ({ glide }, { outline }) => glide.aim(outline, now));
+    this.follow(this.places, fleet.places, ({ glide }, { pose: [x, y, heading] }) => glide.aim([x, y, Math.cos(heading), Math.sin(heading)], now));
+    this.follow(this.zones, fleet.zones, () => {});
+    // A lost robot stays where it was last heard.
+    for (const [name, place] of before) if (!this.places.has(name) && !place.fixed && fleet.isExpected(name)) this.places.set(name, { ...place, isOld: true, record: null });
+    this.fit(now);
+  }
+
+  /** Make `items` match this frame's `records`, and call `change(item, record)` for each new record. */
+  follow(items, records, change) {
+    const names = new Set();
+    for (const record of records.values()) {
+      if (record.frame !== this.frame) continue;
+      names.add(record.name);
+      const item = items.get(record.name) ?? { glide: new Glide() };
+      if (item.record !== record) change(Object.assign(item, record, { record, isOld: false }), record);
+      items.set(record.name, item);
+    }
+    for (const name of items.keys()) if (!names.has(name)) items.delete(name);
+  }
+
+  /** Choose the extent: the plan and all that is known. Without a plan, it includes what is watched. */
+  fit(now) {
+    const points = [
+      ...[...this.objects.values()].map(({ position }) => position),
+      ...[...this.places.values()].map(({ pose }) => pose.slice(0, 2)),
+      ...[...this.zones.values(), ...(this.area ? [] : this.observers.values())].map(({ outline }) => outline),
+      this.area ?? [],
+    ].flat();
+    const needed = bounds(points.length ? points : [0, 0]);
+    const held = this.extent.values.length ? this.extent.values : needed;
+    const both = bounds([...needed, ...held]);
+    if (size(both) <= 2 * size(needed)) this.fitted = now;
+    const extent = now - this.fitted > SHRINK_MS ? needed : both;
+    if (extent.some((value, index) => value !== this.extent.values[index])) this.extent.aim(extent, now);
+  }
+
+  /** Return the area to show at a time, with its margin. */
+  shown(now) {
+    const [left, bottom, right, top] = this.extent.at(now);
+    const [x, y] = [right - left, top - bottom].map((span) => Math.max(MARGIN_M, (SPAN_M - span) / 2));
+    return [left - x, bottom - y, right + x, top + y];
+  }
+
+  /** Return where an observer is at a time, as `[x, y]`; null if that is unknown. */
+  eye(name, now) {
+    const place = this.places.get(deviceOf(name));
+    if (place && !place.fixed) return place.glide.at(now);
+    return this.observers.get(name)?.pose ?? place?.pose ?? null;
+  }
+
+  /** Return whether anything still moves at a time. */
+  moves(now) {
+    const items = [...this.objects.values(), ...this.places.values(), ...this.observers.values()];
+    return this.extent.moves(now) || items.some(({ glide }) => glide.moves(now));
+  }
+}
+
+/** Return the device of an observer, whose name is `device` or `device/sensor`. */
+export const deviceOf = (observer) => observer.split("/")[0];
+
+/** Return what is known about a zone. It has no count while it is not watched. */
+export const zoneWords = ({ count, least }) => (count != null ? String(count) : least ? `at least ${least}, partly unwatched` : "unwatched");
+
+/** Return `[left, bottom, right, top]` of a list of x and y. */
+export function bounds(points) {
+  const found = [Infinity, Infinity, -Infinity, -Infinity];
+  points.forEach((value, index) => {
+    found[index % 2] = Math.min(found[index % 2], value);
+    found[2 + (index % 2)] = Math.max(found[2 + (index % 2)], value);
+  });
+  return found;
+}
+
+const size = ([left, bottom, right, top]) => Math.max(right - left, SPAN_M) * Math.max(top - bottom, SPAN_M);

@@ -1,0 +1,161 @@
+// The map's panel: the drawing above its floor plan, and beside it the same in words.
+
+import { Surface, moves } from "./canvas.js";
+import { count, fill, h, names, rounded, show, sign, tally, whole, write } from "./dom.js";
+import { STATES } from "./fleet.js";
+import { Floor, deviceOf, zoneWords } from "./floor.js";
+import { Scene } from "./scene.js";
+
+const REACH = 24; // pixels from a mark within which a click or a finger means it
+const ROWS_MAX = 50;
+const SETTLED_MS = 250; // with reduced motion, the map is drawn for a time at which all gliding has ended
+
+export class FloorMap {
+  constructor(section, onDevice) {
+    this.section = section;
+    this.onDevice = onDevice;
+    this.part = (name) => section.querySelector(`.${name}`);
+    this.canvas = section.querySelector("canvas");
+    this.frames = section.querySelector("select");
+    this.surface = new Surface(this.canvas, () => this.draw());
+    this.targets = [];
+    this.chosen = null; // the id of the object whose observers are shown
+    this.frames.addEventListener("change", () => this.update(this.fleet));
+    this.canvas.addEventListener("pointermove", (event) => this.canvas.classList.toggle("aimed", Boolean(this.targetAt(event))));
+    this.canvas.addEventListener("click", (event) => {
+      const target = this.targetAt(event);
+      if (target?.device) onDevice(target.device);
+      else this.choose(target?.object ?? null);
+    });
+    new IntersectionObserver((changes) => {
+      this.isInView = changes.at(-1).isIntersecting;
+      this.surface.draw();
+    }).observe(this.canvas);
+  }
+
+  /** Load the device's floor plan, if it has one. */
+  enter({ plan }) {
+    this.image?.remove();
+    this.plan = plan;
+    this.floor = null;
+    this.image = plan && h("img", { src: "page/plan", alt: "", hidden: true, onload: () => this.surface.draw() });
+    if (plan) this.canvas.before(this.image);
+  }
+
+  update(fleet) {
+    this.fleet = fleet;
+    const records = [fleet.objects, fleet.observers, fleet.places, fleet.zones].flatMap((section) => [...section.values()]);
+    const frames = [...new Set([this.plan?.frame, ...records.map(({ frame }) => frame).sort(), this.floor?.frame])].filter(Boolean);
+    if (!frames.length) return;
+    this.section.hidden = false;
+    document.body.classList.add("mapped");
+    const frame = frames.includes(this.frames.value) ? this.frames.value : frames[0];
+    show(this.frames, frames.sort(), (name) => name, (name) => h("option", { value: name, text: name }));
+    Object.assign(this.frames, { value: frame, hidden: frames.length < 2 });
+    if (this.floor?.frame !== frame) this.floor = new Floor(frame, this.plan?.frame === frame ? this.plan.area : null);
+    this.floor.update(fleet, Date.now());
+    const [left, bottom, right, top] = this.floor.shown(Date.now() + SETTLED_MS);
+    this.section.style.setProperty("--shape", ((right - left) / (top - bottom)).toFixed(1));
+    this.describe();
+    this.surface.draw();
+  }
+
+  choose(id) {
+    this.chosen = id;
+    this.describe();
+    this.surface.draw();
+  }
+
+  targetAt({ offsetX, offsetY }) {
+    const away = ({ x, y }) => Math.hypot(x - offsetX, y - offsetY);
+    return this.targets.filter((target) => away(target) < REACH).sort((a, b) => away(a) - away(b))[0];
+  }
+
+  draw() {
+    const { floor, image } = this;
+    if (!floor || !this.isInView) return false;
+    const now = Date.now() + (moves() ? 0 : SETTLED_MS);
+    const scene = new Scene(this.surface, floor, now, floor.objects.get(this.chosen));
+    scene.draw((device) => this.noteOn(device));
+    this.targets = scene.targets;
+    if (image) image.hidden = !floor.area || !image.naturalWidth;
+    if (floor.area) {
+      const [left, top, width, height] = scene.box(floor.area).map((pixels) => `${pixels}px`);
+      Object.assign(image.style, { left, top, width, height });
+    }
+    return floor.moves(now);
+  }
+
+  /** Return what to say beside a device, as `{text, isBad}`; null if there is nothing to say. */
+  noteOn(device) {
+    const state = this.fleet.states.get(device) ?? "unheard";
+    if (state !== "up") return { text: STATES[state], isBad: state === "lost" };
+    return this.floor.places.get(device)?.isOld ? { text: "place unknown", isBad: true } : null;
+  }
+
+  /** Write what the map shows, also for those who cannot see it. */
+  describe() {
+    const { floor, fleet } = this;
+    const objects = [...floor.objects.values()].sort((a, b) => a.kind.localeCompare(b.kind) || a.name.localeCompare(b.name));
+    const left = fleet.more.objects ? `; ${whole(fleet.more.objects)} more are left out` : "";
+    const seen = objects.length ? tally(objects.map(({ kind }) => kind)) : floor.observers.size ? "nothing in sight" : "nothing is known";
+    const summary = `${seen}${left}; ${count(floor.observers.size, "observer")}`;
+    write(this.part("about"), summary);
+    this.canvas.setAttribute("aria-label", `Map of ${floor.frame}: ${summary}`);
+    const agreement = fleet.agreed();
+    fill(this.part("agreed"), ...(agreement ? [sign(agreement.level), agreement.text] : []));
+
+    const devices = new Set([...floor.places.keys(), ...[...floor.observers.keys()].map(deviceOf)]);
+    this.list("placed", [...devices].sort(), (name) => {
+      const sees = objects.filter(({ observers }) => observers.some((each) => deviceOf(each) === name)).length;
+      const observes = [...floor.observers.keys()].some((each) => deviceOf(each) === name);
+      return { title: name, ...(this.noteOn(name) ?? { text: observes ? `sees ${sees}` : "does not observe" }) };
+    }, this.onDevice);
+    this.list("zones", [...floor.zones.keys()].sort(), (name) => ({ title: name, text: zoneWords(floor.zones.get(name)) }));
+    this.list("objects", objects.map(({ name }) => name), (id) => {
+      const { kind, observers } = floor.objects.get(id);
+      return { title: kind, text: observers.length ? names(observers, 2) : "remembered" };
+    }, (id) => this.choose(id === this.chosen ? null : id));
+    fill(this.part("picked"), ...this.details());
+  }
+
+  /** Fill one of the lists. `row(name)` returns `{title, text, isBad}`; with `onChoose`, the titles are buttons. */
+  list(part, all, row, onChoose) {
+    const element = this.part(part);
+    element.hidden = !all.length;
+    const make = (name) => h("li", {}, onChoose ? h("button", { class: "plain", onclick: () => onChoose(name) }) : h("b"), h("span"));
+    show(element.querySelector("ul"), all.slice(0, ROWS_MAX), (name) => name, make, (item, name) => {
+      const { title, text, isBad } = row(name);
+      write(item.firstChild, title);
+      write(item.lastChild, text);
+      item.className = isBad ? "bad" : name === this.chosen ? "current" : "";
+    });
+  }
+
+  /** Return the description of the chosen object. */
+  details() {
+    if (this.chosen == null) return [];
+    const object = this.floor.objects.get(this.chosen);
+    if (!object) return [h("span", { text: `${this.chosen} is no longer on the map.` })];
+    const { kind, name, position, velocity, error, observers } = object;
+    const who = observers.length ? `seen by ${names(observers, 12)}` : "remembered: nobody sees it now";
+    const [x, y, speed] = [...position, Math.hypot(...velocity)].map((number) => rounded(number, 10));
+    return [h("b", { text: `${kind} ${name}` }), h("span", { text: who }), h("small", { text: `x ${x} m, y ${y} m, ± ${rounded(error, 1)} m; ${speed} m/s` })];
+  }
+}
+
+/** The caption that a demo publishes. */
+export class Caption {
+  constructor(section) {
+    this.section = section;
+  }
+
+  update(fleet) {
+    const { text = "", command } = fleet.captions.get("demo") ?? {};
+    const [words, code] = this.section.children;
+    this.section.hidden = !text;
+    code.hidden = !command;
+    write(words, text);
+    write(code, command ?? "");
+  }
+}

@@ -1,0 +1,233 @@
+// Draws one moment of a floor. Colours and shapes are those of the map's legend in style.css.
+
+import { nice } from "./canvas.js";
+import { TRAIL_MS, bounds, deviceOf, zoneWords } from "./floor.js";
+
+const HATCH = 9; // pixels between the lines on unwatched ground
+const CROWD = 150; // with more objects than this, they are small and have no trails
+const TURN = 2 * Math.PI;
+
+export class Scene {
+  /** `now` is the moment; `chosen` is the object whose observers are shown, if any. */
+  constructor(surface, floor, now, chosen) {
+    Object.assign(this, { surface, floor, now, chosen, context: surface.context, colours: surface.colours });
+    const [left, bottom, right, top] = floor.shown(now);
+    this.scale = Math.min(surface.width / (right - left), surface.height / (top - bottom)); // pixels per metre
+    this.origin = [surface.width / 2 - (this.scale * (left + right)) / 2, surface.height / 2 + (this.scale * (bottom + top)) / 2];
+    this.unit = Math.min(Math.max(this.scale * 0.22, 4.5), 8); // the radius of an object's mark
+    this.font = surface.width < 520 ? 10.5 : 12;
+    this.labels = []; // written last, above all marks
+    this.targets = []; // what can be clicked: `{x, y}` with `object` or `device`
+  }
+
+  /** Return the pixel of a point on the floor. */
+  pixel([x, y]) {
+    return [this.origin[0] + x * this.scale, this.origin[1] - y * this.scale];
+  }
+
+  /** Return `[x, y, width, height]` in pixels of an area on the floor. */
+  box([left, bottom, right, top]) {
+    return [...this.pixel([left, top]), (right - left) * this.scale, (top - bottom) * this.scale];
+  }
+
+  /** Draw everything. `describe(device)` returns the `{text, isBad}` to write below a device's name, if any. */
+  draw(describe) {
+    const { floor } = this;
+    this.drawGround();
+    for (const zone of floor.zones.values()) this.drawZone(zone);
+    if (this.chosen) this.drawSightLines(this.chosen);
+    for (const object of floor.objects.values()) this.drawObject(object);
+    for (const place of floor.places.values()) this.drawDevice(place.name, place.glide.at(this.now), place, describe(place.name));
+    for (const { name, pose } of floor.observers.values()) {
+      const device = deviceOf(name);
+      if (pose && !floor.places.has(device)) this.drawDevice(name, [pose[0], pose[1], Math.cos(pose[2]), Math.sin(pose[2])], { fixed: true }, describe(device));
+    }
+    this.writeLabels();
+    this.drawScale();
+  }
+
+  /** Hatch the ground, clear what observers cover, and tint it. */
+  drawGround() {
+    const { context, colours, floor } = this;
+    const { width, height } = this.surface;
+    context.save();
+    context.beginPath();
+    context.roundRect(...(floor.area ? this.box(floor.area) : [0, 0, width, height]), 7);
+    context.clip();
+    context.beginPath();
+    for (let x = -height; x < width; x += HATCH) {
+      context.moveTo(x, height);
+      context.lineTo(x + height, 0);
+    }
+    this.stroke(colours.strong, 1, 0.4);
+    const observers = [...floor.observers.values()].filter(({ outline }) => outline.length);
+    context.globalCompositeOperation = "destination-out";
+    for (const observer of observers) this.cover(observer, () => this.fill(colours.text));
+    context.globalCompositeOperation = "source-over";
+    for (const observer of observers) {
+      const sees = this.chosen?.observers.includes(observer.name);
+      const colour = sees ? colours.accent : colours.good;
+      this.cover(observer, () => {
+        this.fill(colour, sees ? 0.12 : 0.06);
+        this.stroke(colour, 1, sees ? 0.7 : 0.25);
+      });
+    }
+    context.restore();
+  }
+
+  /** Call `paint` with an observer's outline as the path, and with its blind spots protected. */
+  cover({ glide, blind }, paint) {
+    const { context } = this;
+    context.save();
+    for (const spot of blind) {
+      this.trace(spot);
+      context.rect(0, 0, this.surface.width, this.surface.height);
+      context.clip("evenodd");
+    }
+    this.trace(glide.at(this.now));
+    paint();
+    context.restore();
+  }
+
+  drawZone(zone) {
+    const { context, colours } = this;
+    const isWatched = zone.count != null;
+    this.trace(zone.outline);
+    this.fill(colours.note, zone.least ? 0.16 : 0.05);
+    context.setLineDash(isWatched ? [] : [5, 5]);
+    this.stroke(colours.note, 1.5);
+    context.setLineDash([]);
+    const [x, y, width] = this.box(bounds(zone.outline));
+    const count = isWatched || !zone.least ? zoneWords(zone) : `≥ ${zone.least}`;
+    this.labels.push({ x: x + width / 2, y, reach: 2, isAbove: true, lines: [[`${zone.name}: ${count}`, colours.note, 600]] });
+  }
+
+  /** Join an object with those who see it. */
+  drawSightLines({ glide, observers }) {
+    const { context } = this;
+    context.beginPath();
+    for (const eye of observers.map((name) => this.floor.eye(name, this.now)).filter(Boolean)) {
+      context.moveTo(...this.pixel(eye));
+      context.lineTo(...this.pixel(glide.at(this.now)));
+    }
+    context.setLineDash([2, 5]);
+    this.stroke(this.colours.accent, 2);
+    context.setLineDash([]);
+  }
+
+  /** Draw a person as a disc and anything else as a square, which is hollow if the object is only remembered. */
+  drawObject(object) {
+    const { context, colours } = this;
+    const [x, y] = this.pixel(object.glide.at(this.now));
+    const isCrowded = this.floor.objects.size > CROWD;
+    const radius = isCrowded ? 3.5 : this.unit;
+    const colour = object.kind === "person" ? colours.accent : colours.soft;
+    if (!isCrowded) this.drawTrail(object.trail, [x, y], colour);
+    if (object === this.chosen) {
+      this.disc(x, y, Math.max(2 * object.error * this.scale, radius + 5)); // two standard deviations
+      this.fill(colours.accent, 0.15);
+      this.stroke(colours.accent, 1.5);
+      this.labels.push({ x, y, reach: radius + 7, isAbove: true, lines: [[object.kind, colours.accent, 600]] });
+    }
+    if (object.kind === "person") this.disc(x, y, radius);
+    else {
+      context.beginPath();
+      context.roundRect(x - radius, y - radius, 2 * radius, 2 * radius, 2);
+    }
+    this.mark(colour, !object.observers.length);
+    this.targets.push({ x, y, object: object.name });
+  }
+
+  drawTrail(trail, head, colour) {
+    const { context } = this;
+    let from = head;
+    context.lineCap = "butt"; // round ends would overlap
+    for (const [time, ...point] of trail.toReversed()) {
+      const to = this.pixel(point);
+      const left = 1 - (this.now - time) / TRAIL_MS;
+      if (left <= 0) break;
+      context.beginPath();
+      context.moveTo(...from);
+      context.lineTo(...to);
+      this.stroke(colour, this.unit * (0.2 + 0.45 * left), 0.5 * left);
+      from = to;
+    }
+    context.lineCap = "round";
+  }
+
+  /** Draw a robot as an arrow, and a fixed device as a camera. */
+  drawDevice(name, [east, north, cos, sin], { fixed, isOld }, note) {
+    const { context, colours, unit } = this;
+    const [x, y] = this.pixel([east, north]);
+    const shape = fixed ? [-1, -0.75, 0.45, -0.75, 0.45, -0.25, 1.3, -0.75, 1.3, 0.75, 0.45, 0.25, 0.45, 0.75, -1, 0.75] : [1.9, 0, -1.3, 1.35, -0.6, 0, -1.3, -1.35];
+    context.save();
+    context.translate(x, y);
+    context.rotate(-Math.atan2(sin, cos));
+    context.beginPath();
+    for (let at = 0; at < shape.length; at += 2) context.lineTo(shape[at] * unit, shape[at + 1] * unit);
+    context.closePath();
+    this.mark(note?.isBad ? colours.bad : fixed ? colours.text : colours.good, isOld);
+    context.restore();
+    const lines = [[name, colours.text, 600]];
+    if (note) lines.push([note.text, note.isBad ? colours.bad : colours.good, 600]);
+    this.labels.push({ x, y, reach: 1.9 * unit, lines });
+    this.targets.push({ x, y, device: deviceOf(name) });
+  }
+
+  /** Write each label below or above its mark, on the side where it stays on the canvas and covers no earlier label. */
+  writeLabels() {
+    const { surface, font: size } = this;
+    const taken = [];
+    for (const { x, y, reach, isAbove, lines } of this.labels) {
+      const width = Math.max(...lines.map(([text, , weight]) => surface.measure(text, { size, weight }))) + 4;
+      const height = lines.length * (size + 2);
+      const middle = Math.min(Math.max(x, width / 2), surface.width - width / 2);
+      const sides = [y + reach + 2, y - reach - 2 - height].filter((top) => top >= 0 && top + height <= surface.height);
+      if (isAbove) sides.reverse();
+      const isFree = (top) => taken.every(([atX, atY, wide, high]) => Math.abs(atX - middle) > (wide + width) / 2 || top >= atY + high || top + height <= atY);
+      const top = sides.find(isFree) ?? sides[0] ?? y;
+      taken.push([middle, top, width, height]);
+      for (const [row, [text, colour, weight]] of lines.entries()) surface.write(text, middle, top + (row + 0.5) * (size + 2), { size, weight, colour });
+    }
+  }
+
+  drawScale() {
+    const { context, surface, colours } = this;
+    const metres = nice(Math.min(surface.width / 12, 60) / this.scale);
+    const [x, y, length] = [10, surface.height - 7, metres * this.scale];
+    context.beginPath();
+    for (const [right, up] of [[0, 4], [0, 0], [length, 0], [length, 4]]) context.lineTo(x + right, y - up);
+    this.stroke(colours.panel, 5);
+    this.stroke(colours.text, 1.5);
+    surface.write(`${metres} m`, x + length + 6, y - 2, { size: this.font, align: "left" });
+  }
+
+  /** Make the path a polygon, from a list of x and y on the floor. */
+  trace(points) {
+    this.context.beginPath();
+    for (let at = 0; at < points.length; at += 2) this.context.lineTo(...this.pixel([points[at], points[at + 1]]));
+    this.context.closePath();
+  }
+
+  disc(x, y, radius) {
+    this.context.beginPath();
+    this.context.arc(x, y, radius, 0, TURN);
+  }
+
+  /** Paint the path with a rim that sets it off from the ground. */
+  mark(colour, isHollow) {
+    this.stroke(this.colours.panel, 3.5);
+    this.fill(isHollow ? this.colours.panel : colour);
+    if (isHollow) this.stroke(colour, 1.5);
+  }
+
+  fill(colour, alpha = 1) {
+    Object.assign(this.context, { fillStyle: colour, globalAlpha: alpha }).fill();
+    this.context.globalAlpha = 1;
+  }
+
+  stroke(colour, width, alpha = 1) {
+    Object.assign(this.context, { strokeStyle: colour, lineWidth: width, globalAlpha: alpha }).stroke();
+    this.context.globalAlpha = 1;
+  }
+}

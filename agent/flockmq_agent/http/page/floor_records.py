@@ -1,0 +1,91 @@
+"""Converts the floors of a world to the records from which the browser draws the map (`browser/floor.js`).
+
+Each record names its frame. Lengths are metres, rounded to centimetres.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from flockmq_agent.contract.payloads.floor import Polygon, Pose
+    from flockmq_agent.world.floor.objects import FloorObject
+    from flockmq_agent.world.floor.view import Observing, Zone
+    from flockmq_agent.world.snapshot import Snapshot
+
+__all__ = ["floor_sources", "object_record", "observer_record", "place_record", "zone_record"]
+
+_Key = tuple[str, str]
+"""A frame, and a name in it."""
+
+
+class _Place(NamedTuple):
+    pose: Pose
+    is_fixed: bool
+
+
+def floor_sources(world: Snapshot) -> dict[str, Mapping[_Key, Any]]:
+    """Return the values of the map's sections, by section and key."""
+    fixed = {(each.frame, device) for (device, _), each in world.layouts.items() if each.pose}
+    floors = world.floors.items()
+    return {
+        "objects": {(at, key): each for at, floor in floors for key, each in floor.objects.items()},
+        "observers": {(at, each.name): each for at, floor in floors for each in floor.observers},
+        "zones": {(at, key): each for at, floor in floors for key, each in floor.zones.items()},
+        "places": {
+            (at, device): _Place(pose, (at, device) in fixed)
+            for at, floor in floors
+            for device, pose in floor.poses.items()
+        },
+    }
+
+
+def object_record(key: _Key, found: FloorObject) -> tuple[str, Any]:
+    """Return the page's key and record of an object. `at` is the time from which the browser predicts its place."""
+    velocity = _rounded(found.vx_mps, found.vy_mps)
+    return _record(
+        key,
+        kind=found.kind,
+        position=_rounded(found.x_m, found.y_m),
+        velocity=velocity,
+        error=round(found.error_m, 2),
+        observers=found.observers,
+        at=found.at_ns // 1_000_000 if any(velocity) else 0,
+    )
+
+
+def observer_record(key: _Key, observer: Observing) -> tuple[str, Any]:
+    """Return the page's key and record of a living observer."""
+    pose, covers = observer.report.pose, observer.report.covers
+    return _record(
+        key,
+        pose=pose and _rounded(*pose),
+        outline=_flat(covers.outline) if covers else [],
+        blind=[_flat(each) for each in covers.blind] if covers else [],
+    )
+
+
+def zone_record(key: _Key, zone: Zone) -> tuple[str, Any]:
+    """Return the page's key and record of a zone. Its `count` is None, never 0, while it is not watched."""
+    return _record(key, outline=_flat(zone.outline), count=zone.count(), least=zone.at_least())
+
+
+def place_record(key: _Key, place: _Place) -> tuple[str, Any]:
+    """Return the page's key and record of a device with a pose."""
+    return _record(key, pose=_rounded(*place.pose), fixed=place.is_fixed)
+
+
+def _record(key: _Key, **fields: Any) -> tuple[str, Any]:
+    frame, name = key
+    return f"{frame} {name}", {"frame": frame, "name": name, **fields}
+
+
+def _rounded(*numbers: float) -> list[float]:
+    return [round(each, 2) for each in numbers]
+
+
+def _flat(polygon: Polygon) -> list[float]:
+    """Return x and y of all points in one list."""
+    return [round(each, 2) for point in polygon for each in point]

@@ -1,0 +1,87 @@
+"""Whether devices agree: each publishes a short digest of its world in `Resources`, and any device can compare them.
+
+The digest covers the state that changes seldom: the statuses of devices, published models, alerts, zones, remembered
+objects, and which observers are heard. Devices that hear the same observers derive the same objects. Positions, counts
+and tasks are left out, since they change too often for two devices to hold the same ones at one moment.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
+
+import msgspec
+
+if TYPE_CHECKING:
+    from flockmq_agent.world.snapshot import Snapshot
+
+__all__ = ["Agreement", "AgreementCheck", "shared_digest"]
+
+Agreement: TypeAlias = Literal["agrees", "comparing", "differs", "untold"]
+"""`comparing`: the digests differ, which messages in flight may explain. `untold`: the device's release has none."""
+
+DIGEST_BYTES: Final = 4
+"""Two different worlds have the same digest once in four billion comparisons."""
+IN_FLIGHT_NS: Final = 10_000_000_000
+"""For how long a past digest of this device still counts as a match: the lifetime of `Resources` on the mesh."""
+MISSES_MAX: Final = 3
+"""A device differs once this many of its digests in a row have found no match, which takes ten seconds."""
+
+
+def shared_digest(world: Snapshot) -> str:
+    """Return the digest of a world. All releases must compute it alike, so other contents need another field."""
+    contents = (
+        sorted((device, each.state) for device, each in world.status.items()),
+        sorted((name, each.version) for name, each in world.models.items()),
+        sorted((key, each.message.state) for key, each in world.alerts.items()),
+        sorted((key, sorted(each.zones.items())) for key, each in world.layouts.items()),
+        sorted(name for floor in world.floors.values() for name in floor.landmarks),
+        sorted(each.name for floor in world.floors.values() for each in floor.observers),
+    )
+    return blake2b(msgspec.json.encode(contents), digest_size=DIGEST_BYTES).hexdigest()
+
+
+class _Compared(NamedTuple):
+    heard_ns: int
+    """When the newest digest of a device arrived."""
+    misses: int
+    """How many of its digests in a row have found no match."""
+
+
+class AgreementCheck:
+    """Compares the digests of other devices with those that this device has recently had."""
+
+    def __init__(self) -> None:
+        self._own: dict[str, int] = {}
+        """When this device last had each digest."""
+        self._compared: dict[str, _Compared] = {}
+
+    def update(self, world: Snapshot, now_ns: int) -> dict[str, Agreement]:
+        """Return the agreement of each other device that is up. Digests between two calls go unnoticed."""
+        self._own = {
+            key: at_ns for key, at_ns in self._own.items() if now_ns - at_ns <= IN_FLIGHT_NS
+        }
+        self._own[shared_digest(world)] = now_ns
+        before, self._compared = self._compared, {}
+        found: dict[str, Agreement] = {}
+        for device in world.alive(now_ns):
+            heard = world.resources.get(device)
+            if heard is None:
+                found[device] = "comparing"
+            elif not heard.message.digest:
+                found[device] = "untold"
+            else:
+                heard_ns, misses = before.get(device, _Compared(-1, 0))
+                if heard.message.digest in self._own:
+                    misses = 0
+                elif heard.heard_ns != heard_ns:
+                    misses += 1
+                self._compared[device] = _Compared(heard.heard_ns, misses)
+                found[device] = _agreement(misses)
+        return found
+
+
+def _agreement(misses: int) -> Agreement:
+    if misses >= MISSES_MAX:
+        return "differs"
+    return "comparing" if misses else "agrees"

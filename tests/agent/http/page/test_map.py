@@ -1,0 +1,79 @@
+"""The map in a real Chromium."""
+
+import json
+
+import pytest
+
+from flockmq_agent.core.config.tables.floor import PlanConfig
+from flockmq_agent.http.page.caption import CAPTION_TOPIC
+from flockmq_agent.http.page.plan import FloorPlan
+from flockmq_agent.world.floor.view import POSE_REPORT
+from tests.agent.http.page.pages import (
+    landmark,
+    layout,
+    obstacle,
+    rectangle,
+    scan,
+    track,
+    white_png,
+)
+
+pytestmark = pytest.mark.slow
+
+PERSON = track("1-a", "person", 10, 5)
+"""In the middle of the plan, and so of the canvas."""
+HALL = (
+    layout("camera", (1, 1, 0.5), press=rectangle(9, 4, 11, 6), dock=rectangle(16, 1, 19, 3)),
+    scan("camera", PERSON, covers=rectangle(1, 1, 12, 9)),
+    scan("robot", PERSON, sensor="lidar"),
+    scan("robot", sensor=POSE_REPORT, pose=(14, 7, 3)),
+    landmark("2-b", "pallet", 15, 2),
+)
+
+
+@pytest.mark.parametrize(("width", "height"), [(1440, 900), (390, 844)])
+def test_map_is_on_the_first_screen_and_a_click_says_who_sees_an_object(
+    run, tmp_path, width, height
+):
+    async def story(here, page):
+        errors = []
+        page.on("pageerror", errors.append)
+        await page.set_viewport_size({"width": width, "height": height})
+        for topic, payload in HALL:
+            here.node.publish_nowait(topic, payload)
+        await page.goto("/")
+        await page.get_by_role(
+            "img", name="1 \u00d7 pallet and 1 \u00d7 person; 2 observers"
+        ).wait_for()
+        await page.locator("#map img").wait_for()
+        await page.locator("#figures div", has_text="Objects2").wait_for()
+        assert await page.locator("#obstacles").is_hidden()
+        assert await page.locator("#map .zones li").all_text_contents() == [
+            "dockunwatched",
+            "press1",
+        ]
+        await page.locator("#map .objects li", has_text="palletremembered").wait_for()
+        canvas = page.locator("#map canvas")
+        assert (await canvas.bounding_box())["y"] < height - 200
+        await canvas.click()
+        await page.get_by_text("seen by camera and robot/lidar").wait_for()
+        assert await page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        assert not errors
+
+    (tmp_path / "hall.png").write_bytes(white_png())
+    plan = FloorPlan("hall", PlanConfig(str(tmp_path / "hall.png"), (0, 0, 20, 10)))
+    run(story, tmp_path / "state", plan=plan)
+
+
+def test_page_without_coordinates_has_no_map_but_shows_a_caption_as_text(run, tmp_path):
+    async def story(here, page):
+        here.node.publish_nowait(*obstacle("b", "o-1"))
+        await page.goto("/")
+        await page.locator("#obstacles").get_by_text("1 \u00d7 car").wait_for()
+        assert await page.locator("#map").is_hidden()
+        caption = {"text": "<b>A robot</b> slows down.", "command": "mosquitto_sub -t robots/#"}
+        await here.node.publish(CAPTION_TOPIC, json.dumps(caption).encode(), retained=True)
+        for text in caption.values():
+            await page.locator("#caption").get_by_text(text).wait_for()
+
+    run(story, tmp_path)

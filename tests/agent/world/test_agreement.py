@@ -1,0 +1,62 @@
+"""Whether devices agree, by the digests in their resources."""
+
+import asyncio
+import time
+
+import msgspec
+import pytest
+
+from flockmq.testing import LocalFleet, until
+from flockmq_agent.world.agreement import AgreementCheck, shared_digest
+from flockmq_agent.world.view import Heard
+
+pytestmark = pytest.mark.virtual_time
+
+ZONES = {"zones": {"press": [[0, 0], [1, 0], [1, 1]]}}
+
+
+async def linked_pair(fleet):
+    """Return the snapshot of a device once it has the digest that its neighbour has in the end."""
+    device = await fleet.add_device({"device": "a"})
+    await fleet.add_device({"device": "b", "floor": ZONES})
+    await until(lambda: device.world.snapshot().layouts, "the zones of b")
+    await asyncio.sleep(6)
+    return device.world.snapshot()
+
+
+def told(world, digest, heard_ns):
+    """Return the world with other resources of b."""
+    resources = msgspec.structs.replace(world.resources["b"].message, digest=digest)
+    return msgspec.structs.replace(world, resources={"b": Heard(resources, heard_ns, 0)})
+
+
+async def test_linked_devices_agree():
+    async with LocalFleet() as fleet:
+        world = await linked_pair(fleet)
+        assert AgreementCheck().update(world, time.monotonic_ns()) == {"b": "agrees"}
+
+
+async def test_device_differs_only_after_three_digests_without_a_match():
+    async with LocalFleet() as fleet:
+        world, now_ns, check = await linked_pair(fleet), time.monotonic_ns(), AgreementCheck()
+        other = shared_digest(msgspec.structs.replace(world, layouts={}))
+        found = [check.update(told(world, other, at), now_ns)["b"] for at in (1, 1, 1, 2, 3)]
+        assert found == [*["comparing"] * 4, "differs"]
+        assert check.update(world, now_ns) == {"b": "agrees"}
+
+
+async def test_digest_from_before_a_change_counts_only_while_it_may_be_in_flight():
+    async with LocalFleet() as fleet:
+        world, now_ns = await linked_pair(fleet), time.monotonic_ns()
+        late = told(world, shared_digest(world), now_ns + 1)
+        changed = msgspec.structs.replace(late, layouts={})
+        for seconds, expected in ((5, "agrees"), (11, "comparing")):
+            check = AgreementCheck()
+            check.update(world, now_ns - seconds * 10**9)
+            assert check.update(changed, now_ns) == {"b": expected}
+
+
+async def test_device_of_an_earlier_release_is_not_compared():
+    async with LocalFleet() as fleet:
+        world = told(await linked_pair(fleet), "", 1)
+        assert AgreementCheck().update(world, time.monotonic_ns()) == {"b": "untold"}
