@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, runtime_checkable
 
+from flockmq_agent.contract.text.names import UNNAMED
+
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
 
@@ -15,6 +17,7 @@ __all__ = [
     "BLIND",
     "HUNG",
     "SENSOR_NAME",
+    "UNNAMED",
     "ChecksModel",
     "FloorDetection",
     "FloorScan",
