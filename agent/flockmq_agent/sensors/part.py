@@ -34,6 +34,7 @@ from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.sensors.capabilities import AsksOthers, DynamicFieldSensor
 from flockmq_agent.sensors.expected_readings import RegularReadings
 from flockmq_agent.sensors.mqtt.client_messages import ClientMessages, ClientSubscriber
+from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX
 from flockmq_agent.sensors.publisher import PublishingSensor
 from flockmq_broker.api.node import ReadingsLog
 from flockmq_broker.api.topics import contract
@@ -68,6 +69,8 @@ class SensorsPart(Part):
         }
         self._scanning: asyncio.Queue[str] = asyncio.Queue()
         """The names of new scan sensors, until their tasks start. At most SENSORS_MAX exist."""
+        self._unclaimed: dict[str, Obstacle] = {}
+        """By id: obstacles from before a restart that belong to programs which have not scanned since."""
         self._refused_scan: tuple[str, int] = ("", 0)
         """Why the last scan topic got no sensor, and how often that has happened."""
         for name in context.config.floor.observers if context.config.floor else ():
@@ -147,6 +150,8 @@ class SensorsPart(Part):
         sensor = ScanSensor(self._context.config.floor or FloorConfig(), is_expected=is_expected)
         self._sensors[name] = self._publishing(name, sensor)
         sensor.reject = self._sensors[name].runner.reject
+        for obstacle in [each for each in self._unclaimed if each.startswith(f"{name}-")]:
+            self._sensors[name].obstacles.remember(obstacle, self._unclaimed.pop(obstacle))
         self._scanning.put_nowait(name)
 
     async def _run_scan_sensors(self) -> None:
@@ -197,6 +202,8 @@ class SensorsPart(Part):
         names = [name for name in self._sensors if not name or obstacle.startswith(f"{name}-")]
         if names:  # the longest prefix wins: door-2-seen-1 belongs to door-2, not to door
             self._sensors[max(names, key=len)].obstacles.remember(obstacle, event)
+        elif obstacle in self._unclaimed or len(self._unclaimed) < OBSTACLES_MAX:
+            self._unclaimed[obstacle] = event
 
     def _keep_field(self, message: Delivered, _: object) -> None:
         """Make the sensors keep reporting the field that an active alert is about, so that the alert can end."""

@@ -211,7 +211,7 @@ def _objects(world: Snapshot) -> dict[Any, tuple[object, object]]:
 
 def _zones(world: Snapshot) -> dict[Any, tuple[object, object]]:
     return {
-        (frame, name): (zone, (zone.is_watched(), {each.id for each in zone.objects}))
+        (frame, name): (zone, (zone.only_kinds, {each.id for each in zone.objects}))
         for frame, floor in world.floors.items()
         for name, zone in floor.zones.items()
     }

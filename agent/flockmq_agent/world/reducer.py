@@ -50,7 +50,7 @@ from flockmq_agent.contract.messages import (
     decode,
     decode_reading,
 )
-from flockmq_agent.contract.payloads.floor import FloorLayout, Landmark, TrackReport
+from flockmq_agent.contract.payloads.floor import FloorLayout, Landmark, TrackReport, is_object_id
 from flockmq_agent.world.crdt.counters import PnCounter
 from flockmq_agent.world.crdt.maps import JoinMap, NewestMap
 from flockmq_agent.world.crdt.orset import OrSet
@@ -545,6 +545,8 @@ def _decode_checked(name: str, ids: dict[str, str], payload: bytes) -> Payload |
         raise PayloadInvalid(f"{name}: its rule, device or name is not that of its topic")
     if isinstance(named, Model) and named.site != ids["site"]:
         raise PayloadInvalid(f"{name}: site is {named.site}, but {ids['site']} in its topic")
+    if isinstance(named, Landmark) and not is_object_id(ids["id"]):
+        raise PayloadInvalid(f"{name}: {ids['id']} in its topic is no object's id, such as 7-k3x9")
     return value
 
 

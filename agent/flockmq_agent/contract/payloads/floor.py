@@ -4,6 +4,7 @@ Coordinates are metres in a named frame, with x to the right and y upwards on th
 counter-clockwise from the x axis.
 """
 
+import re
 from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
@@ -13,6 +14,7 @@ from flockmq_agent.contract.payloads.base import DurationMs, Id, Payload
 from flockmq_broker.api.topics import TTL_MS_MAX
 
 __all__ = [
+    "BLIND_POINTS_MAX",
     "BLIND_SPOTS_MAX",
     "KINDS_MAX",
     "POLYGON_POINTS_MAX",
@@ -31,6 +33,7 @@ __all__ = [
     "Track",
     "TrackReport",
     "TrackState",
+    "is_object_id",
 ]
 
 TRACKS_MAX: Final = 256
@@ -39,6 +42,8 @@ POLYGON_POINTS_MAX: Final = 128
 """Maximum points of a polygon: enough for the outline of a LiDAR's scan in steps of 3 degrees."""
 BLIND_SPOTS_MAX: Final = 32
 """Maximum blind spots of one observer, which is the number of masks that a camera may have."""
+BLIND_POINTS_MAX: Final = 512
+"""Maximum points of all blind spots together. Readers check each zone against each point, after each scan."""
 ZONES_MAX: Final = 32
 """Maximum zones that one device defines, which is the number that an obstacle event can name."""
 KINDS_MAX: Final = 100
@@ -54,13 +59,19 @@ Pose: TypeAlias = tuple[Coordinate, Coordinate, Annotated[float, Meta(ge=-7, le=
 """x, y and heading."""
 Frame: TypeAlias = Annotated[str, Meta(min_length=1, max_length=32)]
 Kind: TypeAlias = Annotated[str, Meta(min_length=1, max_length=32)]
-ObjectId: TypeAlias = Annotated[str, Meta(pattern=r"^(0|[1-9][0-9]{0,11})-[a-z0-9]{1,12}\Z")]
+_OBJECT_ID: Final = r"^(0|[1-9][0-9]{0,11})-[a-z0-9]{1,12}\Z"
+ObjectId: TypeAlias = Annotated[str, Meta(pattern=_OBJECT_ID)]
 """`{number}-{hash}`. Of two ids for the same object, the one with the lower number, then the lower hash, stays."""
 TrackState: TypeAlias = Literal["new", "seen", "doubted", "hidden"]
 """`new`: detected too briefly to count. `seen`: detected. `doubted`: detected where other observers should see it
 too, so it counts only once one of them does. `hidden`: no longer detected; its id is kept for a moment."""
 _Speed: TypeAlias = Annotated[float, Meta(ge=-SPEED_MPS_MAX, le=SPEED_MPS_MAX)]
 _Variance: TypeAlias = Annotated[float, Meta(ge=1e-4, le=1e4)]
+
+
+def is_object_id(text: str) -> bool:
+    """Return whether a text is an `ObjectId`."""
+    return re.match(_OBJECT_ID, text) is not None
 
 
 class Track(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
@@ -96,6 +107,11 @@ class Coverage(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     kinds: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
     """The kinds that the observer detects; empty: all."""
 
+    def __post_init__(self) -> None:
+        """Reject blind spots that would cost readers too much time."""
+        if sum(map(len, self.blind)) > BLIND_POINTS_MAX:
+            raise ValueError(f"blind has more than {BLIND_POINTS_MAX} points in all")
+
 
 class TrackReport(Payload, frozen=True, omit_defaults=True):
     """Everything that one observer knows after one scan. It replaces the observer's previous report."""
@@ -112,6 +128,11 @@ class TrackReport(Payload, frozen=True, omit_defaults=True):
     """Where the observer was during the scan, if that is known."""
     covers: Coverage | None = None
     """Absent if the observer does not say what it covers; it then never makes a zone count as watched."""
+
+    def __post_init__(self) -> None:
+        """Reject an observer that would be its own witness, and whose tracks would take readers long to split."""
+        if len({each.object for each in self.tracks}) < len(self.tracks):
+            raise ValueError("two tracks have the same object")
 
 
 class Landmark(Payload, frozen=True):

@@ -24,7 +24,7 @@ from flockmq_broker.api.topics import topic_names
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from flockmq_agent.contract.payloads.floor import Track
+    from flockmq_agent.contract.payloads.floor import Track, TrackReport
     from flockmq_agent.core.interfaces.sensor import FloorScan, Sighting
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.sensors.floor.poses import PoseHistory
@@ -78,8 +78,9 @@ class FloorObserver:
     ) -> list[Sighting]:
         """Track one scan and publish its report. Return the sightings for obstacle events, in floor coordinates."""
         placed = self._placer.place(sightings, scan, captured_ns)
-        if placed.is_blind and not self._pacer.claims_coverage:
-            return placed.sightings  # the last report expires, and the observer counts as dead
+        if placed.is_blind:  # its last objects expire, but its view is unwatched at once
+            self._publish_report(self._pacer.without_coverage(time.monotonic_ns()))
+            return placed.sightings
         tracker = self._tracker = self._tracker or self._new_tracker(is_camera=placed.is_camera)
         self._world.expire_until(time.monotonic_ns())
         floor = self._world.floor(placed.frame)
@@ -93,7 +94,7 @@ class FloorObserver:
         tracks = tuple(
             tracker.reported(each, floor, self._events.obstacle_id(each, placed)) for each in own
         )
-        self._publish_report(placed, tracks)
+        self._publish_report(self._pacer.report(placed, tracks, time.monotonic_ns()))
         if self._standing:
             self._publish_landmarks(placed, tracks, floor)
         numbered = (track for each, track in zip(own, tracks, strict=True) if not each.detection.id)
@@ -107,8 +108,8 @@ class FloorObserver:
         settings = TrackerSettings(*(DETECTOR if is_camera else PROGRAM), witness, accelerations)
         return FloorTracker(self._here.device, self._name, settings, self._here.node.incarnation)
 
-    def _publish_report(self, scan: PlacedScan, tracks: tuple[Track, ...]) -> None:
-        if report := self._pacer.report(scan, tracks, time.monotonic_ns()):
+    def _publish_report(self, report: TrackReport | None) -> None:
+        if report is not None:
             here, sensor = self._here, self._name or UNNAMED
             here.publish(
                 topic_names.tracks_topic(site=here.site, device=here.device, sensor=sensor), report

@@ -97,6 +97,8 @@ class FloorPart(Part):
     def current(self, topic_filter: str) -> CurrentValues:
         if self._world.floors():
             for topic, payload in self._answer(topic_matcher(topic_filter)):
+                if self._answers.get(topic) != payload:
+                    self._answers[topic] = b""  # subscribers differ, so all get the next answer
                 yield topic, payload, 0
 
     def problems(self) -> Iterable[ProblemFinding]:

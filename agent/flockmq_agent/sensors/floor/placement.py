@@ -8,7 +8,13 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.contract.payloads.floor import BLIND_SPOTS_MAX, Coverage
+from flockmq_agent.contract.payloads.floor import (
+    BLIND_POINTS_MAX,
+    BLIND_SPOTS_MAX,
+    KINDS_MAX,
+    POLYGON_POINTS_MAX,
+    Coverage,
+)
 from flockmq_agent.core.config.tables.floor import place_problem
 from flockmq_agent.core.interfaces.sensor import FloorDetection
 from flockmq_agent.sensors.floor.poses import PlacementError
@@ -22,7 +28,14 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.floor import ObserverConfig
     from flockmq_agent.core.interfaces.sensor import FloorScan, Sighting
 
-__all__ = ["coverage_of", "detection_of", "event_distance_m", "mounted"]
+__all__ = [
+    "check_polygon",
+    "coverage_of",
+    "detection_of",
+    "event_distance_m",
+    "mounted",
+    "with_invertible_error",
+]
 
 RANGE_ERROR: Final = 0.04
 """The error of a distance as a share of it, as measured for the cameras of small robots (MRCLAM)."""
@@ -30,6 +43,8 @@ ARC_STEP_DEG: Final = 15.0
 """The angle between the points of a field of view's arc. Its polygon is then at most 1 % short of the range."""
 ERROR_M_RANGE: Final = (0.01, 100.0)
 """The errors that a sighting may state. Others are clamped, so that every covariance can be inverted."""
+THINNESS_MAX: Final = 1_000
+"""The greatest ratio of an error's variances along and across its ellipse. `Track` refuses about four times that."""
 DISTANCE_M_MAX: Final = 10_000.0
 """The limit of `Obstacle.distance_m`."""
 
@@ -57,11 +72,13 @@ def detection_of(
     try:
         x, y = float(sighting.x_m), float(sighting.y_m)  # type: ignore[arg-type]  # None raises
         across = config.error_m if sighting.error_m is None else float(sighting.error_m)
-    except (TypeError, ValueError):
+    except (TypeError, ValueError, OverflowError):
         given = sighting.x_m, sighting.y_m, sighting.error_m
         raise PlacementError(f"x_m, y_m and error_m are {given!r:.80}; give numbers") from None
     if not isinstance(sighting.kind, str) or not sighting.kind.strip():  # type: ignore[redundant-expr]  # a user's value
         raise PlacementError(f"its kind is {sighting.kind!r:.40}; give text, such as person")
+    if not isinstance(sighting.id or "", str):
+        raise PlacementError(f"its id is {sighting.id!r:.40}; give text or a whole number")
     if math.isnan(across):
         raise PlacementError("error_m is nan; give metres, or leave it out")
     if sighting.frame == OWN_FRAME and math.isfinite(x) and math.isfinite(y):
@@ -82,19 +99,49 @@ def detection_of(
     return FloorDetection(kind, x, y, covariance, sighting.id, is_tracked=bool(sighting.id))
 
 
-def coverage_of(config: ObserverConfig, scan: FloorScan, pose: Pose | None) -> Coverage | None:
-    """Return what an observer covers in a scan; None if that is unknown. The settings outrank the sensor."""
+def with_invertible_error(detection: FloorDetection) -> FloorDetection:
+    """Return a detection whose error is widened if it is as thin as a needle, as that of a distant object is."""
+    xx, xy, yy = detection.covariance
+    least = (xx + yy) / THINNESS_MAX
+    if xx * yy - xy * xy >= least * (xx + yy):
+        return detection
+    return detection._replace(covariance=(xx + least, xy, yy + least))
+
+
+def coverage_of(
+    config: ObserverConfig, scan: FloorScan, pose: Pose | None, extent_m: float
+) -> Coverage | None:
+    """Return what an observer covers in a scan; None if that is unknown. The settings outrank the sensor.
+
+    Raises:
+        PlacementError: The sensor's polygons are not on the floor, or there are too many.
+    """
     outline: Polygon | None = config.covers
     if config.range_m is not None and pose is not None:
         outline = _field_of_view(pose, config.range_m, config.view_deg)
-    outline = outline or scan.covers
-    if not outline:
+    if outline is None and scan.covers:
+        check_polygon("covers", outline := scan.covers, extent_m)
+    if outline is None:
         return None
+    for spot in scan.blind:
+        check_polygon("blind", spot, extent_m)
     blind = tuple(map(_rounded, (*config.blind, *scan.blind)))
-    if len(blind) > BLIND_SPOTS_MAX:
-        return None
-    kinds = tuple(sorted({kind_name(each) for each in config.kinds or scan.kinds}))
-    return Coverage(_rounded(outline), blind, kinds)
+    if len(blind) > BLIND_SPOTS_MAX or sum(map(len, blind)) > BLIND_POINTS_MAX:
+        raise PlacementError(
+            f"it has too many blind spots or masks; give at most {BLIND_SPOTS_MAX}, "
+            f"with {BLIND_POINTS_MAX} points in all"
+        )
+    kinds = sorted({kind_name(each) for each in config.kinds or scan.kinds})
+    return Coverage(_rounded(outline), blind, tuple(kinds[:KINDS_MAX]))
+
+
+def check_polygon(name: str, points: Polygon, extent_m: float) -> None:
+    """Raise PlacementError unless a polygon of a scan fits into a report. Its shape is not checked, which is slow."""
+    if not 3 <= len(points) <= POLYGON_POINTS_MAX:
+        raise PlacementError(f"{name} has {len(points)} points; give 3 to {POLYGON_POINTS_MAX}")
+    for x, y in points:
+        if problem := place_problem(x, y, extent_m):
+            raise PlacementError(f"a point of {name} {problem}")
 
 
 def _field_of_view(pose: Pose, range_m: float, view_deg: float) -> Polygon:
@@ -105,4 +152,4 @@ def _field_of_view(pose: Pose, range_m: float, view_deg: float) -> Polygon:
 
 
 def _rounded(points: Iterable[Point]) -> Polygon:
-    return tuple([(round(x, 2), round(y, 2)) for x, y in points])
+    return tuple([(round(float(x), 2), round(float(y), 2)) for x, y in points])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import sys
 from collections import deque
 from numbers import Real
 from typing import TYPE_CHECKING, Any, Final
@@ -41,7 +42,7 @@ def read_pose(fields: Mapping[str, Any], extent_m: float) -> Pose:
             raise PlacementError(f"the pose has {given}; give {_WANTED}")
         if not isinstance(fields[name], Real) or isinstance(fields[name], bool):
             raise PlacementError(f"{name} of the pose is {fields[name]!r:.40}; give a number")
-        values.append(float(fields[name]))
+        values.append(float(fields[name]) if abs(fields[name]) < sys.float_info.max else math.nan)
     x, y, angle = values
     if heading == "heading_deg":
         angle = math.radians(angle % 360)

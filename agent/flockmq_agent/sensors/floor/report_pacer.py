@@ -6,6 +6,8 @@ import math
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from flockmq_agent.contract.payloads.floor import TrackReport
 
 if TYPE_CHECKING:
@@ -46,11 +48,6 @@ class ReportPacer:
         """The time of the last report's scan."""
         self._periods_ms: deque[float] = deque(maxlen=PERIODS)
 
-    @property
-    def claims_coverage(self) -> bool:
-        """Whether the last report says that the observer watches some ground."""
-        return self._last is not None and self._last.covers is not None
-
     def report(
         self, scan: PlacedScan, tracks: tuple[Track, ...], now_ns: int
     ) -> TrackReport | None:
@@ -59,7 +56,7 @@ class ReportPacer:
             passed_s = max(scan.at_ns - self._last_ns, 0) / 1e9
             if not (
                 passed_s >= REPORT_S * (1 - JITTER)
-                or self.claims_coverage != (scan.covers is not None)
+                or (self._last.covers is None) != (scan.covers is None)
                 or _is_news(self._last.tracks, tracks, passed_s)
             ):
                 return None
@@ -79,6 +76,16 @@ class ReportPacer:
             covers=scan.covers,
         )
         return self._last
+
+    def without_coverage(self, now_ns: int) -> TrackReport | None:
+        """Return the last report without its coverage, for the rest of its lifetime; None if it had none or is over."""
+        if self._last is None or self._last.covers is None:
+            return None
+        age_ms = (now_ns - self._last_ns) // 1_000_000
+        left_ms = self._last.ttl_ms + self._last.delay_ms - age_ms
+        ttl_ms = math.ceil(left_ms / TTL_STEP_MS) * TTL_STEP_MS
+        self._last = replace(self._last, covers=None, delay_ms=age_ms, ttl_ms=ttl_ms)
+        return self._last if ttl_ms > 0 else None
 
 
 def _is_news(sent: Sequence[Track], tracks: Sequence[Track], passed_s: float) -> bool:

@@ -8,9 +8,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.core.config.tables.floor import FloorConfig
+from flockmq_agent.core.config.tables.floor import FloorConfig, place_problem, pose_problem
 from flockmq_agent.core.interfaces.sensor import FloorScan
-from flockmq_agent.sensors.floor.placement import coverage_of, detection_of, mounted
+from flockmq_agent.sensors.floor.placement import (
+    coverage_of,
+    detection_of,
+    mounted,
+    with_invertible_error,
+)
 from flockmq_agent.sensors.floor.poses import PlacementError
 from flockmq_agent.world.floor.state import OWN_FRAME
 
@@ -76,23 +81,23 @@ class ScanPlacer:
         is_strict = self._is_configured or scan is not None
         scan = scan or FloorScan()
         self._frame = self._frame or self._first_frame(sightings, scan)
-        pose, pose_problem = self._pose(scan, at_ns)
-        if pose is None and self._config.range_m is not None:
+        pose, no_pose = self._pose(scan, at_ns)
+        if pose is None and (scan.pose is not None or self._config.range_m is not None):
             needed = "range_m needs the observer's pose; set pose in [floor]"
-            self._reject("pose", pose_problem or needed)
-        detections: Sequence[FloorDetection]
+            self._reject("pose", no_pose or needed)
         if scan.detections is not None:  # a camera has placed both itself
-            detections = scan.detections
+            detections = [each for each in scan.detections if self._is_within_extent(each)]
+            is_whole = len(detections) == len(scan.detections)
             placed = [each if each.x_m is None else self._on_floor(each) for each in sightings]
-            is_whole = True
         else:
-            detections, placed = self._place_all(sightings, pose, pose_problem, is_strict=is_strict)
+            detections, placed = self._place_all(sightings, pose, no_pose, is_strict=is_strict)
             is_whole = scan.is_whole and len(detections) == len(sightings)
         if problem := self._frame_problem(scan.frame):
             self._reject("scan", problem)
             is_whole = False
-        covers = coverage_of(self._config, scan, pose) if is_whole else None
+        covers = self._coverage(scan, pose) if is_whole else None
         is_camera, is_blind = scan.detections is not None, not (is_whole or detections)
+        detections = [with_invertible_error(each) for each in detections]
         return PlacedScan(self._frame, at_ns, pose, covers, detections, placed, is_camera, is_blind)
 
     def _first_frame(self, sightings: Iterable[Sighting], scan: FloorScan) -> str:
@@ -104,11 +109,26 @@ class ScanPlacer:
     def _pose(self, scan: FloorScan, at_ns: int) -> tuple[Pose | None, str]:
         """Return the observer's pose during a scan, or None and the reason why a robot has none."""
         if scan.pose is not None:
-            return scan.pose, ""
+            if problem := pose_problem(scan.pose, self._floor.extent_m):
+                return None, f"the pose {problem}"
+            x, y, heading = map(float, scan.pose)
+            return (x, y, heading), ""
         try:
             return mounted(self._poses.at(at_ns), self._config.mount), ""
         except PlacementError as error:
             return None, str(error)
+
+    def _coverage(self, scan: FloorScan, pose: Pose | None) -> Coverage | None:
+        try:
+            return coverage_of(self._config, scan, pose, self._floor.extent_m)
+        except PlacementError as error:
+            self._reject("coverage", str(error))
+            return None
+
+    def _is_within_extent(self, detection: FloorDetection) -> bool:
+        if problem := place_problem(detection.x_m, detection.y_m, self._floor.extent_m):
+            self._reject("sighting", f"a {detection.kind} {problem}")
+        return not problem
 
     def _place_all(
         self, sightings: Iterable[Sighting], pose: Pose | None, no_pose: str, *, is_strict: bool

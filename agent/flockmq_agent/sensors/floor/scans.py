@@ -15,10 +15,9 @@ import math
 import time
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_agent.contract.payloads.floor import POLYGON_POINTS_MAX, TRACKS_MAX
-from flockmq_agent.core.config.tables.floor import place_problem
+from flockmq_agent.contract.payloads.floor import TRACKS_MAX
 from flockmq_agent.core.interfaces.sensor import FloorScan, Observation, Sighting
-from flockmq_agent.sensors.floor.placement import event_distance_m
+from flockmq_agent.sensors.floor.placement import check_polygon, event_distance_m
 from flockmq_agent.sensors.floor.poses import PlacementError, read_pose
 from flockmq_agent.world.floor.geometry import from_pose
 from flockmq_agent.world.floor.state import OWN_FRAME
@@ -191,11 +190,7 @@ def _covers(given: Any, frame: str, pose: Pose | None, extent_m: float) -> Polyg
         points = tuple((float(x), float(y)) for x, y in given)
     except (TypeError, ValueError, OverflowError):
         raise PlacementError("covers is no list of points; give [[x, y], ...] in metres") from None
-    if not 3 <= len(points) <= POLYGON_POINTS_MAX:
-        raise PlacementError(f"covers has {len(points)} points; give 3 to {POLYGON_POINTS_MAX}")
-    for x, y in points:
-        if problem := place_problem(x, y, extent_m):
-            raise PlacementError(f"a point of covers {problem}")
+    check_polygon("covers", points, extent_m)
     if frame != OWN_FRAME:
         return points
     if pose is None:
@@ -216,8 +211,7 @@ def _text(fields: Mapping[str, Any], key: str) -> str:
 def _number(fields: Mapping[str, Any], *keys: str) -> float | None:
     """Return the finite number under the first of these keys that is there; it may be written as text."""
     for key in keys:
-        if key in fields:
-            value = fields[key]
+        if (value := fields.get(key)) is not None:
             try:
                 number = math.nan if isinstance(value, bool) else float(value)
             except (TypeError, ValueError, OverflowError):
@@ -231,4 +225,6 @@ def _number(fields: Mapping[str, Any], *keys: str) -> float | None:
 
 
 def _keys(entry: Mapping[str, Any]) -> str:
-    return ", ".join(list(entry)[:6])[:80] or "nothing"
+    """Return the keys that have a value. Many programs write null for what they do not know."""
+    keys = [key for key, value in entry.items() if value is not None]
+    return ", ".join(keys[:6])[:80] or "nothing"

@@ -11,7 +11,7 @@ from itertools import combinations, pairwise
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterable, Sequence
 
     from flockmq_agent.contract.payloads.floor import Coverage, Point, Polygon, Pose
 
@@ -99,7 +99,11 @@ def covers_zone(coverages: tuple[Coverage, ...], zone: Polygon) -> bool:
         if any(end - start > GAP_M for start, end in gaps):
             return False
     x, y = _inner_point(zone)
-    return any(depth_in(each.outline, x, y) > -GAP_M for each in coverages)
+    return any(
+        depth_in(each.outline, x, y) > -GAP_M
+        and all(depth_in(spot, x, y) <= 0 for spot in each.blind)
+        for each in coverages
+    )
 
 
 def _inner_point(polygon: Polygon) -> Point:
@@ -122,17 +126,18 @@ def _intervals(polygon: Polygon, y: float) -> list[_Interval]:
 
 
 def _without(intervals: list[_Interval], removed: Iterable[_Interval]) -> list[_Interval]:
-    for cut in removed:
-        intervals = [rest for interval in intervals for rest in _rests(interval, cut)]
-    return intervals
-
-
-def _rests(interval: _Interval, cut: _Interval) -> Iterator[_Interval]:
-    start, end = interval
-    if start < cut[0]:
-        yield start, min(end, cut[0])
-    if cut[1] < end:
-        yield max(start, cut[1]), end
+    """Return what is left of sorted, disjoint intervals, in one sweep from left to right."""
+    cuts, rests = sorted(removed, reverse=True), []
+    cut_until = -math.inf
+    for start, end in intervals:
+        while cuts and cuts[-1][0] < end:
+            cut_start, cut_end = cuts.pop()
+            if max(start, cut_until) < cut_start:
+                rests.append((max(start, cut_until), cut_start))
+            cut_until = max(cut_until, cut_end)
+        if max(start, cut_until) < end:
+            rests.append((max(start, cut_until), end))
+    return rests
 
 
 def flaw_of(points: Sequence[Point], points_max: int, *, is_line: bool = False) -> str:

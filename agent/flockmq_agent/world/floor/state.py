@@ -5,19 +5,22 @@ The reducer has already chosen the newest value of each topic, so the state does
 
 from __future__ import annotations
 
+from itertools import groupby, islice
+from operator import itemgetter
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from flockmq_agent.contract.limits import SENSORS_MAX
 from flockmq_agent.contract.payloads.floor import Track
 from flockmq_agent.contract.text.names import UNNAMED, short_hash
 from flockmq_agent.world.floor.fusion import Member
-from flockmq_agent.world.floor.view import Floor, FloorInputs, Observing
+from flockmq_agent.world.floor.view import POSE_REPORT, Floor, FloorInputs, Observing
 from flockmq_agent.world.view import Seen, View
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Mapping
+    from collections.abc import Container, Iterator, Mapping
 
     from flockmq_agent.contract.messages import Obstacle
     from flockmq_agent.contract.payloads.floor import FloorLayout, Landmark, TrackReport
@@ -158,6 +161,14 @@ class FloorState:
             )
         return self._floors
 
+    def _counted_reports(self) -> Iterator[Observing]:
+        """Yield the reports by observer. A device counts with at most SENSORS_MAX, which bounds the time of fusion."""
+        for device, keys in groupby(sorted(self._reports), key=itemgetter(0)):
+            for key in islice((key for key in keys if key[1] != POSE_REPORT), SENSORS_MAX):
+                yield self._reports[key]
+            if pose := self._reports.get((device, POSE_REPORT)):
+                yield pose
+
     def _by_frame(self) -> dict[str, FloorInputs]:
         frames: dict[str, FloorInputs] = {}
 
@@ -166,8 +177,8 @@ class FloorState:
                 frames[frame] = FloorInputs([], [], {}, {})
             return frames[frame]
 
-        for key in sorted(self._reports):
-            of(self._reports[key].report.frame).reports.append(self._reports[key])
+        for each in self._counted_reports():
+            of(each.report.frame).reports.append(each)
         for _, (frame, member) in sorted(self._untracked.items()):
             of(frame).untracked.append(member)
         for object_id, held in self._landmarks.items():

@@ -54,11 +54,16 @@ def nearest_summary(objects: list[dict[str, Any]]) -> dict[str, dict[str, Any]]:
 
 
 def zone_summary(zone: Zone) -> dict[str, Any]:
-    """Return what is known about a zone. Its `count` is null, never 0, while it is not watched."""
-    count = zone.count()
+    """Return what is known about a zone. Its `count` is null, never 0, while it is not watched.
+
+    A zone that is watched for some kinds lists them in `only_kinds`; objects of other kinds may be there unseen.
+    """
+    only_kinds = zone.only_kinds
+    is_watched = only_kinds != ()
     return {
-        "watched": count is not None,
-        "count": count,
+        "watched": is_watched,
+        **({"only_kinds": list(only_kinds)} if only_kinds else {}),
+        "count": zone.at_least() if is_watched else None,
         "at_least": zone.at_least(),
         "kinds": dict(sorted(zone.kinds.items())),
         "objects": sorted(each.id for each in zone.objects),

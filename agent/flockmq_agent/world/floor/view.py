@@ -97,10 +97,27 @@ class Zone(msgspec.Struct, frozen=True):
     """What the floor's living observers cover."""
 
     def is_watched(self, kind: str = "") -> bool:
-        """Return whether living observers cover all of the zone; with a kind, observers that detect that kind."""
-        able = tuple(
-            each for each in self.coverages if not (kind and each.kinds) or kind in each.kinds
-        )
+        """Return whether living observers would detect a kind in all of the zone; without one, at least one kind."""
+        if kind:
+            return self._is_watched_for(kind.lower())
+        return self.only_kinds != ()
+
+    @property
+    def only_kinds(self) -> tuple[str, ...] | None:
+        """The kinds for which the zone is watched; None if it is watched for all kinds."""
+        if self._is_watched_for(""):
+            return None
+        # Kinds that the same observers detect have the same answer, and a camera may list 80.
+        by_observers: dict[tuple[bool, ...], list[str]] = {}
+        for kind in {kind for each in self.coverages for kind in each.kinds}:
+            detects = tuple([kind in each.kinds for each in self.coverages])
+            by_observers.setdefault(detects, []).append(kind)
+        watched = (kinds for kinds in by_observers.values() if self._is_watched_for(kinds[0]))
+        return tuple(sorted(kind for kinds in watched for kind in kinds))
+
+    def _is_watched_for(self, kind: str) -> bool:
+        """Return whether the observers that list a kind, and those that detect all kinds, cover the zone."""
+        able = tuple(each for each in self.coverages if not each.kinds or kind in each.kinds)
         return covers_zone(able, self.outline)
 
     def count(self, kind: str = "") -> int | None:
@@ -109,7 +126,7 @@ class Zone(msgspec.Struct, frozen=True):
 
     def at_least(self, kind: str = "") -> int:
         """Return the number of objects that are known to be inside, whether or not the zone is watched."""
-        return sum(each.kind == kind or not kind for each in self.objects)
+        return sum(each.kind == kind.lower() or not kind for each in self.objects)
 
     @property
     def kinds(self) -> Mapping[str, int]:
@@ -177,13 +194,13 @@ class Floor:
 
     def is_watched(self, x_m: float, y_m: float, kind: str = "") -> bool:
         """Return whether a living observer would detect an object at a point; with a kind, an object of that kind."""
-        return any(covers_point(each, x_m, y_m, kind) for each in self.coverages)
+        return any(covers_point(each, x_m, y_m, kind.lower()) for each in self.coverages)
 
     def nearest(
         self, x_m: float, y_m: float, count: int = 1, kinds: Collection[str] = ()
     ) -> list[FloorObject]:
         """Return up to `count` objects, the nearest to a point first. `kinds` limits them; empty: all kinds."""
-        wanted = {kinds} if isinstance(kinds, str) else kinds
+        wanted = {each.lower() for each in ([kinds] if isinstance(kinds, str) else kinds)}
         candidates: Iterable[FloorObject] = self.objects.values()
         if kinds:
             candidates = (each for each in candidates if each.kind in wanted)

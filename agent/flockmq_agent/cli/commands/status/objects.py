@@ -13,7 +13,7 @@ from flockmq_agent.world.floor.state import OWN_FRAME
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from flockmq_agent.cli.commands.status.world_fields import FloorView, WorldView
+    from flockmq_agent.cli.commands.status.world_fields import FloorView, WorldView, ZoneView
 
 __all__ = ["render_objects"]
 
@@ -61,6 +61,12 @@ def _render_floor(frame: str, floor: FloorView, console: Console) -> None:
             f"{escaped(device)} is at {x:.1f}, {y:.1f}, heading {math.degrees(heading):.0f}°"
         )
     for name, zone in floor.zones.items():
-        inside = escaped(", ".join(f"{count} {kind}" for kind, count in zone.kinds.items()))
-        unwatched = f"[yellow]not watched[/yellow]{f'; at least {inside}' if inside else ''}"
-        console.print(f"zone {escaped(name)}: {(inside or 'empty') if zone.watched else unwatched}")
+        console.print(f"zone {escaped(name)}: {_zone_text(zone)}")
+
+
+def _zone_text(zone: ZoneView) -> str:
+    inside = escaped(", ".join(f"{count} {kind}" for kind, count in zone.kinds.items()))
+    if not zone.watched:
+        return "[yellow]not watched[/yellow]" + (inside and f"; at least {inside}")
+    only = escaped(", ".join(zone.only_kinds))
+    return (inside or "empty") + (only and f"; watched only for {only}")

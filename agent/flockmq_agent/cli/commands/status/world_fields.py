@@ -43,6 +43,7 @@ class ZoneView(msgspec.Struct, frozen=True):
     """A zone on a floor."""
 
     watched: bool = False
+    only_kinds: tuple[str, ...] = ()
     kinds: dict[str, int] = {}
 
 
