@@ -162,3 +162,23 @@ def test_restarted_device_reuses_no_version():
     assert version == (4 << BOOT_BITS) + 1 > max(old)
     after.remember("a", event("gone", max(old)))
     assert said(after.update([car("a")], 3)) == []
+
+
+def test_obstacle_that_has_moved_much_is_published_again_but_at_most_once_a_second():
+    tracker, start = Tracker(), Sighting("a", "person", "left", 10.0, 10.0, 0.0, frame="self")
+    steps = [
+        (0, start, True),
+        (500, start._replace(distance_m=5.0), False),
+        (1_000, start._replace(distance_m=9.0), False),
+        (1_100, start._replace(distance_m=5.0), True),
+        (2_100, start._replace(distance_m=5.0, y_m=2.0), True),
+        (3_100, start._replace(distance_m=5.0, y_m=2.0, approach="ahead"), True),
+    ]
+    for at_ms, sighting, is_published in steps:
+        assert bool(tracker.update([sighting], at_ms)) == is_published, at_ms
+
+
+def test_movement_on_a_floor_causes_no_event():
+    tracker, start = Tracker(), Sighting("a", "person", "", 9.0, 9.0, 0.0, tracked=True)
+    tracker.update([start], 0)
+    assert tracker.update([start._replace(distance_m=1.0, x_m=1.0)], 4_000) == []

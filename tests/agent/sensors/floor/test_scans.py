@@ -1,0 +1,115 @@
+"""Scans as people write them."""
+
+import codecs
+import json
+import math
+
+import pytest
+
+from flockmq_agent.core.config.tables.floor import FloorConfig
+from flockmq_agent.sensors.floor.poses import PlacementError
+from flockmq_agent.sensors.floor.scans import SCAN_BYTES_MAX, read_scan
+from tests.agent.sensors.floor.devices import thing
+
+ARRIVED_NS = 60_000_000_000
+PERSON = thing("person", 1.5, 2)
+
+
+def read(scan):
+    """Return a scan as an observation, and the reasons for its refused entries."""
+    payload, refused = scan if isinstance(scan, bytes) else json.dumps(scan).encode(), []
+    config = FloorConfig(frame="hall")
+    return read_scan(payload, ARRIVED_NS, config, lambda _, why: refused.append(why)), refused
+
+
+@pytest.mark.parametrize(
+    "scan",
+    [
+        [PERSON],
+        {"objects": [PERSON], "pose": None, "covers": None, "age_ms": None},
+        codecs.BOM_UTF8 + json.dumps([PERSON]).encode() + b"\r\n",
+        [thing(" person ", "1.5", " 2 ")],
+        [{"kind": "person", "x_m": 1.5, "y_m": 2, "colour": "red"}],
+        [{**PERSON, "id": None, "score": None, "error_m": None, "range_m": None}],
+    ],
+)
+def test_only_kind_and_position_are_required(scan):
+    observation, refused = read(scan)
+    (found,) = observation.sightings
+    assert (found.id, found.kind, found.x_m, found.y_m, found.frame) == (
+        "",
+        "person",
+        1.5,
+        2,
+        "hall",
+    )
+    assert (refused, observation.floor.is_whole) == ([], True)
+
+
+@pytest.mark.parametrize("bearing", [{"bearing_deg": -270}, {"bearing_rad": math.pi / 2}])
+def test_range_and_bearing_are_relative_to_the_observer(bearing):
+    (found,) = read([{"id": 7, "kind": "person", "range_m": 3, **bearing}])[0].sightings
+    assert (found.id, found.frame, found.distance_m) == ("7", "self", 3)
+    assert (found.x_m, found.y_m) == pytest.approx((0, 3))
+
+
+def test_scan_may_give_its_age_its_pose_and_what_it_covers():
+    view = {"frame": "self", "pose": [10, 0, math.pi], "covers": [[0, 0], [4, 0], [0, 4]]}
+    observation, _ = read({"objects": [], "age_ms": 250, **view})
+    assert observation.captured_ns == ARRIVED_NS - 250_000_000
+    assert [(round(x), round(y)) for x, y in observation.floor.covers] == [
+        (10, 0),
+        (6, 0),
+        (10, -4),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("entry", "cause"),
+    [
+        (thing("person", math.nan, 2), "x is nan"),
+        (thing("person", 1, math.inf), "y is inf"),
+        (thing("person", None, 2), "has no position, but kind, y"),
+        (thing("person", "1,5", 2), "x is '1,5'"),
+        (thing("person", True, 2), "x is True"),
+        (thing("person", 10**400, 2), "x is 1000"),
+        ({"class": "person", "x": 1, "y": 2}, "has no kind, but class, x, y"),
+        ({**PERSON, "id": [7]}, "id is [7]"),
+        ({**PERSON, "score": 87}, "score is 87"),
+        ({"kind": "person", "range_m": 3, "bearing_rad": 90}, "use bearing_deg"),
+        ({"kind": "person", "range_m": -1, "bearing_rad": 0}, "range_m is -1"),
+        (["person", 1, 2], "is no object"),
+    ],
+)
+def test_bad_entry_is_named_and_the_others_count(entry, cause):
+    observation, (reason,) = read([entry, PERSON])
+    assert cause in reason
+    assert (len(observation.sightings), observation.floor.is_whole) == (1, False)
+
+
+@pytest.mark.parametrize(
+    ("scan", "cause"),
+    [
+        (b"[{'kind': 'person'}]", "no JSON"),
+        (b"\xff\x00\xfe", "no JSON"),
+        (b"[" * 100_000, "no JSON"),
+        (b" " * (SCAN_BYTES_MAX + 1), "bytes; send at most"),
+        (PERSON, "no list of objects"),
+        ([PERSON] * 257, "257 objects; send at most 256"),
+        ({"objects": [], "cover": []}, "unknown key 'cover'"),
+        ({"objects": [], "age_ms": 1.7e12}, "milliseconds since the scan"),
+        ({"objects": [], "pose": [1, 2]}, r"give \[x, y, heading\]"),
+        ({"objects": [], "pose": [1, 2, 90]}, "radians, not degrees"),
+        ({"objects": [], "pose": [1_500, 2_000, 0]}, "2.5 km from the origin"),
+        ({"objects": [], "pose": [10**400, 0, 0]}, "the pose has the position"),
+        ({"objects": [], "pose": {"x": 1, "y": 2, "theta": 0}}, "has x, y, theta; give x_m"),
+        ({"objects": [], "covers": [1, 2, 3]}, "no list of points"),
+        ({"objects": [], "covers": [[0, 0], [1, 1]]}, "covers has 2 points"),
+        ({"objects": [], "covers": [[0, 0], [1, 0], [1, 5_000]]}, "km from the origin"),
+        ({"objects": [], "frame": "self", "covers": [[0, 0], [1, 0], [1, 1]]}, "needs the pose"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_unreadable_scan_is_refused_with_its_cause(scan, cause):
+    with pytest.raises(PlacementError, match=cause):
+        read(scan)
