@@ -102,6 +102,7 @@ PARTS: Final = (
         "inference:InferencePart",
         lambda context: context.config.model or _uses_offloading(context),
     ),
+    _PartSpec("commands", "actions.commands:CommandsPart", lambda context: context.config.command),
     _PartSpec("learning", "inference.learning:LearningPart"),
     _PartSpec("sites", "fleet.sites:SitesPart"),
     _PartSpec("rules", "actions.rules:RulesPart", lambda context: context.config.rule),

@@ -136,7 +136,8 @@ class InferenceLoop(Generic[R]):
     """Makes decisions from readings of type R.
 
     `fill(reading, into)` overwrites all of `into` and returns the age of the data, or raises InputRefused.
-    `on_decision` is called with every decision, in order. `clock` returns monotonic nanoseconds.
+    `on_decision` is called with every decision, in order, and `on_failure` with the reason whenever a reading gives
+    none. `clock` returns monotonic nanoseconds.
     """
 
     def __init__(
@@ -145,12 +146,14 @@ class InferenceLoop(Generic[R]):
         fill: Callable[[R, Any], InputAge],
         on_decision: Callable[[Decision[R]], None],
         *,
+        on_failure: Callable[[str], None] = lambda _: None,
         limits: LoopLimits | None = None,
         clock: Callable[[], int] | None = None,
     ) -> None:
         self._client = client
         self._fill = fill
         self._on_decision = on_decision
+        self._on_failure = on_failure
         self._clock = clock or time.monotonic_ns
         limits = limits or LoopLimits()
         self._deadline_ns = limits.deadline_ms * 1_000_000
@@ -178,6 +181,7 @@ class InferenceLoop(Generic[R]):
         self._failed += 1
         self._failures += 1
         self._last_failure = failure
+        self._on_failure(failure)
 
     def stop_nowait(self) -> None:
         """Make `run` return after the current inference; a waiting reading is dropped."""
@@ -240,6 +244,7 @@ class InferenceLoop(Generic[R]):
 
     def _note(self, problem: InferenceError) -> None:
         """Count a failed attempt, and log it if the reason is new."""
+        self._on_failure(problem.reason)
         self._late += isinstance(problem, TooLate)
         self._stale += isinstance(problem, StateTooOld)
         self._failed += not isinstance(problem, TooLate | StateTooOld | InputIncomplete)

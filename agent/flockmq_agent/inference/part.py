@@ -18,7 +18,7 @@ from flockmq_agent.core.parts.events import (
     BatchEvent,
     NoteEvent,
     ObservationEvent,
-    OffersChangedEvent,
+    ResourcesChangedEvent,
 )
 from flockmq_agent.core.reports.process_usage import rss_mb
 from flockmq_agent.core.signed_documents.device_documents import DeviceDocuments
@@ -35,11 +35,12 @@ from flockmq_broker.api.security import Moment
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Mapping
+    from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.config.tables.models import LearnConfig
+    from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.core.interfaces.sensor import Observation
     from flockmq_agent.core.parts.base import CurrentValues, Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
@@ -97,6 +98,11 @@ class InferencePart(Part):
         """Enable label learning for the device's own model."""
         assert self._own_model is not None, "device.toml was checked"
         return self._own_model.learn(config, Path(self._config.state) / "lessons")
+
+    def require_outputs(self, describe_misfit: Callable[[Sequence[TensorInfo]], str]) -> None:
+        """Let a version of the device's own model fail its trial if `describe_misfit` objects to its outputs."""
+        assert self._own_model is not None, "device.toml was checked"
+        self._own_model.describe_output_misfit = describe_misfit
 
     def listens(self) -> Listeners:
         own = self._own_model
@@ -164,7 +170,7 @@ class InferencePart(Part):
             await asyncio.sleep(OFFERS_S)
             if (offered := self.shared_inference.offered()) != before:
                 before = offered
-                self._emit(OffersChangedEvent())
+                self._emit(ResourcesChangedEvent())
 
     def observe(self, observation: Observation) -> None:
         """Pass an observation to the device's own model."""

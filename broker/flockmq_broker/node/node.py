@@ -355,6 +355,19 @@ class Node:
             await self._broker.log.pace.wait(topic)
         return clock
 
+    def publish_leased(self, topic: str, payload: bytes, left_ms: int, fallback: bytes) -> None:
+        """Publish a value that holds for a limited time (`leases.py`), at QoS 0. Clients here get it during this call.
+
+        Args:
+            topic: A valid topic name outside the topic contract, or below `local/`.
+            payload: The value.
+            left_ms: How long it holds, an hour at most. It is not delivered afterwards.
+            fallback: What each device gives its subscribers when that time ends without a newer value: UTF-8 text of
+                at most 1 KiB.
+        """
+        self._publisher.publish_leased(topic, payload, left_ms, fallback)
+        self._turn.let_clients_run()
+
     async def committed(self) -> None:
         """Return when everything published so far is acknowledged.
 

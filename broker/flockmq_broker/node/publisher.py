@@ -18,6 +18,7 @@ in which they were published, unless they are queued behind a large message.
 
 from __future__ import annotations
 
+import contextlib
 import time
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -25,7 +26,8 @@ from flockmq_broker.base.errors import NotBelieved, Refused, TooLong
 from flockmq_broker.mesh.events import MeshFullError, MessageTooLongError
 from flockmq_broker.mesh.limits import LIFETIME_MS_MAX, MS
 from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT, VIA_SHIFT
-from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry
+from flockmq_broker.mesh.wire.expiry import Lease, expiry_ms, reduce_expiry, with_lease
+from flockmq_broker.node.leases import Leases
 from flockmq_broker.security.acl.permissions import needs_signature, refusal_of
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 from flockmq_broker.topics.contract import (
@@ -94,6 +96,7 @@ class Publisher:
         """How many neighbours are linked."""
         self.listeners = 0
         """How many callbacks programs of this process have registered."""
+        self.leases = Leases(device, self._fall_back)
 
     def serve(self, broker: EmbeddedBroker) -> None:
         """Deliver to this broker. Must be called before anything is published."""
@@ -183,6 +186,37 @@ class Publisher:
             topic, payload, qos, retained=retained, properties=properties, will=will
         )
 
+    def publish_leased(self, topic: str, payload: bytes, left_ms: int, fallback: bytes) -> None:
+        """Publish a leased message: see `Node.publish_leased`."""
+        lease = Lease(left_ms, time.monotonic_ns() // MS + left_ms, fallback)
+        self._publish_at_once(topic, payload, with_lease(lease), local=topic.startswith("local/"))
+        self.leases.hold_own(topic, payload, lease)
+
+    def _fall_back(self, topic: str, payload: bytes) -> None:
+        self._publish_at_once(topic, payload, b"", local=True)
+
+    def _publish_at_once(
+        self, topic: str, payload: bytes, properties: bytes, *, local: bool
+    ) -> None:
+        """Publish at QoS 0, and write to this device's clients ahead of all that waits for the end of the turn."""
+        source = None
+        with contextlib.suppress(
+            MeshFullError
+        ):  # other devices fall back; clients here still get it
+            clock = self._mesh.publish(
+                topic,
+                payload,
+                time.monotonic_ns(),
+                lifetime_ms=expiry_ms(properties),
+                local=local,
+                properties=properties,
+            )
+            self._routed.add(clock)
+            self.has_published, source = True, (self._device, clock, False)
+        self._broker.route(topic, payload, 0, properties=properties, source=source)
+        self._broker.router.writes.write_early()
+        self.request_flush()
+
     def _check_signed(self, topic: str, payload: bytes, rank: int) -> None:
         """Raise `NotBelieved` if other devices would reject this control-priority message."""
         if reason := refusal_of(self._authenticator, self._device, topic, payload, rank):
@@ -209,10 +243,14 @@ class Publisher:
         self._mesh.expire_retained(time.monotonic_ns())
         maps, site = (self._mesh.retained, self._mesh.retained_local), self._broker.site
         values = [v for each in maps for v in retained_values(each, topic_filter, site=site)]
+        if leased := self.leases.matching(topic_filter):
+            values = [each for each in values if each[0] not in self.leases] + leased
         return [*values, *self.find_current(topic_filter)]
 
     def retained_properties(self, topic: str) -> bytes:
         """Return the MQTT 5 properties of a retained value; empty if there are none."""
+        if topic in self.leases:
+            return self.leases.properties(topic)
         for values in (self._mesh.retained, self._mesh.retained_local):
             if topic in values:
                 return values.current_properties(topic, time.monotonic_ns())

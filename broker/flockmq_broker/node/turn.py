@@ -258,6 +258,7 @@ class Turn:
     def close(self) -> None:
         """Schedule no further turns. `flush` may still be called."""
         self._schedule.close()
+        self._publisher.leases.close()
         self._congestion_ended.set()
 
     def finish(self) -> None:
@@ -277,8 +278,7 @@ class Turn:
     def flush(self) -> None:
         """End the turn now."""
         mesh, commits, schedule = self._mesh, self._commits, self._schedule
-        if self._counters.messages_out != self._to_clients:
-            self._let_receivers_run()  # clients were sent messages early
+        self.let_clients_run()  # they may have been sent messages early
         if schedule.due is not None:
             schedule.due.cancel()  # a timer may have called this
             schedule.due = None
@@ -302,8 +302,7 @@ class Turn:
                 unfinished > 0,
             )
         )
-        if self._counters.messages_out != self._to_clients:
-            self._let_receivers_run()
+        self.let_clients_run()
         messages = self._last_messages = self._messages
         self._messages = 0
         if self._events:
@@ -314,6 +313,11 @@ class Turn:
             self._congestion_ended.set()
         spent_ns = time.thread_time_ns() - began_ns
         schedule.on_turn_end(now_ns, spent_ns, messages, mesh.next_timer())
+
+    def let_clients_run(self) -> None:
+        """Yield the CPU if clients were sent messages since it was last yielded."""
+        if self._counters.messages_out != self._to_clients:
+            self._let_receivers_run()
 
     # Internals.
 
@@ -340,6 +344,8 @@ class Turn:
         events = self._mesh.events
         while events:
             event = events.popleft()
+            if isinstance(event, DeliveryEvent) and event.made_ns:
+                event = self._publisher.leases.admit(event)
             for watcher in self.event_watchers:
                 watcher(event)
             if not isinstance(event, DeliveryEvent):

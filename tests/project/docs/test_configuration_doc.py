@@ -35,7 +35,7 @@ def test_page_shows_every_key_and_its_example_is_valid(tmp_path):
     config = load(path)
     shown = tomllib.loads(OTHER_WAYS)
     assert set(shown) == set(Config.__struct_fields__)
-    repeated = ("neighbour", "hub", "bridge", "sensor", "rule", "hourly")
+    repeated = ("neighbour", "hub", "bridge", "sensor", "rule", "command", "hourly")
     for table in set(shown) - {"device", "site", "state", *repeated}:
         assert set(shown[table]) == set(getattr(config, table).__struct_fields__)
     for table in repeated:

@@ -22,6 +22,7 @@ from flockmq_agent.contract.payloads.base import (
     Sha256,
     Version,
 )
+from flockmq_agent.contract.payloads.command import COMMANDS_MAX, CommandStatus
 from flockmq_agent.contract.payloads.problem import PROBLEMS_SENT_MAX, Problem
 
 __all__ = ["Offer", "Resources"]
@@ -81,3 +82,5 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     """The device's problems, the worst first."""
     digest: Annotated[str, Meta(max_length=32)] = ""
     """The same on devices whose worlds agree (`world/agreement.py`); empty up to release 0.4.0."""
+    commands: Annotated[tuple[CommandStatus, ...], Meta(max_length=COMMANDS_MAX)] = ()
+    """The device's commands. It publishes this message whenever one switches to or from its fallback."""

@@ -16,6 +16,7 @@ from msgspec import Meta
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.limits import RULES_MAX
+from flockmq_agent.contract.payloads.command import COMMANDS_MAX
 from flockmq_agent.contract.text.printable import one_line
 from flockmq_agent.contract.text.typed_values import exists, expanded
 from flockmq_agent.core.config.addresses import is_loopback, parse_address
@@ -28,6 +29,7 @@ from flockmq_agent.core.config.tables.brokers import (
     HubConfig,
     foreign_problem,
 )
+from flockmq_agent.core.config.tables.commands import ModelCommandConfig, commands_problem
 from flockmq_agent.core.config.tables.floor import (
     FloorConfig,
     ObserverConfig,
@@ -254,6 +256,8 @@ class Config(ConfigTable, frozen=True):
     """If absent, no history is recorded."""
     floor: FloorConfig | None = None
     """If absent, the device has no pose and defines no zones. It still fuses sightings that name a frame."""
+    command: Annotated[tuple[ModelCommandConfig, ...], Meta(max_length=COMMANDS_MAX)] = ()
+    """Outputs of the model that are published for actuators, each with a fallback."""
 
     @property
     def sensors(self) -> tuple[SensorConfig, ...]:
@@ -401,6 +405,7 @@ def _problem(config: Config) -> str:
         or foreign_problem(config.hub, config.bridge, config.site)
         or _prefix_problem(config.home_assistant)
         or rules_problem(config.rule)
+        or commands_problem(config.command, has_model=config.model is not None)
         or hourly_problem(config.hourly, config.device)
         or sharing_problem(
             config.share, config.ask, config.model.name if config.model is not None else None
@@ -525,6 +530,7 @@ def _explain(error: str) -> str:
             "ask": AskConfig,
             "privacy": PrivacyConfig,
             "rule": RuleConfig,
+            "command": ModelCommandConfig,
             "hourly": HourlyConfig,
             "publish": CommandConfig,
             "home_assistant": HomeAssistantConfig,

@@ -9,6 +9,7 @@ import msgspec
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+    from flockmq_agent.core.interfaces.backend import Array, FloatArray, TensorInfo
     from flockmq_agent.core.interfaces.sensor import Observation
     from flockmq_agent.world.outcomes import Outcome
     from flockmq_broker.api.topics import Delivered
@@ -20,11 +21,13 @@ __all__ = [
     "ForecastScoredEvent",
     "LinkChangedEvent",
     "ModelActiveEvent",
+    "NoResultEvent",
     "NoteEvent",
     "ObservationEvent",
     "ObstaclePublishedEvent",
-    "OffersChangedEvent",
     "ReportEvent",
+    "ResourcesChangedEvent",
+    "ResultEvent",
     "SilentReadingsEvent",
 ]
 
@@ -73,6 +76,27 @@ class ObstaclePublishedEvent(PartEvent, frozen=True):
     published_ns: int
 
 
+class ResultEvent(PartEvent, frozen=True):
+    """The outputs of the device's own model. It is emitted before anything else is done with them."""
+
+    tensors: Sequence[TensorInfo]
+    """Describes the outputs."""
+    flat: FloatArray
+    """The numbers of all outputs."""
+    outputs: Mapping[str, Array]
+    """The outputs by name; empty if the model ran on a flat array."""
+    captured_ns: int
+    """When the reading was captured that the result is based on."""
+    filled_ns: int
+    """When the model's input was taken from the world."""
+
+
+class NoResultEvent(PartEvent, frozen=True):
+    """The device's own model should have produced a result, and has not."""
+
+    reason: str
+
+
 class DecisionEvent(PartEvent, frozen=True):
     """The device's own model has produced a result."""
 
@@ -96,8 +120,8 @@ class ModelActiveEvent(PartEvent, frozen=True):
     sha256: str
 
 
-class OffersChangedEvent(PartEvent, frozen=True):
-    """The models that this device serves to others have changed, so `Resources` must be published at once."""
+class ResourcesChangedEvent(PartEvent, frozen=True):
+    """What a part adds to `Resources` has changed, such as the models that it serves, so they are published at once."""
 
 
 class NoteEvent(PartEvent, frozen=True):

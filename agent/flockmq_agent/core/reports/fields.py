@@ -7,6 +7,7 @@ msgspec would evaluate them at each start, which takes 3 ms (measured).
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from flockmq_agent.contract.payloads.command import CommandStatus
 from flockmq_agent.contract.payloads.problem import Problem
 from flockmq_broker.api.node import LogStatistics
 
@@ -396,6 +397,7 @@ class DeviceReport(NodeReport, frozen=True):
     """The named sensors, by name."""
     silent_readings: dict[str, SilentReading] = {}
     rules: dict[str, RuleStatus] = {}
+    commands: list[CommandStatus] = []
     hourly: HourlyStatus | None = None
     follows: str | None = None
     """The model whose versions the device tracks and rolls out, if any."""

@@ -13,7 +13,7 @@ from flockmq_agent.contract.limits import RELEASE_CHARACTERS_MAX
 from flockmq_agent.contract.local_topics import COUNT_TOPIC, REMOVE_TOPIC, REMOVED_TOPIC
 from flockmq_agent.contract.messages import Heartbeat, Resources
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import CountEvent, LinkChangedEvent, OffersChangedEvent
+from flockmq_agent.core.parts.events import CountEvent, LinkChangedEvent, ResourcesChangedEvent
 from flockmq_agent.core.reports.process_usage import CpuMeter, rss_mb, temperature_c
 from flockmq_agent.fleet.telemetry.counters import FleetCounters
 from flockmq_agent.fleet.telemetry.link_topics import LinkTopics
@@ -92,7 +92,7 @@ class TelemetryPart(Part):
             "local": self._on_local,
             LinkChangedEvent: self._on_link,
             CountEvent: lambda counted: self._counts.add(counted.counts),
-            OffersChangedEvent: lambda _: self._publish_resources(),
+            ResourcesChangedEvent: lambda _: self._publish_resources(),
         }
 
     async def start(self) -> None:

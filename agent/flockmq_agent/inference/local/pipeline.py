@@ -29,7 +29,12 @@ from flockmq_agent.core.interfaces.features import (
     UsesOtherSites,
 )
 from flockmq_agent.core.interfaces.sensor import Observation
-from flockmq_agent.core.parts.events import DecisionEvent, ForecastScoredEvent
+from flockmq_agent.core.parts.events import (
+    DecisionEvent,
+    ForecastScoredEvent,
+    NoResultEvent,
+    ResultEvent,
+)
 from flockmq_agent.core.reports.fields import ModelState, WorkerStatus
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits, LoopLimits
@@ -173,6 +178,10 @@ class OwnModel:
             site=here.site, device=device, name=self._name
         )
         """The topic on which results are published."""
+        self._filled_ns = 0
+        """When the input of the running inference was filled."""
+        self.describe_output_misfit: Callable[[Sequence[TensorInfo]], str] = lambda _: ""
+        """Returns why the device cannot use a model with these outputs; empty if it can."""
         self.follower = models.follow(
             self._client, self._name, describe_misfit=self._describe_misfit, main=True
         )
@@ -214,10 +223,14 @@ class OwnModel:
     def _make_loop(
         self, client: FailoverClient | OffloadingClient
     ) -> InferenceLoop[_AcceptedObservation]:
-        if self._by_name is None:
-            return InferenceLoop(client, self._fill, self._on_decision, limits=self._limits)
-        named = NamedInputAdapter(client)
-        return InferenceLoop(named, self._fill_named, self._on_decision, limits=self._limits)
+        is_named = self._by_name is not None
+        return InferenceLoop(
+            NamedInputAdapter(client) if is_named else client,
+            self._fill_named if is_named else self._fill,
+            self._on_decision,
+            on_failure=lambda reason: self._emit(NoResultEvent(reason)),
+            limits=self._limits,
+        )
 
     async def run(self) -> None:
         """Track the fleet's current version of the model and make forecasts, until cancelled."""
@@ -236,7 +249,9 @@ class OwnModel:
                     parts.create_task(self.learner.run())
         except ExceptionGroup as defects:
             self._ended = reason_of(defects.exceptions[0])
-            self.follower.publish_stopped(f"inference has ended because of a bug: {self._ended}")
+            reason = f"inference has ended because of a bug: {self._ended}"
+            self._emit(NoResultEvent(reason))
+            self.follower.publish_stopped(reason)
             await run_to_completion(self._client.stop())
             raise
 
@@ -393,6 +408,16 @@ class OwnModel:
         }
 
     def _describe_misfit(self, info: ModelInfo) -> str:
+        """Return why this device cannot use a model; empty if it can."""
+        if misfit := self.describe_output_misfit(_outputs_of(info)):
+            return misfit
+        running = self._client.in_use
+        if running is not None and _input_signature(running) == _input_signature(info):
+            return ""
+        misfit = self._describe_input_misfit(info)
+        return misfit and f"it takes {info.input.shape}: {misfit}"
+
+    def _describe_input_misfit(self, info: ModelInfo) -> str:
         """Return why the features are incompatible with a model; empty if they are compatible.
 
         Features may need an observation before they can fill any input. Until then, any first version is accepted. If
@@ -466,6 +491,7 @@ class OwnModel:
         return InputAge(noted.observation.captured_ns, age_ns)
 
     def _keep_input(self, given: Any) -> None:
+        self._filled_ns = time.monotonic_ns()
         for each in (self._errors, self.learner):
             if each is not None:
                 each.save_input(given)
@@ -476,6 +502,14 @@ class OwnModel:
         return InputOrigin(ages.captured_ns, ages.state_age_ns, second, horizon_s)
 
     def _on_decision(self, decision: Decision[_AcceptedObservation]) -> None:
+        version = self.follower.version_of(decision.model.sha256)
+        if version is not None:  # first, since commands wait for it
+            tensors, captured_ns = _outputs_of(decision.model), decision.captured_ns
+            self._emit(
+                ResultEvent(
+                    tensors, decision.output, decision.outputs, captured_ns, self._filled_ns
+                )
+            )
         self._forecast = published_outputs(decision.output)
         observation, outcome = decision.reading
         tick_s = _second(observation)
@@ -483,7 +517,6 @@ class OwnModel:
             self._add_forecast(decision, outcome)
         self._emit(DecisionEvent(decision.latency_ns))
         label = self.learner.recognise(decision) if self.learner is not None else ""
-        version = self.follower.version_of(decision.model.sha256)
         if version is None:
             return
         provenance = decision.provenance
@@ -535,6 +568,18 @@ class OwnModel:
         if version is not None and decision.provenance is None and self._errors is not None:
             on_edge_tpu = decision.model.kind is Kind.EDGETPU
             self._errors.add_forecast(version, made_at_s, now, forecast, on_edge_tpu=on_edge_tpu)
+
+
+def _outputs_of(info: ModelInfo) -> Sequence[TensorInfo]:
+    """Return a model's outputs. Of a model that runs on another device, only the flattened one is known."""
+    return info.outputs or (info.output,)
+
+
+def _input_signature(info: ModelInfo) -> list[tuple[str, tuple[int, ...]]]:
+    """Return the input signature that features must fit: one shape, or the names and shapes of several inputs."""
+    if info.plain:
+        return [("", info.input.shape)]
+    return [(tensor.name, tensor.shape) for tensor in info.inputs]
 
 
 def _second(observation: Observation) -> float:

@@ -1,16 +1,47 @@
-"""Reads and updates the message expiry interval in encoded MQTT 5 properties, where it always comes first.
+"""Reads and updates the expiry in encoded MQTT 5 properties, where the message expiry interval always comes first.
 
-It is the only property that the mesh reads: it limits how long a retained value lives.
+The expiry is all that the mesh reads of the properties: it limits how long a message or a retained value lives.
+
+MQTT counts the interval in seconds. A leased message (`node/leases.py`) needs milliseconds, so the user property
+`lease` follows its interval: `{left} {until} {fallback}`. `left` is the remaining time in milliseconds, and `until` its
+end on the publisher's monotonic clock; both have a fixed width. Every queue that uses this module honours `left`.
 """
 
 from __future__ import annotations
 
-from typing import Final
+import re
+from typing import Final, NamedTuple
 
-__all__ = ["expiry_ms", "reduce_expiry", "with_expiry"]
+__all__ = [
+    "FALLBACK_BYTES_MAX",
+    "Lease",
+    "expiry_ms",
+    "read_lease",
+    "reduce_expiry",
+    "with_expiry",
+    "with_lease",
+]
+
+FALLBACK_BYTES_MAX: Final = 1_024
+"""The longest fallback of a lease. It travels with every message, and a motor's JSON takes some tens of bytes."""
 
 _IDENTIFIER: Final = b"\x02"
 _END: Final = 5
+_LEASE_NAME: Final = b"\x26\x00\x05lease"
+_LEASE_AT: Final = _END + len(_LEASE_NAME) + 2
+_LEFT_END: Final = _LEASE_AT + 7
+_NUMBERS: Final = re.compile(rb"([0-9]{7}) ([0-9]{15}) ")
+
+
+class Lease(NamedTuple):
+    """How long a message holds, and what replaces it afterwards."""
+
+    left_ms: int
+    """Less than 10**7."""
+    until_ms: int
+    """When it ends, on the publisher's monotonic clock."""
+    fallback: bytes
+    """UTF-8 text."""
 
 
 def with_expiry(seconds: float) -> bytes:
@@ -18,19 +49,44 @@ def with_expiry(seconds: float) -> bytes:
     return _IDENTIFIER + max(1, round(seconds)).to_bytes(4, "big")
 
 
+def with_lease(lease: Lease) -> bytes:
+    """Return properties that have a lease, and a message expiry interval that is no shorter."""
+    text = b"%07d %015d %s" % lease
+    interval = with_expiry((lease.left_ms + 999) // 1000)
+    return interval + _LEASE_NAME + len(text).to_bytes(2, "big") + text
+
+
+def read_lease(properties: bytes) -> Lease | None:
+    """Return the lease in these properties; None if there is none, or a malformed one."""
+    if not properties.startswith(_LEASE_NAME, _END) or properties[:1] != _IDENTIFIER:
+        return None
+    end = _LEASE_AT + int.from_bytes(properties[_LEASE_AT - 2 : _LEASE_AT], "big")
+    numbers = _NUMBERS.match(properties, _LEASE_AT, end)
+    if numbers is None or end - numbers.end() > FALLBACK_BYTES_MAX:
+        return None
+    return Lease(int(numbers[1]), int(numbers[2]), properties[numbers.end() : end])
+
+
 def expiry_ms(properties: bytes) -> int:
-    """Return the message expiry interval, at least 1; 0 if there is none."""
+    """Return the time until a message expires, at least 1; 0 if it does not."""
     if properties[:1] != _IDENTIFIER:
         return 0
-    return max(1, int.from_bytes(properties[1:_END], "big") * 1000)
+    interval_ms = int.from_bytes(properties[1:_END], "big") * 1000
+    lease = read_lease(properties)
+    return max(1, interval_ms if lease is None else min(interval_ms, lease.left_ms))
 
 
 def reduce_expiry(properties: bytes, passed_ms: int) -> bytes:
-    """Subtract the time that a message has waited from its message expiry interval, if there is one.
+    """Subtract the time that a message has waited from its message expiry interval and its lease, if it has them.
 
     The time is negative if the wall clock was set back, and then counts as 0.
     """
     if properties[:1] != _IDENTIFIER:
         return properties
-    left_s = max(0, int.from_bytes(properties[1:_END], "big") - max(0, passed_ms) // 1000)
-    return _IDENTIFIER + left_s.to_bytes(4, "big") + properties[_END:]
+    passed_ms = max(0, passed_ms)
+    left_s = max(0, int.from_bytes(properties[1:_END], "big") - passed_ms // 1000)
+    rest = properties[_END:]
+    if passed_ms and (lease := read_lease(properties)) is not None:
+        left = b"%07d" % max(0, lease.left_ms - passed_ms)
+        rest = properties[_END:_LEASE_AT] + left + properties[_LEFT_END:]
+    return _IDENTIFIER + left_s.to_bytes(4, "big") + rest

@@ -256,7 +256,7 @@ async def test_version_that_did_not_fit_device_toml_is_tried_again_after_a_resta
         it.misfit = "inputs.x has 4 values, but the model takes 6"
         it.follower.on_manifest(second)
         status = await it.wait_for_status("2", "failed", "1")
-        assert status.reason.startswith("wrong shape: it takes ")
+        assert status.reason == f"wrong shape: {it.misfit}"
     assert not any(trial.boots for trial in it.memory._history.begun.values())
     async with running_follower(tmp_path, models) as it:
         it.follower.on_manifest(second)

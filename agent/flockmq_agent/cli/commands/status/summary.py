@@ -244,6 +244,10 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
         console.print(
             f"rule {escaped(name)}: {acts}, {count_of(rule.values, 'value')}, {rule.on} on"
         )
+    for command in report.commands:
+        why = f", [yellow]the fallback: {escaped(command.why)}[/yellow]" if command.why else ""
+        before = f" ({count_of(command.fallbacks, 'fallback')} so far)" if command.fallbacks else ""
+        console.print(f"command {escaped(command.topic)}: {command.value:g}{why}{before}")
     if report.hourly is not None:
         _render_hourly(report.hourly, console)
     _render_models(report, console)

@@ -75,7 +75,7 @@ class VersionRejectedError(Exception):
 
 
 class FeatureMismatchError(VersionRejectedError):
-    """This device's features do not fit the version's input. A change of device.toml can fix that."""
+    """This device's features or commands do not fit the version. A change of device.toml can fix that."""
 
 
 def sample_features(sample: Sample, shape: tuple[int, ...]) -> FloatArray:
@@ -98,7 +98,7 @@ async def run_trial(
         version: The version.
         manifest: The version's manifest.
         running: The version that it would replace; None if there is none.
-        describe_misfit: Returns why this device's features do not fit a model; empty if they do.
+        describe_misfit: Returns why this device's features or commands do not fit a model; empty if they do.
         replaced: The manifest of the version that it would replace, whose cases hold too.
 
     Returns:
@@ -113,10 +113,8 @@ async def run_trial(
     wrong = shape_mismatch(manifest, info)
     if wrong:
         raise VersionRejectedError("wrong shape", wrong)
-    if running is None or _input_signature(running.info) != _input_signature(info):
-        misfit = describe_misfit(info)
-        if misfit:
-            raise FeatureMismatchError("wrong shape", f"it takes {info.input.shape}: {misfit}")
+    if misfit := describe_misfit(info):
+        raise FeatureMismatchError("wrong shape", misfit)
     try:
         wrong = await sample_mismatch(version.client, manifest.sample, info)
         if wrong:
@@ -163,13 +161,6 @@ def _form(tensor: TensorInfo | TensorForm) -> str:
     """Describe an input or output that has a name. Open dimensions may differ between runtimes."""
     shape = ["any" if at in tensor.open else str(size) for at, size in enumerate(tensor.shape)]
     return f"{tensor.name} ({', '.join(shape)})"
-
-
-def _input_signature(info: ModelInfo) -> list[tuple[str, tuple[int, ...]]]:
-    """Return the input signature that features must fit: one shape, or the names and shapes of several inputs."""
-    if info.plain:
-        return [("", info.input.shape)]
-    return [(tensor.name, tensor.shape) for tensor in info.inputs]
 
 
 async def sample_mismatch(client: InferenceClient, sample: Sample, info: ModelInfo) -> str:

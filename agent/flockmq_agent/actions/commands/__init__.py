@@ -1,0 +1,1 @@
+"""Commands: the results of a device's model as messages for actuators, with a fallback."""

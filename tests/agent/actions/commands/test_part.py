@@ -1,0 +1,109 @@
+"""Commands of whole devices, with a real model."""
+
+import io
+import os
+import signal
+
+import msgspec
+from rich.console import Console
+
+from flockmq.testing import LocalFleet
+from flockmq_agent.cli.commands.status.summary import render
+from flockmq_agent.core.reports.fields import DeviceReport
+from tests.agent.actions.commands.robots import (
+    READING,
+    TOPIC,
+    controller,
+    model_state,
+    settings,
+    start_robot,
+    status,
+    version,
+)
+from tests.support.waiting import until
+
+
+def shown(robot):
+    out = io.StringIO()
+    render(msgspec.convert(robot.report(), DeviceReport), Console(file=out, width=300))
+    return out.getvalue()
+
+
+async def test_result_becomes_a_command_within_limits_between_fallbacks_at_start_and_stop(tmp_path):
+    async with LocalFleet("desk") as fleet, controller(fleet["desk"]) as motor:
+        robot = await start_robot(fleet, tmp_path, template='{"v": {value}}', min=0.25, max=1.5)
+        await motor.gets({"v": 0.2})
+        assert f"command {TOPIC}: 0.2, the fallback: the model has given no result" in shown(robot)
+        for gap, speed in ((0.09, 0.3), (9, 1.5), (0, 0.25)):
+            await robot.publish(READING, {"m": gap})
+            await motor.gets({"v": speed})
+        assert status(robot) == {"topic": TOPIC, "value": 0.25, "why": "", "fallbacks": 0}
+        await robot.stop()
+        await motor.gets({"v": 0.2})
+
+
+async def test_command_precedes_the_message_of_its_result(tmp_path):
+    async with LocalFleet() as fleet:
+        robot = await start_robot(fleet, tmp_path)
+        at_result = []
+        publish = robot.node.publish_nowait
+
+        def spy(topic, *arguments, **options):
+            if "/inference/" in topic:
+                at_result.extend(robot.node.retained_matching(TOPIC))
+            return publish(topic, *arguments, **options)
+
+        robot.node.publish_nowait = spy
+        await robot.publish(READING, {"m": 1})
+        await until(lambda: at_result, "a result")
+        assert at_result == [(TOPIC, b"1.0", 0)]
+
+
+async def test_nan_bad_input_and_a_killed_worker_give_the_fallback_and_others_learn_why(tmp_path):
+    async with LocalFleet() as fleet:
+        desk = await fleet.add_device({"device": "desk"})
+        robot = await start_robot(fleet, tmp_path)
+
+        def why_at_desk():
+            resources = desk.world.snapshot().resources.get("r1")
+            return resources.message.commands[0].why if resources else ""
+
+        async with controller(robot) as motor:
+            for gap, why in ((-1, "NaN"), ("far", "is text")):
+                await robot.publish(READING, {"m": 1})
+                await motor.gets(1.0)
+                await robot.publish(READING, {"m": gap})
+                await motor.gets(0.2)
+                assert why in status(robot)["why"]
+                await until(lambda why=why: why in why_at_desk(), "the reason at the desk")
+            await robot.publish(READING, {"m": 1})
+            await motor.gets(1.0)
+            os.kill(robot.report()["worker"]["pid"], signal.SIGKILL)
+            await robot.publish(READING, {"m": 4})
+            await until(lambda: motor.last != 1.0, "the fallback, or a new worker's result")
+
+
+async def test_version_whose_outputs_do_not_fit_fails_and_the_running_one_stays(tmp_path):
+    async with LocalFleet() as fleet:
+        renamed = version(tmp_path, 2, output="steering")
+        robot = await start_robot(fleet, tmp_path, output="speed")
+        await robot.publish_model(renamed)
+        await until(lambda: model_state(robot)["state"] == "failed", "the refusal")
+        assert model_state(robot)["version"] == "1"
+        assert model_state(robot)["reason"] == (
+            f'wrong shape: [[command]] {TOPIC}: the model has no output "speed" with one number; '
+            'these would fit: "steering" of shape [1, 1]'
+        )
+        async with controller(robot) as motor:
+            await robot.publish(READING, {"m": 4})
+            await motor.gets(2.0)
+
+
+async def test_first_version_that_does_not_fit_is_refused_and_the_fallback_stays(tmp_path):
+    async with LocalFleet() as fleet:
+        manifest = version(tmp_path, 1)
+        robot = await fleet.add_device(settings(tmp_path, output="speed.1"))
+        await robot.publish_model(manifest)
+        await until(lambda: model_state(robot).get("state") == "failed", "the refusal")
+        assert '"speed" of shape [1, 1]' in model_state(robot)["reason"]
+        assert status(robot)["value"] == 0.2
