@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 from flockmq_agent.core.interfaces.sensor import silent_sensors
 from flockmq_agent.http.page import floor_records
 from flockmq_agent.http.page.caption import read_caption
+from flockmq_agent.http.page.commands import command_records
 from flockmq_agent.http.page.limits import OBSTACLES_MAX
 from flockmq_agent.world.agreement import AgreementCheck
 
@@ -79,9 +80,20 @@ class ViewSection(Generic[KeyT, ValueT]):
 
 
 class FleetView:
-    """The fleet as records, shared by all open pages of one site."""
+    """The fleet as records, shared by all open pages of one site.
 
-    def __init__(self) -> None:
+    Args:
+        caption: Returns the payload of the caption above the map, if there is one.
+        live_payload: Returns the payload that has just arrived on a topic, if there is one.
+    """
+
+    def __init__(
+        self,
+        caption: Callable[[], bytes | None] = lambda: None,
+        live_payload: Callable[[str], bytes | None] = lambda _: None,
+    ) -> None:
+        self._caption = caption
+        self._live_payload = live_payload
         self._states: dict[str, str] = {}
         self._since: dict[str, int] = {}
         """When a lost or stopped device was last heard, in monotonic milliseconds."""
@@ -96,7 +108,8 @@ class FleetView:
             "observers": ViewSection(floor_records.observer_record),
             "zones": ViewSection(floor_records.zone_record),
             "places": ViewSection(floor_records.place_record),
-            "agreement": ViewSection(lambda device, agreement: (device, agreement)),
+            "agreement": ViewSection(_unchanged),
+            "commands": ViewSection(_unchanged),
             "captions": ViewSection(lambda key, payload: (key, read_caption(payload))),
             "models": ViewSection(_model),
             "running": ViewSection(_running),
@@ -109,16 +122,13 @@ class FleetView:
         """By section: the number of obstacles and objects that are not sent to the page."""
         return {name: self._sections[name].left_out for name in ("obstacles", "objects")}
 
-    def update(
-        self, world: Snapshot, now_ns: int, clock_ms: int, caption: bytes | None = None
-    ) -> Changes:
+    def update(self, world: Snapshot, now_ns: int, clock_ms: int) -> Changes:
         """Return the records that have changed since the last call.
 
         Args:
             world: The current snapshot of the world.
             now_ns: Monotonic time.
             clock_ms: The hybrid clock, in milliseconds since 1970.
-            caption: The payload of the caption's topic, if it has one.
         """
         self._clock_ms = clock_ms - now_ns / 1e6
         changed = self._update_states(world.states(now_ns))
@@ -129,7 +139,8 @@ class FleetView:
             "obstacles": {(each.device, each.obstacle): each for each in world.unplaced()},
             **floor_records.floor_sources(world),
             "agreement": self._agreement.update(world, now_ns) if world.device else {},
-            "captions": {"demo": caption} if caption else {},
+            "captions": {"demo": caption} if (caption := self._caption()) else {},
+            "commands": command_records(world, self._live_payload),
             "models": world.models,
             "running": world.model_status,
             "decisions": world.inferences,
@@ -193,6 +204,10 @@ class FleetView:
         if abs(ahead_ms) > CLOCK_OFF_MS:
             record["ahead"] = round(ahead_ms / 1000)
         return device, record
+
+
+def _unchanged(key: str, record: Any) -> tuple[str, Any]:
+    return key, record
 
 
 def _link(key: tuple[str, str], heard: Heard[Link]) -> tuple[str, Any]:

@@ -35,6 +35,8 @@ VALUE_OVERHEAD_BYTES: Final = 300
 """Python's memory overhead for a topic and its value (measured)."""
 VALUE_S: Final = 600.0
 """How long a non-retained topic is shown. The topics of calls, for example, are never used again."""
+LIVE_NS: Final = 2_000_000_000
+"""How long a message counts as the present value of a command, which its device repeats every second."""
 ROWS_MAX: Final = 1_000
 """Maximum number of topics in one response. The page asks for 100 at first."""
 BRANCHES_MAX: Final = 32

@@ -76,7 +76,7 @@ class LiveFeed:
         clock: Returns the hybrid clock.
         journal: The site's recent events and latencies.
         on_watched: Called with True when the first page opens, and with False when the last one closes.
-        caption: Returns the payload of the caption above the map, if there is one.
+        new_view: Returns an empty view, when the first page opens.
     """
 
     def __init__(
@@ -85,16 +85,16 @@ class LiveFeed:
         clock: Callable[[], int],
         journal: EventJournal,
         on_watched: Callable[[bool], None],
-        caption: Callable[[], bytes | None] = lambda: None,
+        new_view: Callable[[], FleetView] = FleetView,
     ) -> None:
         self._world = world
         self._clock = clock
         self._journal = journal
         self._on_watched = on_watched
-        self._caption = caption
+        self._new_view = new_view
         self._pages: dict[_PageQueue, None] = {}
         self._task: asyncio.Task[None] | None = None
-        self._view = FleetView()
+        self._view = new_view()
         self._full: bytes | None = None
         """The cached full frame; None after a change."""
         self._event, self._second_ms = 0, 0
@@ -138,7 +138,7 @@ class LiveFeed:
     def _open(self, page: _PageQueue) -> None:
         if not self._pages:
             self._on_watched(True)  # noqa: FBT003 - as the callbacks of the node
-            self._view = FleetView()
+            self._view = self._new_view()
             self._task = start_task(self._run(), "live pages")
         self._pages[page] = None
         self._update()  # bring the view up to date for the full frame
@@ -186,7 +186,7 @@ class LiveFeed:
         else:
             shown_ns = self._world.shown_ns(now_ns)
             clock_ms -= (now_ns - shown_ns) // 1_000_000
-        changes = self._view.update(self._world.snapshot(), shown_ns, clock_ms, self._caption())
+        changes = self._view.update(self._world.snapshot(), shown_ns, clock_ms)
         if not (events or seconds or changes):
             return
         self._full = None

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import secrets
 import time
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from aiohttp import web
@@ -24,6 +25,7 @@ from flockmq_agent.http.client import HttpClient, client_of
 from flockmq_agent.http.connections import HttpConnection
 from flockmq_agent.http.page.caption import CAPTION_TOPIC
 from flockmq_agent.http.page.files import PageFiles
+from flockmq_agent.http.page.fleet_view import FleetView
 from flockmq_agent.http.page.limits import TICKET_S, TICKETS_MAX
 from flockmq_agent.http.page.live import LiveFeed
 from flockmq_agent.http.page.queries import SiteQueries
@@ -94,17 +96,20 @@ class LivePage:
             self._rollbacks = RollbackRunner(node, operator, self.journal)
         self._records = recorder is not None
         recorded = tuple if recorder is None else recorder.paths
-        answers = SiteQueries(world.snapshot, TopicTree(node), recorded, node.writers_of)
+        topics = TopicTree(node)
+        answers = SiteQueries(world.snapshot, topics, recorded, node.writers_of)
         self._others = RemoteSitePages(world.site, sites, node.clock)
         self._requests = PageRequests(
             node, answers, self._others, self.journal, drills or {}, self._rollbacks, recorder
         )
+        caption = partial(node.retained_value, CAPTION_TOPIC)
+        new_view = partial(FleetView, caption, topics.live_payload)
         self._live = LiveFeed(
             world,
             node.clock,
             self.journal,
             answers.watch,
-            lambda: node.retained_value(CAPTION_TOPIC),
+            new_view,
         )
         self._tickets: dict[str, _Ticket] = {}
 

@@ -17,6 +17,7 @@ from os.path import commonprefix
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_agent.http.page.limits import (
+    LIVE_NS,
     PREVIEW_BYTES,
     SEARCH_STEP,
     VALUE_BYTES,
@@ -127,6 +128,11 @@ class TopicTree:
         text = _text(shown, is_cut=len(shown) < len(payload))
         described |= {"hex": shown[:VALUE_BYTES].hex()} if text is None else {"text": text}
         return {**described, "origin": value.origin, "retained": value.retained}
+
+    def live_payload(self, topic: str) -> bytes | None:
+        """Return the payload that has just arrived on a topic without being retained; None if there is none."""
+        value = self._transient.get(topic)
+        return value.payload if value and self._clock() - value.heard_ns <= LIVE_NS else None
 
     # Internals.
 

@@ -1,18 +1,22 @@
 """The map in a real Chromium."""
 
+import asyncio
 import json
 
 import pytest
+from flockmq_agent.contract.payloads.command import CommandStatus
 
 from flockmq_agent.core.config.tables.floor import PlanConfig
 from flockmq_agent.http.page.caption import CAPTION_TOPIC
 from flockmq_agent.http.page.plan import FloorPlan
 from flockmq_agent.world.floor.view import POSE_REPORT
 from tests.agent.http.page.pages import (
+    heartbeat,
     landmark,
     layout,
     obstacle,
     rectangle,
+    resources,
     scan,
     track,
     white_png,
@@ -75,5 +79,37 @@ def test_page_without_coordinates_has_no_map_but_shows_a_caption_as_text(run, tm
         await here.node.publish(CAPTION_TOPIC, json.dumps(caption).encode(), retained=True)
         for text in caption.values():
             await page.locator("#caption").get_by_text(text).wait_for()
+
+    run(story, tmp_path)
+
+
+def test_robot_shows_its_newest_command_and_why_it_falls_back(run, tmp_path):
+    async def drive(here):
+        while True:
+            here.node.publish_nowait(*heartbeat("robot"))
+            here.node.publish_nowait("robots/r1/speed", b"0.8125001")
+            await asyncio.sleep(0.5)
+
+    def announce(here, value, why=""):
+        commands = (CommandStatus("robots/r1/speed", value, why),)
+        here.node.publish_nowait(*resources("robot", 0, commands=commands))
+
+    async def story(here, page):
+        for topic, payload in HALL:
+            here.node.publish_nowait(topic, payload)
+        announce(here, 1.5)
+        driving = asyncio.create_task(drive(here))
+        await page.goto("/")
+        robot = page.locator("#map .placed li", has_text="robot")
+        await robot.get_by_text("speed 0.81", exact=True).wait_for()
+        announce(here, 0.2, "the camera is silent")
+        await robot.get_by_text("speed 0.2, fallback").wait_for()
+        await robot.get_by_role("button").click()
+        await (
+            page.locator("#sheet")
+            .get_by_text("0.2, the fallback, because the camera is silent")
+            .wait_for()
+        )
+        driving.cancel()
 
     run(story, tmp_path)

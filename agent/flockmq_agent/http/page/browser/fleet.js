@@ -1,9 +1,9 @@
 // The page's model of the fleet: the state from the live feed, and views derived from it.
 
-import { count, moment, names } from "./dom.js";
+import { count, moment, names, rounded } from "./dom.js";
 import { deviceOf } from "./floor.js";
 
-const SECTIONS = ["states", "since", "resources", "links", "obstacles", "objects", "observers", "zones", "places", "agreement", "captions", "models", "running", "decisions", "readings"];
+const SECTIONS = ["states", "since", "resources", "links", "obstacles", "objects", "observers", "zones", "places", "agreement", "captions", "commands", "models", "running", "decisions", "readings"];
 const NONE_LEFT_OUT = { obstacles: 0, objects: 0 };
 const EVENTS_MAX = 300;
 const SECONDS_MAX = 300;
@@ -112,6 +112,12 @@ export class Fleet {
   /** Return whether a device is meant to run: it was neither stopped nor removed. */
   isExpected(name) {
     return (this.states.get(name) ?? "stopped") !== "stopped";
+  }
+
+  /** Return the commands of a device that is up, as `{topic, text, why}`; `why` explains an active fallback. */
+  commandsOf(name) {
+    const commands = (this.states.get(name) === "up" && this.commands.get(name)) || [];
+    return commands.map(({ topic, value, why }) => ({ topic, why, text: typeof value === "number" ? rounded(value, Math.max(Math.abs(value), 1)) : value }));
   }
 
   /** Return whether the devices agree, as `{level, text}`; null if there are none to compare. */

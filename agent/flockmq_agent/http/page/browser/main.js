@@ -47,7 +47,7 @@ const parts = [
   [{ update: ({ isAlone }) => document.body.classList.toggle("alone", isAlone) }, ["states"]],
   [verdict, [...DEVICE, "models"]],
   [new Caption(at("caption")), ["captions"]],
-  [map, ["objects", "observers", "places", "zones", "states", "agreement", "resources"]],
+  [map, ["objects", "observers", "places", "zones", "states", "agreement", "commands"]],
   [new Mesh(at("mesh"), showDevice), ["states", "links", "seconds"]],
   [new Latency(at("latency")), ["seconds"]],
   [new Obstacles(at("obstacles")), ["obstacles"]],
@@ -55,7 +55,7 @@ const parts = [
   [new Models(at("models"), (model) => sheet.showRollback(model)), ["models", "running", "states"]],
   [new Devices(at("devices"), showDevice), DEVICE],
   [new Events(at("events")), ["events"]],
-  [sheet, DEVICE],
+  [sheet, [...DEVICE, "commands"]],
 ];
 
 let changed = new Set();

@@ -1,7 +1,7 @@
 // The map's panel: the drawing above its floor plan, and beside it the same in words.
 
 import { Surface, moves } from "./canvas.js";
-import { count, fill, h, names, rounded, show, sign, tally, whole, write } from "./dom.js";
+import { count, fill, h, names, rounded, show, sign, tally, whole, write, writeAll } from "./dom.js";
 import { STATES } from "./fleet.js";
 import { Floor, deviceOf, zoneWords } from "./floor.js";
 import { Scene } from "./scene.js";
@@ -86,11 +86,16 @@ export class FloorMap {
     return floor.moves(now);
   }
 
-  /** Return what to say beside a device, as `{text, isBad}`; null if there is nothing to say. */
+  /** Return what to say beside a device, as `{text, why, isBad}`; null if there is nothing to say. */
   noteOn(device) {
     const state = this.fleet.states.get(device) ?? "unheard";
     if (state !== "up") return { text: STATES[state], isBad: state === "lost" };
-    return this.floor.places.get(device)?.isOld ? { text: "place unknown", isBad: true } : null;
+    if (this.floor.places.get(device)?.isOld) return { text: "place unknown", isBad: true };
+    const commands = this.fleet.commandsOf(device);
+    if (!commands.length) return null;
+    const why = commands.find((command) => command.why)?.why;
+    const values = names(commands.map(({ topic, text }) => `${topic.split("/").at(-1)} ${text}`), 2);
+    return { text: why ? `${values}, fallback` : values, why, isBad: Boolean(why) };
   }
 
   /** Write what the map shows, also for those who cannot see it. */
@@ -119,15 +124,14 @@ export class FloorMap {
     fill(this.part("picked"), ...this.details());
   }
 
-  /** Fill one of the lists. `row(name)` returns `{title, text, isBad}`; with `onChoose`, the titles are buttons. */
+  /** Fill one of the lists. `row(name)` returns `{title, text, why, isBad}`; with `onChoose`, the titles are buttons. */
   list(part, all, row, onChoose) {
     const element = this.part(part);
     element.hidden = !all.length;
-    const make = (name) => h("li", {}, onChoose ? h("button", { class: "plain", onclick: () => onChoose(name) }) : h("b"), h("span"));
+    const make = (name) => h("li", {}, onChoose ? h("button", { class: "plain", onclick: () => onChoose(name) }) : h("b"), h("span"), h("small"));
     show(element.querySelector("ul"), all.slice(0, ROWS_MAX), (name) => name, make, (item, name) => {
-      const { title, text, isBad } = row(name);
-      write(item.firstChild, title);
-      write(item.lastChild, text);
+      const { title, text, why = "", isBad } = row(name);
+      writeAll(item.children, [title, text, why]);
       item.className = isBad ? "bad" : name === this.chosen ? "current" : "";
     });
   }

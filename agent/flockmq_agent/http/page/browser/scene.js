@@ -5,6 +5,8 @@ import { TRAIL_MS, bounds, deviceOf, zoneWords } from "./floor.js";
 
 const HATCH = 9; // pixels between the lines on unwatched ground
 const CROWD = 150; // with more objects than this, they are small and have no trails
+const NARROW = 520; // pixels; on a narrower map, labels are smaller and give no reasons
+const WHY_MAX = 48; // characters of a reason on the map; the list beside it has all
 const TURN = 2 * Math.PI;
 
 export class Scene {
@@ -15,7 +17,7 @@ export class Scene {
     this.scale = Math.min(surface.width / (right - left), surface.height / (top - bottom)); // pixels per metre
     this.origin = [surface.width / 2 - (this.scale * (left + right)) / 2, surface.height / 2 + (this.scale * (bottom + top)) / 2];
     this.unit = Math.min(Math.max(this.scale * 0.22, 4.5), 8); // the radius of an object's mark
-    this.font = surface.width < 520 ? 10.5 : 12;
+    this.font = surface.width < NARROW ? 10.5 : 12;
     this.labels = []; // written last, above all marks
     this.targets = []; // what can be clicked: `{x, y}` with `object` or `device`
   }
@@ -30,7 +32,7 @@ export class Scene {
     return [...this.pixel([left, top]), (right - left) * this.scale, (top - bottom) * this.scale];
   }
 
-  /** Draw everything. `describe(device)` returns the `{text, isBad}` to write below a device's name, if any. */
+  /** Draw everything. `describe(device)` returns the `{text, why, isBad}` to write below a device's name, if any. */
   draw(describe) {
     const { floor } = this;
     this.drawGround();
@@ -170,6 +172,7 @@ export class Scene {
     context.restore();
     const lines = [[name, colours.text, 600]];
     if (note) lines.push([note.text, note.isBad ? colours.bad : colours.good, 600]);
+    if (note?.why && this.surface.width >= NARROW) lines.push([note.why.length > WHY_MAX ? `${note.why.slice(0, WHY_MAX - 1)}…` : note.why, colours.bad, 400]);
     this.labels.push({ x, y, reach: 1.9 * unit, lines });
     this.targets.push({ x, y, device: deviceOf(name) });
   }
