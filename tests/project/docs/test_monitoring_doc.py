@@ -10,7 +10,7 @@ from tests.support.paths import ROOT
 from tests.support.waiting import until
 
 PAGE = (ROOT / "docs" / "monitoring.md").read_text()
-SENSES, PROXIED = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
+SENSES, PLANNED, PROXIED = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
 
 
 async def test_page_has_the_readings_of_the_sensor(tmp_path):
@@ -29,3 +29,9 @@ def test_page_behind_a_proxy_has_its_names(tmp_path):
     path = tmp_path / "device.toml"
     path.write_text(PROXIED)
     assert load(path).http.names == ("flock.example.org",)
+
+
+def test_floor_plan_is_beside_its_configuration(tmp_path):
+    path = tmp_path / "device.toml"
+    path.write_text(SENSES + PLANNED)
+    assert load(path).floor.plan.file == str(tmp_path / "hall.png")
