@@ -4,8 +4,8 @@ import asyncio
 import json
 
 import pytest
-from flockmq_agent.contract.payloads.command import CommandStatus
 
+from flockmq_agent.contract.payloads.command import CommandStatus
 from flockmq_agent.core.config.tables.floor import PlanConfig
 from flockmq_agent.http.page.caption import CAPTION_TOPIC
 from flockmq_agent.http.page.plan import FloorPlan

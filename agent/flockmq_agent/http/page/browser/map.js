@@ -51,7 +51,8 @@ export class FloorMap {
     document.body.classList.add("mapped");
     const frame = frames.includes(this.frames.value) ? this.frames.value : frames[0];
     show(this.frames, frames.sort(), (name) => name, (name) => h("option", { value: name, text: name }));
-    Object.assign(this.frames, { value: frame, hidden: frames.length < 2 });
+    if (this.frames.value !== frame) this.frames.value = frame; // an open menu must not lose its highlight
+    this.frames.hidden = frames.length < 2;
     if (this.floor?.frame !== frame) this.floor = new Floor(frame, this.plan?.frame === frame ? this.plan.area : null);
     this.floor.update(fleet, Date.now());
     const [left, bottom, right, top] = this.floor.shown(Date.now() + SETTLED_MS);
