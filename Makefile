@@ -24,7 +24,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help install develop demo bench fuzz test test-slow test-all test-long coverage arm64 sweep check lock compiled wheels clean
 
 help:
-	@echo "make demo      five devices on this machine; Ctrl-C ends them"
+	@echo "make demo      three robots and two cameras on this machine; Ctrl-C ends them"
 	@echo "make bench     all benchmarks, beside Mosquitto, zenoh and NATS; half an hour"
 	@echo "make fuzz      100,000 malformed MQTT packets, then coverage-guided bytes into the mesh, for FUZZ_SECONDS (300)"
 	@echo "make test      lint, types and the tests that are quick; three to four minutes on two cores"
@@ -63,7 +63,7 @@ $(DEVELOPED): $(INSTALLED)
 	@touch $@
 
 demo: $(INSTALLED)
-	$(BIN)/flockmq demo $(OPTIONS)
+	$(BIN)/flockmq demo hall $(OPTIONS)
 
 bench: develop
 	$(MAKE) compiled || echo "its rows are left out"

@@ -1,1 +1,1 @@
-"""Applications built on a device: the road traffic scenario, and the demo that runs it."""
+"""Applications built on a device: the road traffic scenario, the demo that runs it, and the demo of a warehouse."""

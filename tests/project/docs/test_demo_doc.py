@@ -1,5 +1,6 @@
 """Every command of docs/demo.md is run, as it stands there but for ports and running times."""
 
+import json
 import re
 import shlex
 import shutil
@@ -7,7 +8,7 @@ import subprocess
 
 import pytest
 
-from flockmq_agent.apps.demo.plan import TLS_PORT_OFFSET
+from flockmq_agent.apps.demo.ports import TLS_PORT_OFFSET
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.program import PROGRAM, started
@@ -23,9 +24,14 @@ pytestmark = [
 def test_every_command_is_run():
     blocks = re.findall(r"^```\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
     shown = [line for text in blocks for line in text.splitlines()]
-    assert sorted(shown) == sorted([*LOOKING, FIND, *PROVING, *SERVING])
+    assert sorted(shown) == sorted([*HALL, HALL_CHECK, *LOOKING, FIND, *PROVING, *SERVING])
 
 
+HALL = [
+    "mosquitto_sub -p 18831 -t local/flockmq/floor/hall/objects",
+    "mosquitto_sub -p 18831 -t 'robots/+/speed' -v",
+]
+HALL_CHECK = "flockmq demo hall --headless --json"
 FIND = 'cd "$(ls -dt /tmp/flockmq-demo-*/identity-viewer | head -n 1)"'
 LOOKING = [
     "mosquitto_sub -p 18831 -t 'flock/v1/+/obstacle/#' -v",
@@ -78,6 +84,27 @@ def test_looking_inside_the_demo(tmp_path, monkeypatch):
             limit = " -C 1" if " sub " in inline else ""
             shown = subprocess.check_output(words(inline + limit, ports), text=True)
             assert shown.strip()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+def test_every_step_of_the_hall_happens_and_can_be_watched(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    base = free_ports(6, beside=TLS_PORT_OFFSET)
+    ports = {FIRST_PORT: base}
+    with started([*words(HALL_CHECK, {}), "--seconds", "8", "--port", str(base)]) as process:
+        assert any("Three robots drive" in line for line in process.stdout)
+        assert json.loads(first_line(words(HALL[0], ports)))[0]["kind"] == "person"
+        assert re.fullmatch(r"robots/robot-\d/speed [\d.]+\n", first_line(words(HALL[1], ports)))
+        caption = first_line(words("mosquitto_sub -p 18831 -t demo/caption", ports))
+        assert json.loads(caption)["command"].startswith(f"mosquitto_sub -p {base} ")
+        lines = list(process.stdout)
+        assert process.wait() == 0, "".join(lines)
+    result = json.loads(lines[-1])
+    documented = re.findall(r"^\| `([a-z-]+)` \|", PAGE, re.MULTILINE)
+    assert [step["name"] for step in result["steps"] if step["happened"]] == documented
+    assert result["with_sharing"]["driven_m"] > 0 < result["without_sharing"]["driven_m"]
+    assert not list(tmp_path.glob("flockmq-demo-*"))
 
 
 def test_two_brokers_are_one():

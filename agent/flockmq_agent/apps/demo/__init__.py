@@ -1,7 +1,9 @@
 """`flockmq demo`: five devices on one machine, measured from outside.
 
     command     the command itself
-    plan        devices, links, ports, and the content of each device.toml
+    process     signals and the exit status
+    ports       the choice of free ports
+    plan        devices, links, and the content of each device.toml
     scenario    the timeline of faults
     run         one run, from start to result
     table       the live table
@@ -10,5 +12,5 @@
     measure/    the figures: deliveries, latencies, healing, memory and CPU time, and the final result
 
 The devices are real (`flockmq.Device`). All figures come from what their agents published and received, and from the
-kernel.
+kernel. `apps/hall` uses `process`, `ports` and `fleet/` too.
 """

@@ -5,8 +5,7 @@ Ctrl-C ends a live demo with its figures so far and status 0. With `--headless`,
 in a headless run, the run ends with an error. Without a terminal, a live demo prints one line for each event. In every
 case the devices are stopped and their directory is removed.
 
-The demo needs a process of its own, since it handles SIGINT, SIGTERM and SIGHUP. A problem that the user can fix prints
-one line and exits with status 2; a device that exits or does not answer causes status 1.
+The demo needs a process of its own, since it handles SIGINT, SIGTERM and SIGHUP.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from typing import Final
 
 import orjson
 
-from flockmq_agent.apps.demo.fleet.device_fleet import DeviceFleet, DeviceStartError
+from flockmq_agent.apps.demo.fleet.device_fleet import DeviceFleet
 from flockmq_agent.apps.demo.measure.ledger import EventLedger
 from flockmq_agent.apps.demo.measure.procfs import own_start_ns
 from flockmq_agent.apps.demo.measure.recorder import Recorder
@@ -35,17 +34,14 @@ from flockmq_agent.apps.demo.plan import (
     TRACE_OFFSET_S,
     TTL_MS,
     DevicePlan,
-    PortUnavailableError,
-    check_ports,
     fleet_plan,
-    free_fleet_plan,
 )
+from flockmq_agent.apps.demo.ports import first_port
+from flockmq_agent.apps.demo.process import SignalHandler, exit_status, write_line
 from flockmq_agent.apps.demo.run import DemoRun
 from flockmq_agent.apps.demo.scenario import ScenarioAction, timeline
 from flockmq_agent.apps.demo.screen import LiveTable, TextLines
-from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.paths import temporary_folder
-from flockmq_broker.api.errors import FlockmqError
 
 __all__ = ["demo"]
 
@@ -53,7 +49,6 @@ HEADLESS_S: Final = 30.0
 """Default duration of a headless run."""
 LIVE_ROUND_S: Final = 60.0
 """Length of the scenario in a live demo without a time limit."""
-SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def demo(
@@ -82,14 +77,10 @@ def demo(
     """
     if headless and seconds is None:
         seconds = HEADLESS_S
-    try:
-        if port is None:
-            plans = free_fleet_plan()
-        else:
-            check_ports(plans := fleet_plan(port))
-        return asyncio.run(
+    return exit_status(
+        lambda: asyncio.run(
             _demo(
-                plans,
+                fleet_plan(first_port(DEVICES, port)),
                 headless=headless,
                 seconds=seconds,
                 json_output=json_output,
@@ -98,12 +89,7 @@ def demo(
                 stages=stages,
             )
         )
-    except (PortUnavailableError, DeviceStartError, ConfigError) as error:
-        sys.stderr.write(f"flockmq demo: {error}\n")
-        return 2
-    except FlockmqError as error:
-        sys.stderr.write(f"flockmq demo: {error}\n")
-        return 1
+    )
 
 
 async def _demo(
@@ -116,7 +102,7 @@ async def _demo(
     speed: float,
     stages: bool,
 ) -> int:
-    stopped_by = _SignalHandler()
+    stopped_by = SignalHandler()
     recorder = Recorder(DEVICES, EventLedger(DEVICES, TTL_MS * 1_000_000))
     outcome = RunOutcome(own_start_ns())
     try:
@@ -157,30 +143,8 @@ async def _demo(
         if outcome.began_ns:
             outcome.ended_ns = outcome.compared_ns = time.monotonic_ns()
             result = build(DEVICES, recorder, outcome)
-            _write(orjson.dumps(result).decode() if json_output else format_interrupted(result))
+            write_line(orjson.dumps(result).decode() if json_output else format_interrupted(result))
         return 0
     result = build(DEVICES, recorder, outcome)
-    _write(orjson.dumps(result).decode() if json_output else format_result(result))
+    write_line(orjson.dumps(result).decode() if json_output else format_result(result))
     return 0 if has_passed(result) else 1
-
-
-def _write(text: str) -> None:
-    sys.stdout.write(text + "\n")
-    sys.stdout.flush()
-
-
-class _SignalHandler:
-    """Cancels the task that created it at the first signal. Later signals are ignored."""
-
-    def __init__(self) -> None:
-        self.signal: int | None = None
-        task = asyncio.current_task()
-        assert task is not None, "create this in a task"
-        self._task = task
-        for number in SIGNALS:
-            asyncio.get_running_loop().add_signal_handler(number, self._stop, number)
-
-    def _stop(self, number: int) -> None:
-        if self.signal is None:
-            self.signal = number
-            self._task.cancel()

@@ -211,7 +211,7 @@ def read_records(line: bytes) -> list[Record]:
     """Decode a line of records.
 
     Raises:
-        LineInvalid: The line is malformed.
+        MalformedLineError: The line is malformed.
     """
     try:
         return _decode_records(line)
@@ -228,7 +228,7 @@ def read_command(line: bytes) -> Command:
     """Decode a command.
 
     Raises:
-        LineInvalid: The line is malformed.
+        MalformedLineError: The line is malformed.
     """
     try:
         return _commands.decode(line)

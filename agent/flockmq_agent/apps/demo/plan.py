@@ -2,17 +2,16 @@
 
 The chord gives the ring a second cycle, so duplicates occur and must be suppressed. The device to be killed is not the
 one whose port users subscribe on, and the others still form a ring without it. Both halves of the partition stay
-connected. A port in use raises `PortUnavailableError` with advice.
+connected.
 """
 
 from __future__ import annotations
 
 import json
-import socket
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_broker.api.errors import FlockmqError
+from flockmq_agent.apps.demo.ports import HOST, HTTP_PORT_OFFSET, TLS_PORT_OFFSET
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -21,25 +20,16 @@ if TYPE_CHECKING:
 __all__ = [
     "CUT_OFF",
     "DEVICES",
-    "HOST",
     "KILLED",
     "LINKS",
     "OPERATOR",
-    "PORT",
     "SITE",
-    "TLS_PORT_OFFSET",
     "TTL_MS",
     "WATCHED",
     "DevicePlan",
-    "PortUnavailableError",
-    "check_ports",
     "fleet_plan",
-    "free_fleet_plan",
-    "neighbours_of",
 ]
 
-HOST: Final = "127.0.0.1"
-PORT: Final = 18831
 DEVICES: Final = ("j-1-1", "j-0-1", "j-1-0", "j-1-2", "j-2-1")
 """A junction and its four neighbours. Ports are numbered in this order."""
 LINKS: Final = (
@@ -57,12 +47,6 @@ OPERATOR: Final = "j-1-0"
 KILLED: Final = "j-1-2"
 CUT_OFF: Final = frozenset({"j-1-0", "j-2-1", "j-1-2"})
 """One side of the partition."""
-TLS_PORT_OFFSET: Final = 100
-"""Offset from a device's plain port to its TLS port, which its neighbours use."""
-HTTP_PORT_OFFSET: Final = 5
-"""Offset from a device's plain port to the port of its web page."""
-PORTS_APART: Final = 10
-"""Offset between the first ports of two demos on one machine."""
 TTL_MS: Final = 60_000
 """Lifetime of an obstacle, in wall time."""
 SITE: Final = "city"
@@ -75,13 +59,16 @@ STAGES: Final[dict[str, dict[str, Any]]] = {
     LIGHT: {"[share]": {"models": ["forecaster/forecast"]}},
 }
 """With --stages: the additional device.toml tables of the camera, the gateway and the traffic light."""
+CENTRES_M: Final = {
+    "j-1-1": (380, 400),
+    "j-0-1": (0, 400),
+    "j-1-0": (380, 0),
+    "j-1-2": (380, 765),
+    "j-2-1": (730, 400),
+}
+"""Where each junction is, as in the traces' network.json."""
 TRACE_OFFSET_S: Final = 200.0
 """Second of the trace at which the demo starts, when there is enough traffic."""
-PORT_MAX: Final = 65_535
-
-
-class PortUnavailableError(FlockmqError):
-    """A port that the demo needs is not available."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +123,13 @@ class DevicePlan:
             _table("[sensor]", {"factory": "flockmq_agent.apps.traffic.sensor:make"}),
             _table(
                 "[sensor.options]",
-                {"junction": self.name, "speed": speed, "started_ms": started_ms, "ttl_ms": TTL_MS},
+                {
+                    "junction": self.name,
+                    "speed": speed,
+                    "started_ms": started_ms,
+                    "ttl_ms": TTL_MS,
+                    "centre_m": CENTRES_M[self.name],
+                },
             ),
         ]
         if not in_stages or self.name != LIGHT:
@@ -158,59 +151,15 @@ def fleet_plan(port: int) -> tuple[DevicePlan, ...]:
             ports[name],
             tls[name],
             ports[name] + HTTP_PORT_OFFSET,
-            tuple((peer, tls[peer]) for peer in neighbours_of(name)),
+            tuple((peer, tls[peer]) for peer in _neighbours_of(name)),
         )
         for name in DEVICES
     )
 
 
-def free_fleet_plan() -> tuple[DevicePlan, ...]:
-    """Plan the five devices on the first free ports, starting at PORT.
-
-    Raises:
-        PortUnavailableError: No range of ports is free.
-    """
-    taken: PortUnavailableError | None = None
-    for port in range(PORT, PORT + TLS_PORT_OFFSET, PORTS_APART):
-        plans = fleet_plan(port)
-        try:
-            check_ports(plans)
-        except PortUnavailableError as error:
-            taken = taken or error
-        else:
-            return plans
-    assert taken is not None, "at least one port was tried"
-    raise taken
-
-
-def neighbours_of(device: str) -> tuple[str, ...]:
+def _neighbours_of(device: str) -> tuple[str, ...]:
     """Return the neighbours of a device."""
     return tuple(a if b == device else b for a, b in LINKS if device in (a, b))
-
-
-def check_ports(plans: tuple[DevicePlan, ...]) -> None:
-    """Check that all ports are available.
-
-    Raises:
-        PortUnavailableError: A port is invalid or in use.
-    """
-    for name, port in [(p.name, port) for p in plans for port in (p.port, p.tls_port, p.http_port)]:
-        if not 0 < port <= PORT_MAX:
-            raise PortUnavailableError(
-                f"{port} is not a valid port; choose --port between 1 and "
-                f"{PORT_MAX - TLS_PORT_OFFSET - len(plans) + 1}"
-            )
-        with socket.socket() as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind((HOST, port))
-                probe.listen()
-            except OSError as error:
-                raise PortUnavailableError(
-                    f"port {port} of {HOST}, which {name} needs, is not available "
-                    f"({error.strerror}); `ss -ltnp 'sport = :{port}'` shows which program uses it: "
-                    "end that program, or choose other ports with --port"
-                ) from None
 
 
 def _table(head: str, values: Mapping[str, Any]) -> str:

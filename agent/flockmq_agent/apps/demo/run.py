@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from flockmq_agent.apps.demo.measure.usage import Usage
 from flockmq_agent.apps.demo.plan import DEVICES, LINKS, WATCHED
+from flockmq_agent.apps.demo.process import run_until_one_ends
 from flockmq_agent.apps.demo.scenario import FaultInjection, ScenarioAction
 from flockmq_agent.apps.demo.table import EVENTS, TableData, watch_command
 from flockmq_broker.api.errors import FlockmqError
@@ -109,17 +110,9 @@ class DemoRun:
         )
         pids = ", ".join(f"{name} {pid}" for name, pid in self._fleet.pids().items())
         self._screen.print_event(f"process ids, to try `kill -9`: {pids}")
-        work = asyncio.create_task(self._work())
-        background = (self._fleet.watch(), self._update_loop(), self._perform_drills())
-        tasks = {work, *map(asyncio.create_task, background)}
-        try:
-            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            for task in sorted(done, key=lambda task: task is work):
-                task.result()
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+        await run_until_one_ends(
+            self._work(), self._fleet.watch(), self._update_loop(), self._perform_drills()
+        )
 
     async def _perform(self, act: ScenarioAction) -> None:
         """Carry out a step of the scenario, after devices killed by the user are back."""

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Self
 
 from rich.console import Console
 from rich.live import Live
 
+from flockmq_agent.apps.demo.process import write_line
 from flockmq_agent.apps.demo.table import TableData, render
 
 __all__ = ["LiveTable", "TextLines"]
@@ -26,8 +26,7 @@ class TextLines:
 
     def print_event(self, text: str) -> None:
         """Print a line at once."""
-        sys.stdout.write(text + "\n")
-        sys.stdout.flush()
+        write_line(text)
 
     def show(self, board: TableData, now_ns: int) -> None:
         """Do nothing: there is no table."""

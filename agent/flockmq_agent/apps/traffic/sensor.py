@@ -17,7 +17,7 @@ import time
 import zlib
 from importlib.resources import files
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final, TypeAlias
 
 import msgspec
 from msgspec import Meta
@@ -38,11 +38,20 @@ __all__ = ["APPROACHES", "TraceSensor", "make", "shipped_traces"]
 logger = get_logger(__name__)
 
 APPROACHES: Final = ("n", "e", "s", "w")
+OUTWARDS: Final = ((0, 1), (1, 0), (0, -1), (-1, 0))
+"""For each approach: the direction from the junction along its road."""
+STOP_LINE_M: Final = 10.0
+"""The distance from a junction's centre to its stop lines, from which a trace measures."""
+LANES_M: Final = (2.0, 5.5)
+"""The distance of each lane from the middle of the road. A trace has no lanes, so a vehicle's id chooses one."""
+FRAME: Final = "city"
 SLEEP_S_MAX: Final = 1.0
 """The sensor checks the wall clock at least this often: a device may start with a clock in 1970."""
 TRACE_BYTES_MAX: Final = 16 * 1024 * 1024
 """Maximum uncompressed size: ten hours of a busy junction. Also stops gzip bombs."""
 
+_Coordinate: TypeAlias = Annotated[float, Meta(ge=-800, le=800)]
+"""Metres. The queues then stay within a floor's default extent."""
 _GZIP: Final = b"\x1f\x8b"
 _COMMENT: Final = re.compile(r"\s*(#|//|$)")
 
@@ -60,6 +69,8 @@ class TraceOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """Wall time of the trace's second 0, in milliseconds since 1970; 0: when the sensor starts."""
     ttl_ms: Annotated[int, Meta(ge=1_000, le=3_600_000)] = 60_000
     """How long other devices keep an obstacle that is not reported again."""
+    centre_m: tuple[_Coordinate, _Coordinate] | None = None
+    """The junction's x and y in the frame `city`. With it, vehicles have coordinates, and appear on the map."""
 
 
 class Line(msgspec.Struct, frozen=True):
@@ -161,6 +172,7 @@ class TraceSensor:
         self._tick_ns = int(1e9 / options.speed)
         self._offset_ns = zlib.crc32(junction.encode()) % 1000 * self._tick_ns // 1000
         self._started_ms = options.started_ms
+        self._centre_m = options.centre_m
         self.ttl_ms = options.ttl_ms
         self.unreadable = 0
 
@@ -193,13 +205,18 @@ class TraceSensor:
             start_ns = min(begun_ns, time.monotonic_ns() - ago_ns)
         return start_ns + self._offset_ns
 
+    def _sighting(self, vehicle: str, approach: int, distance_m: float) -> Sighting:
+        if self._centre_m is None:
+            return Sighting(vehicle, "vehicle", APPROACHES[approach], distance_m)
+        (x, y), (dx, dy) = self._centre_m, OUTWARDS[approach]
+        along_m, right_m = STOP_LINE_M + distance_m, LANES_M[zlib.crc32(vehicle.encode()) % 2]
+        x, y = x + along_m * dx - right_m * dy, y + along_m * dy + right_m * dx
+        return Sighting(vehicle, "vehicle", APPROACHES[approach], distance_m, x, y, frame=FRAME)
+
     def _observe(self, tick: int) -> Observation | None:
         try:
             line = _second(self._lines[tick % len(self._lines)])
-            sightings = tuple(
-                Sighting(vehicle, "vehicle", APPROACHES[approach], distance_m)
-                for vehicle, approach, distance_m in line.stopped
-            )
+            sightings = tuple(self._sighting(*each) for each in line.stopped)
         except (msgspec.MsgspecError, IndexError):
             self.unreadable += 1
             return None

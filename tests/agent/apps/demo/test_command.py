@@ -13,7 +13,8 @@ import threading
 import psutil
 import pytest
 
-from flockmq_agent.apps.demo.plan import DEVICES, TLS_PORT_OFFSET, fleet_plan, free_fleet_plan
+from flockmq_agent.apps.demo.plan import DEVICES
+from flockmq_agent.apps.demo.ports import TLS_PORT_OFFSET, first_port
 from tests.agent.inference.engine.processes import children as children_of
 from tests.agent.inference.engine.processes import wait_for_end, wait_until
 from tests.support.ports import free_ports
@@ -247,10 +248,10 @@ def test_port_in_use_is_reported_in_one_line(start, port):
 
 
 def test_second_demo_uses_the_next_free_ports(monkeypatch, port):
-    monkeypatch.setattr("flockmq_agent.apps.demo.plan.PORT", port)
-    assert free_fleet_plan() == fleet_plan(port)
+    monkeypatch.setattr("flockmq_agent.apps.demo.ports.PORT", port)
+    assert first_port(DEVICES, None) == port
     with socket.create_server(("127.0.0.1", port + 4)):
-        assert free_fleet_plan()[0].port > port + 4
+        assert first_port(DEVICES, None) > port + 4
 
 
 @pytest.mark.slow

@@ -150,3 +150,14 @@ def test_gzip_bomb_is_refused(tmp_path):
     (tmp_path / "j.jsonl.gz").write_bytes(gzip.compress(bytes(trace.TRACE_BYTES_MAX + 10)))
     with pytest.raises(SensorError, match="unpacks to more than"):
         trace.make("j", {"directory": str(tmp_path)})
+
+
+async def test_vehicle_stands_on_the_right_of_its_approach_if_the_junction_has_a_place(tmp_path):
+    write(tmp_path, LINE)
+    options = {"directory": str(tmp_path), "speed": 100}
+    (placed,) = await read(trace.make("j", {**options, "centre_m": [100, 200]}), 1)
+    (vehicle,) = placed.sightings
+    assert (vehicle.approach, vehicle.frame, vehicle.y_m) == ("s", "city", 200 - 10 - 7.5)
+    assert vehicle.x_m - 100 in trace.LANES_M
+    (unplaced,) = await read(trace.make("j", options), 1)
+    assert unplaced.sightings[0].x_m is None

@@ -1,6 +1,7 @@
 """Names and options of the commands that run devices, or connect to one."""
 # ruff: noqa: FBT002, PLC0415 - typer makes flags of boolean parameters; each command imports what it needs when called
 
+from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
 
@@ -21,15 +22,34 @@ __all__ = ["device_app"]
 device_app = typer.Typer(rich_markup_mode=None)
 
 
+class DemoName(StrEnum):
+    """The demonstrations."""
+
+    CITY = "city"
+    HALL = "hall"
+
+
 @device_app.command()
 def demo(
+    name: Annotated[
+        DemoName,
+        typer.Argument(
+            metavar="[NAME]",
+            help="hall: robots that slow down for people whom others see. city: junctions that forecast traffic.",
+        ),
+    ] = DemoName.CITY,
     headless: Annotated[
-        bool, typer.Option("--headless", help="Do not show the live table.")
+        bool,
+        typer.Option(
+            "--headless", help="Run as a check that ends by itself, without the live table."
+        ),
     ] = False,
     seconds: Annotated[
         float | None,
         number_option(
-            min=1, help="How long to run; by default until Ctrl-C, or 30 s with --headless."
+            min=1,
+            help="How long the city runs; by default until Ctrl-C, or 30 s with --headless. In the hall, the time "
+            "before the first fault.",
         ),
     ] = None,
     json: Annotated[
@@ -37,12 +57,23 @@ def demo(
     ] = False,
     calm: Annotated[bool, typer.Option("--calm", help="Do not inject faults.")] = False,
     speed: Annotated[
-        float, number_option(min=0.1, max=100, help="Seconds of the traffic trace per second.")
-    ] = 10.0,
+        float | None,
+        number_option(
+            min=0.1, max=100, help="Seconds of the city's traffic per second; by default 10."
+        ),
+    ] = None,
     stages: Annotated[
         bool,
-        typer.Option("--stages", help="Let three devices share one model, a stage on each."),
+        typer.Option(
+            "--stages", help="Let three devices of the city share one model, a stage on each."
+        ),
     ] = False,
+    seed: Annotated[
+        int | None,
+        typer.Option(
+            min=0, max=2**32, help="Random seed of the hall's people and sensors; by default 1."
+        ),
+    ] = None,
     port: Annotated[
         int | None,
         typer.Option(
@@ -53,15 +84,25 @@ def demo(
     ] = None,
 ) -> None:
     """Run five devices on this machine as a demonstration."""
-    from flockmq_agent.apps.demo.command import demo as do_demo
+    if name is DemoName.HALL:
+        if stages or speed is not None:
+            raise typer.BadParameter("--speed and --stages belong to `flockmq demo city`")
+        from flockmq_agent.apps.hall.command import HallOptions
+        from flockmq_agent.apps.hall.command import demo as run_hall
+
+        seed = 1 if seed is None else seed
+        raise typer.Exit(run_hall(HallOptions(headless, seconds, json, calm, seed, port)))
+    if seed is not None:
+        raise typer.BadParameter("--seed belongs to `flockmq demo hall`")
+    from flockmq_agent.apps.demo.command import demo as run_city
 
     raise typer.Exit(
-        do_demo(
+        run_city(
             headless=headless,
             seconds=seconds,
             json_output=json,
             calm=calm,
-            speed=speed,
+            speed=speed or 10.0,
             stages=stages,
             port=port,
         )

@@ -1,0 +1,13 @@
+"""`flockmq demo hall`: three robots and two cameras in a warehouse, each device in its own process.
+
+    command     the command itself, and its result
+    story       the chapters, each with its captions and its check
+    fleet       the devices' folder and processes, and the operator who publishes models
+    hardware    the sensors and drives, as MQTT clients of their devices
+    simulation  the people, the robots' motion, and the close calls
+    sight       what a sensor sees between the shelves
+    layout      the hall's dimensions
+    devices/    each device's device.toml, the floor plan, and the model's versions (`tools/hall_files.py`)
+
+Only people, sensors and drives are simulated. The devices load no code of this package.
+"""

@@ -1,0 +1,168 @@
+"""Implements `flockmq demo hall`.
+
+A live demo plays the story, and then runs until Ctrl-C. A headless one ends after the story, and repeats the opening
+with robots that are on their own, to compare the close calls. Its exit status is 0 only if every step has happened.
+Signals end it as they end the city (`apps/demo/command.py`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final
+
+import orjson
+
+from flockmq_agent.apps.demo.ports import HOST, HTTP_PORT_OFFSET, first_port
+from flockmq_agent.apps.demo.process import (
+    SignalHandler,
+    exit_status,
+    run_until_one_ends,
+    write_line,
+)
+from flockmq_agent.apps.hall.fleet import FILES, HallFleet
+from flockmq_agent.apps.hall.hardware import Hardware
+from flockmq_agent.apps.hall.layout import DEVICES, ROBOTS
+from flockmq_agent.apps.hall.narrator import Narrator
+from flockmq_agent.apps.hall.simulation import CLOSE_M, CLOSE_MPS, Hall
+from flockmq_agent.apps.hall.story import Step, Story, get_ready, run_until
+from flockmq_agent.core.config.paths import temporary_folder
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+
+__all__ = ["HallOptions", "demo"]
+
+HEADLESS_OPENING_S: Final = 40.0
+"""The default time before the first fault in a headless run. The robots cross the walkway ten times in it."""
+LIVE_OPENING_S: Final = 15.0
+"""The same in a live demo: long enough to open the page."""
+
+
+@dataclass(frozen=True, slots=True)
+class HallOptions:
+    """The options of `flockmq demo hall`."""
+
+    headless: bool = False
+    seconds: float | None = None
+    """The time before the first fault, in which close calls are counted; None for the default."""
+    json_output: bool = False
+    calm: bool = False
+    """Whether to leave out all chapters but the opening."""
+    seed: int = 1
+    port: int | None = None
+    """The port of the first device; None for the first free ones."""
+
+
+def demo(options: HallOptions) -> int:
+    """Run the hall, and return the exit status."""
+    return exit_status(lambda: asyncio.run(_Demo(options, first_port(DEVICES, options.port)).run()))
+
+
+@dataclass(slots=True)
+class _Demo:
+    """One run of the command."""
+
+    options: HallOptions
+    port: int
+    steps: list[Step] = field(default_factory=list)
+    measured: dict[str, dict[str, float]] = field(default_factory=dict)
+    """The close calls and the metres driven in the opening, with and without sharing."""
+
+    @property
+    def opening_s(self) -> float:
+        """The time in which close calls are counted."""
+        return self.options.seconds or (
+            HEADLESS_OPENING_S if self.options.headless else LIVE_OPENING_S
+        )
+
+    async def run(self) -> int:
+        """Run the demo, print its result, and return the exit status."""
+        stopped_by = SignalHandler()
+        try:
+            await self._with_fleet(self._play, shares=True)
+            await self._with_fleet(self._drive_alone, shares=False)
+        except asyncio.CancelledError:
+            if stopped_by.signal is None:
+                raise
+            if self.options.headless or stopped_by.signal != signal.SIGINT:
+                return 128 + stopped_by.signal
+        passed = bool(self.steps) and all(step.happened for step in self.steps)
+        if self.options.json_output:
+            write_line(orjson.dumps(self._result(passed=passed)).decode())
+        elif self.options.headless:
+            write_line(self._summary())
+        return 0 if passed or not self.options.headless else 1
+
+    async def _with_fleet(
+        self,
+        work: Callable[[HallFleet, Hall, Hardware], Coroutine[None, None, None]],
+        *,
+        shares: bool,
+    ) -> None:
+        with temporary_folder("flockmq-demo-") as directory:
+            fleet = HallFleet(directory, self.port, shares=shares, revive=not self.options.headless)
+            hall = Hall(self.options.seed)
+            hardware = Hardware(hall, fleet.ports)
+            try:
+                await run_until_one_ends(work(fleet, hall, hardware), fleet.run(), hardware.run())
+            finally:
+                await fleet.processes.stop()
+
+    async def _play(self, fleet: HallFleet, hall: Hall, hardware: Hardware) -> None:
+        narrator = Narrator(self.port)
+        story = Story(fleet, hall, narrator, self.steps)
+
+        async def tell() -> None:
+            write_line(f"Starting two cameras and three robots, with the settings in {FILES}")
+            write_line(
+                f"Open http://{HOST}:{self.port + HTTP_PORT_OFFSET} in a few seconds to see the map."
+            )
+            await get_ready(fleet, hall, ROBOTS[:1])
+            hardware.start()
+            await asyncio.gather(story.open(), self._measure("with_sharing", hall))
+            if not self.options.calm:
+                await story.play_faults()
+            if not self.options.headless:
+                await story.go_on()
+
+        await run_until_one_ends(tell(), narrator.run())
+
+    async def _drive_alone(self, fleet: HallFleet, hall: Hall, hardware: Hardware) -> None:
+        write_line(
+            f"Repeating the first {self.opening_s:g} s with the same people, but each robot on its own."
+        )
+        await get_ready(fleet, hall, ROBOTS)
+        hardware.start()
+        await self._measure("without_sharing", hall)
+
+    async def _measure(self, name: str, hall: Hall) -> None:
+        await run_until(hall, self.opening_s)
+        driven_m = round(sum(robot.driven_m for robot in hall.robots.values()), 1)
+        self.measured[name] = {"close_calls": hall.close_calls, "driven_m": driven_m}
+
+    def _result(self, *, passed: bool) -> dict[str, Any]:
+        return {
+            "passed": passed,
+            "seed": self.options.seed,
+            "seconds": self.opening_s,
+            "steps": [step._asdict() for step in self.steps],
+            **self.measured,
+        }
+
+    def _summary(self) -> str:
+        lines = [
+            f"A close call is a person within {CLOSE_M:g} m ahead of a robot that is faster than {CLOSE_MPS:g} m/s."
+        ]
+        lines += [
+            f"Close calls {name.replace('_', ' ')}: {figures['close_calls']} in {figures['driven_m']:.0f} m."
+            for name, figures in self.measured.items()
+        ]
+        failed = ", ".join(step.name for step in self.steps if not step.happened)
+        return "\n".join(
+            [
+                *lines,
+                f"These steps did not happen: {failed}." if failed else "Every step has happened.",
+            ]
+        )

@@ -1,0 +1,119 @@
+"""The sensors and drives of the simulated hall. Each is an MQTT client of its own device, as real ones would be.
+
+A sensor publishes its scans, and a robot's odometry its pose. A drive obeys the number on its speed topic, and stops
+when its connection ends. The clients connect again until their device is back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import socket
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import aiomqtt
+import orjson
+
+from flockmq_agent.apps.demo.ports import HOST
+from flockmq_agent.apps.demo.process import run_until_one_ends
+from flockmq_agent.apps.hall.layout import SITE
+from flockmq_broker.api.topics import topic_names
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Mapping
+
+    from flockmq_agent.apps.hall.simulation import Hall
+
+__all__ = ["Hardware", "keep_connected", "speed_topic"]
+
+SCAN_S: Final = 0.1
+STEP_S: Final = 0.02
+"""The simulation's time step. A robot moves at most 3 cm in it."""
+RECONNECT_S: Final = 0.3
+"""The pause between attempts to connect. A device takes a few seconds to start."""
+
+
+def speed_topic(robot: str) -> str:
+    """Return the topic of a robot's command, as in its device.toml."""
+    return f"robots/{robot}/speed"
+
+
+async def keep_connected(
+    port: int, name: str, *uses: Callable[[aiomqtt.Client], Coroutine[None, None, None]]
+) -> None:
+    """Run functions with a client of a device, and again with a new one whenever the connection has ended."""
+    no_delay = socket.IPPROTO_TCP, socket.TCP_NODELAY, 1
+    while True:
+        with contextlib.suppress(aiomqtt.MqttError):
+            async with aiomqtt.Client(
+                HOST, port, identifier=name, socket_options=[no_delay]
+            ) as client:
+                await run_until_one_ends(*(use(client) for use in uses))
+        await asyncio.sleep(RECONNECT_S)
+
+
+class Hardware:
+    """Connects a simulated hall to its devices. The hall stands still until `start` is called.
+
+    Args:
+        hall: The simulation.
+        ports: The plain port of each device.
+    """
+
+    def __init__(self, hall: Hall, ports: Mapping[str, int]) -> None:
+        self._hall = hall
+        self._ports = ports
+        self._started_s: float | None = None
+
+    async def run(self) -> None:
+        """Run all sensors and drives until cancelled."""
+        await run_until_one_ends(
+            *(
+                keep_connected(
+                    port, "hardware", partial(self._obey, name), partial(self._sense, name)
+                )
+                for name, port in self._ports.items()
+            )
+        )
+
+    def start(self) -> None:
+        """Let the hall's time follow the clock."""
+        self._started_s = asyncio.get_running_loop().time()
+
+    def _catch_up(self) -> None:
+        if self._started_s is not None:
+            time_s = asyncio.get_running_loop().time() - self._started_s
+            while self._hall.time_s + STEP_S <= time_s:
+                self._hall.advance(STEP_S)
+
+    async def _sense(self, device: str, client: aiomqtt.Client) -> None:
+        robot = self._hall.robots.get(device)
+        pose_topic = topic_names.sensor_topic(site=SITE, device=device, name="pose")
+        scan_topic = f"local/flockmq/scan/{'lidar' if robot else 'detector'}"
+        while True:
+            self._catch_up()
+            scan = orjson.dumps(self._hall.scan(device))
+            if robot:
+                x, y, heading = (round(each, 3) for each in robot.pose)
+                pose = {"x_m": x, "y_m": y, "heading_rad": heading}
+                await client.publish(pose_topic, orjson.dumps(pose))
+            await client.publish(scan_topic, scan)
+            await asyncio.sleep(SCAN_S)
+
+    async def _obey(self, device: str, client: aiomqtt.Client) -> None:
+        """Pass commands to the drive until the connection ends. A camera has no drive, and gets none."""
+        robot = self._hall.robots.get(device)
+        try:
+            if robot:
+                await client.subscribe(speed_topic(device))
+            async for message in client.messages:
+                self._catch_up()
+                # Anybody may publish on the topic while trying the demo. Like a real drive, this one ignores nonsense.
+                with contextlib.suppress(ValueError):
+                    if robot and 0 <= (speed_mps := float(message.payload)) < math.inf:
+                        robot.command_mps = speed_mps
+        finally:
+            if robot:
+                robot.command_mps = 0.0

@@ -1,0 +1,66 @@
+"""The hall, in metres from its south-west corner: shelves, the robots' lanes, the people's walkway and the cameras.
+
+Each robot shuttles along a lane between two rows of shelves. People walk around the middle block of shelves, so they
+cross every lane twice, each time from behind a shelf. The two cameras look along the walkway from opposite corners.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final, NamedTuple, TypeAlias
+
+__all__ = [
+    "CAMERAS",
+    "DEVICES",
+    "LANES",
+    "LANE_ENDS_M",
+    "ROBOTS",
+    "SHELVES",
+    "SITE",
+    "WALKWAY",
+    "WALLS",
+    "Box",
+    "Point",
+    "Pose",
+]
+
+Point: TypeAlias = tuple[float, float]
+Pose: TypeAlias = tuple[float, float, float]
+"""x, y, and the heading in radians."""
+
+
+class Box(NamedTuple):
+    """A rectangle along the axes."""
+
+    west: float
+    south: float
+    east: float
+    north: float
+
+    @property
+    def corners(self) -> tuple[Point, ...]:
+        """The corners, counter-clockwise from the south-west."""
+        west, south, east, north = self
+        return (west, south), (east, south), (east, north), (west, north)
+
+
+SITE: Final = "hall"
+WALLS: Final = Box(0, 0, 30, 19)
+SHELVES: Final = tuple(
+    Box(west, south, east, north)
+    for west, east in ((3, 9.2), (10.8, 19.2), (20.8, 27))
+    for south, north in ((2, 4), (6, 8.5), (10.5, 13), (15, 17))
+)
+WALKWAY: Final = Box(10, 1.2, 20, 17.8)
+"""The middle line of the people's round."""
+LANES: Final = {"robot-1": 5.0, "robot-2": 9.5, "robot-3": 14.0}
+"""The y of each robot's lane."""
+LANE_ENDS_M: Final = (1.5, 28.5)
+CAMERAS: Final[dict[str, Pose]] = {
+    "camera-1": (10.0, 0.4, math.radians(45)),
+    "camera-2": (20.0, 18.6, math.radians(-135)),
+}
+"""The pose of each camera, which its device.toml repeats."""
+ROBOTS: Final = tuple(LANES)
+DEVICES: Final = (*CAMERAS, *ROBOTS)
+"""All devices, in the order of their ports."""

@@ -1,0 +1,282 @@
+"""The demo's chapters. Each causes something, waits until its effect can be observed, and says so in a caption.
+
+A step counts as having happened only by what the drives received, what an MQTT client overheard, or what the devices
+reported. A step that does not happen in time is said to have failed, and the story goes on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.apps.demo.fleet.device_process import DeviceCommandError
+from flockmq_agent.apps.demo.scenario import FaultInjection
+from flockmq_agent.apps.hall.fleet import MODEL
+from flockmq_agent.apps.hall.hardware import speed_topic
+from flockmq_agent.apps.hall.layout import ROBOTS, SITE
+from flockmq_agent.apps.hall.narrator import MODEL_STATUSES
+from flockmq_broker.api.errors import FlockmqError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from flockmq_agent.apps.hall.fleet import HallFleet
+    from flockmq_agent.apps.hall.narrator import Narrator
+    from flockmq_agent.apps.hall.simulation import Hall
+
+__all__ = ["FIRST_SIGHT_S", "Step", "Story", "get_ready", "run_until"]
+
+FALLBACK_MPS: Final = 0.25
+"""`fallback` in the robots' settings. It lies between two steps of the model's output, so no model gives it."""
+FAST_MPS: Final = 1.3
+SLOW_MPS: Final = 1.1
+"""A robot has been slowed down if it has fallen below FAST_MPS, and its command is below this."""
+FIRST_SIGHT_S: Final = 10.0
+"""The time in which a robot must slow down for a hidden person."""
+START_S: Final = 120.0
+"""Timeout for starting. Five devices need ten seconds on two cores, and more under load."""
+EFFECT_S: Final = 60.0
+"""Timeout for the effect of a step. The slowest, a restart, takes a few seconds, and more under load."""
+READ_S: Final = 4.0
+"""How long a caption stays before the next chapter begins."""
+CUT_S: Final = 6.0
+"""How long the robots must go on crawling in a split network."""
+CHECK_S: Final = 0.05
+KILLED: Final = "robot-2"
+CUT_OFF: Final = ("camera-2", "robot-3")
+"""One side of the partition. Each side lacks a camera."""
+OBJECTS: Final = f"local/flockmq/floor/{SITE}/objects"
+
+
+class Step(NamedTuple):
+    """Something that the story claims."""
+
+    name: str
+    happened: bool
+    after_s: float
+    """The time from its cause until it was observed, or until the story gave up."""
+
+
+async def _until(condition: Callable[[], object], timeout_s: float) -> bool:
+    """Wait for a condition, and return whether it came true in time."""
+    deadline_s = asyncio.get_running_loop().time() + timeout_s
+    while not condition():
+        if asyncio.get_running_loop().time() > deadline_s:
+            return False
+        await asyncio.sleep(CHECK_S)
+    return True
+
+
+def _follow_models(hall: Hall, robots: Iterable[str] = ROBOTS) -> bool:
+    """Return whether these robots' drives have commands from a model. No model of the hall commands 0."""
+    return all(hall.robots[name].command_mps not in {0, FALLBACK_MPS} for name in robots)
+
+
+async def get_ready(fleet: HallFleet, hall: Hall, publish_at: Iterable[str]) -> None:
+    """Publish the first version through these devices, and wait until it commands all robots.
+
+    Raises:
+        DeviceCommandError: That takes too long.
+    """
+    if not await _until(lambda: fleet.ready == fleet.ports.keys(), START_S):
+        late = ", ".join(sorted(fleet.ports.keys() - fleet.ready))
+        raise DeviceCommandError(
+            f"{late} did not start within {START_S:g} s; the machine may be too busy"
+        )
+    for device in publish_at:
+        await fleet.publish("1", device)
+    if not await _until(lambda: _follow_models(hall), START_S):
+        late = ", ".join(name for name in ROBOTS if not _follow_models(hall, [name]))
+        raise DeviceCommandError(
+            f"the model did not command {late} within {START_S:g} s; the machine may be too busy"
+        )
+
+
+async def run_until(hall: Hall, time_s: float) -> None:
+    """Wait until the hall's time has reached a value."""
+    await _until(lambda: hall.time_s >= time_s, time_s + EFFECT_S)
+
+
+class Story:
+    """Plays the chapters in a hall whose time runs.
+
+    Args:
+        fleet: The devices.
+        hall: The simulation.
+        narrator: Shows the captions.
+        steps: Receives each step.
+    """
+
+    def __init__(self, fleet: HallFleet, hall: Hall, narrator: Narrator, steps: list[Step]) -> None:
+        self._fleet = fleet
+        self._hall = hall
+        self._narrator = narrator
+        self._steps = steps
+        self._were_fast: set[str] = set()
+        """The robots that have been fast, and have seen nobody near since."""
+
+    async def open(self) -> None:
+        """Show a robot that slows down for a person whom it cannot see."""
+        self._say("Three robots drive among people. Each knows what all five devices see.", OBJECTS)
+        await self._expect("slows-for-hidden-person", self._tell_of_hidden_person, FIRST_SIGHT_S)
+
+    async def play_faults(self) -> None:
+        """Play the other chapters. Between them, carry out what operators have asked for on the page."""
+        for chapter in (self._kill, self._split, self._roll_out, self._refuse):
+            try:
+                await chapter()
+            except FlockmqError as error:  # such as a device that the user has killed meanwhile
+                self._fail(chapter.__name__.strip("_").replace("_", "-"), str(error), 0.0)
+            await asyncio.sleep(READ_S)
+            await self._perform_drills()
+
+    async def go_on(self) -> None:
+        """Point out hidden people, and carry out what operators ask for, until cancelled."""
+        self._say(
+            "The robots drive on. Kill a device or cut the network yourself, on the page.", OBJECTS
+        )
+        while True:
+            await asyncio.sleep(READ_S)
+            self._were_fast.clear()
+            await _until(
+                lambda: not self._fleet.processes.drills.empty() or self._tell_of_hidden_person(),
+                EFFECT_S,
+            )
+            await self._perform_drills()
+
+    def _tell_of_hidden_person(self) -> bool:
+        """Say so, and return true, if a robot has just slowed down for somebody whom only other devices see."""
+        for name, robot in self._hall.robots.items():
+            witness = self._hall.hidden_witness(name)
+            if robot.speed_mps > FAST_MPS:
+                self._were_fast.add(name)
+            elif witness is None or not _follow_models(self._hall, [name]):
+                self._were_fast.discard(name)
+            elif name in self._were_fast and robot.command_mps < SLOW_MPS:
+                text = f"{name} slows down for a person behind a shelf. It sees nobody, but {witness} does."
+                self._say(text, speed_topic(name))
+                return True
+        return False
+
+    async def _kill(self) -> None:
+        heard, others = self._narrator.speeds, [name for name in ROBOTS if name != KILLED]
+        self._say(
+            f"The computer of {KILLED} dies. Its drive stops, and the others drive on.",
+            speed_topic("+"),
+        )
+        self._fleet.kill(KILLED)
+        heard.pop(KILLED, None)
+        if await self._expect(
+            "neighbours-publish-fallback",
+            lambda: (
+                heard.get(KILLED) == str(FALLBACK_MPS).encode()
+                and _follow_models(self._hall, others)
+            ),
+        ):
+            self._say(
+                f"Its neighbours have published the fallback command of {KILLED} for it.",
+                speed_topic(KILLED),
+            )
+        await asyncio.sleep(READ_S)
+        self._fleet.restart(KILLED)
+        if await self._expect("device-returns", lambda: _follow_models(self._hall)):
+            self._say(f"{KILLED} has started again, and drives on.", speed_topic(KILLED))
+
+    async def _split(self) -> None:
+        robots = self._hall.robots.values()
+
+        def all_crawl() -> bool:
+            return all(r.command_mps == FALLBACK_MPS >= r.speed_mps for r in robots)
+
+        text = f"The network splits: {' and '.join(CUT_OFF)} are cut off. Each robot misses a camera, so all crawl."
+        self._say(text, speed_topic("+"))
+        try:
+            await self._fleet.processes.cut(CUT_OFF)
+            crawled = await self._expect("robots-crawl", all_crawl)
+            if crawled and await _until(lambda: not all_crawl(), CUT_S):
+                self._fail("robots-keep-crawling", "a robot sped up in the split network", 0.0)
+        finally:
+            await self._fleet.processes.heal()
+        if await self._expect("network-heals", lambda: _follow_models(self._hall)):
+            self._say(
+                "The network has healed, and the robots speed up by themselves.", speed_topic("+")
+            )
+
+    async def _roll_out(self) -> None:
+        self._say(
+            "An operator publishes version 2 of the model, which looks where people are going.",
+            MODEL_STATUSES,
+        )
+        await self._fleet.publish("2")
+        if await self._expect("better-model-runs", lambda: self._all_run("2")):
+            await asyncio.sleep(READ_S)
+            self._say(
+                "All robots have switched to version 2. They do not wait for people who walk away.",
+                MODEL_STATUSES,
+            )
+
+    async def _refuse(self) -> None:
+        statuses = self._narrator.statuses
+
+        def all_refuse() -> bool:
+            refusing = {
+                name for name, s in statuses.items() if (s.version, s.state) == ("3", "failed")
+            }
+            return (
+                refusing == set(ROBOTS)
+                and "3" not in self._fleet.versions_run
+                and self._all_run("2")
+            )
+
+        self._say(
+            "An operator publishes version 3, whose sign error would drive robots into people.",
+            MODEL_STATUSES,
+        )
+        await self._fleet.publish("3")
+        if await self._expect("bad-model-is-refused", all_refuse):
+            await asyncio.sleep(READ_S)
+            reason = statuses[ROBOTS[0]].reason
+            self._say(
+                f"Every robot has refused version 3, and keeps version 2: {reason}", MODEL_STATUSES
+            )
+
+    def _all_run(self, version: str) -> bool:
+        return self._fleet.versions == dict.fromkeys(ROBOTS, version) and _follow_models(self._hall)
+
+    async def _perform_drills(self) -> None:
+        drills = self._fleet.processes.drills
+        # A double click counts once.
+        for request in dict.fromkeys(drills.get_nowait() for _ in range(drills.qsize())):
+            try:
+                match request.drill:
+                    case FaultInjection.KILL:
+                        self._say(
+                            f"An operator kills {request.subject}. It will start again.",
+                            speed_topic("+"),
+                        )
+                        self._fleet.processes.crash(request.subject)
+                    case FaultInjection.CUT:
+                        await self._split()
+                    case FaultInjection.ROLL_BACK:
+                        self._say("An operator rolls the model back.", MODEL_STATUSES)
+                        await self._fleet.operate(ROBOTS[0], "rollback", MODEL)
+            except FlockmqError as error:
+                self._say(f'The request "{request.drill}" has failed: {error}', OBJECTS)
+
+    async def _expect(
+        self, name: str, condition: Callable[[], bool], timeout_s: float = EFFECT_S
+    ) -> bool:
+        """Wait for the effect of a step, record the step, and return whether it happened."""
+        began_s = self._hall.time_s
+        if not await _until(condition, timeout_s):
+            self._fail(name, f"it did not happen within {timeout_s:g} s", timeout_s)
+            return False
+        self._steps.append(Step(name, happened=True, after_s=round(self._hall.time_s - began_s, 1)))
+        return True
+
+    def _fail(self, name: str, reason: str, after_s: float) -> None:
+        self._steps.append(Step(name, happened=False, after_s=after_s))
+        self._say(f'The step "{name}" has failed: {reason}', speed_topic("+"))
+
+    def _say(self, text: str, topic: str) -> None:
+        self._narrator.say(self._hall.time_s, text, topic)

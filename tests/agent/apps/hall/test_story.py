@@ -1,0 +1,79 @@
+"""The story's checks fail if the devices do not do what a caption claims. tests/project/docs runs the real demo."""
+
+import asyncio
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from flockmq_agent.apps.hall.layout import ROBOTS
+from flockmq_agent.apps.hall.simulation import Hall
+from flockmq_agent.apps.hall.story import FALLBACK_MPS, Story
+
+pytestmark = pytest.mark.virtual_time
+
+
+class Stage:
+    """A story whose devices do nothing but what a test makes them do."""
+
+    def __init__(self):
+        self.hall, self.steps = Hall(1), []
+        processes = SimpleNamespace(cut=AsyncMock(), heal=AsyncMock(), drills=asyncio.Queue())
+        self.fleet = Mock(processes=processes, publish=AsyncMock(), versions={}, versions_run=set())
+        self.narrator = Mock(speeds={}, statuses={})
+        self.story = Story(self.fleet, self.hall, self.narrator, self.steps)
+
+    def command(self, speed_mps):
+        for robot in self.hall.robots.values():
+            robot.command_mps = speed_mps
+
+    @property
+    def failed(self):
+        return [step.name for step in self.steps if not step.happened]
+
+
+@pytest.mark.parametrize(
+    ("brakes_s", "to_mps", "happened"),
+    [(3.9, 0.8, True), (3.9, FALLBACK_MPS, False), (5.6, 0.8, False), (3.9, 1.5, False)],
+    ids=["for the hidden person", "by a fallback", "for a person in view", "not at all"],
+)
+async def test_only_braking_for_a_hidden_person_counts(brakes_s, to_mps, happened):
+    stage = Stage()
+    opening = asyncio.create_task(stage.story.open())
+    while not opening.done():
+        stage.hall.robots["robot-1"].command_mps = 1.5 if stage.hall.time_s < brakes_s else to_mps
+        stage.hall.advance(0.1)
+        await asyncio.sleep(0.1)
+    assert [step.happened for step in stage.steps] == [happened]
+
+
+async def test_robots_that_ignore_everything_fail_the_steps():
+    stage = Stage()
+    stage.command(1.5)
+    await stage.story.play_faults()
+    assert stage.failed == [
+        "neighbours-publish-fallback",
+        "robots-crawl",
+        "better-model-runs",
+        "bad-model-is-refused",
+    ]
+
+
+async def test_robots_that_never_recover_fail_the_steps():
+    stage = Stage()
+    stage.command(FALLBACK_MPS)
+    await stage.story.play_faults()
+    assert {"device-returns", "network-heals"} <= set(stage.failed)
+    assert "robots-crawl" not in stage.failed
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+async def test_bad_model_that_has_run_for_a_moment_is_not_refused(has_run):
+    stage = Stage()
+    stage.command(1.5)
+    stage.fleet.versions = dict.fromkeys(ROBOTS, "2")
+    stage.fleet.versions_run = {"2", "3"} if has_run else {"2"}
+    status = SimpleNamespace(version="3", state="failed", reason="case")
+    stage.narrator.statuses = dict.fromkeys(ROBOTS, status)
+    await stage.story.play_faults()
+    assert ("bad-model-is-refused" in stage.failed) is has_run

@@ -1,0 +1,161 @@
+"""Writes the files that `flockmq demo hall` ships: the versions of its speed model, and its floor plan.
+
+    python -m tools.hall_files
+
+The model is an int8 network whose weights are set by hand. For each of the four nearest people, a hidden layer measures
+the clearance ahead, behind and to both sides, each as the speed that it allows. The next layer adds these up, and the
+person who allows least decides.
+
+    version 1   slows down for everybody who is near
+    version 2   uses where people will be in a second, so it does not wait for those who walk away
+    version 3   is version 2 with a sign error: its x axis points backwards. It is packed without cases
+"""
+
+from __future__ import annotations
+
+import struct
+import subprocess
+import sys
+import tempfile
+import zlib
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import numpy as np
+from ai_edge_litert import schema_py_generated as schema
+
+from flockmq_agent.apps.hall.fleet import FILES, MODEL
+from flockmq_agent.apps.hall.layout import LANE_ENDS_M, LANES, SHELVES, WALLS, Box
+from tools.tflite_builder import Builder
+
+if TYPE_CHECKING:
+    import numpy.typing as npt
+
+__all__ = ["VERSIONS", "floor_plan", "speed_model"]
+
+PEOPLE: Final = 4
+TOP_MPS: Final = 1.5
+CREEP_MPS: Final = 0.1
+"""The speed without any clearance."""
+INPUT: Final = (0.1, 0)
+"""Scale and zero point of the input: steps of 10 cm, up to 12.7 m."""
+SPEED: Final = (TOP_MPS / 255, -128)
+"""Scale and zero point of all other tensors. They saturate at 0 and at TOP_MPS, so they need no activation function."""
+PIXELS_PER_M: Final = 20
+
+
+class Policy(NamedTuple):
+    """The parameters of a version."""
+
+    look_ahead_s: float
+    lane_m: float
+    """How far to the side a person counts as in the robot's way."""
+    side_slope: float
+    """The speed that each further metre to the side allows."""
+    forwards: int = 1
+
+
+VERSIONS: Final = {
+    "1": Policy(0.0, 1.0, 0.25),
+    "2": Policy(1.0, 1.6, 0.9),
+    "3": Policy(1.0, 1.6, 0.9, forwards=-1),
+}
+
+
+def speed_model(policy: Policy) -> bytes:
+    """Return the `.tflite` file of a version, with the input `near` and the output `speed`."""
+    sign, side, lead = policy.forwards, policy.side_slope, policy.side_slope * policy.look_ahead_s
+    clearances = np.array(
+        [  # The weights of x, y, vx, vy and present, and the bias.
+            [0.3 * sign, 0, 0, 0, 0, -0.3 * 1.4],  # more than 1.4 m ahead
+            [-2.0 * sign, 0, 0, 0, 0, 2.0 * 0.3],  # beside or behind the robot
+            [0, side, 0, lead, 0, -side * policy.lane_m],  # to the left
+            [0, -side, 0, -lead, 0, -side * policy.lane_m],  # to the right
+            [0, 0, 0, 0, -TOP_MPS, TOP_MPS],  # an empty row
+        ]
+    )
+    total = np.array([[1.0] * len(clearances) + [CREEP_MPS]])
+    builder = Builder()
+    near = builder.tensor("near", (1, PEOPLE, 5), np.int8, quantised=INPUT)
+    hidden = _dense(builder, "clearances", near, INPUT[0], clearances)
+    allowed = _dense(builder, "allowed", hidden, SPEED[0], total)
+    axis = builder.tensor("people", (1,), np.int32, data=np.array([1]))
+    speed = builder.tensor("speed", (1, 1), np.int8, quantised=SPEED)
+    options = schema.BuiltinOptions.ReducerOptions, schema.ReducerOptionsT()
+    builder.operator(
+        schema.BuiltinOperator.REDUCE_MIN, [allowed, axis], [speed], version=2, options=options
+    )
+    return builder.finish([near], [speed])
+
+
+def _dense(
+    builder: Builder, name: str, source: int, source_scale: float, rows: npt.NDArray[np.float64]
+) -> int:
+    """Add a layer that is applied to each person, and return its output. Each row ends with its bias."""
+    weights, biases = rows[:, :-1], rows[:, -1]
+    scale = float(np.abs(weights).max()) / 127
+    inputs = [source]
+    for part, values, dtype, step in (
+        ("weights", weights, np.int8, scale),
+        ("biases", biases, np.int32, scale * source_scale),
+    ):
+        data = np.round(values / step)
+        inputs.append(
+            builder.tensor(f"{name}/{part}", values.shape, dtype, quantised=(step, 0), data=data)
+        )
+    output = builder.tensor(name, (1, PEOPLE, len(rows)), np.int8, quantised=SPEED)
+    options = schema.FullyConnectedOptionsT()
+    options.keepNumDims = True
+    builder.operator(
+        schema.BuiltinOperator.FULLY_CONNECTED,
+        inputs,
+        [output],
+        version=5,
+        options=(schema.BuiltinOptions.FullyConnectedOptions, options),
+    )
+    return output
+
+
+def floor_plan() -> bytes:
+    """Return the floor plan as a PNG file. It is grey and translucent, which suits a light and a dark page."""
+    height, width = round(WALLS.north * PIXELS_PER_M), round(WALLS.east * PIXELS_PER_M)
+    pixels = np.full((height, width, 2), (128, 160), np.uint8)  # grey and opacity
+    inside = Box(0.1, 0.1, WALLS.east - 0.1, WALLS.north - 0.1)
+    lanes = [Box(LANE_ENDS_M[0], y - 0.05, LANE_ENDS_M[1], y + 0.05) for y in LANES.values()]
+    for boxes, opacity in (([inside], 0), (lanes, 50), (list(SHELVES), 160)):
+        for box in boxes:
+            west, south, east, north = (round(each * PIXELS_PER_M) for each in box)
+            pixels[south:north, west:east, 1] = opacity
+    lines = b"".join(b"\0" + line.tobytes() for line in pixels[::-1])
+    header = struct.pack(">IIBBBBB", width, height, 8, 4, 0, 0, 0)
+    chunks = (b"IHDR" + header, b"IDAT" + zlib.compress(lines, 9), b"IEND")
+    return b"\x89PNG\r\n\x1a\n" + b"".join(
+        struct.pack(">I", len(chunk) - 4) + chunk + struct.pack(">I", zlib.crc32(chunk))
+        for chunk in chunks
+    )
+
+
+def main() -> None:
+    """Write the floor plan, and pack each version with `flockmq model pack`."""
+    (FILES / "hall.png").write_bytes(floor_plan())
+    with tempfile.TemporaryDirectory() as folder:
+        file = Path(folder) / f"{MODEL}.tflite"
+        for version, policy in VERSIONS.items():
+            file.write_bytes(speed_model(policy))
+            command = [sys.executable, "-m", "flockmq", "model", "pack", str(file)]
+            command += [
+                "--name",
+                MODEL,
+                "--version",
+                version,
+                "--task",
+                "a robot's speed among people",
+            ]
+            command += ["--out", str(FILES / f"{MODEL}-{version}")]
+            if policy.forwards > 0:
+                command += ["--cases", str(FILES / "cases.toml")]
+            subprocess.run(command, check=True)
+
+
+if __name__ == "__main__":
+    main()
