@@ -39,6 +39,7 @@ NAMES: Final = (
     "broker",
     "path",
     "reading",
+    "rules",
     "mqtt5",
     "tags",
     "attacks",

@@ -65,6 +65,9 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
     "reading": {
         "decode_us": RatioTarget("CPU time to decode a user's own reading", 1.5),
     },
+    "rules": {
+        "command_p50_ms": RatioTarget("from a reading to a rule's command at the next device", 5),
+    },
     "chain": {
         "updates_per_s_vs_mosquitto": RatioTarget(
             "agents inside the devices: throughput over Mosquitto's with clients",

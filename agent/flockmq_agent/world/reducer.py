@@ -236,6 +236,12 @@ class World:
         """Return the newest result of a model; None if there is none."""
         return self._views["inference"].get((device, model))
 
+    def view_item(self, topic: str) -> tuple[Any, Any]:
+        """Return a topic's key and value in the snapshot's mapping for its class, without taking a snapshot."""
+        route = self._routes.get(topic) or self._resolve_route(topic)
+        key = route.ids["name"] if route.name == "count" else route.key
+        return key, self._views[route.name].get(key)
+
     def is_deleted(self, topic: str) -> bool:
         """Return whether a retained value was explicitly deleted. An evicted value does not count as deleted."""
         register = self._kept.get(topic)

@@ -17,6 +17,11 @@ successor has seen the marks, publishes the rest under the same id, and repeats 
 stalls, a device waits for WAIT_NS to learn what other devices have done. Values saved before a restart remain valid
 until new ones arrive (`state_file.py`).
 
+A rule about the object that is nearest to a device has no standby: each device acts on its own value.
+
+The caller evaluates at `next_deadline_ns`, when `would_act` or `would_act_on_floor` says that a change matters, and
+often enough to tell a stall from a quiet time (`PAUSE_NS`).
+
 This module does no I/O: `now_ns` is monotonic time and `clock` is the hybrid clock. In a network partition, each side
 acts on the values that it sees.
 """
@@ -37,7 +42,8 @@ from flockmq_agent.contract.payloads.alert import (
     alert_number,
 )
 from flockmq_agent.contract.text.written_values import is_placeholder
-from flockmq_agent.world.values.paths import entry, mapping_of_kind
+from flockmq_agent.world.values.floor_values import FloorMoment
+from flockmq_agent.world.values.paths import FLEET, entry, mapping_of_kind
 from flockmq_broker.api.node import wall_ms_of
 
 if TYPE_CHECKING:
@@ -45,6 +51,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.actions.rules.rule import Rule, RuleCommand
     from flockmq_agent.contract.payloads.alert import State
+    from flockmq_agent.world.floor.view import Floor
     from flockmq_agent.world.snapshot import Heard, Snapshot
     from flockmq_broker.api.mqtt import AlertMark
 
@@ -129,7 +136,10 @@ class RuleEngine:
         self._rules = {rule.name: rule for rule in rules}
         self._by_kind: dict[str, list[Rule]] = {}
         for rule in rules:
-            self._by_kind.setdefault(rule.path.kind, []).append(rule)
+            if rule.floor_field is None:
+                self._by_kind.setdefault(rule.path.kind, []).append(rule)
+        self.next_deadline_ns: int | None = None
+        """When, as of the last evaluation, the passing of time alone can next change what this device does."""
         self._listening_ns = self._evaluated_ns = now_ns
         """Since when this device has been receiving without a stall, and when `evaluate` last ran."""
         self._world_values: dict[str, Mapping[Any, Any]] = {}
@@ -210,17 +220,42 @@ class RuleEngine:
             self._listening_ns = now_ns
             for watched in self._watched.values():
                 watched.deaf_ns += now_ns - self._evaluated_ns
-        self._evaluated_ns, self._statuses = now_ns, world.status
+        self._evaluated_ns, self._statuses, self.next_deadline_ns = now_ns, world.status, None
         self._elect(world, now_ns)
         self._update_alerts(world.alerts, now_ns, clock)
         self._update_values(world, now_ns)
-        if now_ns - self._listening_ns >= WAIT_NS:
+        self._update_floor_values(world.floors, now_ns)
+        if self._has_come(self._listening_ns + WAIT_NS):
             self._forget_removed()
         self._check_silence(now_ns)
         for key in tuple(self._unsettled):
-            act = self._next_action(key, now_ns, clock)
+            act = self._next_action(key, clock)
             if act is not None:
                 yield act
+
+    def would_act(self, kind: str, key: Any, held: Any) -> bool:
+        """Return whether a new item of `mapping_of_kind` may lead to an action. Other items can wait."""
+        each = entry(kind, key, held)
+        return any(
+            self._matters(rule, (rule.name, each.device, each.name), each.value(rule.path.field))
+            for rule in self._rules_for(kind, each.device, each.name)
+        )
+
+    def would_act_on_floor(self, floors: Mapping[str, Floor], now_ns: int) -> bool:
+        """Return whether a change of the floors may lead to an action."""
+        return any(self._matters(*each) for each in self._floor_values(floors, now_ns))
+
+    def _matters(self, rule: Rule, key: AlertKey, value: Any) -> bool:
+        """Return whether a value changes its condition, or is the newer value that an action waits for."""
+        if value is None:
+            return False
+        holds = False if rule.silent_ns is not None else rule.holds(value)
+        if holds is None:
+            return False
+        watched = self._watched.get(key)
+        if watched is None or self._needs_newer_value(rule, key, watched):
+            return holds is not self._is_on(key) and self.acts(rule.name)
+        return holds is not watched.holds and self.acts(rule.name)
 
     def reconsider(self, rule: Rule, now_ns: int) -> None:
         """Re-evaluate the known values of a rule whose limits have changed."""
@@ -233,7 +268,7 @@ class RuleEngine:
         """Record that this or another device has published the command with this mark."""
         key = (mark.rule, mark.device, mark.name)
         alert, partial = self._alerts.get(key), self._partial.get(key)
-        if mark.rule not in self._rules or alert_number(mark.id) >= NUMBER_MAX:
+        if not self._is_about_own_rule(key) or alert_number(mark.id) >= NUMBER_MAX:
             return
         if alert is not None and alert_number(alert.id) >= alert_number(mark.id):
             return
@@ -324,6 +359,23 @@ class RuleEngine:
 
     # Internals.
 
+    def _has_come(self, at_ns: int) -> bool:
+        """Return whether a time has come in this evaluation. If it has not, it becomes a deadline."""
+        self._add_deadline(at_ns)
+        return at_ns <= self._evaluated_ns
+
+    def _add_deadline(self, at_ns: int) -> None:
+        if self._evaluated_ns < at_ns <= (self.next_deadline_ns or at_ns):
+            self.next_deadline_ns = at_ns
+
+    def _is_about_own_rule(self, key: AlertKey) -> bool:
+        """Return whether this device may have to continue an alert."""
+        rule = self._rules.get(key[0])
+        return rule is not None and (not rule.is_relative or key[1] == self._device)
+
+    def _needs_newer_value(self, rule: Rule, key: AlertKey, watched: _WatchedValue) -> bool:
+        return rule.needs_new_value and watched.heard_ns <= self._alert_received_ns.get(key, -1)
+
     def _elect(self, world: Snapshot, now_ns: int) -> None:
         """Find the rules for which this device is the first live device by name."""
         taken: set[str] = set()
@@ -331,19 +383,20 @@ class RuleEngine:
         for device in world.alive(now_ns):
             if device >= self._device:
                 break
-            resources = world.resources.get(device)
+            peer, resources = world.peers[device], world.resources.get(device)
+            self._add_deadline(peer.heard_ns + peer.patience_ns * world.patience_factor)
             if resources is not None:
                 taken.update(resources.message.rules)
             else:
                 unknown[device] = self._unknown_ns.get(device, now_ns)
-                if now_ns - unknown[device] < UNKNOWN_NS:
+                if not self._has_come(unknown[device] + UNKNOWN_NS):
                     taken.update(self._rules)
         self._unknown_ns = unknown
-        for name in self._rules:
-            if name in taken:
+        for name, rule in self._rules.items():
+            if name in taken and not rule.is_relative:
                 self._first_ns.pop(name, None)
             else:
-                self._first_ns.setdefault(name, now_ns)
+                self._add_deadline(self._first_ns.setdefault(name, now_ns) + TAKEOVER_NS)
 
     def _update_alerts(
         self, heard: Mapping[AlertKey, Heard[Alert]], now_ns: int, clock: int
@@ -354,7 +407,7 @@ class RuleEngine:
         for key, each in heard.items():
             alert = each.message
             is_new = before.get(key) is not each and alert_number(alert.id) < NUMBER_MAX
-            if is_new and key[0] in self._rules:
+            if is_new and self._is_about_own_rule(key):
                 known = self._alerts.get(key)
                 if known is None or known.id != alert.id:
                     at_ns = now_ns - max(0, wall_ms_of(clock) - alert.at_ms) * 1_000_000
@@ -415,6 +468,25 @@ class RuleEngine:
                 device, name, *_ = entry(kind, key, before[key])
                 for rule in self._rules_for(kind, device, name):
                     self._forget((rule.name, device, name))
+
+    def _floor_values(
+        self, floors: Mapping[str, Floor], now_ns: int
+    ) -> Iterator[tuple[Rule, AlertKey, Any]]:
+        """Yield each rule about a floor, with the key of its alert and its value or None."""
+        for rule in self._rules.values():
+            if (field := rule.floor_field) is not None:
+                about = (self._device, "nearest") if rule.is_relative else (FLEET, field.zone)
+                moment = FloorMoment(floors, rule.path.name, self._device, now_ns)
+                yield rule, (rule.name, *about), moment.value(field)
+
+    def _update_floor_values(self, floors: Mapping[str, Floor], now_ns: int) -> None:
+        """Compare the values of floors with their rules. Without a value, an alert neither begins nor ends."""
+        for rule, key, value in self._floor_values(floors, now_ns):
+            if value is not None:
+                self._record_value(rule, key, value, now_ns)
+            elif key in self._watched:
+                self._watched[key].value = None
+                self._set_condition(key, self._watched[key], holds=None, at_ns=now_ns)
 
     def _handle_removed_readings(
         self, removed: Iterable[tuple[str, str]], remaining_devices: Container[str]
@@ -506,11 +578,11 @@ class RuleEngine:
             silent_ns = self._rules[key[0]].silent_ns
             if silent_ns is None:
                 continue
-            silence_ns = now_ns - watched.heard_ns - watched.deaf_ns
-            if silence_ns < silent_ns:
+            began_ns = watched.heard_ns + watched.deaf_ns
+            if not self._has_come(began_ns + silent_ns):
                 if key not in self._restored:
                     self._set_condition(key, watched, holds=False, at_ns=now_ns)
-            elif now_ns - self._listening_ns >= silent_ns or silence_ns >= 2 * silent_ns:
+            elif self._has_come(min(self._listening_ns, began_ns + silent_ns) + silent_ns):
                 # Any earlier, this device may merely have missed a value while it was off or stalled.
                 self._set_condition(key, watched, holds=True, at_ns=now_ns)
 
@@ -522,7 +594,7 @@ class RuleEngine:
             self._unsettled[key] = None
             self.has_changed = True
 
-    def _next_action(self, key: AlertKey, now_ns: int, clock: int) -> RuleAction | None:
+    def _next_action(self, key: AlertKey, clock: int) -> RuleAction | None:
         """Return the action that is due for a value, if any."""
         rule = self._rules[key[0]]
         acts = self.acts(rule.name)
@@ -534,15 +606,13 @@ class RuleEngine:
         if holds is None or holds is self._is_on(key):
             del self._unsettled[key]
             return None
-        if not acts or watched is None:
-            return None
-        if rule.needs_new_value and watched.heard_ns <= self._alert_received_ns.get(key, -1):
+        if not acts or watched is None or self._needs_newer_value(rule, key, watched):
             return None
         if holds:
-            on_ns = self._on_ns.get(key)
-            if now_ns - watched.since_ns < rule.for_ns:
-                return None
-            if on_ns is not None and now_ns - on_ns < rule.pause_ns:
+            due_ns = watched.since_ns + rule.for_ns
+            if key in self._on_ns:
+                due_ns = max(due_ns, self._on_ns[key] + rule.pause_ns)
+            if not self._has_come(due_ns):
                 return None
         self._last_number = max(clock, self._last_number + 1)
         state: State = "on" if holds else "off"

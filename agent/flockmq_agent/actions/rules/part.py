@@ -1,11 +1,18 @@
-"""The part that runs a device's rules: feeds the world to `RuleEngine` and publishes the resulting actions."""
+"""The part that runs a device's rules: feeds the world to `RuleEngine` and publishes the resulting actions.
+
+An evaluation looks at all values, so it is not made for each message. Each message is only checked against its own
+rules, and one that may lead to an action causes an evaluation at once. So does each deadline of the engine. Both draw
+on a budget. While a flood has used that up, messages are not checked, and the rules are evaluated every `FLOOD_S`.
+"""
 
 # ruff: noqa: D102 - `Part` describes them
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,27 +25,42 @@ from flockmq_agent.contract.messages import Alert, PayloadInvalid, encode
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import BatchEvent
 from flockmq_agent.core.reports.fields import RuleStatus
+from flockmq_agent.world.outcomes import Outcome
+from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import entries, missing_field_text
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.mqtt import read_mark
-from flockmq_broker.api.runtime import get_logger
+from flockmq_broker.api.runtime import TokenBucket, get_logger
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping
+    from collections.abc import Callable, Collection, Iterator, Mapping
 
     from flockmq_agent.actions.rules.webhook import Webhook
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.config.tables.rules import RuleConfig
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["RulesPart"]
 
 logger = get_logger(__name__)
 
-POLL_S: Final = 0.2
-"""Interval between rule evaluations. If a value changes several times in an interval, only the newest is used."""
+SWEEP_S: Final = 0.5
+"""Longest time between two evaluations. They record the values that changed nothing, retry what was refused, and let
+the engine notice a stall."""
+FLOOD_S: Final = 0.2
+"""Time between two evaluations during a flood. Of a value that changes several times, only the newest is used."""
+CHECKS_PER_S: Final = 1_000
+"""The budget, and the largest burst. A check takes about 3 us, so this is 0.3 % of a core."""
+EVALUATION_CHECKS: Final = 25
+"""What an evaluation takes from the budget."""
+DEBT_MAX: Final = CHECKS_PER_S * FLOOD_S
+"""Messages that are not checked count too, so that a lasting flood is never checked. This debt is repaid in the first
+quiet interval."""
+ROUNDING_S: Final = 0.001
+"""Added to each wait, since the event loop rounds timers to milliseconds and may fire them early."""
 
 
 class RulesPart(Part):
@@ -60,24 +82,36 @@ class RulesPart(Part):
         )
         self._state_file = RuleStateFile(Path(context.config.state))
         self._is_restored = False
+        self._woken = asyncio.Event()
+        self._budget = TokenBucket(CHECKS_PER_S, CHECKS_PER_S)
+        self._is_flooded = False
+        self._watches_floor = any(rule.floor_field for rule in self._rules.values())
+        self._floors: object = None
+        """The floors that were last checked. The world hands out the same object until they change."""
         self._webhooks: dict[str, Webhook] = {}
         for name, rule in self._rules.items():
             if rule.webhook:
                 self._webhooks[name] = self._webhook(self._configs[name])
 
     def listens(self) -> Listeners:
-        return {BatchEvent: self._note_marks}
+        kinds = {rule.path.kind for rule in self._rules.values() if rule.floor_field is None}
+        listeners: dict[Any, Callable[..., None]] = {BatchEvent: self._on_batch}
+        listeners |= {kind: partial(self._on_value, kind) for kind in kinds}
+        # A status can hand a rule over to this device, and a setting can change its limits.
+        return listeners | dict.fromkeys(("status", "setting", "device-setting"), self._wake)
 
     async def start(self) -> None:
         known, off_ns = self._state_file.recall(self._here.node.clock())
         self._engine.recall(known, off_ns, time.monotonic_ns())
         self._is_restored = True
+        if any(rule.path.kind == "sensor" for rule in self._rules.values()):
+            self._here.node.links.hurry_telemetry()
 
     def runs(self) -> PartTasks:
         webhooks = {f"webhook of {name}": each.run for name, each in self._webhooks.items()}
         return {
             **webhooks,
-            "rules": self._evaluate_periodically,
+            "rules": self._keep_evaluating,
             "memory of rules": self._save_periodically,
         }
 
@@ -94,14 +128,60 @@ class RulesPart(Part):
     def names(self) -> Mapping[str, Collection[str]]:
         return {"alert": self._rules}
 
-    async def _evaluate_periodically(self) -> None:
+    async def _keep_evaluating(self) -> None:
         while True:
+            self._woken.clear()
+            self._is_flooded = False
             self._evaluate()
-            await asyncio.sleep(POLL_S)
+            next_s = time.monotonic() + FLOOD_S
+            self._spend(EVALUATION_CHECKS)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self._wait_s()):
+                    await self._woken.wait()
+            if self._is_flooded:
+                await asyncio.sleep(next_s - time.monotonic())
+
+    def _wait_s(self) -> float:
+        """Return the time until the next deadline or sweep."""
+        expiry_ns = self._world.next_floor_expiry_ns if self._watches_floor else None
+        deadlines = (self._engine.next_deadline_ns, expiry_ns)
+        waits_s = [(each - time.monotonic_ns()) / 1e9 for each in deadlines if each is not None]
+        return min([SWEEP_S, *waits_s]) + ROUNDING_S
+
+    def _spend(self, checks: int) -> None:
+        """Draw on the budget. If it is used up, the next evaluation is that of a flood."""
+        self._budget.refill(time.monotonic())
+        self._budget.spend(checks)
+        if self._budget.tokens < 0:
+            self._budget.tokens = max(self._budget.tokens, -DEBT_MAX)
+            self._is_flooded = True
+            self._woken.set()
+
+    def _wake(self, *_: object) -> None:
+        self._woken.set()
+
+    def _on_value(self, kind: str, message: Delivered, outcome: Outcome) -> None:
+        if self._woken.is_set():
+            self._budget.spend(1)
+        elif outcome is Outcome.APPLIED:
+            self._spend(1)
+            key, held = self._world.view_item(message.topic)
+            if held is not None and self._engine.would_act(kind, key, held):
+                self._woken.set()
+
+    def _on_batch(self, batch: BatchEvent) -> None:
+        self._note_marks(batch)
+        if self._watches_floor and not self._woken.is_set():
+            floors = self._world.floors()
+            if floors is not self._floors:
+                self._floors = floors
+                self._spend(1)
+                if self._engine.would_act_on_floor(floors, time.monotonic_ns()):
+                    self._woken.set()
 
     async def _save_periodically(self) -> None:
         while True:
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(SWEEP_S)
             if self._state_file.is_due(has_changed=self._engine.has_changed):
                 await self._save()
 
@@ -113,7 +193,12 @@ class RulesPart(Part):
         values, on = self._engine.counted(name)
         webhook = self._webhooks.get(name)
         problem = self._setting_errors.get(name, "") or self._engine.problem(name)
-        if not values:
+        if rule.floor_field is not None:
+            now_ns = time.monotonic_ns()
+            moment = FloorMoment(self._world.floors(), rule.path.name, self._here.device, now_ns)
+            if moment.value(rule.floor_field) is None:
+                problem = problem or moment.explain(rule.floor_field)
+        elif not values:
             problem = problem or self._explain_missing(rule)
         if webhook is not None and webhook.problem:
             problem = f"webhook: {webhook.problem}"
@@ -136,6 +221,8 @@ class RulesPart(Part):
 
     def _evaluate(self) -> None:
         now_ns = time.monotonic_ns()
+        if self._watches_floor:
+            self._world.expire_until(now_ns)
         clock, world = self._here.node.clock(), self._world.snapshot()
         if world.settings is not self._settings:
             self._tune(world.settings, now_ns)
@@ -179,6 +266,8 @@ class RulesPart(Part):
             logger.warning("%s: alert %s was not published: %s", self._here.device, alert.id, error)
             return False
         self._engine.published(alert, time.monotonic_ns())
+        if alert.rule in self._webhooks:
+            self._webhooks[alert.rule].wake()
         return True
 
     def _topic(self, rule: str, device: str, name: str) -> str:

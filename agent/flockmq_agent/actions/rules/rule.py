@@ -61,6 +61,9 @@ class Rule:
     def __init__(self, config: RuleConfig) -> None:
         self.name = config.name
         self.path = parse_path(config.when)
+        self.floor_field = self.path.floor_field
+        self.is_relative = self.floor_field is not None and not self.floor_field.zone
+        """Whether the value is relative to the device, so that each device with the rule acts for itself."""
         self.webhook = config.webhook
         self.use(config)
         self.needs_new_value = self.path.is_regular and config.silent_s is None

@@ -10,6 +10,7 @@ the address in device.toml. The address is often a secret, so no error text cont
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from typing import TYPE_CHECKING, Final
 
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 __all__ = ["Webhook"]
 
 POLL_S: Final = 0.2
-"""Interval between polls for new alerts."""
+"""Interval at which retries, and alerts that another device has left waiting, are looked for."""
 ANSWER_S: Final = 10.0
 """Timeout of one call. The value is an estimate, not measured."""
 RETRY_S_MIN: Final = 1.0
@@ -66,8 +67,13 @@ class Webhook:
         self._answered = answered
         self._since_s: dict[str, float] = {}
         """By alert id: since when the alert has been waiting."""
+        self._woken = asyncio.Event()
         self.problem = ""
         """Why the last call failed; empty if it succeeded."""
+
+    def wake(self) -> None:
+        """Look for new alerts at once."""
+        self._woken.set()
 
     async def run(self) -> None:
         """Deliver alerts until cancelled."""
@@ -77,6 +83,7 @@ class Webhook:
         ) as session:
             pause_s, next_s = RETRY_S_MIN, 0.0
             while True:
+                self._woken.clear()
                 if self._note_new_alerts():
                     pause_s, next_s = RETRY_S_MIN, 0.0
                 if self._since_s and time.monotonic() >= next_s:
@@ -85,7 +92,9 @@ class Webhook:
                     else:
                         next_s = time.monotonic() + pause_s
                         pause_s = min(2 * pause_s, RETRY_S_MAX)
-                await asyncio.sleep(POLL_S)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(POLL_S):
+                        await self._woken.wait()
 
     def _note_new_alerts(self) -> bool:
         """Record since when each alert has been waiting. Return whether any alert is new."""

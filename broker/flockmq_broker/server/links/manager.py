@@ -132,6 +132,10 @@ class Links:
         """Call back with the neighbour and True when a link comes up, and False when it goes down."""
         self._watchers.append(callback)
 
+    def hurry_telemetry(self) -> None:
+        """Pass readings from neighbours on at once instead of in batches, unless they come in a flood."""
+        self._telemetry.hurry()
+
     def reachable(self) -> list[str]:
         """Return the neighbours that can be sent to."""
         return [peer for peer in self._links if peer not in self._silenced]

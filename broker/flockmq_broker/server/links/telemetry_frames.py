@@ -1,7 +1,8 @@
 """Batches incoming frames that contain only telemetry, such as heartbeats and readings, before the mesh gets them.
 
 In a large fleet such a frame arrives every 40 ms, and finds the CPU's caches cold each time. Four in a row take half as
-long as four apart (measured). Other frames of the same neighbour never overtake the held ones.
+long as four apart (measured). Other frames of the same neighbour never overtake the held ones. A device that acts on
+readings calls `hurry`, and then holds frames only while they come in a flood.
 """
 
 from __future__ import annotations
@@ -9,6 +10,8 @@ from __future__ import annotations
 import asyncio
 import time
 from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.base.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -20,6 +23,9 @@ WAIT_S: Final = 0.1
 WAITING_BYTES_MAX: Final = 64 * 1024
 """Maximum size of the held frames; further frames are passed on at once. Fifty heartbeats a second need 1 KiB, and a
 thousand need 20 KiB."""
+HURRIED_PER_S: Final = 100
+"""The rate and burst of frames above which even a hurried device batches. That many, each in a turn of its own, take
+about 1 % of a core more than in batches (measured)."""
 
 
 class TelemetryFrames:
@@ -39,9 +45,21 @@ class TelemetryFrames:
         self._waiting_bytes = 0
         self._passed_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
+        self._hurried: TokenBucket | None = None
+
+    def hurry(self) -> None:
+        """Hold frames only while more than `HURRIED_PER_S` arrive."""
+        self._hurried = TokenBucket(HURRIED_PER_S, HURRIED_PER_S)
 
     def hold(self, peer: str, frame: bytes) -> bool:
-        """Hold a frame that `is_telemetry`. Return False if the buffer is full."""
+        """Hold a frame that `is_telemetry`. Return False if it must be passed on at once instead."""
+        if (hurried := self._hurried) is not None:
+            hurried.refill(time.monotonic())
+            is_prompt = hurried.tokens >= 1
+            if hurried.tokens > -HURRIED_PER_S * WAIT_S:
+                hurried.spend(1)  # the debt of held frames keeps a lasting flood batched entirely
+            if is_prompt:
+                return False
         if self._waiting_bytes + len(frame) > WAITING_BYTES_MAX:
             return False
         self.waiting.setdefault(peer, []).append(frame)

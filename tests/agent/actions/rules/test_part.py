@@ -32,7 +32,7 @@ READING = "flock/v1/town/sensor/lot-1/air"
 def quick(monkeypatch):
     monkeypatch.setattr("flockmq_agent.actions.rules.engine.WAIT_NS", 0)
     monkeypatch.setattr("flockmq_agent.actions.rules.engine.TAKEOVER_NS", 0)
-    monkeypatch.setattr("flockmq_agent.actions.rules.part.POLL_S", 0.01)
+    monkeypatch.setattr("flockmq_agent.actions.rules.part.SWEEP_S", 0.01)
 
 
 def config(directory, *rules, name="lot-1", **options):

@@ -1,5 +1,6 @@
 """Telemetry of other devices waits to share a turn, and nothing else does."""
 
+import asyncio
 from random import Random
 from unittest.mock import Mock
 
@@ -8,7 +9,11 @@ import pytest
 from flockmq_broker.mesh.wire.frame import PING, encode_frame, encode_record, is_telemetry
 from flockmq_broker.server.links.fault_switch import FaultSwitch
 from flockmq_broker.server.links.manager import Links
-from flockmq_broker.server.links.telemetry_frames import WAITING_BYTES_MAX
+from flockmq_broker.server.links.telemetry_frames import (
+    HURRIED_PER_S,
+    WAITING_BYTES_MAX,
+    TelemetryFrames,
+)
 from flockmq_broker.topics.contract import CALL_DEADLINE_MS
 from tests.broker.mesh.unicast import mesh_linked_to
 from tests.broker.node.fleet import Listener, chain
@@ -101,3 +106,21 @@ async def test_heartbeats_wait_for_each_other_and_arrive(tmp_path):
 
         await until(wait_together, "two that wait at the relay")
         await until(lambda: b"%d" % sent in listener.payloads(topic), "the last heartbeat")
+
+
+@pytest.mark.virtual_time
+async def test_hurried_device_holds_frames_only_during_a_flood():
+    frames = TelemetryFrames(Mock(), Mock())
+    frames.hurry()
+
+    async def held(per_s):
+        """Offer frames for three seconds, and return whether those of the last were held."""
+        answers = []
+        for _ in range(3 * per_s):
+            answers.append(frames.hold("b", b"x"))
+            await asyncio.sleep(1 / per_s)
+        return set(answers[-per_s:])
+
+    assert await held(HURRIED_PER_S // 2) == {False}
+    assert await held(HURRIED_PER_S * 3) == {True}
+    assert await held(HURRIED_PER_S // 2) == {False}
