@@ -279,3 +279,13 @@ async def test_invariants_hold_under_delay_loss_partitions_deaths_and_wrong_cloc
         ids = check_agreement()
         await asyncio.sleep(1)
         assert check_agreement() == ids
+
+
+async def test_reports_of_four_cameras_on_ten_walkers_stay_below_half_a_megabit_a_second():
+    simulation = Simulation(noise_m=0.05)
+    simulation.things = {n: circler(7 * (n % 5) - 14, 7 * (n // 5), n) for n in range(10)}
+    for index, name in enumerate("abcd"):
+        simulation.add(name, is_camera=True, phase_s=0.05 * index)
+    await asyncio.sleep(4)
+    assert len(simulation.reader.floor.objects) == 10
+    assert 8 * sum(len(topic) + len(payload) for topic, payload in simulation.sent) / 4 < 500_000
