@@ -1,7 +1,7 @@
 """`walkers`: measures what the floor costs and how current it is, with ten people whom four observers see.
 
-The observers and one device without a sensor are a ring of real devices on virtual time, so that device is two hops from
-the furthest observers. Each observer reports all walkers five times a second, with noise. Measured are
+The observers and one device without a sensor are a ring of real devices on virtual time, so that device is two hops
+from the furthest observers. Each observer reports all walkers five times a second, with noise. Measured are
 
 - the bytes that an observer writes to disk, and its traffic on both links in both directions;
 - how far the walkers' places at the other device are from their true places, read at any moment;

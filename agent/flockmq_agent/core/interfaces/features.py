@@ -109,7 +109,7 @@ class FitsModel(Protocol):
     """A human-readable name of the oldest value in `inputs`."""
 
     def missing(self, world: Snapshot) -> str:
-        """Return a human-readable description of the values that the method `inputs` needs and the world lacks; empty if it lacks none."""
+        """Describe the values that `inputs` needs and the world lacks; empty if it lacks none."""
 
     def fit(self, tensors: Sequence[TensorInfo]) -> None:
         """Adapt to the input tensors of the model for which `inputs` is called next.

@@ -190,7 +190,7 @@ async def test_pause_after_a_wrong_password_is_a_multiple_of_its_check(
         slept.append(delay_s)
 
     took_s = iter((1.0, 1.5, 10.0, 12.0, 20.0, 20.25))
-    monkeypatch.setattr(logins.asyncio, "sleep", sleep)
+    monkeypatch.setattr(password_logins.asyncio, "sleep", sleep)
     monkeypatch.setattr(password_logins, "_clock_s", lambda: next(took_s))
     assert await code(made, "anna", b"guess") == 4
     assert await code(made, "anna", b"right") == 0
