@@ -235,6 +235,47 @@ def verify(
     print_result(lambda: model.verify(package, target), as_json=json)
 
 
+@model_app.command("try")
+def try_recording(
+    package: PackageName,
+    recording: Annotated[
+        Path,
+        typer.Argument(
+            parser=expanded, metavar="RECORDING", help="File created by `flockmq messages record`."
+        ),
+    ],
+    config: Annotated[
+        Path, path_option(help="Configuration of the device whose model is tried.")
+    ] = Path("device.toml"),
+    against: Annotated[
+        str | None,
+        typer.Option(metavar="PACKAGE", help="Second version, to show where the two differ."),
+    ] = None,
+    tolerance: Annotated[
+        float | None,
+        number_option(
+            min=0,
+            max=1e30,
+            help="Ignore smaller differences; by default the tolerance of the samples.",
+        ),
+    ] = None,
+    out: Annotated[
+        Path | None,
+        path_option("-o", "--out", help="File to create, with a line of JSON for each run."),
+    ] = None,
+    json: Json = False,
+) -> None:
+    """Run a version on a recording, without a fleet.
+
+    The recording passes through the world, inputs and model of one device, as fast as this machine can.
+    """
+    from flockmq_agent.cli.commands.model.try_recording import try_recording as run
+    from flockmq_agent.cli.output.text import print_result
+
+    packages = [package] if against is None else [package, against]
+    print_result(lambda: run(packages, recording, config, tolerance, out), as_json=json)
+
+
 @model_app.command()
 @connects_to_any_device
 def publish(

@@ -1,0 +1,144 @@
+"""Summarises what versions of a model decided during a recording, and finds where two of them differ.
+
+Memory does not grow with the length of the recording. The types are also the form of `flockmq model try --json`.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+import numpy as np
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from flockmq_agent.cli.commands.model.recorded_device import Decision, Moment
+    from flockmq_agent.core.interfaces.backend import Array
+
+__all__ = ["Comparison", "Difference", "OutputRange", "VersionSummary", "plain_values"]
+
+PROBLEMS_MAX: Final = 20
+"""Maximum number of different reasons that are counted for a version. One that quotes a value differs each time."""
+DIFFERENCES_MAX: Final = 100
+"""Number of differences that are kept, the largest ones. Each holds the inputs of one moment."""
+AGREEMENT_S: Final = 1.0
+"""A difference ends once the versions have agreed for this long, so that one passing person makes one difference."""
+
+
+class OutputRange(msgspec.Struct):
+    """The least and the greatest value of an output, with the second in which each first occurred."""
+
+    min: float = math.inf
+    min_at_s: float = 0.0
+    max: float = -math.inf
+    max_at_s: float = 0.0
+
+
+class VersionSummary(msgspec.Struct):
+    """What one version decided."""
+
+    package: str
+    version: str
+    results: int = 0
+    outputs: dict[str, OutputRange] = {}
+    """The range of each output that has numbers."""
+    no_result: dict[str, int] = {}
+    """How often the version gave no result, by reason."""
+
+    def add(self, at_s: float, decision: Decision) -> None:
+        """Count a decision."""
+        if decision.problem:
+            is_counted = decision.problem in self.no_result or len(self.no_result) < PROBLEMS_MAX
+            reason = decision.problem if is_counted else "other reasons"
+            self.no_result[reason] = self.no_result.get(reason, 0) + 1
+            return
+        self.results += 1
+        for name, array in decision.outputs.items():
+            if array.size and not _is_text(array):
+                seen = self.outputs.setdefault(name, OutputRange())
+                if (least := _short(array.min())) < seen.min:
+                    seen.min, seen.min_at_s = least, at_s
+                if (greatest := _short(array.max())) > seen.max:
+                    seen.max, seen.max_at_s = greatest, at_s
+
+
+class Difference(msgspec.Struct):
+    """A period in which two versions decided differently, with the moment in which they differed most."""
+
+    from_s: float
+    to_s: float
+    at_s: float
+    by: float
+    """The largest difference of a value. Infinite (null in JSON) if texts or shapes differ, or one has no result."""
+    inputs: dict[str, Any]
+    outputs: list[dict[str, Any]]
+    """The outputs of each version; empty for one that gave no result."""
+
+
+class Comparison(msgspec.Struct):
+    """Where two versions differ by more than `tolerance`."""
+
+    tolerance: float
+    different_runs: int = 0
+    periods: int = 0
+    differences: list[Difference] = []
+    """The DIFFERENCES_MAX largest of the `periods` and the last one, in the order of time."""
+
+    def largest(self, count: int) -> list[Difference]:
+        """Return the largest differences, in the order of time."""
+        by_size = sorted(self.differences, key=lambda each: -each.by)
+        return sorted(by_size[:count], key=lambda each: each.from_s)
+
+    def add(self, moment: Moment) -> None:
+        """Compare the decisions of one moment."""
+        one, other = moment.decisions
+        by, at_s = _distance(one, other), moment.at_s
+        if by <= self.tolerance:
+            return
+        self.different_runs += 1
+        from_s = at_s
+        if self.differences and at_s - self.differences[-1].to_s <= AGREEMENT_S:
+            if by <= self.differences[-1].by:
+                self.differences[-1].to_s = at_s
+                return
+            from_s = self.differences.pop().from_s
+        else:
+            self.periods += 1
+            self.differences = self.largest(DIFFERENCES_MAX)
+        outputs = [plain_values(one.outputs), plain_values(other.outputs)]
+        inputs = plain_values(one.inputs or other.inputs)
+        self.differences.append(Difference(from_s, at_s, at_s, by, inputs, outputs))
+
+
+def plain_values(arrays: Mapping[str, Array]) -> dict[str, Any]:
+    """Return arrays as nested lists, with the shortest numbers that give the same values."""
+    return {
+        name: (array.astype(str).astype(float) if array.dtype.kind == "f" else array).tolist()
+        for name, array in arrays.items()
+    }
+
+
+def _distance(one: Decision, other: Decision) -> float:
+    """Return the largest difference between two decisions. Outputs are paired by name, or else by position."""
+    if len(one.outputs) != len(other.outputs):
+        return math.inf
+    names = one.outputs if one.outputs.keys() == other.outputs.keys() else other.outputs
+    pairs = zip(one.outputs.values(), (other.outputs[name] for name in names), strict=True)
+    return max((_array_distance(a.ravel(), b.ravel()) for a, b in pairs), default=0.0)
+
+
+def _array_distance(one: Array, other: Array) -> float:
+    if one.size != other.size or _is_text(one) or _is_text(other):
+        return 0.0 if one.tolist() == other.tolist() else math.inf
+    return _short(np.abs(one.astype(float) - other.astype(float)).max(initial=0.0))
+
+
+def _is_text(array: Array) -> bool:
+    return array.dtype.kind not in "biuf"
+
+
+def _short(value: float) -> float:
+    """Round a value to the digits that float32 has."""
+    return float(f"{float(value):.7g}")

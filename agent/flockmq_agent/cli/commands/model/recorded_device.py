@@ -1,0 +1,197 @@
+"""Feeds a recording to the world and the model inputs of one device, on the recording's clock.
+
+The model runs when it would on the device: after a message with one of its values, after a change of the floor, and
+with floor inputs also after each FLOOR_PERIOD_NS. An inference takes no time here, so none is late or superseded. The
+models are loaded into this process, so their files must be the operator's own.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from itertools import groupby
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import numpy as np
+
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.messages import PayloadInvalid, decode_reading
+from flockmq_agent.core.interfaces.backend import InferenceError, OutputNotFinite
+from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
+from flockmq_agent.inference.local.field_inputs import EXAMPLE, ValueFields, WindowFields, make
+from flockmq_agent.inference.local.pipeline import FLOOR_PERIOD_NS
+from flockmq_agent.sensors.floor.poses import PlacementError, read_pose
+from flockmq_agent.world.floor.view import OwnPose
+from flockmq_agent.world.reducer import Outcome, World
+from flockmq_broker.api.node import LOGICAL_BITS
+from flockmq_broker.api.topics import Delivered, parse, topic_names
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+    from flockmq_agent.cli.commands.messages.message_line import MessageLine
+    from flockmq_agent.core.config.device_config import Config
+    from flockmq_agent.core.config.tables.models import ModelConfig
+    from flockmq_agent.core.interfaces.backend import Array, Backend
+
+__all__ = ["Decision", "Moment", "RecordedDevice"]
+
+SILENCE_MAX_NS: Final = 60_000_000_000
+"""How long a model with floor inputs goes on running after the last message. Reports have expired by then, and a wrong
+time in a file must not cost years of inferences."""
+
+
+class Decision(NamedTuple):
+    """What one version made of one moment. Inputs and outputs are empty if there is a `problem`."""
+
+    inputs: Mapping[str, Array]
+    outputs: Mapping[str, Array]
+    problem: str = ""
+    """Why the version gave no result."""
+
+
+class Moment(NamedTuple):
+    """One run of the model."""
+
+    at_s: float
+    """Seconds since the recording's first message."""
+    decisions: list[Decision]
+    """One for each version."""
+
+
+class RecordedDevice:
+    """A device that hears a recording instead of a fleet.
+
+    Args:
+        config: The device's configuration.
+        backends: The versions of its model, each with a name for messages.
+
+    Raises:
+        ConfigError: The configuration names no inputs, or they do not fit a version.
+    """
+
+    def __init__(self, config: Config, backends: Sequence[tuple[str, Backend]]) -> None:
+        if config.model is None or config.model.features != f"{make.__module__}:make":
+            raise ConfigError(
+                f"a recording needs [model] with inputs, as in {EXAMPLE}; features in Python need a running device"
+            )
+        site, device = config.site, config.device
+        self._model, self._floor_config = config.model, config.floor
+        self._world = World(site, device)
+        self._versions = [
+            (_fields_for(config.model, device, name, backend), backend)
+            for name, backend in backends
+        ]
+        fields = self._versions[0][0]
+        self._uses_floor = fields.floor is not None
+        self._matchers = [
+            topic_names.topic_matcher(path.topic_filter(site)) for path in fields.paths
+        ]
+        self._results_topic = topic_names.inference_topic(
+            site=site, device=device, name=config.model.name
+        )
+        self._floors: object = self._world.floors()
+        """The floors that the model saw last. The world hands out the same object until they change."""
+        self._clock = self._start_ns = self._now_ns = self._run_ns = 0
+        self.sites: set[str] = set()
+        """The sites that the recording has messages of."""
+
+    @property
+    def seconds(self) -> float:
+        """The length of the recording so far."""
+        return (self._now_ns - self._start_ns) / 1e9
+
+    def missing(self) -> str:
+        """Describe a value that the inputs need and the recording has not had; empty if there is none."""
+        return self._versions[0][0].missing(self._world.snapshot())
+
+    def run(self, lines: Iterable[MessageLine]) -> Iterator[Moment]:
+        """Apply the messages in their order, and yield each run of the model."""
+        for at_ms, batch in groupby(lines, lambda line: line.at_ms):
+            at_ns = max(at_ms * 1_000_000, self._now_ns)
+            if not self._clock:
+                self._start_ns = self._now_ns = self._run_ns = at_ns
+            until_ns = min(at_ns, self._now_ns + SILENCE_MAX_NS)
+            while self._uses_floor and self._run_ns + FLOOR_PERIOD_NS < until_ns:
+                yield self._decide(self._run_ns + FLOOR_PERIOD_NS)
+            self._now_ns, self._run_ns = at_ns, max(self._run_ns, at_ns - FLOOR_PERIOD_NS)
+            if self._hear([self._delivered(line) for line in batch]):
+                yield self._decide(at_ns)
+
+    def _delivered(self, line: MessageLine) -> Delivered:
+        """Return a message with a clock that orders it after all earlier ones, as the device has passed them on."""
+        self._clock = max(self._clock + 1, line.at_ms << LOGICAL_BITS)
+        ids = parse(line.topic)
+        if "device" in ids and "site" in ids:
+            self.sites.add(ids["site"])
+        origin = ids.get("device", "")
+        return Delivered(
+            origin, 0, self._clock, 0, line.topic, line.content(), line.retained, rebuild=False
+        )
+
+    def _hear(self, batch: Sequence[Delivered]) -> bool:
+        """Apply messages that came together. Return whether the model runs."""
+        world = self._world
+        world.expire_until(self._now_ns)
+        outcomes = world.apply_batch(batch, self._now_ns)
+        applied = [
+            each
+            for each, outcome in zip(batch, outcomes, strict=True)
+            if outcome is Outcome.APPLIED
+        ]
+        for message in applied:
+            self._take_pose(message)
+        values = [each for each in applied if any(match(each.topic) for match in self._matchers)]
+        runs = any(each.topic != self._results_topic for each in values)
+        for fields, _ in self._versions:
+            if values and isinstance(fields, WindowFields):
+                runs = fields.hear(values, world.snapshot(), self._now_ns) and runs
+        return runs or (self._uses_floor and world.floors() is not self._floors)
+
+    def _take_pose(self, message: Delivered) -> None:
+        """Use the robot's own reading of its pose, which is newer and more exact than the pose that it reports."""
+        floor, world = self._floor_config, self._world
+        if floor is None or not floor.pose_reading:
+            return
+        topic = topic_names.sensor_topic(
+            site=world.site, device=world.device, name=floor.pose_reading
+        )
+        if message.topic == topic:
+            with contextlib.suppress(PayloadInvalid, PlacementError):
+                pose = read_pose(decode_reading(message.payload).values, floor.extent_m)
+                world.own_pose = OwnPose(floor.frame, self._now_ns, pose)
+
+    def _decide(self, now_ns: int) -> Moment:
+        decisions = []
+        for fields, backend in self._versions:
+            fields.look(self._world, now_ns)
+            try:
+                decisions.append(self._infer(fields, backend))
+            except InferenceError as error:
+                decisions.append(Decision({}, {}, error.reason))
+        self._run_ns, self._floors = now_ns, self._world.floors()
+        return Moment((now_ns - self._start_ns) / 1e9, decisions)
+
+    def _infer(self, fields: ValueFields, backend: Backend) -> Decision:
+        """Run one version. Raises InferenceError."""
+        arrays = arrays_of(fields.inputs(), backend.inputs)
+        age_max_ms = self._model.state_age_max_ms
+        if fields.state_age_ns() > age_max_ms * 1_000_000:
+            raise InputRefused(f"{fields.oldest} is older than state_age_max_ms, {age_max_ms} ms")
+        outputs = backend.run(arrays)
+        if not all(np.isfinite(each).all() for each in outputs if each.dtype.kind == "f"):
+            raise OutputNotFinite("the output contains NaN or infinity")
+        return Decision(
+            {tensor.name: each for tensor, each in zip(backend.inputs, arrays, strict=True)},
+            {tensor.name: each for tensor, each in zip(backend.outputs, outputs, strict=True)},
+        )
+
+
+def _fields_for(model: ModelConfig, device: str, name: str, backend: Backend) -> ValueFields:
+    """Return the inputs of `[model]`, fitted to one version. Raises ConfigError."""
+    fields = make(device, model.options)
+    try:
+        fields.fit(backend.inputs)
+    except InputRefused as error:
+        raise ConfigError(f"[model] does not fit {name}: {error.reason}") from None
+    return fields

@@ -1,0 +1,203 @@
+"""`flockmq model try`: runs one or two versions on a recording, and prints what they decide and where they differ."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import math
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+import numpy as np
+
+from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
+from flockmq_agent.cli.commands.messages.recording import open_recording
+from flockmq_agent.cli.commands.model.comparison import Comparison, VersionSummary, plain_values
+from flockmq_agent.cli.commands.model.package_names import find_package
+from flockmq_agent.cli.commands.model.recorded_device import RecordedDevice
+from flockmq_agent.cli.output.progress import progress
+from flockmq_agent.cli.output.text import count_of, print_line, printable
+from flockmq_agent.contract.errors import ModelUnusable, RecordingError
+from flockmq_agent.core.config.device_config import load as load_config
+from flockmq_agent.inference.models.packing.builder import REFERENCES, load
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+    from pathlib import Path
+
+    from flockmq_agent.cli.commands.model.comparison import Difference
+    from flockmq_agent.cli.commands.model.recorded_device import Moment
+    from flockmq_agent.core.config.device_config import Config
+    from flockmq_agent.core.interfaces.backend import Backend
+    from flockmq_agent.inference.models.packages.package import Package
+
+__all__ = ["TrialReport", "try_recording"]
+
+SHOWN_MAX: Final = 10
+"""Number of differences that are printed as text, the largest ones. They fill a screen."""
+VALUES_SHOWN_MAX: Final = 40
+"""An input or output with more values than this, such as a grid, is only in the JSON."""
+
+
+class TrialReport(msgspec.Struct):
+    """The result of trying a recording."""
+
+    versions: list[VersionSummary]
+    comparison: Comparison | None
+    """Null if only one version was tried."""
+    seconds: float = 0.0
+    """The length of the recording."""
+    runs: int = 0
+    """How often the device would have run its model."""
+
+    def add(self, moment: Moment) -> None:
+        """Count one run of the model."""
+        self.runs += 1
+        for summary, decision in zip(self.versions, moment.decisions, strict=True):
+            summary.add(moment.at_s, decision)
+        if self.comparison is not None:
+            self.comparison.add(moment)
+
+
+def try_recording(
+    names: Sequence[str], path: Path, config_path: Path, tolerance: float | None, out: Path | None
+) -> TrialReport:
+    """Run a recording through a device's world, inputs and model, and print the result.
+
+    Args:
+        names: One or two packages.
+        path: The recording.
+        config_path: The device's device.toml.
+        tolerance: The largest difference that counts as none; None for that of the packages' samples.
+        out: A file to create, with a line of JSON for each run.
+
+    Raises:
+        ConfigError: The configuration is invalid, or its inputs do not fit a version.
+        ModelMissing: A package cannot be read.
+        ModelUnusable: A version does not load.
+        RecordingError: The recording cannot be read or gives no result, or `out` cannot be written.
+    """
+    config, packages = load_config(config_path), [find_package(name) for name in names]
+    if tolerance is None:
+        tolerance = max(each.draft.sample.tolerance for each in packages)
+    report = TrialReport(
+        [VersionSummary(str(each.folder), each.draft.version) for each in packages],
+        Comparison(tolerance) if len(packages) > 1 else None,
+    )
+    with without_info_lines() as errors, open_recording(path) as recording:
+        device = RecordedDevice(config, [(str(each.folder), _load(each)) for each in packages])
+        with (
+            _writer(out) as write,
+            progress(lambda: (count_of(report.runs, "run"), recording.share), errors),
+        ):
+            for moment in device.run(recording):
+                report.add(moment)
+                write(moment)
+    if not any(each.results for each in report.versions):
+        raise RecordingError(f"{path} gives no result: {_why_no_result(report, device, config)}")
+    report.seconds = device.seconds
+    print_line(
+        f"{config.device} runs its model {count_of(report.runs, 'time')} in {report.seconds:.1f} s"
+    )
+    if recording.cut_off:
+        print_line(f"the end of {path} is missing; the recording was interrupted there")
+    for summary in report.versions:
+        _print_summary(summary)
+    if report.comparison is not None:
+        _print_comparison(report.comparison, report)
+    return report
+
+
+def _load(package: Package) -> Backend:
+    """Load the file that a device would run on its CPU. Raises ModelUnusable."""
+    kind = next((kind for kind in REFERENCES if kind in package.paths), None)
+    if kind is None:
+        raise ModelUnusable(f"{package.folder} has no file that runs on the CPU")
+    return load(package.read(kind), str(package.paths[kind]), kind)
+
+
+@contextlib.contextmanager
+def _writer(path: Path | None) -> Iterator[Callable[[Moment], object]]:
+    """Yield a function that writes a run to a new file, or that does nothing if there is no path."""
+    if path is None:
+        yield lambda _: None
+        return
+    try:
+        with path.open("xb") as file:
+            yield lambda moment: file.write(_line_of(moment))
+    except FileExistsError:
+        raise RecordingError(f"{path} exists already; choose another name") from None
+    except OSError as error:
+        raise RecordingError(f"{path} cannot be written: {error.strerror}") from None
+
+
+def _line_of(moment: Moment) -> bytes:
+    line = {
+        "at_s": moment.at_s,
+        "inputs": plain_values(next((each.inputs for each in moment.decisions if each.inputs), {})),
+        "outputs": [plain_values(each.outputs) for each in moment.decisions],
+        "problems": [each.problem for each in moment.decisions],
+    }
+    return msgspec.json.encode(line) + b"\n"
+
+
+def _why_no_result(report: TrialReport, device: RecordedDevice, config: Config) -> str:
+    if not device.sites:
+        return "it has no messages of devices; record all topics, without a FILTER and without a prefix"
+    if config.site not in device.sites:
+        return f"it is of the site {min(device.sites)}, but {config.device} is of {config.site}"
+    problems = report.versions[0].no_result
+    if problems:
+        return max(problems, key=problems.__getitem__)
+    return device.missing() or "the model never runs; record for longer"
+
+
+def _print_summary(summary: VersionSummary) -> None:
+    print_line(f"version {printable(summary.version)}: {count_of(summary.results, 'result')}")
+    for name, seen in summary.outputs.items():
+        print_line(
+            f"  {printable(name)} from {seen.min:.3g} (at {seen.min_at_s:.1f} s) to {seen.max:.3g} "
+            f"(at {seen.max_at_s:.1f} s)"
+        )
+    for reason, count in summary.no_result.items():
+        print_line(f"  no result {count_of(count, 'time')}: {printable(reason)}")
+
+
+def _print_comparison(comparison: Comparison, report: TrialReport) -> None:
+    beyond = f"by more than {comparison.tolerance:.3g}"
+    if not comparison.periods:
+        print_line(f"the versions never differ {beyond}")
+        return
+    which = f"; the {SHOWN_MAX} largest" if comparison.periods > SHOWN_MAX else ""
+    print_line(
+        f"the versions differ {beyond} in {comparison.different_runs} of {report.runs} runs, in "
+        f"{count_of(comparison.periods, 'period')}{which}:"
+    )
+    for difference in comparison.largest(SHOWN_MAX):
+        _print_difference(difference, report.versions)
+
+
+def _print_difference(difference: Difference, versions: Sequence[VersionSummary]) -> None:
+    by = f" by {difference.by:.3g}" if math.isfinite(difference.by) else ""
+    print_line(
+        f"{difference.from_s:.1f} to {difference.to_s:.1f} s, most{by} at {difference.at_s:.1f} s"
+    )
+    for name, values in difference.inputs.items():
+        print_line(f"  inputs.{printable(name)} = {_shown(values)}")
+    for summary, outputs in zip(versions, difference.outputs, strict=True):
+        given = ", ".join(f"{printable(name)} = {_shown(each)}" for name, each in outputs.items())
+        print_line(f"  version {printable(summary.version)}: {given or 'no result'}")
+
+
+def _shown(values: Any) -> str:
+    """Return values as a case would have them: without the batch dimension, and without last rows of zeros."""
+    array = np.array(values)
+    while array.ndim and len(array) == 1:
+        array = np.asarray(array[0])
+    while array.ndim > 1 and len(array) and array.dtype.kind == "f" and not array[-1].any():
+        array = array[:-1]
+    if array.size > VALUES_SHOWN_MAX:
+        return f"({array.size} values; --json has them)"
+    if array.dtype.kind == "f":
+        array = np.char.mod("%.3g", array).astype(float)
+    return json.dumps(array.tolist())

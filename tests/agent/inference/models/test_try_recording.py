@@ -1,0 +1,196 @@
+"""`flockmq model try`: a recording runs through world, inputs and model without a fleet."""
+
+import asyncio
+import json
+
+import msgspec
+import numpy as np
+import pytest
+
+from flockmq_agent.cli.commands.messages.message_line import MessageLine
+from flockmq_agent.cli.commands.messages.recording import HEADER
+from flockmq_agent.cli.commands.model import comparison
+from flockmq_agent.cli.commands.model.comparison import Comparison
+from flockmq_agent.cli.commands.model.recorded_device import Decision, Moment
+from flockmq_agent.device import Device
+from flockmq_agent.inference.models.packing.builder import load
+from tests.agent.inference.models.follow import DENSE, OTHER, good
+from tests.agent.world.floor_messages import layout, pose, scan, thing
+from tests.agent.world.world_inputs import SITE, WALL_MS
+from tests.support.program import assert_one_line, run_cli
+from tests.support.waiting import until
+
+READING = f"flock/v1/{SITE}/sensor/robot/near"
+ROW = 'inputs.x = "sensor/robot/near/row"'
+NEAREST = 'inputs.x = { nearest = 2, of = ["x", "y"] }'
+ZONE = "floor/hall/zones.press"
+
+
+class Desk:
+    """A folder with two versions, a device.toml and a recording."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        good(folder, "1", DENSE)
+        good(folder, "2", OTHER)
+
+    def configure(self, inputs, site=SITE):
+        floor = '[floor]\nframe = "hall"\npose = "pose"'
+        text = (
+            f'device = "robot"\nsite = "{site}"\n{floor}\n[model]\nname = "occupancy"\n{inputs}\n'
+        )
+        (self.folder / "device.toml").write_text(text)
+
+    def record(self, *messages):
+        """Write a recording of (milliseconds, topic, payload)."""
+        lines = [
+            msgspec.json.encode(MessageLine(WALL_MS + at_ms, topic, payload, 0, retained=False))
+            for at_ms, topic, payload in messages
+        ]
+        (self.folder / "recording").write_bytes(b"\n".join([HEADER, *lines, b""]))
+
+    def run(self, *options):
+        return run_cli("model", "try", "occupancy-1", "recording", *options, cwd=self.folder)
+
+    def runs(self):
+        """Return each run of version 1."""
+        result = self.run("--out", "runs")
+        assert result.code == 0, result.err
+        return [json.loads(line) for line in (self.folder / "runs").read_text().splitlines()]
+
+
+@pytest.fixture
+def desk(tmp_path):
+    return Desk(tmp_path)
+
+
+def reading(at_ms, row):
+    return at_ms, READING, json.dumps({"row": row})
+
+
+def at(at_ms, message):
+    return at_ms, message.topic, message.payload.decode()
+
+
+def output_of(model, row):
+    return load(model, "a model").invoke(np.array([row], np.float32))
+
+
+def test_model_runs_on_each_of_its_readings_and_on_no_other(desk):
+    desk.configure(ROW)
+    other = 50, f"{READING}-by", '{"row": [9, 9, 9, 9]}'
+    desk.record(reading(0, [1, 0, 0, 1]), other, reading(5_000, [0, 1, 0, 0]), reading(6_000, "no"))
+    first, second, third = desk.runs()
+    assert (first["at_s"], second["at_s"]) == (0, 5)
+    assert np.allclose(second["outputs"][0]["y"], output_of(DENSE, [0, 1, 0, 0]))
+    assert "is text" in third["problems"][0]
+
+
+def test_windows_and_ages_follow_the_clock_of_the_recording(desk):
+    window = '{ last = 3, of = "sensor/robot/near/row" }'
+    desk.configure(f'state_age_max_ms = 9000\ninputs.x = [{window}, "sensor/door/contact/open"]')
+    door = 0, f"flock/v1/{SITE}/sensor/door/contact", '{"open": true}'
+    desk.record(door, *(reading(1_000 * n, n) for n in (1, 2, 3, 10)))
+    *_, filling, full, late = desk.runs()
+    assert "2 of 3 readings" in filling["problems"][0]
+    assert full["inputs"] == {"x": [[1, 2, 3, 1]]}
+    assert "sensor/door/contact/open is older than" in late["problems"][0]
+
+
+def test_floor_inputs_are_predicted_between_messages_until_reports_expire(desk):
+    desk.configure(NEAREST)
+    own = 0, f"flock/v1/{SITE}/sensor/robot/pose", '{"x_m": 1, "y_m": 0, "heading_rad": 0}'
+    walker = scan(thing(1, 5, 0, vx=-1), ttl_ms=250)
+    desk.record(at(0, pose(0, 0)), own, at(0, walker), (350, "other/topic", ""))
+    *seen, blind = desk.runs()
+    assert [each["at_s"] for each in seen[:3]] == [0, 0.1, 0.2]
+    assert [each["inputs"]["x"][0][0] for each in seen[:3]] == [4, 3.9, 3.8]
+    assert blind["problems"][0]
+
+
+def test_wrong_time_in_a_recording_costs_only_a_minute_of_runs(desk):
+    desk.configure(NEAREST)
+    later = [(10**10 + n, "other/topic", "") for n in (0, 1, -5)]
+    desk.record(at(0, pose(0, 0)), at(0, scan()), *later)
+    assert len(desk.runs()) < 610
+
+
+def test_two_versions_are_compared_as_text_and_as_json(desk):
+    desk.configure(ROW)
+    desk.record(reading(0, [1, 0, 0, 1]), reading(5_000, [0, 1, 0, 0]))
+    text = desk.run("--against", "occupancy-2").out
+    assert "in 2 of 2 runs, in 2 periods" in text
+    assert "  inputs.x = [0.0, 1.0, 0.0, 0.0]\n  version 1: y = [" in text
+    report = json.loads(desk.run("--against", "occupancy-2", "--json").out)
+    difference = report["comparison"]["differences"][1]
+    expected = [output_of(model, [0, 1, 0, 0]) for model in (DENSE, OTHER)]
+    assert np.allclose([each["y"] for each in difference["outputs"]], expected)
+    assert difference["by"] == pytest.approx(np.abs(expected[0] - expected[1]).max(), rel=1e-5)
+    assert "never differ" in desk.run("--against", "occupancy-1").out
+    assert "never differ" in desk.run("--against", "occupancy-2", "--tolerance", "1000").out
+
+
+def compared(*differences):
+    """Compare two versions whose outputs differ by these (second, amount)."""
+    result = Comparison(tolerance=0.1)
+    for at_s, by in differences:
+        result.add(Moment(at_s, [Decision({}, {"y": np.array([each])}) for each in (0.0, by)]))
+    return result
+
+
+def test_neighbouring_differences_form_one_period_with_the_largest():
+    result = compared((0, 0.1), (1, 0.2), (1.5, 0), (2, 0.5), (2.5, 0.3), (4, 0.2))
+    periods = [(each.from_s, each.to_s, each.at_s, each.by) for each in result.differences]
+    assert periods == [(1, 2.5, 2, 0.5), (4, 4, 4, 0.2)]
+    assert result.different_runs == 4
+
+
+def test_only_the_largest_differences_are_kept(monkeypatch):
+    monkeypatch.setattr(comparison, "DIFFERENCES_MAX", 2)
+    result = compared((0, 5), (10, 1), (20, 4), (30, 2), (30.5, 2))
+    assert [each.by for each in result.largest(2)] == [5, 4]
+    assert (result.periods, len(result.differences)) == (4, 3)
+
+
+@pytest.mark.parametrize(
+    ("inputs", "site", "topic", "reason"),
+    [
+        ("", SITE, READING, "need a running device"),
+        (ROW.replace(".x", ".near"), SITE, READING, r"does not fit occupancy-1: .*x \(1, 4\)"),
+        (NEAREST.replace("2", "3"), SITE, READING, r"has the shape \(3, 2\)"),
+        (ROW, "home", READING, "it is of the site town, but robot is of home"),
+        (ROW, SITE, f"lab/{READING}", "no messages of devices"),
+        (ROW, SITE, f"{READING}-by", "no value at sensor/robot/near/row"),
+        (NEAREST, SITE, READING, "no current pose"),
+    ],
+)
+def test_what_does_not_belong_together_is_named(desk, inputs, site, topic, reason):
+    desk.configure(inputs, site)
+    desk.record((0, topic, '{"row": [1, 0, 0, 1]}'), (500, "other/topic", ""))
+    assert_one_line(desk.run(), reason)
+
+
+@pytest.mark.slow
+async def test_recording_of_a_device_has_its_zones_reports_and_pose(desk):
+    desk.configure(
+        f'inputs.x = [{{ nearest = 1, of = ["x", "y"] }}, "{ZONE}.person", "{ZONE}.watched"]'
+    )
+    zones = msgspec.json.decode(layout().payload)["zones"]
+    floor = {"frame": "hall", "pose": "pose", "zones": zones}
+    settings = {
+        "device": "robot",
+        "site": SITE,
+        "state": str(desk.folder / "state"),
+        "floor": floor,
+    }
+    recording = desk.folder / "recording"
+    async with Device(settings | {"broker": {"port": 0}}) as device:
+        words = "messages", "record", recording, "--port", device.port, "--seconds", 1
+        recorder = asyncio.create_task(asyncio.to_thread(run_cli, *words))
+        await until(recording.exists, "the recording")
+        await device.publish(
+            f"flock/v1/{SITE}/sensor/robot/pose", {"x_m": 1, "y_m": 2, "heading_rad": 0}
+        )
+        await device.publish(f"flock/v1/{SITE}/tracks/robot/door", scan(thing(1, 4, 2)).payload)
+        assert (await recorder).code == 0
+    assert {"x": [[3, 0, 1, 1]]} in [each["inputs"] for each in desk.runs()]
