@@ -28,7 +28,8 @@ pytestmark = pytest.mark.skipif(not is_installed(), reason="no ONNX Runtime")
 
 DOCS = ROOT / "docs"
 PAGE = (DOCS / "models.md").read_text()
-TOML, TEXT, WINDOW, _, PHOTOS, *_ = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
+TOML, TEXT, WINDOW, *OTHERS = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
+PHOTOS = next(each for each in OTHERS if 'device = "shelf"' in each)
 PACK, PHOTO, TEACH = (
     shlex.split(re.search(rf"^{command} .*{word}.*", PAGE, re.MULTILINE)[0], comments=True)
     for command, word in (

@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.models.cases import Case, Expectation
 from flockmq_agent.inference.models.content import Content, content_of
 from flockmq_agent.inference.models.limits import CHUNKS_MAX, MODEL_BYTES_MAX
 from flockmq_agent.inference.models.manifest import (
@@ -26,6 +27,7 @@ from flockmq_agent.inference.models.manifest import (
     encode_manifest,
     read_manifest,
 )
+from flockmq_agent.inference.models.publishing.rollback import AT_ONCE
 from tests.agent.inference.models.follow import DATA
 from tests.agent.inference.models.manifests import (
     CROSSING,
@@ -127,6 +129,28 @@ def test_releases_read_manifests_of_models_that_they_run_and_refuse_others(relea
         assert done.stdout.decode() == expected, done.stderr
         assert bool(done.returncode) is not described.plain
         assert (b"InvalidManifestError" in done.stderr) is not described.plain
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("release", "module"),
+    [
+        ("0.1.0", "agent.models.manifest"),
+        ("0.2.0", "agent.models.package.manifest"),
+        ("0.3.0", "agent.models.package.manifest"),
+        ("0.4.0", "agent.models.package.manifest"),
+    ],
+)
+def test_releases_read_a_rollback_with_cases(release, module, tmp_path):
+    case = Case(name="a", inputs={"x": [[0.5]]}, expect=(Expectation(output="y", max=0.3),))
+    code = f"import sys\nfrom {module} import read_manifest\nread_manifest(sys.stdin.buffer.read())"
+    subprocess.run(
+        [sys.executable, "-P", "-c", code],
+        env=environment(release, tmp_path),
+        cwd=tmp_path,
+        input=encode_manifest(manifest(cases=(case,), cases_since=1, rollout=AT_ONCE)),
+        check=True,
+    )
 
 
 @pytest.mark.parametrize(
