@@ -3,7 +3,8 @@
 import { Glide } from "./glide.js";
 
 export const TRAIL_MS = 3000;
-const MARGIN_M = 0.75;
+const MARGIN = 0.035; // on each side, as a share of the map's width or height
+const MARGIN_M = 0.75; // the least margin
 const SPAN_M = 6; // the least width and height of a map
 const SHRINK_MS = 20_000; // the map grows at once, but shrinks only after this time, so that it does not pump
 
@@ -26,7 +27,7 @@ export class Floor {
     this.follow(this.objects, fleet.objects, (object, { position, velocity, at }) => {
       object.trail = (object.trail ?? []).filter(([time]) => now - time < TRAIL_MS);
       object.glide.aim(position, now, velocity, at + fleet.offset);
-      object.trail.push([now, ...object.glide.at(now)]);
+      extend(object.trail, [now, ...object.glide.at(now)]);
     });
     this.follow(this.observers, fleet.observers, ({ glide }, { outline }) => glide.aim(outline, now));
     this.follow(this.places, fleet.places, ({ glide }, { pose: [x, y, heading] }) => glide.aim([x, y, Math.cos(heading), Math.sin(heading)], now));
@@ -68,7 +69,7 @@ export class Floor {
   /** Return the area to show at a time, with its margin. */
   shown(now) {
     const [left, bottom, right, top] = this.extent.at(now);
-    const [x, y] = [right - left, top - bottom].map((span) => Math.max(MARGIN_M, (SPAN_M - span) / 2));
+    const [x, y] = [right - left, top - bottom].map((span) => Math.max(MARGIN * span, MARGIN_M, (SPAN_M - span) / 2));
     return [left - x, bottom - y, right + x, top + y];
   }
 
@@ -100,6 +101,13 @@ export function bounds(points) {
     found[2 + (index % 2)] = Math.max(found[2 + (index % 2)], value);
   });
   return found;
+}
+
+/** Add `[time, x, y]` to a trail, and smooth the point before it, whose noise would make a zigzag. */
+function extend(trail, point) {
+  const [before, last] = trail.slice(-2);
+  if (last) trail[trail.length - 1] = last.map((value, index) => (before[index] + value + point[index]) / 3);
+  trail.push(point);
 }
 
 const size = ([left, bottom, right, top]) => Math.max(right - left, SPAN_M) * Math.max(top - bottom, SPAN_M);

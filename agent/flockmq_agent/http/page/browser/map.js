@@ -120,7 +120,7 @@ export class FloorMap {
     this.list("zones", [...floor.zones.keys()].sort(), (name) => ({ title: name, text: zoneWords(floor.zones.get(name)) }));
     this.list("objects", objects.map(({ name }) => name), (id) => {
       const { kind, observers } = floor.objects.get(id);
-      return { title: kind, text: observers.length ? names(observers, 2) : "remembered" };
+      return { title: kind, text: observers.length ? names([...new Set(observers.map(deviceOf))], 2) : "remembered" };
     }, (id) => this.choose(id === this.chosen ? null : id));
     fill(this.part("picked"), ...this.details());
   }

@@ -18,7 +18,7 @@ export class Scene {
     this.origin = [surface.width / 2 - (this.scale * (left + right)) / 2, surface.height / 2 + (this.scale * (bottom + top)) / 2];
     this.unit = Math.min(Math.max(this.scale * 0.22, 4.5), 8); // the radius of an object's mark
     this.font = surface.width < NARROW ? 10.5 : 12;
-    this.labels = []; // written last, above all marks
+    this.labels = []; // `{x, y, reach, lines}`: the middle and half the size of a mark, and its text
     this.targets = []; // what can be clicked: `{x, y}` with `object` or `device`
   }
 
@@ -38,13 +38,14 @@ export class Scene {
     this.drawGround();
     for (const zone of floor.zones.values()) this.drawZone(zone);
     if (this.chosen) this.drawSightLines(this.chosen);
-    for (const object of floor.objects.values()) this.drawObject(object);
+    if (floor.objects.size <= CROWD) for (const object of floor.objects.values()) this.drawTrail(object);
     for (const place of floor.places.values()) this.drawDevice(place.name, place.glide.at(this.now), place, describe(place.name));
     for (const { name, pose } of floor.observers.values()) {
       const device = deviceOf(name);
       if (pose && !floor.places.has(device)) this.drawDevice(name, [pose[0], pose[1], Math.cos(pose[2]), Math.sin(pose[2])], { fixed: true }, describe(device));
     }
     this.writeLabels();
+    for (const object of floor.objects.values()) this.drawObject(object); // last, so that nothing hides a person
     this.drawScale();
   }
 
@@ -70,8 +71,8 @@ export class Scene {
       const sees = this.chosen?.observers.includes(observer.name);
       const colour = sees ? colours.accent : colours.good;
       this.cover(observer, () => {
-        this.fill(colour, sees ? 0.12 : 0.06);
-        this.stroke(colour, 1, sees ? 0.7 : 0.25);
+        this.fill(colour, sees ? 0.14 : 0.1);
+        this.stroke(colour, 1, sees ? 0.7 : 0.3);
       });
     }
     context.restore();
@@ -95,13 +96,13 @@ export class Scene {
     const { context, colours } = this;
     const isWatched = zone.count != null;
     this.trace(zone.outline);
-    this.fill(colours.note, zone.least ? 0.16 : 0.05);
+    this.fill(colours.note, zone.least ? 0.1 : 0);
     context.setLineDash(isWatched ? [] : [5, 5]);
     this.stroke(colours.note, 1.5);
     context.setLineDash([]);
-    const [x, y, width] = this.box(bounds(zone.outline));
+    const [x, y, width, height] = this.box(bounds(zone.outline));
     const count = isWatched || !zone.least ? zoneWords(zone) : `≥ ${zone.least}`;
-    this.labels.push({ x: x + width / 2, y, reach: 2, isAbove: true, lines: [[`${zone.name}: ${count}`, colours.note, 600]] });
+    this.labels.push({ x: x + width / 2, y: y + height / 2, reach: [width / 2, height / 2], lines: [[`${zone.name}: ${count}`, colours.note, 600]] });
   }
 
   /** Join an object with those who see it. */
@@ -121,37 +122,37 @@ export class Scene {
   drawObject(object) {
     const { context, colours } = this;
     const [x, y] = this.pixel(object.glide.at(this.now));
-    const isCrowded = this.floor.objects.size > CROWD;
-    const radius = isCrowded ? 3.5 : this.unit;
-    const colour = object.kind === "person" ? colours.accent : colours.soft;
-    if (!isCrowded) this.drawTrail(object.trail, [x, y], colour);
+    const radius = this.floor.objects.size > CROWD ? 3.5 : this.unit;
     if (object === this.chosen) {
       this.disc(x, y, Math.max(2 * object.error * this.scale, radius + 5)); // two standard deviations
       this.fill(colours.accent, 0.15);
       this.stroke(colours.accent, 1.5);
-      this.labels.push({ x, y, reach: radius + 7, isAbove: true, lines: [[object.kind, colours.accent, 600]] });
     }
     if (object.kind === "person") this.disc(x, y, radius);
     else {
       context.beginPath();
       context.roundRect(x - radius, y - radius, 2 * radius, 2 * radius, 2);
     }
-    this.mark(colour, !object.observers.length);
+    this.mark(this.colourOf(object), !object.observers.length);
     this.targets.push({ x, y, object: object.name });
   }
 
-  drawTrail(trail, head, colour) {
+  colourOf({ kind }) {
+    return kind === "person" ? this.colours.accent : this.colours.soft;
+  }
+
+  drawTrail(object) {
     const { context } = this;
-    let from = head;
+    let from = this.pixel(object.glide.at(this.now));
     context.lineCap = "butt"; // round ends would overlap
-    for (const [time, ...point] of trail.toReversed()) {
+    for (const [time, ...point] of object.trail.toReversed()) {
       const to = this.pixel(point);
       const left = 1 - (this.now - time) / TRAIL_MS;
       if (left <= 0) break;
       context.beginPath();
       context.moveTo(...from);
       context.lineTo(...to);
-      this.stroke(colour, this.unit * (0.2 + 0.45 * left), 0.5 * left);
+      this.stroke(this.colourOf(object), this.unit * (0.25 + 0.55 * left), 0.5 * left);
       from = to;
     }
     context.lineCap = "round";
@@ -173,24 +174,29 @@ export class Scene {
     const lines = [[name, colours.text, 600]];
     if (note) lines.push([note.text, note.isBad ? colours.bad : colours.good, 600]);
     if (note?.why && this.surface.width >= NARROW) lines.push([note.why.length > WHY_MAX ? `${note.why.slice(0, WHY_MAX - 1)}…` : note.why, colours.bad, 400]);
-    this.labels.push({ x, y, reach: 1.9 * unit, lines });
+    this.labels.push({ x, y, reach: [1.9 * unit, 1.5 * unit], lines });
     this.targets.push({ x, y, device: deviceOf(name) });
   }
 
-  /** Write each label below or above its mark, on the side where it stays on the canvas and covers no earlier label. */
+  /** Write each label on the first side of its mark where it covers no other label, and if possible no device. */
   writeLabels() {
-    const { surface, font: size } = this;
-    const taken = [];
-    for (const { x, y, reach, isAbove, lines } of this.labels) {
-      const width = Math.max(...lines.map(([text, , weight]) => surface.measure(text, { size, weight }))) + 4;
-      const height = lines.length * (size + 2);
-      const middle = Math.min(Math.max(x, width / 2), surface.width - width / 2);
-      const sides = [y + reach + 2, y - reach - 2 - height].filter((top) => top >= 0 && top + height <= surface.height);
-      if (isAbove) sides.reverse();
-      const isFree = (top) => taken.every(([atX, atY, wide, high]) => Math.abs(atX - middle) > (wide + width) / 2 || top >= atY + high || top + height <= atY);
-      const top = sides.find(isFree) ?? sides[0] ?? y;
-      taken.push([middle, top, width, height]);
-      for (const [row, [text, colour, weight]] of lines.entries()) surface.write(text, middle, top + (row + 0.5) * (size + 2), { size, weight, colour });
+    const { context, surface, font: size } = this;
+    const written = [];
+    const marks = this.targets.map(({ x, y }) => [x, y, 2 * this.unit, 2 * this.unit]);
+    for (const { x, y, reach: [across, along], lines } of this.labels.toReversed()) {
+      const width = Math.max(...lines.map(([text, , weight]) => surface.measure(text, { size, weight }))) + 10;
+      const height = lines.length * (size + 2) + 4;
+      const [right, down] = [across + width / 2 + 2, along + height / 2 + 2];
+      const sides = [[0, down], [0, -down], [right, 0], [-right, 0]].map(([east, south]) =>
+        [within(x + east, width, surface.width), within(y + south, height, surface.height), width, height]);
+      const free = sides.filter((side) => !written.some((other) => overlap(side, other)));
+      const box = free.find((side) => !marks.some((mark) => overlap(side, mark))) ?? free[0] ?? sides[0];
+      written.push(box);
+      const top = box[1] - height / 2;
+      context.beginPath();
+      context.roundRect(box[0] - width / 2, top, width, height, 5);
+      this.fill(this.colours.panel, 0.88);
+      for (const [row, [text, colour, weight]] of lines.entries()) surface.write(text, box[0], top + 2.5 + (row + 0.5) * (size + 2), { size, weight, colour, halo: false });
     }
   }
 
@@ -234,3 +240,9 @@ export class Scene {
     this.context.globalAlpha = 1;
   }
 }
+
+/** Return the middle, nearest to `middle`, at which something of a length lies between 0 and `end`. */
+const within = (middle, length, end) => Math.min(Math.max(middle, length / 2), end - length / 2);
+
+/** Return whether two boxes overlap. Each is `[x, y, width, height]`, with x and y of its middle. */
+const overlap = (a, b) => Math.abs(a[0] - b[0]) < (a[2] + b[2]) / 2 && Math.abs(a[1] - b[1]) < (a[3] + b[3]) / 2;
