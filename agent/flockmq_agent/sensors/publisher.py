@@ -9,6 +9,7 @@ from numbers import Integral, Real
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.messages import PayloadInvalid, encode, encode_reading
+from flockmq_agent.contract.payloads.floor import OWN_FRAME
 from flockmq_agent.contract.text.names import (
     ID_CHARACTERS_MAX,
     UNNAMED,
@@ -21,7 +22,6 @@ from flockmq_agent.core.parts.events import CountEvent, ObservationEvent, Obstac
 from flockmq_agent.fleet.telemetry.counters import OBSTACLES_COUNT
 from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX, ObstacleTracker
 from flockmq_agent.sensors.runner import SensorRunner
-from flockmq_agent.world.floor.state import OWN_FRAME
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.node import with_expiry
 from flockmq_broker.api.topics import topic_names

@@ -56,7 +56,7 @@ def test_shares_match_the_topic_contract():
         if row.name in {"frame", "announcement", "local"} or row.retained is False:
             continue
         topic = row.pattern.replace("{", "").replace("}", "")
-        expected = PROGRAMS if row.name in {"other", "lesson"} else OWN
+        expected = PROGRAMS if row.name in {"other", "lesson", "landmark"} else OWN
         if row.priority is Priority.CONTROL and row.name != "lesson":
             expected = CONTROL
         assert share_of(topic) == expected, topic

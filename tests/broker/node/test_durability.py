@@ -49,13 +49,16 @@ class SlowDisk(Store):
         self.free.set()
         self.failing = False
         self.began = 0
+        self.is_syncing = False
 
     def start_sync(self, kernel):
         return False  # so that a thread calls `sync`
 
     def sync(self):
         self.began += 1
+        self.is_syncing = True
         assert self.free.wait(DEADLINE_S)
+        self.is_syncing = False
         if self.failing:
             raise StoreFailed("the disk cannot be synced: no such luck")
         super().sync()
@@ -110,17 +113,14 @@ async def test_clients_get_messages_while_all_disks_sync(tmp_path):
     for number in range(1, 6):
         for disk in disks:
             disk.free.clear()
-        began = disks[0].began
-        for packet_id in (
-            2 * number,
-            2 * number + 1,
-        ):  # the second one is committed during the sync
+        # The second message is committed during a sync.
+        for packet_id in (2 * number, 2 * number + 1):
             writer.write(publish_packet(packet_id))
             for subscriber, acknowledging in subscribers:
                 got = await asyncio.wait_for(subscriber.readexactly(14), DEADLINE_S)
                 assert got[2:5] + got[7:] == b"\x00\x01tpayload"
                 acknowledging.write(b"\x40\x02" + got[5:7])
-            await until(lambda began=began: disks[0].began == began + 1, "the sync")
+            await until(lambda: disks[0].is_syncing, "the sync")
         puback = asyncio.ensure_future(reader.readexactly(8))
         await asyncio.sleep(0.02)
         assert not puback.done()

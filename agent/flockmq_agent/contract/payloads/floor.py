@@ -17,6 +17,7 @@ __all__ = [
     "BLIND_POINTS_MAX",
     "BLIND_SPOTS_MAX",
     "KINDS_MAX",
+    "OWN_FRAME",
     "POLYGON_POINTS_MAX",
     "SPEED_MPS_MAX",
     "TRACKS_MAX",
@@ -36,6 +37,8 @@ __all__ = [
     "is_object_id",
 ]
 
+OWN_FRAME: Final = "self"
+"""The frame of coordinates that are relative to their observer: x ahead, and y to the left."""
 TRACKS_MAX: Final = 256
 """Maximum tracks of one observer. That many fill most of the 64 KB of a payload; a busy square has about 40."""
 POLYGON_POINTS_MAX: Final = 128

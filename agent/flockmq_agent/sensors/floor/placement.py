@@ -12,6 +12,7 @@ from flockmq_agent.contract.payloads.floor import (
     BLIND_POINTS_MAX,
     BLIND_SPOTS_MAX,
     KINDS_MAX,
+    OWN_FRAME,
     POLYGON_POINTS_MAX,
     Coverage,
 )
@@ -19,7 +20,7 @@ from flockmq_agent.core.config.tables.floor import place_problem
 from flockmq_agent.core.interfaces.sensor import FloorDetection
 from flockmq_agent.sensors.floor.poses import PlacementError
 from flockmq_agent.world.floor.geometry import from_pose
-from flockmq_agent.world.floor.state import OWN_FRAME, kind_name
+from flockmq_agent.world.floor.state import kind_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from flockmq_agent.contract.payloads.floor import OWN_FRAME
 from flockmq_agent.core.config.tables.floor import FloorConfig, place_problem, pose_problem
 from flockmq_agent.core.interfaces.sensor import FloorScan
 from flockmq_agent.sensors.floor.placement import (
@@ -17,7 +18,6 @@ from flockmq_agent.sensors.floor.placement import (
     with_invertible_error,
 )
 from flockmq_agent.sensors.floor.poses import PlacementError
-from flockmq_agent.world.floor.state import OWN_FRAME
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

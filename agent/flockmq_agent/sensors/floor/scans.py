@@ -15,12 +15,11 @@ import math
 import time
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_agent.contract.payloads.floor import TRACKS_MAX
+from flockmq_agent.contract.payloads.floor import OWN_FRAME, TRACKS_MAX
 from flockmq_agent.core.interfaces.sensor import FloorScan, Observation, Sighting
 from flockmq_agent.sensors.floor.placement import check_polygon, event_distance_m
 from flockmq_agent.sensors.floor.poses import PlacementError, read_pose
 from flockmq_agent.world.floor.geometry import from_pose
-from flockmq_agent.world.floor.state import OWN_FRAME
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping

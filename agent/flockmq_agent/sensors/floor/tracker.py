@@ -19,6 +19,7 @@ I/O. Sources: Blackman and Popoli 1999, chapter 6, for gating and assignment; By
 from __future__ import annotations
 
 import math
+from collections import Counter
 from dataclasses import dataclass
 from itertools import count
 from operator import itemgetter
@@ -46,6 +47,8 @@ BIAS_M: Final = 0.1
 """The error of an observer's calibration or pose. It does not average out over scans."""
 GATE: Final = 16.0
 """The squared Mahalanobis distance up to which a detection may belong to an object: four standard deviations."""
+OWN_GATE: Final = 2.0
+"""The same for a detection that continues an own track against what others claim: it must fit closely."""
 NEW_OBJECT_COST: Final = GATE + 8
 """The cost of starting a new object, which is above that of almost every pair within the gate."""
 JOIN_COST: Final = 2.0
@@ -60,6 +63,9 @@ WITNESSES: Final = 2
 """A detection is doubted if this many other devices cover its place. With one, a single faulty device could veto."""
 REACH_M: Final = 3.0
 """No detection is compared with an object that is further away along an axis. This keeps the cost linear."""
+CROWD_MAX: Final = 64
+"""Maximum objects of one other device that are considered per square of REACH_M, whose cost is quadratic. That is seven
+people per square metre."""
 GAP_S_MAX: Final = 1.0
 """The longest time for which the uncertainty of an object in sight is assumed to have grown."""
 NUMBER_MAX: Final = 10**12 - 1
@@ -151,6 +157,7 @@ class FloorTracker:
         chosen = self._assign(detections, expected)
         for track in self.tracks.values():
             track.filter.predict(elapsed_s, self._process_noise(track.kind))
+        chosen |= self._continue_own(detections, chosen)
         self._at_ns, self.skipped = at_ns, 0
         for index, detection in enumerate(detections):
             if index in chosen:
@@ -225,12 +232,18 @@ class FloorTracker:
         places += [(each.filter.x, each.filter.y) for each in self.tracks.values()]
         near = {cell for x, y in {_cell(*place) for place in places} for cell in _around(x, y)}
         groups: dict[str, list[Member]] = {}
+        crowds: Counter[tuple[str, tuple[int, int]]] = Counter()
         for object_id, members in floor.tracks.items():
             others = [each for each in members if _observer(each) != self._me]
-            if object_id in self.tracks or any(
-                _cell(*each.track.position) in near for each in others
-            ):
+            spots = {
+                (each.device, cell)
+                for each in others
+                if (cell := _cell(*each.track.position)) in near
+            }
+            if object_id in self.tracks or any(crowds[each] < CROWD_MAX for each in spots):
                 groups[object_id] = others
+                for each in spots:
+                    crowds[each] += 1
         for object_id, track in self.tracks.items():
             state: TrackState = "seen" if track.is_confirmed else "new"
             own = self._as_track(track, state if track.seen_ns == self._at_ns else "hidden")
@@ -270,7 +283,11 @@ class FloorTracker:
         noise = self._process_noise(kind)
         spread = gap_s * gap_s * (estimate.velocity_variance + noise * max(gap_s, 0) / 3)
         is_confirmed = any(each.track.state != "new" for each in members)
-        observers = set(map(_observer, cluster)) if in_sight else set()
+        # Another device's new track cannot keep objects apart, since it does not make them count either.
+        keeping_apart = [
+            each for each in cluster if each.track.state != "new" or each.device == self._me[0]
+        ]
+        observers = set(map(_observer, keeping_apart or cluster)) if in_sight else set()
         return _Expected(kind, estimate, spread, is_confirmed, members, observers, is_outvoted)
 
     # Step 2: merging
@@ -332,13 +349,36 @@ class FloorTracker:
             chosen |= {rows[row]: ids[column] for row, column in pairs.items()}
         return chosen
 
+    def _continue_own(
+        self, detections: Sequence[FloorDetection], chosen: Mapping[int, str]
+    ) -> dict[int, str]:
+        """Give leftover detections to the own tracks of the last scan that they fit, whatever others claim.
+
+        Otherwise a faulty observer could pull an object's prediction away, and no track would ever be confirmed.
+        """
+        taken = set(chosen.values())
+        free = [
+            t for t in self.tracks.values() if t.seen_ns == self._at_ns and t.object not in taken
+        ]
+        rows = [i for i, each in enumerate(detections) if i not in chosen and not each.is_weak]
+        costs = [
+            [
+                (distance, column)
+                for column, track in enumerate(free)
+                if track.kind == detections[row].kind
+                and (distance := _distance(track.filter, detections[row])) < OWN_GATE
+            ]
+            for row in rows
+        ]
+        return {rows[row]: free[column].object for row, column in assign(costs, GATE).items()}
+
     # Step 4: filtering
 
     def _follow(self, detection: FloorDetection, object_id: str, known: _Expected | None) -> None:
         """Update this observer's track of an object, or start one. `known` is None for a new object."""
         x, y, covariance, kind = detection.x_m, detection.y_m, detection.covariance, detection.kind
         track = self.tracks.get(object_id)
-        if track is not None and _is_within_gate(track.filter, detection):
+        if track is not None and _distance(track.filter, detection) <= GATE:
             track.filter.update(x, y, covariance)
         else:  # a new track, or one that had followed something else
             noise = self._process_noise(kind)
@@ -438,8 +478,6 @@ def _costs(
     return costs
 
 
-def _is_within_gate(own: ConstantVelocityFilter, detection: FloorDetection) -> bool:
+def _distance(own: ConstantVelocityFilter, detection: FloorDetection) -> float:
     (xx, xy, yy), (a, b, c) = own.covariance, detection.covariance
-    return (
-        mahalanobis(detection.x_m - own.x, detection.y_m - own.y, (xx + a, xy + b, yy + c)) <= GATE
-    )
+    return mahalanobis(detection.x_m - own.x, detection.y_m - own.y, (xx + a, xy + b, yy + c))

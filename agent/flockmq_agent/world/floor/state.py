@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from flockmq_agent.contract.limits import SENSORS_MAX
-from flockmq_agent.contract.payloads.floor import Track
+from flockmq_agent.contract.payloads.floor import OWN_FRAME, Track
 from flockmq_agent.contract.text.names import UNNAMED, short_hash
 from flockmq_agent.world.floor.fusion import Member
 from flockmq_agent.world.floor.view import POSE_REPORT, Floor, FloorInputs, Observing
@@ -25,11 +25,9 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.messages import Obstacle
     from flockmq_agent.contract.payloads.floor import FloorLayout, Landmark, TrackReport
 
-__all__ = ["OWN_FRAME", "FloorState", "is_on_floor", "kind_name"]
+__all__ = ["FloorState", "is_on_floor", "kind_name"]
 
 _Key = tuple[str, str]
-OWN_FRAME: Final = "self"
-"""The frame of coordinates that are relative to their observer: x ahead, and y to the left."""
 UNTRACKED_VARIANCE: Final = (0.09, 0.0, 0.09, 1.0)
 """The uncertainty assumed for an obstacle without a track: 0.3 m, and 1 m/s for its unknown velocity."""
 UNTRACKED_DUE_NS: Final = 1_000_000_000

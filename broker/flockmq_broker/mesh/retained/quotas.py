@@ -41,6 +41,7 @@ _SHARES_BY_CLASS: Final = {
     "count": (OWN, 6),
     "task": (OWN, 6),
     "hourly": (OWN, 6),
+    "floor": (OWN, 6),
     "model-status": (OWN, 6),
     "setting": (OWN, 5),
     "device-setting": (OWN, 6),
@@ -48,8 +49,8 @@ _SHARES_BY_CLASS: Final = {
     "alert": (OWN, 7),
     "wanted": (OWN, 5),
 }
-"""By the fourth level of a topic: its share, and its number of levels. Lessons count as program values, so that
-examples taught by people cannot crowd out a status."""
+"""By the fourth level of a topic: its share, and its number of levels. Lessons and landmarks count as program
+values, since people and programs decide how many there are, and these must not crowd out a setting."""
 _LOCAL_PREFIXES: Final = ("local/flockmq/", "$")
 """Prefixes of the topics on which a device reports its own state, and which never leave the device."""
 _OWN_CHARACTERS_MAX: Final = 200

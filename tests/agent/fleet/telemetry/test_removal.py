@@ -45,6 +45,7 @@ def test_only_the_links_of_a_running_device_are_deleted(alive):
         model_status={("b", "m"): None},
         hourly={("b", "visitors"): None, ("c", "visitors"): None},
         lessons={("b", "m"): None, ("c", "m"): None},
+        layouts={("b", "camera"): None, ("c", "camera"): None},
         alerts={
             ("gas", device, "air"): SimpleNamespace(message=SimpleNamespace(by=by))
             for device, by in (("b", "c"), ("c", "b"), ("d", "c"))
@@ -60,6 +61,7 @@ def test_only_the_links_of_a_running_device_are_deleted(alive):
         "flock/v1/s/wanted/b",
         "flock/v1/s/model-status/b/m",
         "flock/v1/s/hourly/b/visitors",
+        "flock/v1/s/floor/b/camera",
         "flock/v1/s/lesson/b/m",
     ]
     assert deleted == ["flock/v1/s/link/a/b", *([] if alive else others)]

@@ -5,7 +5,8 @@ import time
 
 import pytest
 
-from flockmq_agent.contract.payloads.floor import Coverage, Landmark, Track, TrackReport
+from flockmq_agent.contract.payloads.floor import TRACKS_MAX, Coverage, Landmark, Track, TrackReport
+from flockmq_agent.sensors.floor import tracker
 from tests.agent.sensors.floor.simulation import FRAME, HALL, SCAN_S, Simulation, walker
 from tests.agent.world.world_inputs import SITE
 
@@ -79,3 +80,46 @@ async def test_landmark_with_a_malformed_id_does_not_stop_observers(object_id):
     observer.scan([("pallet", 1, 1)])
     (found,) = observer.floor.objects.values()
     assert (found.observers, found.at_ns) == (("a",), time.monotonic_ns())
+
+
+async def test_echo_of_two_new_tracks_does_not_keep_cameras_from_confirming_each_other():
+    simulation = Simulation()
+    liar = simulation.add(LIAR, None)
+    lie(liar, [])
+    for each in "ab":
+        simulation.add(each, is_camera=True)
+    await asyncio.sleep(SCAN_S * 1.5)
+    simulation.things["anna"] = "person", 1, 1
+    for _ in range(10):
+        await asyncio.sleep(SCAN_S)
+        lie(liar, [copy_of(each, 1, 1, state="new") for each in liar.floor.tracks])
+    assert simulation.objects_at("anna")
+
+
+@pytest.mark.parametrize("state", ["new", "doubted", "hidden"])
+@pytest.mark.parametrize("off_m", [0.6, 0.7, 0.8, 0.9])
+async def test_echo_beside_each_track_does_not_keep_a_camera_from_following_a_person(off_m, state):
+    simulation = Simulation(noise_m=0.02)
+    simulation.things["anna"] = "person", 0, 0
+    liar, camera = simulation.add(LIAR, None), simulation.add("a", is_camera=True)
+    await asyncio.sleep(1)
+    for _ in range(40):
+        assert simulation.objects_at("anna", within_m=1)
+        tracks = camera.floor.observers[-1].report.tracks
+        lie(liar, [copy_of(each.object, 0, off_m, state=state) for each in tracks])
+        await asyncio.sleep(SCAN_S / 4)
+
+
+async def test_pile_of_false_tracks_is_compared_only_up_to_the_limit(monkeypatch):
+    compared, candidates = [], tracker._merge_candidates
+    monkeypatch.setattr(
+        tracker, "_merge_candidates", lambda all_: compared.append(len(all_)) or candidates(all_)
+    )
+    simulation = Simulation()
+    simulation.things["anna"] = "person", 0, 0
+    liar = simulation.add(LIAR, None)
+    simulation.add("a", is_camera=True)
+    lie(liar, [copy_of(f"1-x{number}", 2, 2) for number in range(TRACKS_MAX)])
+    await asyncio.sleep(5 * SCAN_S)
+    assert max(compared) == tracker.CROWD_MAX + 1
+    assert simulation.objects_at("anna")

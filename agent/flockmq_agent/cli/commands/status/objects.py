@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from rich.table import Table
 
 from flockmq_agent.cli.output.tables import escaped
-from flockmq_agent.world.floor.state import OWN_FRAME
+from flockmq_agent.contract.payloads.floor import OWN_FRAME
 
 if TYPE_CHECKING:
     from rich.console import Console

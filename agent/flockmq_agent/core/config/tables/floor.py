@@ -13,6 +13,7 @@ from flockmq_agent.contract.limits import SENSORS_MAX
 from flockmq_agent.contract.payloads.floor import (
     BLIND_SPOTS_MAX,
     KINDS_MAX,
+    OWN_FRAME,
     POLYGON_POINTS_MAX,
     ZONES_MAX,
     Frame,
@@ -21,7 +22,6 @@ from flockmq_agent.contract.payloads.floor import (
 from flockmq_agent.core.config.tables.sensors import SENSOR_NAME_PATTERN, SENSOR_NAME_WORDS
 from flockmq_agent.core.config.tables.types import ID_WORDS, ConfigTable
 from flockmq_agent.world.floor.geometry import flaw_of
-from flockmq_agent.world.floor.state import OWN_FRAME
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
