@@ -187,7 +187,7 @@ class Device(Startable):
                 part = getattr(import_module(f"flockmq_agent.{folder}.part"), kind)
                 parts.add(name, part(self._context))
         node.subscribe(parts.deliver)
-        node.show_current(self._current_values)
+        node.show_current(self._current_values, self.world.newest_clock)
 
     async def start(self) -> None:
         """Open the broker, dial the neighbours, and start the sensors and the model. Idempotent.
@@ -394,7 +394,7 @@ class Device(Startable):
         self.world.expire_until(now_ns := time.monotonic_ns())
         return [
             # Lets Home Assistant learn, for example, a door's state after it restarts.
-            *self.world.newest(topic_filter),
+            *self.world.newest(topic_filter, now_ns),
             *current_values(self.world.snapshot(), topic_filter, now_ns),
             *self._parts.current(topic_filter),
         ]

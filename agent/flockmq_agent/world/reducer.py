@@ -27,6 +27,7 @@ from flockmq_agent.contract.limits import (
     FRESH_TOPICS_MAX,
     KEPT_TOPICS_MAX,
     OBSTACLES_MAX,
+    PEERS_MAX,
     TRACK_REPORTS_MAX,
 )
 from flockmq_agent.contract.messages import (
@@ -65,7 +66,7 @@ from flockmq_agent.world.snapshot import Heard, Seen, Snapshot
 from flockmq_agent.world.view import ReadingView, View
 from flockmq_agent.world.writer_quotas import CLASS_QUOTAS, ClassQuota, WriterQuotas
 from flockmq_broker.api.node import CACHED_CHARACTERS_MAX, LOGICAL_BITS
-from flockmq_broker.api.topics import TABLE, classify, parse, sensor_topic
+from flockmq_broker.api.topics import RESULT_MS, TABLE, classify, parse, sensor_topic
 
 __all__ = ["Applied", "Invalid", "Outcome", "Statistics", "World"]
 
@@ -129,6 +130,8 @@ class World:
         self._counters: JoinMap[PnCounter] = JoinMap()
         self._task_sets: JoinMap[OrSet] = JoinMap()
         self._newest_ns: int | None = None
+        self._published_ns: View[str, int] = View()
+        """By other device: when it published its newest message with a lifetime. Only those have a known age."""
         self._expired_until = -1
         self._evicted = 0
         self._outcomes: dict[str, dict[Outcome, int]] = {}
@@ -153,7 +156,7 @@ class World:
 
     def apply_batch(self, messages: Iterable[Applied], now_ns: int) -> list[Outcome]:
         """Apply messages, and return the outcome of each in their order."""
-        routes, outcomes = self._routes, []
+        routes, outcomes, origin = self._routes, [], self.device
         for message in messages:
             route = routes.get(message.topic) or self._resolve_route(message.topic)
             outcome = route.handler(route, message, now_ns)
@@ -161,6 +164,9 @@ class World:
             route.counts[outcome] = route.counts.get(outcome, 0) + 1
             if outcome is _APPLIED and not message.rebuild:
                 self._newest_ns = now_ns
+                if message.origin != origin:  # the node's batches have one origin and one time
+                    origin = message.origin
+                    self._note_published(origin, getattr(message, "made_ns", 0))
         for pool in self._bounded:
             if len(pool) > pool.entries_max:
                 self._evicted += self._forget(pool.pop_excess())
@@ -276,16 +282,24 @@ class World:
             self._kept.remove([topic])
             self._forget([topic])
 
-    def newest(self, topic: str) -> Iterator[tuple[str, bytes, int]]:
-        """Yield topic, payload and QoS of the newest reading or result on a topic, as it arrived."""
+    def newest(self, topic: str, now_ns: int) -> Iterator[tuple[str, bytes, int]]:
+        """Yield topic, payload and QoS of the newest reading on a topic, or of a result within its lifetime.
+
+        A reading describes a state, such as a closed door, which holds until the next one. A result is a decision about
+        one moment.
+        """
         register = self._fresh.get(topic)
         name = "" if register is None else classify(topic).name
-        if (
-            register
-            and name in {"sensor", "inference"}
-            and self._views[name].get(_key(parse(topic)))
-        ):
+        if register is None or name not in {"sensor", "inference"}:
+            return
+        heard = self._views[name].get(_key(parse(topic)))
+        if heard and (name == "sensor" or now_ns - heard.heard_ns < RESULT_MS * _MS):
             yield topic, register.payload, 0
+
+    def newest_clock(self, topic: str) -> int:
+        """Return the hybrid clock of what `newest` yields; 0 if nothing is known on the topic."""
+        register = self._fresh.get(topic)
+        return 0 if register is None else register.stamp[1]
 
     def snapshot(self) -> Snapshot:
         """Return a snapshot of the world. Only the views that changed since the last call are copied."""
@@ -294,6 +308,7 @@ class World:
             site=self.site,
             device=self.device,
             newest_ns=self._newest_ns,
+            published_ns=self._published_ns.frozen(),
             patience_factor=self.liveness.factor,
             peers=self.liveness.peers.frozen(),
             readings=JunctionReadings(readings),
@@ -334,6 +349,14 @@ class World:
             obstacles=len(self._obstacles),
             left_out=MappingProxyType(dict(self._writers.left_out)),
         )
+
+    def _note_published(self, device: str, made_ns: int) -> None:
+        before_ns = self._published_ns.get(device)
+        if device != self.device and made_ns > (before_ns or 0):
+            if before_ns is None and len(self._published_ns) >= PEERS_MAX:
+                known = self._published_ns.frozen()
+                self._published_ns.set(min(known, key=known.__getitem__), None)
+            self._published_ns.set(device, made_ns)
 
     def _resolve_route(self, topic: str) -> _TopicRoute:
         """Build and cache the route of a topic that is not in the cache."""
@@ -506,6 +529,7 @@ class World:
     def _remove_device(self, device: str) -> None:
         """Remove the non-retained values of a device whose status was deleted, since that device will not return."""
         self.liveness.forget(device)
+        self._published_ns.set(device, None)
         self._views["resources"].set(device, None)
         self._readings.remove_device(device)
         _remove_keys(self._views["inference"], (device,))

@@ -42,7 +42,9 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     device: str
     """The device whose view this is; empty for a snapshot of another site."""
     newest_ns: int | None
-    """When the newest message was applied; None if there was none."""
+    """When the newest message was applied, this device's own included; None if there was none."""
+    published_ns: Mapping[str, int] = {}
+    """By other device: when it published the newest heartbeat, reading, scan or result that has arrived here."""
     patience_factor: int
     """Multiplier of all liveness time-outs: normally 1, more if this device is too busy to process heartbeats in time.
     """
@@ -117,8 +119,21 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         return len(self.objects) + len(self.unplaced())
 
     def age_ns(self, now_ns: int) -> int | None:
-        """Return the time since the newest message was applied; None if there was none."""
+        """Return the time since `newest_ns`. Own messages keep it small even without a link: see `age_of_others_ns`."""
         return None if self.newest_ns is None else now_ns - self.newest_ns
+
+    def age_of_others_ns(self, now_ns: int, device: str = "") -> int | None:
+        """Return how old the newest knowledge of other devices is; None if there is none.
+
+        An idle device sends only a heartbeat, every one to three seconds. It does so even while its sensor hangs.
+
+        Args:
+            now_ns: `time.monotonic_ns()`.
+            device: The device to ask about. The default is whichever was heard last.
+        """
+        published = self.published_ns
+        newest_ns = published.get(device) if device else max(published.values(), default=None)
+        return None if newest_ns is None else now_ns - newest_ns
 
     def alive(self, now_ns: int) -> tuple[str, ...]:
         """Return the other devices that are alive, sorted."""

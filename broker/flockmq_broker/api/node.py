@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import PeerStatistics
     from flockmq_broker.mesh.retained.retained_map import Version
     from flockmq_broker.mesh.wire.bundle import START
-    from flockmq_broker.mesh.wire.expiry import with_expiry
+    from flockmq_broker.mesh.wire.expiry import read_lease, with_expiry
     from flockmq_broker.node import node
     from flockmq_broker.node.node import Node, NodeStatistics, RetainedStatistics
     from flockmq_broker.node.site_filter import SITE_LEVELS, STAYS_IN_SITE, is_announcement_due

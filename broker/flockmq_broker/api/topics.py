@@ -12,6 +12,7 @@ if TYPE_CHECKING:
         INCARNATION_MAX,
         READING_MS,
         REFUTATION_BITS,
+        RESULT_MS,
         TABLE,
         TTL_MS_MAX,
         Placement,

@@ -122,6 +122,11 @@ class Leases:
             if matches(topic)
         ]
 
+    def end_ns(self, topic: str) -> int:
+        """Return when the newest lease of a topic ends or has ended, on the monotonic clock; 0 if there is none."""
+        held = self._held.get(topic)
+        return 0 if held is None else held.ends_ms * MS
+
     def properties(self, topic: str) -> bytes:
         """Return the MQTT 5 properties of what holds now on a leased topic. A fallback has none: it does not expire."""
         held = self._held[topic]
@@ -173,8 +178,7 @@ class Leases:
         held.timer = None
         if held.ends_ms > _now_ms():
             self._set_timer(topic, held)
-        elif held.payload != held.fallback:
-            held.payload = held.fallback
+        else:  # also after a leased fallback, which may have expired in a client's queue
             self._fall_back(topic, held.fallback)
 
 

@@ -486,11 +486,18 @@ class Node:
 
     def retained_properties(self, topic: str) -> bytes:
         """Return the MQTT 5 properties of a retained value; empty if there are none."""
-        return self._publisher.retained_properties(topic)
+        return self._publisher.stored_properties(topic)
 
-    def show_current(self, find: FindCurrent) -> None:
-        """Send clients that subscribe what `find` returns for their filter, as if it were retained."""
-        self._publisher.find_current = find
+    def show_current(self, find: FindCurrent, clock_of: Callable[[str], int] = lambda _: 0) -> None:
+        """Send clients that subscribe what `find` returns for their filter, as if it were retained.
+
+        `clock_of` returns the hybrid clock of a topic's value, or 0. Clients get it as the user property `at_ms`.
+        """
+        self._publisher.find_current, self._publisher.current_clock = find, clock_of
+
+    def lease_end_ns(self, topic: str) -> int:
+        """Return when the newest leased message of a topic ends or has ended; 0 if there was none."""
+        return self._publisher.leases.end_ns(topic)
 
     def retained_entry(self, topic: str) -> RetainedEntry | None:
         """Return a retained value with its version, including device-local values; None if there never was one."""

@@ -23,10 +23,12 @@ import time
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from flockmq_broker.base.errors import NotBelieved, Refused, TooLong
+from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.events import MeshFullError, MessageTooLongError
 from flockmq_broker.mesh.limits import LIFETIME_MS_MAX, MS
 from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT, VIA_SHIFT
 from flockmq_broker.mesh.wire.expiry import Lease, expiry_ms, reduce_expiry, with_lease
+from flockmq_broker.mqtt.user_properties.timestamp import with_time
 from flockmq_broker.node.leases import Leases
 from flockmq_broker.security.acl.permissions import needs_signature, refusal_of
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
@@ -90,6 +92,8 @@ class Publisher:
         """Whether `on_turn_end` has anything to do."""
         self.find_current: FindCurrent = lambda _: ()
         """Supplies the values that new subscribers get in addition to retained values."""
+        self.current_clock: Callable[[str], int] = lambda _: 0
+        """Returns when such a value was published, if it may be old; otherwise 0."""
         self.on_compared: Callable[[str, int], None] = lambda *_: None
         """Called with topic and clock of a retained value that arrived by anti-entropy, before it is delivered."""
         self.links = 0
@@ -248,9 +252,15 @@ class Publisher:
         return [*values, *self.find_current(topic_filter)]
 
     def retained_properties(self, topic: str) -> bytes:
-        """Return the MQTT 5 properties of a retained value; empty if there are none."""
+        """Return the MQTT 5 properties of an initial value of a new subscription; empty if there are none."""
         if topic in self.leases:
             return self.leases.properties(topic)
+        if clock := self.current_clock(topic):
+            return with_time(b"", wall_ms_of(clock))
+        return self.stored_properties(topic)
+
+    def stored_properties(self, topic: str) -> bytes:
+        """Return the MQTT 5 properties of a retained value; empty if there are none."""
         for values in (self._mesh.retained, self._mesh.retained_local):
             if topic in values:
                 return values.current_properties(topic, time.monotonic_ns())

@@ -23,6 +23,7 @@ __all__ = [
     "INCARNATION_MAX",
     "READING_MS",
     "REFUTATION_BITS",
+    "RESULT_MS",
     "TABLE",
     "TTL_MS_MAX",
     "UNREADABLE_TTL_MS",
@@ -128,6 +129,9 @@ and short enough not to be stored for long."""
 READING_MS: Final = 3_000
 """The default lifetime of a reading."""
 
+RESULT_MS: Final = 1_000
+"""The lifetime of a model's result."""
+
 CALL_DEADLINE_MS: Final = 10_000
 """Default deadline of a call, reply or chunk. MQTT clients cannot set their own."""
 
@@ -179,7 +183,7 @@ _FLOCK_ROWS: Final[tuple[_Row, ...]] = (
      "any device", "history, if an operator signed it"),
     ("resources/{device}", 0, False, _TREE, _TELEMETRY, 10_000, _UNRANKED, _DEVICE, "newest"),
     ("sensor/{device}/{name}", 0, False, _TREE, _TELEMETRY, READING_MS, _UNRANKED, _DEVICE, "newest"),
-    ("inference/{device}/{name}", 0, False, _TREE, _TELEMETRY, 1_000, _UNRANKED,
+    ("inference/{device}/{name}", 0, False, _TREE, _TELEMETRY, RESULT_MS, _UNRANKED,
      _DEVICE, "newest"),
     ("link/{device}/{neighbour}", 0, True, _TREE, _TELEMETRY, 0, _UNRANKED,
      "that device; any deletes it", "newest"),

@@ -252,18 +252,20 @@ def test_readings_with_own_fields_have_their_own_view(subject):
         pose.message["x_m"] = 2.0
 
 
-def test_newest_reading_and_result_can_be_shown_as_they_arrived(subject):
+def test_newest_reading_is_shown_at_any_age_and_a_result_only_within_its_lifetime(subject):
     of_pump = measurement("pump", "air", ppm=2)
     for message in (measurement("pump", "air", ppm=1), replace(of_pump, clock=of_pump.clock + 1)):
         subject.apply(message, 0)
     result, beat = inference("pump"), heartbeat("pump")
     subject.apply_batch([result, beat], 0)
-    assert list(subject.newest(of_pump.topic)) == [(of_pump.topic, of_pump.payload, 0)]
-    assert list(subject.newest(result.topic)) == [(result.topic, result.payload, 0)]
+    assert list(subject.newest(of_pump.topic, 10**15)) == [(of_pump.topic, of_pump.payload, 0)]
+    assert subject.newest_clock(of_pump.topic) == of_pump.clock + 1
+    assert list(subject.newest(result.topic, 10**9 - 1)) == [(result.topic, result.payload, 0)]
+    assert not list(subject.newest(result.topic, 10**9))
     for other in (beat.topic, "flock/v1/+/sensor/#", "local/x"):
-        assert not list(subject.newest(other))
+        assert not list(subject.newest(other, 0))
     subject.remove_device("pump")
-    assert not list(subject.newest(of_pump.topic))
+    assert not list(subject.newest(of_pump.topic, 0))
 
 
 def test_newest_reading_under_a_name_replaces_one_of_another_kind(subject):

@@ -34,10 +34,12 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.events import ResultEvent
     from flockmq_broker.api.node import Node
 
-__all__ = ["NO_RESULT", "Command"]
+__all__ = ["Command"]
 
 REPEAT_NS: Final = 1_000_000_000
 """Longest time between two messages, and so how long a device that has just joined knows no command."""
+FALLBACK_NS: Final = 2 * REPEAT_NS
+"""The lease of a fallback, which outlasts its repetition."""
 NO_RESULT: Final = "the model has given no result yet"
 _MS: Final = 1_000_000
 
@@ -159,7 +161,7 @@ class Command:
         return b"%s%r%s" % (self._before, value, self._after)
 
     def _publish(self, now_ns: int) -> None:
-        left_ns = self._age_max_ns if self._why else self._result_until_ns - now_ns
+        left_ns = FALLBACK_NS if self._why else self._result_until_ns - now_ns
         self._node.publish_leased(
             self.config.topic, self._payload(self._value), left_ns // _MS, self.fallback_payload
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import deque
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self, TypeAlias
@@ -118,7 +119,8 @@ class MessageStream:
 
     `Node.messages` returns the stream; read it with `async for`. It ends when it is closed, when its `async with` block
     ends, when the node stops, or when the program drops its last reference. If the program reads too slowly, the stream
-    queues up to 10,000 messages or 8 MiB, and then drops the oldest.
+    queues up to 10,000 messages or 8 MiB, and then drops the oldest. A `[[command]]` that expires in the queue is
+    skipped.
 
     Args:
         topic_filter: A validated MQTT topic filter.
@@ -143,7 +145,8 @@ class MessageStream:
         """Unread initial retained values. They are never dropped, as the fleet's retained topics are bounded."""
         self._versions = dict(versions)
         """The version of each retained value already returned, by topic, until a newer live value arrives."""
-        self._waiting: deque[Message] = deque()
+        self._waiting: deque[tuple[Message, int]] = deque()
+        """Unread messages, each with the monotonic time at which it expires, or 0."""
         self._waiting_bytes = 0
         self._arrived = asyncio.Event()
         self._closed = False
@@ -165,12 +168,15 @@ class MessageStream:
     async def __anext__(self) -> Message:
         if self._retained:
             return self._retained.popleft()
-        while not self._waiting:
+        while True:
+            while self._waiting:
+                message, ends_ns = self._pop()
+                if not ends_ns or time.monotonic_ns() < ends_ns:
+                    return message
             if self._closed:
                 raise StopAsyncIteration
             self._arrived.clear()
             await self._arrived.wait()
-        return self._pop()
 
     def close(self) -> None:
         """End the stream and drop any queued messages."""
@@ -179,13 +185,14 @@ class MessageStream:
         self._waiting.clear()
         self._arrived.set()
 
-    def offer(self, message: Message, version: Version | None = None) -> None:
+    def offer(self, message: Message, version: Version | None = None, ends_ns: int = 0) -> None:
         """Queue a message if its topic matches. The node calls this method.
 
         Args:
             message: The message.
             version: The version of a retained value. A value that is not newer than the stream's initial one was
                 published earlier in the same turn, and is skipped.
+            ends_ns: When a leased message expires; 0 for any other.
         """
         if self._closed or not self._matches(message.topic):
             return
@@ -197,17 +204,17 @@ class MessageStream:
             return  # an old deletion of a value that the program never received
         if version is not None and message.retained:
             self._versions[message.topic] = version
-        self._add(message)
+        self._add(message, ends_ns)
 
-    def _add(self, message: Message) -> None:
-        self._waiting.append(message)
+    def _add(self, message: Message, ends_ns: int = 0) -> None:
+        self._waiting.append((message, ends_ns))
         self._waiting_bytes += len(message.payload)
         while len(self._waiting) > MESSAGES_MAX or self._waiting_bytes > BYTES_MAX:
             self._pop()
             self.dropped += 1
         self._arrived.set()
 
-    def _pop(self) -> Message:
-        message = self._waiting.popleft()
-        self._waiting_bytes -= len(message.payload)
-        return message
+    def _pop(self) -> tuple[Message, int]:
+        waiting = self._waiting.popleft()
+        self._waiting_bytes -= len(waiting[0].payload)
+        return waiting

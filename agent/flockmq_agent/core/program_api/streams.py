@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from functools import partial
 from typing import TYPE_CHECKING, cast
 from weakref import WeakSet, finalize
@@ -10,7 +11,7 @@ from weakref import WeakSet, finalize
 from flockmq_agent.core.program_api.arguments import check_text
 from flockmq_agent.core.program_api.messages import Message, MessageStream
 from flockmq_agent.core.program_api.work_stream import WorkStream, call_soon
-from flockmq_broker.api.node import matched_filter
+from flockmq_broker.api.node import matched_filter, read_lease
 from flockmq_broker.api.topics import check_topic_filter, is_id
 
 if TYPE_CHECKING:
@@ -56,10 +57,7 @@ class MessageStreams:
         if matched != topic_filter:
             stream: MessageStream = self._join(topic_filter, session)
         else:
-            retained = self._retained(topic_filter)
-            entries = {each.topic: self._node.retained_entry(each.topic) for each in retained}
-            versions = {topic: entry.version for topic, entry in entries.items() if entry}
-            stream = MessageStream(topic_filter, retained, versions)
+            stream = self._subscribe(topic_filter)
         self._open.add(stream)
         if self._is_closed:
             stream.close()
@@ -78,6 +76,19 @@ class MessageStreams:
             if isinstance(stream, WorkStream):
                 stream.forget_blocks()
             stream.close()
+
+    def _subscribe(self, topic_filter: str) -> MessageStream:
+        """Return a stream that begins with the initial values. The leased ones among them may expire unread."""
+        node, now_ns = self._node, time.monotonic_ns()
+        initial = [(each, node.lease_end_ns(each.topic)) for each in self._retained(topic_filter)]
+        retained = [each for each, ends_ns in initial if ends_ns <= now_ns]
+        entries = {each.topic: node.retained_entry(each.topic) for each in retained}
+        versions = {topic: entry.version for topic, entry in entries.items() if entry}
+        stream = MessageStream(topic_filter, retained, versions)
+        for each, ends_ns in initial:
+            if ends_ns > now_ns:
+                stream.offer(each, ends_ns=ends_ns)
+        return stream
 
     def _join(self, topic_filter: str, session: str) -> WorkStream:
         """Join a work queue until the stream is closed or garbage-collected."""
@@ -120,8 +131,10 @@ class MessageStreams:
                     continue
             qos = cast("QoS", each.qos)
             message = Message(each.topic, each.payload, qos, each.rebuild, each.origin)
+            is_leased = each.properties and read_lease(each.properties) is not None
+            ends_ns = self._node.lease_end_ns(each.topic) if is_leased else 0
             for stream in streams:
-                stream.offer(message, version)
+                stream.offer(message, version, ends_ns)
 
     def _show(self, topic: str, payload: bytes, qos: int) -> None:
         """Pass on a value that the site filter (`node/site_filter.py`) has changed for this node's programs only."""

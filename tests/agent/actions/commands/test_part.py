@@ -5,6 +5,7 @@ import os
 import signal
 
 import msgspec
+import pytest
 from rich.console import Console
 
 from flockmq.testing import LocalFleet
@@ -107,3 +108,36 @@ async def test_first_version_that_does_not_fit_is_refused_and_the_fallback_stays
         await until(lambda: model_state(robot).get("state") == "failed", "the refusal")
         assert '"speed" of shape [1, 1]' in model_state(robot)["reason"]
         assert status(robot)["value"] == 0.2
+
+
+async def test_lasting_fallback_is_a_problem_that_names_the_missing_observer(tmp_path, monkeypatch):
+    monkeypatch.setattr("flockmq_agent.actions.commands.part.START_S", 0)
+
+    def problems():
+        return [each for each in robot.report()["problems"] if each["kind"] == "command"]
+
+    async with LocalFleet() as fleet:
+        robot = await start_robot(fleet, tmp_path, requires=["r1/lidar"])
+        (problem,) = problems()
+        assert problem["what"] == f"{TOPIC} has its fallback, 0.2"
+        assert "r1/lidar" in problem["why"]
+        await robot.publish("local/flockmq/scan/lidar", [])
+        await until(lambda: "returned" in status(robot)["why"], "the observer")
+        await robot.publish(READING, {"m": 1})
+        await until(lambda: not problems(), "the end of the problem")
+
+
+@pytest.mark.slow
+async def test_neighbour_publishes_the_will_of_a_killed_device_and_the_restart_begins_safely(
+    tmp_path,
+):
+    """The lease outlasts the test, so the fallback can only be the will, on which earlier releases depend."""
+    async with LocalFleet("desk") as fleet, controller(fleet["desk"]) as motor:
+        robot = await start_robot(fleet, tmp_path)
+        await robot.publish(READING, {"m": 1})
+        await motor.gets(1.0)
+        await fleet.kill("r1")
+        await motor.gets(0.2)
+        await fleet.restart("r1")
+        assert list(fleet["desk"]._node.retained_matching(TOPIC)) == [(TOPIC, b"0.2", 0)]
+        assert len(fleet.device("r1").node.clients.wills.known()) == 1
