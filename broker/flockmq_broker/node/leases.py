@@ -62,7 +62,7 @@ class _Held:
 
     def local_end_ms(self, lease: Lease, made_ms: int, now_ms: int) -> int:
         """Return when a lease ends on this device's clock. `made_ms` is the time of publishing as the mesh knows it."""
-        offset_ms = made_ms + lease.left_ms - lease.until_ms
+        offset_ms = float(made_ms + lease.left_ms - lease.until_ms)
         if self.late_since_ms is not None and now_ms - self.late_since_ms > LATE_MS_MAX:
             self.offset_ms = offset_ms
         self.offset_ms = min(offset_ms, self.offset_ms + (now_ms - self.heard_ms) * DRIFT)

@@ -106,6 +106,26 @@ async def test_each_message_crosses_once_and_does_not_return(tmp_path, kind):
         ]
 
 
+@pytest.mark.parametrize("kind", MOSQUITTOS)
+async def test_leased_message_crosses_without_being_retained_and_its_fallback_follows(
+    tmp_path, kind
+):
+    outward = (Filter("out/#", 1, retain=True),)
+    async with (
+        foreign(kind, tmp_path) as broker,
+        pair(tmp_path, at(broker, outward=outward)) as (a, b),
+        outside_client(broker) as outside,
+    ):
+        b.publish_leased("out/speed", b"go", 600_000, b"stop")
+        await until(lambda: ("out/speed", b"go") in outside.counts, "the value")
+        async with outside_client(broker) as late:
+            await b.publish("out/last", b"x", qos=1)
+            await until(lambda: ("out/last", b"x") in late.counts, "a later message")
+            assert ("out/speed", b"go") not in late.counts
+        a.publish_leased("out/speed", b"go", 1, b"stop")
+        await until(lambda: ("out/speed", b"stop") in outside.counts, "the fallback")
+
+
 @pytest.mark.parametrize("kind", KINDS)
 async def test_retained_values_and_deletions_cross_in_both_directions(tmp_path, kind):
     async with foreign(kind, tmp_path) as broker:

@@ -37,7 +37,7 @@ from flockmq_broker.bridge.outbound.send_queue import (
 )
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.limits import MS, RETAINED_ENTRIES_MAX
-from flockmq_broker.mesh.wire.expiry import expiry_ms
+from flockmq_broker.mesh.wire.expiry import expiry_ms, read_lease
 from flockmq_broker.mqtt.packet_connection import UNSENT_HIGH_BYTES
 from flockmq_broker.mqtt.reason_codes import (
     NOT_AUTHORIZED,
@@ -575,7 +575,8 @@ class OutwardForwarder:
         expires_ms = 0
         if properties and (lifetime_ms := expiry_ms(properties)):
             expires_ms = (from_ms or _now_ms()) + lifetime_ms
-        may_retain = not retained and self._other_active is None
+        # A leased message is never retained there, since nothing would replace it if the bridge were lost.
+        may_retain = not retained and self._other_active is None and read_lease(properties) is None
         is_retained_there = may_retain and self._filters.is_retained_there(topic)
         return OutgoingMessage(
             topic, payload, retained, properties, expires_ms, is_retained_there, ticket
