@@ -361,7 +361,7 @@ class Node:
         Args:
             topic: A valid topic name outside the topic contract, or below `local/`.
             payload: The value.
-            left_ms: How long it holds, an hour at most. It is not delivered afterwards.
+            left_ms: How long it holds, from 1 to an hour. It is not delivered afterwards.
             fallback: What each device gives its subscribers when that time ends without a newer value: UTF-8 text of
                 at most 1 KiB.
         """

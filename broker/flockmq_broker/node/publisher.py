@@ -7,7 +7,7 @@ This device's own publishes at QoS 0 and 1 go to its sessions immediately, just 
 commit. This is safe because a publisher repeats an unacknowledged message anyway, and QoS 1 allows duplicates.
 Everything that must first be decided or stored is deferred until the mesh delivers it at the end of the turn: retained
 values (an outdated value is not delivered), QoS 2, and all messages of other devices. Once one own message of a turn is
-deferred, all later ones are deferred too, which preserves their order.
+deferred, all later ones are deferred too, which preserves their order. Leased messages (`leases.py`) are exempt.
 
 A client's QoS 0 message bypasses the mesh if only this device's sessions can receive it. Such a message is best-effort,
 so no device requests it later.
@@ -18,7 +18,6 @@ in which they were published, unless they are queued behind a large message.
 
 from __future__ import annotations
 
-import contextlib
 import time
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -193,31 +192,29 @@ class Publisher:
     def publish_leased(self, topic: str, payload: bytes, left_ms: int, fallback: bytes) -> None:
         """Publish a leased message: see `Node.publish_leased`."""
         lease = Lease(left_ms, time.monotonic_ns() // MS + left_ms, fallback)
-        self._publish_at_once(topic, payload, with_lease(lease), local=topic.startswith("local/"))
+        is_local = topic.startswith("local/")
+        self._publish_at_once(topic, payload, with_lease(lease), left_ms, local=is_local)
         self.leases.hold_own(topic, payload, lease)
 
     def _fall_back(self, topic: str, payload: bytes) -> None:
-        self._publish_at_once(topic, payload, b"", local=True)
+        self._publish_at_once(topic, payload, b"", 0, local=True)
 
     def _publish_at_once(
-        self, topic: str, payload: bytes, properties: bytes, *, local: bool
+        self, topic: str, payload: bytes, properties: bytes, lifetime_ms: int, *, local: bool
     ) -> None:
         """Publish at QoS 0, and write to this device's clients ahead of all that waits for the end of the turn."""
-        source = None
-        with contextlib.suppress(
-            MeshFullError
-        ):  # other devices fall back; clients here still get it
+        now_ns = time.monotonic_ns()
+        try:
             clock = self._mesh.publish(
-                topic,
-                payload,
-                time.monotonic_ns(),
-                lifetime_ms=expiry_ms(properties),
-                local=local,
-                properties=properties,
+                topic, payload, now_ns, lifetime_ms=lifetime_ms, local=local, properties=properties
             )
+        except MeshFullError:  # other devices fall back, but clients here still get it
+            self._broker.route(topic, payload, 0, properties=properties)
+        else:
             self._routed.add(clock)
-            self.has_published, source = True, (self._device, clock, False)
-        self._broker.route(topic, payload, 0, properties=properties, source=source)
+            self.has_published = True
+            source = self._device, clock, False
+            self._broker.route(topic, payload, 0, properties=properties, source=source)
         self._broker.router.writes.write_early()
         self.request_flush()
 

@@ -60,7 +60,8 @@ async def test_command_precedes_the_message_of_its_result(tmp_path):
         assert at_result == [(TOPIC, b"1.0", 0)]
 
 
-async def test_nan_bad_input_and_a_killed_worker_give_the_fallback_and_others_learn_why(tmp_path):
+@pytest.mark.slow
+async def test_nan_bad_input_and_a_hung_worker_give_the_fallback_and_others_learn_why(tmp_path):
     async with LocalFleet() as fleet:
         desk = await fleet.add_device({"device": "desk"})
         robot = await start_robot(fleet, tmp_path)
@@ -79,9 +80,10 @@ async def test_nan_bad_input_and_a_killed_worker_give_the_fallback_and_others_le
                 await until(lambda why=why: why in why_at_desk(), "the reason at the desk")
             await robot.publish(READING, {"m": 1})
             await motor.gets(1.0)
-            os.kill(robot.report()["worker"]["pid"], signal.SIGKILL)
+            os.kill(robot.report()["worker"]["pid"], signal.SIGSTOP)
             await robot.publish(READING, {"m": 4})
-            await until(lambda: motor.last != 1.0, "the fallback, or a new worker's result")
+            await motor.gets(0.2)
+            assert status(robot)["fallbacks"] == 3
 
 
 async def test_version_whose_outputs_do_not_fit_fails_and_the_running_one_stays(tmp_path):
