@@ -41,7 +41,7 @@ class RuleDevice(BenchRole):
 
     async def open(self, **config: Any) -> int:
         """Start, and return the port once the device is linked and its rules act."""
-        engine.WAIT_NS = 0  # type: ignore[misc]
+        engine.WAIT_NS = 0  # type: ignore[misc]  # the wait is not what is measured
         self._device = device = flockmq.Device({"site": SITE, "broker": {"port": 0}, **config})
         await device.start()
         if "rule" in config and not await until(self._acts, within_s=60, every_s=0.1):

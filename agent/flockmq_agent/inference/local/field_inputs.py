@@ -152,6 +152,8 @@ class ValueFields:
             for name, source in _floor_sources(self._inputs)
             if len(self._inputs[name]) == 1 and not isinstance(source, FloorValue)
         }
+        for name, parts in self._inputs.items():
+            _check_length(name, parts, self._tensors[name])
         self._texts = {tensor.name for tensor in tensors if tensor.is_text}
         self._fitted = tensors
 
@@ -264,6 +266,19 @@ def _paths(inputs: Mapping[str, Sequence[InputSource]]) -> Iterator[ValuePath]:
                 yield from part.paths
             elif isinstance(part, LatestValue):
                 yield part.path
+
+
+def _check_length(name: str, parts: Sequence[InputSource], tensor: TensorInfo) -> None:
+    """Raise InputRefused if the number of an input's values is known from its settings, and does not fit."""
+    length = 0
+    for part in parts:
+        if isinstance(part, LatestValue | Window):
+            return  # a value may be an array
+        length += 1 if isinstance(part, FloorValue | float | str) else math.prod(part.shape)
+    if not tensor.open and length != math.prod(tensor.shape):
+        raise InputRefused(
+            f"inputs.{name} has {length} values, but the model takes {tensor.shape_text}; add or remove some"
+        )
 
 
 def _floor_sources(

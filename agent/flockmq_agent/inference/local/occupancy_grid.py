@@ -34,7 +34,7 @@ class OccupancyGrid(NamedTuple):
         rows, columns = self.shape
         cells, watched = rows * columns, 0
         for coverage in moment.floor.coverages:
-            if self._detects_kinds(coverage):
+            if watched.bit_count() < cells and self._detects_kinds(coverage):
                 seen = self._filled(coverage.outline, moment.pose) & ~watched
                 for spot in coverage.blind if seen else ():
                     seen &= ~self._filled(spot, moment.pose)

@@ -426,14 +426,24 @@ class OwnModel:
         """
         if self._by_name is not None:
             running = self._client.in_use
-            return (
-                ""
-                if running is None or self._incompatibility(running)
-                else self._incompatibility(info)
-            )
+            if running is None:
+                return ""
+            if not self._incompatibility(running):
+                return self._incompatibility(info)
+            # Values are missing at the moment, but the shapes of the built-in features are known without them.
+            return "" if self._shape_misfit(running) else self._shape_misfit(info)
         if self.follower.active is None and not self._has_noted:
             return ""
         return self._incompatibility(info)
+
+    def _shape_misfit(self, info: ModelInfo) -> str:
+        """Return why the names or shapes of the built-in features do not fit a model; empty if they do."""
+        try:
+            if self._fields is not None:
+                self._fields.fit(info.inputs)
+        except InputRefused as problem:
+            return problem.reason
+        return ""
 
     def _incompatibility(self, info: ModelInfo) -> str:
         """Return why the features cannot fill the inputs of a model now; empty if they can."""

@@ -108,11 +108,18 @@ async def test_settings_alone_run_a_classifier_on_readings(tmp_path):
 
 async def test_robot_without_a_sensor_decides_from_the_floor(tmp_path):
     draft = packed(tmp_path / "models", onnx_models.echo(1, 2, 2))
+    wider = packed(tmp_path / "models", onnx_models.echo(1, 3, 2), "2")
     inputs = {"x": {"nearest": 2, "of": ["x", "y"]}}
 
     async with device(tmp_path, floor=FloorConfig("hall", "pose"), inputs=inputs) as each:
         await run_version(each, draft)
         assert "no current pose" in failure(each)
+        await each.publish_model(payload(wider, 2))
+        await until(
+            lambda: "write nearest = 3" in each.report()["models"]["own"]["reason"], "a refusal"
+        )
+        results = []
+        each.node.subscribe(results.extend, prefixes=(f"flock/v1/{SITE}/inference/",))
         await each.node.publish(
             f"flock/v1/{SITE}/sensor/a/pose", '{"x_m": 1, "y_m": 1, "heading_rad": 0}'
         )
@@ -121,6 +128,7 @@ async def test_robot_without_a_sensor_decides_from_the_floor(tmp_path):
         await until(lambda: result(each), "a result")
         assert result(each).outputs == {"y": [[[3, 2], [0, 0]]]}
         assert result(each).state_age_ms >= 250
+        assert json.loads(results[0].payload)["latency_ms"] >= 250
         runs = each.report()["worker"]["inferences"]
         await until(
             lambda: each.report()["worker"]["inferences"] > runs + 1, "runs without messages"
