@@ -115,6 +115,11 @@ async def test_device_fills_a_model_with_the_last_readings(tmp_path, shape):
         )
 
 
+async def test_robot_of_the_page_waits_for_its_pose(tmp_path):
+    async with device(tmp_path, next(each for each in OTHERS if "nearest" in each)) as robot:
+        assert "no current pose" in robot.report()["worker"]["problem"]
+
+
 async def test_class_gives_the_last_readings_as_rows(tmp_path, monkeypatch):
     module = ModuleType("last_readings")
     exec(FEATURES, module.__dict__)

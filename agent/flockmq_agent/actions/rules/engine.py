@@ -161,6 +161,8 @@ class RuleEngine:
         """When the last `on` alert of each value arrived."""
         self._alert_received_ns: dict[AlertKey, int] = {}
         """When the newest alert of each value arrived. Its sender may have had a newer value than this device."""
+        self._published_clocks: dict[AlertKey, int] = {}
+        """The clock of this device's newest alert about each value. The world may still show an earlier one."""
         self._partial: dict[AlertKey, _PartialAlert] = {}
         self._unsettled: dict[AlertKey, None] = {}
         """Values that may need an action."""
@@ -281,9 +283,10 @@ class RuleEngine:
         if len(self._partial) > BEGUN_MAX:
             del self._partial[next(iter(self._partial))]
 
-    def published(self, alert: Alert, now_ns: int) -> None:
-        """Record an alert that this device has published."""
+    def published(self, alert: Alert, now_ns: int, clock: int) -> None:
+        """Record an alert that this device has published, with the hybrid clock of its message."""
         key = (alert.rule, alert.device, alert.name)
+        self._published_clocks[key] = clock
         if not alert.again:
             self._alert_received_ns[key] = now_ns
         self._record_alert(key, alert, self._on_ns.get(key, now_ns) if alert.again else now_ns)
@@ -407,6 +410,7 @@ class RuleEngine:
         for key, each in heard.items():
             alert = each.message
             is_new = before.get(key) is not each and alert_number(alert.id) < NUMBER_MAX
+            is_new = is_new and each.clock >= self._published_clocks.get(key, 0)
             if is_new and self._is_about_own_rule(key):
                 known = self._alerts.get(key)
                 if known is None or known.id != alert.id:
@@ -428,6 +432,7 @@ class RuleEngine:
     def _forget_alert(self, key: AlertKey) -> None:
         for known in (self._alerts, self._on_ns, self._alert_received_ns, self._webhook_pending):
             known.pop(key, None)
+        self._published_clocks.pop(key, None)
         self._unsettled[key] = None
 
     def _record_alert(self, key: AlertKey, alert: Alert, at_ns: int) -> None:

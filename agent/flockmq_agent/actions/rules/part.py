@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -25,23 +24,21 @@ from flockmq_agent.contract.messages import Alert, PayloadInvalid, encode
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import BatchEvent
 from flockmq_agent.core.reports.fields import RuleStatus
-from flockmq_agent.world.outcomes import Outcome
 from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import entries, missing_field_text
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.mqtt import read_mark
 from flockmq_broker.api.runtime import TokenBucket, get_logger
-from flockmq_broker.api.topics import topic_names
+from flockmq_broker.api.topics import classify, topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator, Mapping
+    from collections.abc import Collection, Iterator, Mapping
 
     from flockmq_agent.actions.rules.webhook import Webhook
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.config.tables.rules import RuleConfig
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
-    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["RulesPart"]
 
@@ -85,6 +82,9 @@ class RulesPart(Part):
         self._woken = asyncio.Event()
         self._budget = TokenBucket(CHECKS_PER_S, CHECKS_PER_S)
         self._is_flooded = False
+        self._kinds = {rule.path.kind for rule in self._rules.values()} - {"floor"}
+        """The topic classes whose messages carry the values of rules."""
+        self._prefixes = tuple(f"flock/v1/{here.site}/{kind}/" for kind in self._kinds)
         self._watches_floor = any(rule.floor_field for rule in self._rules.values())
         self._floors: object = None
         """The floors that were last checked. The world hands out the same object until they change."""
@@ -94,18 +94,14 @@ class RulesPart(Part):
                 self._webhooks[name] = self._webhook(self._configs[name])
 
     def listens(self) -> Listeners:
-        kinds = {rule.path.kind for rule in self._rules.values() if rule.floor_field is None}
-        listeners: dict[Any, Callable[..., None]] = {BatchEvent: self._on_batch}
-        listeners |= {kind: partial(self._on_value, kind) for kind in kinds}
         # A status can hand a rule over to this device, and a setting can change its limits.
-        return listeners | dict.fromkeys(("status", "setting", "device-setting"), self._wake)
+        others = dict.fromkeys(("status", "setting", "device-setting"), self._wake)
+        return {BatchEvent: self._on_batch, **others}
 
     async def start(self) -> None:
         known, off_ns = self._state_file.recall(self._here.node.clock())
         self._engine.recall(known, off_ns, time.monotonic_ns())
         self._is_restored = True
-        if any(rule.path.kind == "sensor" for rule in self._rules.values()):
-            self._here.node.links.hurry_telemetry()
 
     def runs(self) -> PartTasks:
         webhooks = {f"webhook of {name}": each.run for name, each in self._webhooks.items()}
@@ -135,6 +131,8 @@ class RulesPart(Part):
             self._evaluate()
             next_s = time.monotonic() + FLOOD_S
             self._spend(EVALUATION_CHECKS)
+            if "sensor" in self._kinds:
+                self._here.node.links.hurry_telemetry(is_hurried=not self._is_flooded)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._wait_s()):
                     await self._woken.wait()
@@ -160,24 +158,25 @@ class RulesPart(Part):
     def _wake(self, *_: object) -> None:
         self._woken.set()
 
-    def _on_value(self, kind: str, message: Delivered, outcome: Outcome) -> None:
-        if self._woken.is_set():
-            self._budget.spend(1)
-        elif outcome is Outcome.APPLIED:
-            self._spend(1)
-            key, held = self._world.view_item(message.topic)
-            if held is not None and self._engine.would_act(kind, key, held):
-                self._woken.set()
-
     def _on_batch(self, batch: BatchEvent) -> None:
         self._note_marks(batch)
-        if self._watches_floor and not self._woken.is_set():
-            floors = self._world.floors()
-            if floors is not self._floors:
-                self._floors = floors
-                self._spend(1)
-                if self._engine.would_act_on_floor(floors, time.monotonic_ns()):
-                    self._woken.set()
+        topics = [each.topic for each in batch.messages if each.topic.startswith(self._prefixes)]
+        self._spend(len(topics))
+        if not self._woken.is_set() and (any(map(self._matters, topics)) or self._floor_matters()):
+            self._woken.set()
+
+    def _matters(self, topic: str) -> bool:
+        kind = classify(topic).name
+        if kind not in self._kinds:
+            return False  # the topic has too few or too many levels
+        key, held = self._world.view_item(topic)
+        return held is not None and self._engine.would_act(kind, key, held)
+
+    def _floor_matters(self) -> bool:
+        if not self._watches_floor or (floors := self._world.floors()) is self._floors:
+            return False
+        self._floors = floors
+        return self._engine.would_act_on_floor(floors, time.monotonic_ns())
 
     async def _save_periodically(self) -> None:
         while True:
@@ -261,11 +260,11 @@ class RulesPart(Part):
                 )
                 self._engine.note(mark)
             topic = self._topic(alert.rule, alert.device, alert.name)
-            self._here.node.publish_nowait(topic, payload, qos=1, retained=True)
+            clock = self._here.node.publish_nowait(topic, payload, qos=1, retained=True)
         except (Refused, PayloadInvalid) as error:
             logger.warning("%s: alert %s was not published: %s", self._here.device, alert.id, error)
             return False
-        self._engine.published(alert, time.monotonic_ns())
+        self._engine.published(alert, time.monotonic_ns(), clock)
         if alert.rule in self._webhooks:
             self._webhooks[alert.rule].wake()
         return True

@@ -132,9 +132,9 @@ class Links:
         """Call back with the neighbour and True when a link comes up, and False when it goes down."""
         self._watchers.append(callback)
 
-    def hurry_telemetry(self) -> None:
-        """Pass readings from neighbours on at once instead of in batches, unless they come in a flood."""
-        self._telemetry.hurry()
+    def hurry_telemetry(self, *, is_hurried: bool) -> None:
+        """Choose whether readings from neighbours are passed on at once, up to a rate, instead of in batches."""
+        self._telemetry.is_hurried = is_hurried
 
     def reachable(self) -> list[str]:
         """Return the neighbours that can be sent to."""

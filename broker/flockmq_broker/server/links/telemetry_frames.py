@@ -2,7 +2,7 @@
 
 In a large fleet such a frame arrives every 40 ms, and finds the CPU's caches cold each time. Four in a row take half as
 long as four apart (measured). Other frames of the same neighbour never overtake the held ones. A device that acts on
-readings calls `hurry`, and then holds frames only while they come in a flood.
+readings sets `is_hurried`, and then holds frames only while they come in a flood.
 """
 
 from __future__ import annotations
@@ -45,19 +45,18 @@ class TelemetryFrames:
         self._waiting_bytes = 0
         self._passed_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
-        self._hurried: TokenBucket | None = None
-
-    def hurry(self) -> None:
-        """Hold frames only while more than `HURRIED_PER_S` arrive."""
-        self._hurried = TokenBucket(HURRIED_PER_S, HURRIED_PER_S)
+        self.is_hurried = False
+        """Whether frames are held only while more than `HURRIED_PER_S` arrive."""
+        self._budget = TokenBucket(HURRIED_PER_S, HURRIED_PER_S)
 
     def hold(self, peer: str, frame: bytes) -> bool:
         """Hold a frame that `is_telemetry`. Return False if it must be passed on at once instead."""
-        if (hurried := self._hurried) is not None:
-            hurried.refill(time.monotonic())
-            is_prompt = hurried.tokens >= 1
-            if hurried.tokens > -HURRIED_PER_S * WAIT_S:
-                hurried.spend(1)  # the debt of held frames keeps a lasting flood batched entirely
+        if self.is_hurried:
+            budget = self._budget
+            budget.refill(time.monotonic())
+            is_prompt = budget.tokens >= 1
+            if budget.tokens > -HURRIED_PER_S * WAIT_S:
+                budget.spend(1)  # the debt of held frames keeps a lasting flood batched entirely
             if is_prompt:
                 return False
         if self._waiting_bytes + len(frame) > WAITING_BYTES_MAX:

@@ -135,7 +135,7 @@ class RuleFleet:
                 self.kill(device)
                 return
             self.publish(device, act.alert)
-            decisions.published(act.alert, self.now_ns)
+            decisions.published(act.alert, self.now_ns, self.alerts[-1].clock)
         for key in decisions.take_obsolete():
             topic = alert_topic(*key)
             last = next(each for each in reversed(self.alerts) if each.topic == topic)

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from flockmq_agent.actions.rules.rule import Rule
 from flockmq_agent.core.config.tables.rules import CommandConfig
-from tests.agent.actions.rules.fleets import RuleFleet, gas
-from tests.agent.world.world_inputs import S, count, heartbeat, status
+from tests.agent.actions.rules.fleets import RuleFleet, alert_topic, gas
+from tests.agent.world.world_inputs import S, count, delivered, heartbeat, status
 
 
 def test_alert_is_published_once_and_ends_below_until():
@@ -22,6 +22,21 @@ def test_alert_is_published_once_and_ends_below_until():
     fleet.run(1)
     assert fleet.payloads() == ["ON", "OFF"]
     assert fleet.states()[-1] == ("a", "pump", "air", "off")
+
+
+def test_own_alert_that_reaches_the_world_late_does_not_undo_a_newer_one():
+    fleet = RuleFleet("a")
+    engine, world, alerts = fleet.decisions["a"], fleet.worlds["a"], []
+    for value in (12_000, 1):
+        fleet.now_ns += S // 100
+        fleet.measure(value)
+        (act,) = engine.evaluate(world.snapshot(), fleet.now_ns, fleet.clock)
+        engine.published(act.alert, fleet.now_ns, fleet.clock)
+        alerts.append(delivered("a", fleet.clock, alert_topic("gas", "pump", "air"), act.alert))
+    world.apply(alerts[0], fleet.now_ns)
+    fleet.run(0.2)
+    assert engine.counted("gas") == (1, 0)
+    assert not fleet.commands
 
 
 def test_each_value_has_its_own_alert_and_pause():

@@ -111,7 +111,7 @@ async def test_heartbeats_wait_for_each_other_and_arrive(tmp_path):
 @pytest.mark.virtual_time
 async def test_hurried_device_holds_frames_only_during_a_flood():
     frames = TelemetryFrames(Mock(), Mock())
-    frames.hurry()
+    frames.is_hurried = True
 
     async def held(per_s):
         """Offer frames for three seconds, and return whether those of the last were held."""
