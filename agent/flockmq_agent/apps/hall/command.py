@@ -36,7 +36,7 @@ __all__ = ["HallOptions", "demo"]
 
 HEADLESS_OPENING_S: Final = 40.0
 """The default time before the first fault in a headless run. The robots cross the walkway ten times in it."""
-LIVE_OPENING_S: Final = 15.0
+LIVE_OPENING_S: Final = 20.0
 """The same in a live demo: long enough to open the page."""
 
 
@@ -121,7 +121,7 @@ class _Demo:
             )
             await get_ready(fleet, hall, ROBOTS[:1])
             hardware.start()
-            await asyncio.gather(story.open(), self._measure("with_sharing", hall))
+            await asyncio.gather(story.open(self.opening_s), self._measure("with_sharing", hall))
             if not self.options.calm:
                 await story.play_faults()
             if not self.options.headless:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import math
 import socket
 from functools import partial
@@ -31,8 +32,12 @@ __all__ = ["Hardware", "keep_connected", "speed_topic"]
 SCAN_S: Final = 0.1
 STEP_S: Final = 0.02
 """The simulation's time step. A robot moves at most 3 cm in it."""
+CONNECT_S: Final = 10.0
+"""Timeout for connecting. A device answers at once, unless it is killed meanwhile."""
 RECONNECT_S: Final = 0.3
 """The pause between attempts to connect. A device takes a few seconds to start."""
+_SILENT: Final = logging.Logger("mqtt", logging.CRITICAL)  # noqa: LOG001 - outside the tree of loggers
+"""The clients' logger. They would report each killed device as an error."""
 
 
 def speed_topic(robot: str) -> str:
@@ -45,11 +50,16 @@ async def keep_connected(
 ) -> None:
     """Run functions with a client of a device, and again with a new one whenever the connection has ended."""
     no_delay = socket.IPPROTO_TCP, socket.TCP_NODELAY, 1
-    while True:
-        with contextlib.suppress(aiomqtt.MqttError):
-            async with aiomqtt.Client(
-                HOST, port, identifier=name, socket_options=[no_delay]
-            ) as client:
+    task = asyncio.current_task()
+    assert task is not None, "this runs in a task"
+    while not task.cancelling():  # an error while disconnecting replaces the cancellation
+        # aiomqtt's own timeouts use `wait_for`, which can swallow a cancellation in Python 3.11.
+        client = aiomqtt.Client(
+            HOST, port, identifier=name, timeout=math.inf, socket_options=[no_delay], logger=_SILENT
+        )
+        with contextlib.suppress(aiomqtt.MqttError, TimeoutError):
+            async with asyncio.timeout(CONNECT_S) as connecting, client:
+                connecting.reschedule(None)
                 await run_until_one_ends(*(use(client) for use in uses))
         await asyncio.sleep(RECONNECT_S)
 

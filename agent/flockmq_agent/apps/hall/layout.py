@@ -57,8 +57,8 @@ LANES: Final = {"robot-1": 5.0, "robot-2": 9.5, "robot-3": 14.0}
 """The y of each robot's lane."""
 LANE_ENDS_M: Final = (1.5, 28.5)
 CAMERAS: Final[dict[str, Pose]] = {
-    "camera-1": (10.0, 0.4, math.radians(45)),
-    "camera-2": (20.0, 18.6, math.radians(-135)),
+    "camera-1": (9.4, 0.2, math.radians(45)),
+    "camera-2": (20.6, 18.8, math.radians(-135)),
 }
 """The pose of each camera, which its device.toml repeats."""
 ROBOTS: Final = tuple(LANES)

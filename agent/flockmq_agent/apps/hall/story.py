@@ -115,18 +115,26 @@ class Story:
         self._were_fast: set[str] = set()
         """The robots that have been fast, and have seen nobody near since."""
 
-    async def open(self) -> None:
-        """Show a robot that slows down for a person whom it cannot see."""
+    async def open(self, until_s: float) -> None:
+        """Show robots that slow down for people whom they cannot see, until the hall's time has reached a value."""
         self._say("Three robots drive among people. Each knows what all five devices see.", OBJECTS)
         await self._expect("slows-for-hidden-person", self._tell_of_hidden_person, FIRST_SIGHT_S)
+        while self._hall.time_s + 2 * READ_S < until_s:
+            await self._point_out(until_s - self._hall.time_s - 2 * READ_S)
 
     async def play_faults(self) -> None:
         """Play the other chapters. Between them, carry out what operators have asked for on the page."""
-        for chapter in (self._kill, self._split, self._roll_out, self._refuse):
+        for name, chapter in (
+            ("device-returns", self._kill),
+            ("network-heals", self._split),
+            ("better-model-runs", self._roll_out),
+            ("bad-model-is-refused", self._refuse),
+            ("bad-model-is-withdrawn", self._withdraw),
+        ):
             try:
                 await chapter()
             except FlockmqError as error:  # such as a device that the user has killed meanwhile
-                self._fail(chapter.__name__.strip("_").replace("_", "-"), str(error), 0.0)
+                self._fail(name, str(error), 0.0)
             await asyncio.sleep(READ_S)
             await self._perform_drills()
 
@@ -136,13 +144,15 @@ class Story:
             "The robots drive on. Kill a device or cut the network yourself, on the page.", OBJECTS
         )
         while True:
-            await asyncio.sleep(READ_S)
-            self._were_fast.clear()
-            await _until(
-                lambda: not self._fleet.processes.drills.empty() or self._tell_of_hidden_person(),
-                EFFECT_S,
-            )
-            await self._perform_drills()
+            await self._point_out(EFFECT_S)
+
+    async def _point_out(self, timeout_s: float) -> None:
+        """Leave the caption for READ_S. Then tell of the next hidden person, or carry out an operator's request."""
+        await asyncio.sleep(READ_S)
+        self._were_fast.clear()
+        drills = self._fleet.processes.drills
+        await _until(lambda: not drills.empty() or self._tell_of_hidden_person(), timeout_s)
+        await self._perform_drills()
 
     def _tell_of_hidden_person(self) -> bool:
         """Say so, and return true, if a robot has just slowed down for somebody whom only other devices see."""
@@ -240,6 +250,20 @@ class Story:
                 f"Every robot has refused version 3, and keeps version 2: {reason}", MODEL_STATUSES
             )
 
+    async def _withdraw(self) -> None:
+        statuses = self._narrator.statuses
+
+        def all_are_well() -> bool:
+            states = {name: (each.version, each.state) for name, each in statuses.items()}
+            return states == dict.fromkeys(ROBOTS, ("2", "active"))
+
+        await self._fleet.operate(ROBOTS[0], "rollback", MODEL, "--to", "2")
+        if await self._expect("bad-model-is-withdrawn", all_are_well):
+            self._say(
+                "The operator has withdrawn version 3 by a rollback, and all is well again.",
+                MODEL_STATUSES,
+            )
+
     def _all_run(self, version: str) -> bool:
         return self._fleet.versions == dict.fromkeys(ROBOTS, version) and _follow_models(self._hall)
 
@@ -256,7 +280,9 @@ class Story:
                         )
                         self._fleet.processes.crash(request.subject)
                     case FaultInjection.CUT:
+                        told = len(self._steps)
                         await self._split()
+                        del self._steps[told:]  # a request is no step of the story
                     case FaultInjection.ROLL_BACK:
                         self._say("An operator rolls the model back.", MODEL_STATUSES)
                         await self._fleet.operate(ROBOTS[0], "rollback", MODEL)

@@ -19,7 +19,13 @@ class Stage:
     def __init__(self):
         self.hall, self.steps = Hall(1), []
         processes = SimpleNamespace(cut=AsyncMock(), heal=AsyncMock(), drills=asyncio.Queue())
-        self.fleet = Mock(processes=processes, publish=AsyncMock(), versions={}, versions_run=set())
+        self.fleet = Mock(
+            processes=processes,
+            publish=AsyncMock(),
+            operate=AsyncMock(),
+            versions={},
+            versions_run=set(),
+        )
         self.narrator = Mock(speeds={}, statuses={})
         self.story = Story(self.fleet, self.hall, self.narrator, self.steps)
 
@@ -39,7 +45,7 @@ class Stage:
 )
 async def test_only_braking_for_a_hidden_person_counts(brakes_s, to_mps, happened):
     stage = Stage()
-    opening = asyncio.create_task(stage.story.open())
+    opening = asyncio.create_task(stage.story.open(0))
     while not opening.done():
         stage.hall.robots["robot-1"].command_mps = 1.5 if stage.hall.time_s < brakes_s else to_mps
         stage.hall.advance(0.1)
@@ -56,6 +62,7 @@ async def test_robots_that_ignore_everything_fail_the_steps():
         "robots-crawl",
         "better-model-runs",
         "bad-model-is-refused",
+        "bad-model-is-withdrawn",
     ]
 
 
