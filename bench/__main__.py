@@ -52,6 +52,7 @@ NAMES: Final = (
     "steady",
     "sites",
     "walkers",
+    "loop",
 )
 REPLAYS: Final = ("tracker", "floor")
 """The benchmarks that replay recordings, which are not part of the project."""

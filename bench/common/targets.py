@@ -30,6 +30,12 @@ class RatioTarget(NamedTuple):
 
 
 TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
+    "loop": {
+        "p50_vs_hand_written": RatioTarget(
+            "sighting to command: median over that of the faster hand-written program", 1.2
+        ),
+        "p99_vs_hand_written": RatioTarget("the same at the 99th percentile", 1.2),
+    },
     "clients": {
         "one_p50_vs_mosquitto": RatioTarget(
             "one broker: median latency over Mosquitto's, 200/s", 0.9

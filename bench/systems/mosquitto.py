@@ -15,7 +15,7 @@ from bench.systems.row import Row
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["Mosquitto"]
+__all__ = ["Mosquitto", "start_brokers"]
 
 _CONFIG = """\
 listener {port} 127.0.0.1
@@ -28,7 +28,7 @@ set_tcp_nodelay true
 _BRIDGE = """\
 connection {name}
 address 127.0.0.1:{to}
-topic # out 1
+topic # {way}
 bridge_protocol_version mqttv311
 try_private true
 notifications false
@@ -37,25 +37,26 @@ restart_timeout 1
 """
 
 
-async def _start_brokers(processes: Processes) -> tuple[int, int]:
-    """Start three bridged brokers; return the ports of both ends when a probe has passed.
+async def start_brokers(processes: Processes, way: str) -> list[int]:
+    """Start three brokers, bridged in the direction and with the QoS of `way`; return their ports when a probe passes.
 
     Raises:
         BenchFailed: No probe passes.
     """
     path = program("mosquitto")
     assert path is not None
-    far = to = 0
+    ports: list[int] = []
     for name in ("c", "b", "a"):
         port = free_port()
         config = processes.directory(f"mosquitto-{name}") / "mosquitto.conf"
         config.write_text(
-            _CONFIG.format(port=port) + (_BRIDGE.format(name=name, to=to) if to else "")
+            _CONFIG.format(port=port)
+            + (_BRIDGE.format(name=name, to=ports[0], way=way) if ports else "")
         )
         await processes.start_program(f"mosquitto-{name}", [path, "-c", str(config)], port)
-        far, to = far or port, port
-    await wait_until_joined(to, far)
-    return to, far
+        ports.insert(0, port)
+    await wait_until_joined(ports[0], ports[-1])
+    return ports
 
 
 class Mosquitto:
@@ -71,7 +72,7 @@ class Mosquitto:
 
     async def start(self, processes: Processes, timestamps: Path) -> Row:
         """Start brokers and clients."""
-        near_port, far_port = await _start_brokers(processes)
+        near_port, _, far_port = await start_brokers(processes, "out 1")
         far = await processes.start_role(
             "far",
             "bench.systems.paho_clients:PahoReducer",

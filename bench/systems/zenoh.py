@@ -21,7 +21,7 @@ from bench.systems.row import Row
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["Zenoh"]
+__all__ = ["Zenoh", "open_session"]
 
 zenoh: Any
 try:
@@ -32,7 +32,8 @@ except ImportError:
 _QUEUE = 65_536
 
 
-def _open(listen: int | None, connect: int | None) -> Any:
+def open_session(listen: int | None, connect: int | None) -> Any:
+    """Open a router on loopback, which listens on one port and connects to another."""
     settings: dict[str, Any] = {
         "mode": "router",
         "scouting": {"multicast": {"enabled": False}, "gossip": {"enabled": False}},
@@ -51,7 +52,7 @@ class ZenohRouter(BenchRole):
 
     async def open(self, *, listen: int) -> None:
         """Start."""
-        self._session = _open(listen, None)
+        self._session = open_session(listen, None)
 
     async def close(self) -> None:
         """Stop."""
@@ -63,7 +64,7 @@ class ZenohPublisher(PublisherRole):
 
     async def connect(self, *, to: int) -> None:
         """Start."""
-        self._session = _open(None, to)
+        self._session = open_session(None, to)
         self._publishers: dict[str, Any] = {}
         await _wait_links(self._session, 1)
 
@@ -88,7 +89,7 @@ class ZenohReducer(ReducerRole):
 
     async def connect(self, *, to: int) -> None:
         """Start."""
-        self._session = _open(None, to)
+        self._session = open_session(None, to)
         self._subscriber = self._session.declare_subscriber(
             "flock/**", zenoh.handlers.FifoChannel(_QUEUE)
         )

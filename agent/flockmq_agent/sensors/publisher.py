@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import time
 from functools import lru_cache
@@ -108,6 +109,8 @@ class PublishingSensor:
         given = observation.sightings
         if given is not None and self._is_on_floor(observation):
             observation = observation._replace(sightings=self._put_on_floor(observation))
+            # Commands wait for the track report, so its turn ends before the obstacle events are made.
+            await asyncio.sleep(0)
         appeared, rejected = obstacles.appeared, self.runner.readings_rejected
         published = self._observations.publish(observation)
         if given is not None:

@@ -1,0 +1,172 @@
+"""`loop`: measures the time from a sighting on one device to the command at a client of the device two hops away.
+
+Three devices in a row have seven observers of 25 moving people (`bench/loop/scene.py`). The last one is a robot, whose
+model takes the nearest objects and whose output is its speed. Beside flockmq run the programs that a user would write
+by hand on zenoh and on three bridged Mosquittos, with the same tracker and the same model (`bench/loop/roles.py`).
+
+The systems take turns, so that each meets the same machine. The first probes of a round are left out, while the
+observers agree on their ids. A probe whose command never comes is a problem.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from bisect import bisect
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from bench.common.figures import median, percentile, ratio
+from bench.common.processes import BenchFailed, Processes, free_port
+from bench.common.result import BenchResult
+from bench.loop.roles import COMMAND_TOPIC
+from bench.loop.scene import ACCELERATIONS, COLUMNS, NEAREST, STEP_M, model_file
+from bench.systems.mosquitto import Mosquitto, start_brokers
+from bench.systems.zenoh import Zenoh
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from bench.common.processes import RoleProcess
+
+__all__ = ["run"]
+
+ROLES: Final = "bench.loop.roles:"
+ROUNDS: Final = 5
+ROUND_S: Final = 12.0
+SETTLING_PROBES: Final = 10
+PAUSE_S: Final = 3.0
+"""Longer than a track report lives, so that a round starts with an empty floor."""
+MISSED_S: Final = 0.5
+
+
+class _Row(NamedTuple):
+    devices: list[RoleProcess]
+    """From the probe's device to the robot."""
+    motor: RoleProcess
+
+
+async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
+    """Measure all systems that are installed, or those in `only`."""
+    result, rounds, seconds = BenchResult("loop"), 1 if quick else ROUNDS, 3.0 if quick else ROUND_S
+    starts = {"flockmq": _start_flockmq, "zenoh": _start_zenoh, "mosquitto": _start_mosquitto}
+    missing = {each.name: each.missing() for each in (Zenoh(), Mosquitto())}
+    async with Processes() as processes:
+        rows = {}
+        for name, start in starts.items():
+            if reason := missing.get(name):
+                result.add(name, p50_ms=reason)
+            elif not only or name in only:
+                rows[name] = await start(processes)
+        await asyncio.sleep(PAUSE_S)
+        latencies: dict[str, list[float | None]] = {name: [] for name in rows}
+        for _ in range(rounds):
+            for name, row in rows.items():
+                latencies[name] += await _round(row, seconds)
+    figures = {}
+    for name, all_ms in latencies.items():
+        came_ms = [each for each in all_ms if each is not None]
+        if not came_ms:
+            raise BenchFailed(f"{name} gave no command")
+        figures[name] = {"p50_ms": median(came_ms), "p99_ms": percentile(came_ms, 99)}
+        result.add(name, **figures[name], probes=len(all_ms))
+        if missed := len(all_ms) - len(came_ms):
+            result.problems.append(f"{name}: {missed} sightings caused no command")
+    ours = figures.pop("flockmq", None)
+    for figure in ("p50_ms", "p99_ms") if ours and figures else ():
+        fastest = min(each[figure] for each in figures.values())
+        result.ratios[f"{figure[:3]}_vs_hand_written"] = ratio(
+            ours[figure] if ours else None, fastest
+        )
+    return result
+
+
+async def _round(row: _Row, seconds: float) -> list[float | None]:
+    """Run one round, and return each probe's latency in milliseconds; None if it has caused no command."""
+    before = len(await row.devices[0].ask("probes"))
+    await asyncio.gather(*(each.ask("begin", seconds=seconds) for each in row.devices))
+    await asyncio.sleep(seconds + PAUSE_S)
+    probes = (await row.devices[0].ask("probes"))[before + SETTLING_PROBES :]
+    commands = await row.motor.ask("commands")
+    times = [at_ns for at_ns, _ in commands]
+    latencies = []
+    for at_ns, distance_m in probes:
+        later = commands[bisect(times, at_ns) : bisect(times, at_ns + MISSED_S * 1e9)]
+        # A newer probe's command also answers this one, since the newest input wins.
+        answers = (came_ns for came_ns, value in later if 0 < value < distance_m + STEP_M / 2)
+        latencies.append(next(((each - at_ns) / 1e6 for each in answers), None))
+    return latencies
+
+
+async def _start_flockmq(processes: Processes) -> _Row:
+    folder = processes.directory("model")
+    await _pack(folder)
+    devices: list[RoleProcess] = []
+    for name, neighbour in (("a", ""), ("b", "a"), ("c", "b")):
+        config: dict[str, Any] = {
+            "device": name,
+            "state": str(processes.directory(name)),
+            "broker": {"port": 0},
+            "floor": {"accelerations_mps2": ACCELERATIONS},
+        }
+        if neighbour:
+            config["neighbour"] = [
+                {"name": neighbour, "host": "127.0.0.1", "port": devices[-1].opened}
+            ]
+        if name == "c":
+            config["floor"]["pose"] = [0, 0, 0]
+            inputs = {"near": {"nearest": NEAREST, "of": COLUMNS}}
+            config["model"] = {
+                "name": "speed",
+                "inputs": inputs,
+                "directory": str(folder),
+                "unsigned": True,
+            }
+            config["command"] = [{"topic": COMMAND_TOPIC, "min": 0, "max": 100, "fallback": 0}]
+        devices.append(await processes.start_role(name, ROLES + "FlockmqDevice", config=config))
+    port = devices[-1].opened
+    await _flockmq(
+        "model", "publish", str(folder / "speed-1"), "--port", str(port), "--wait-for", "1"
+    )
+    return _Row(devices, await processes.start_role("motor", ROLES + "Motor", at={"port": port}))
+
+
+async def _pack(folder: Path) -> None:
+    (folder / "speed.tflite").write_bytes(model_file())
+    about = "--name", "speed", "--version", "1", "--task", "the distance of the nearest object"
+    await _flockmq(
+        "model", "pack", str(folder / "speed.tflite"), *about, "-o", str(folder / "speed-1")
+    )
+
+
+async def _flockmq(*arguments: str) -> None:
+    pipe, merged = asyncio.subprocess.PIPE, asyncio.subprocess.STDOUT
+    command = await asyncio.create_subprocess_exec(
+        sys.executable, "-m", "flockmq", *arguments, stdout=pipe, stderr=merged
+    )
+    output, _ = await command.communicate()
+    if command.returncode:
+        raise BenchFailed(f"flockmq {' '.join(arguments[:2])}: {output.decode().strip()}")
+
+
+async def _start_zenoh(processes: Processes) -> _Row:
+    ports = [free_port() for _ in range(3)]
+    places = [
+        {"listen": own, "connect": before}
+        for own, before in zip(ports, (None, *ports), strict=False)
+    ]
+    return await _start_by_hand(processes, places, {"connect": ports[-1]})
+
+
+async def _start_mosquitto(processes: Processes) -> _Row:
+    places = [{"port": port} for port in await start_brokers(processes, "both 0")]
+    return await _start_by_hand(processes, places, places[-1])
+
+
+async def _start_by_hand(processes: Processes, places: list[Any], motor: object) -> _Row:
+    devices = [
+        await processes.start_role(
+            name, ROLES + "HandWritten", device=name, at=at, decides=name == "c"
+        )
+        for name, at in zip("abc", places, strict=True)
+    ]
+    return _Row(devices, await processes.start_role("motor", ROLES + "Motor", at=motor))
