@@ -33,12 +33,14 @@ class MqttTransport:
 
     def __init__(self, port: int, prefix: str, receive: Receive) -> None:
         self._client = client = paho.Client(CallbackAPIVersion.VERSION2)
-        client.on_connect = lambda *_: client.subscribe(f"{prefix}/#")
-        client.on_message = lambda _client, _data, message: receive(message.topic, message.payload)
+        client.on_message = lambda _client, _data, message: receive(
+            message.topic, bytes(message.payload)
+        )
         client.connect("127.0.0.1", port)
         connection = client.socket()
         assert isinstance(connection, socket.socket)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        client.subscribe(f"{prefix}/#")
         client.loop_start()
 
     def publish(self, topic: str, payload: bytes) -> None:

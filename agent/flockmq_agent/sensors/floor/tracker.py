@@ -232,7 +232,7 @@ class FloorTracker:
         places += [(each.filter.x, each.filter.y) for each in self.tracks.values()]
         near = {cell for x, y in {_cell(*place) for place in places} for cell in _around(x, y)}
         groups: dict[str, list[Member]] = {}
-        crowds: Counter[tuple[str, tuple[int, int]]] = Counter()
+        crowds: Counter[tuple[str, tuple[float, float]]] = Counter()
         for object_id, members in floor.tracks.items():
             others = [each for each in members if _observer(each) != self._me]
             spots = {
