@@ -25,12 +25,14 @@ class RequiredObservers:
         age_max_ns: How long a scan or a reading counts.
         world: The device's world.
         frame: The frame in which observers must report; None if any will do.
+        pose: The reading with a robot's pose, as `device/name`, which is required too; empty if it has none.
     """
 
     def __init__(
-        self, names: Sequence[str], age_max_ns: int, world: World, frame: str | None
+        self, names: Sequence[str], age_max_ns: int, world: World, frame: str | None, pose: str = ""
     ) -> None:
-        self._names = names
+        self._names = [*names, pose] if pose else names
+        self._pose = pose
         self._age_max_ns = age_max_ns
         self._world = world
         self._frame = frame
@@ -49,22 +51,34 @@ class RequiredObservers:
         self._heard.update(ends.keys() - missing)
         if not missing:
             return ""
+        if self._pose in missing:
+            return f"the pose {self._pose} is missing, or older than {self._age_max_ns // 1_000_000} ms"
+        if partial := [
+            name
+            for name in missing
+            if any(each.report.is_partial for each in self._observers(name))
+        ]:
+            return f"the scans of {', '.join(partial)} have objects that were refused, or have no position"
         names = ", ".join(missing)
         if self._heard.isdisjoint(missing):
             where = "" if self._frame is None else f' in the frame "{self._frame}"'
             return f"no recent scan{where} has come from {names} since the start"
         return f"no scan has come from {names} for {self._age_max_ns // 1_000_000} ms"
 
-    def _ends_ns(self, name: str) -> Iterator[int]:
-        """Yield until when each source that answers to a name counts."""
+    def _observers(self, name: str) -> list[Observing]:
         device, _, sensor = name.partition("/")
-        observers = [
+        return [
             each
             for frame, floor in self._world.floors().items()
             if self._frame in {None, frame}
             for each in floor.observers
             if each.device == device and sensor in {"", each.sensor}
         ]
+
+    def _ends_ns(self, name: str) -> Iterator[int]:
+        """Yield until when each source that answers to a name counts."""
+        device, _, sensor = name.partition("/")
+        observers = self._observers(name)
         for each in filter(self._sees, observers):
             yield min(each.scanned_ns + self._age_max_ns, each.expires_ns)
         is_observer = observers or name in self._covering
@@ -72,6 +86,8 @@ class RequiredObservers:
             yield reading.heard_ns + self._age_max_ns
 
     def _sees(self, observer: Observing) -> bool:
+        if observer.report.is_partial:
+            return False
         if observer.report.covers is not None:
             self._covering.add(observer.name)
             return True

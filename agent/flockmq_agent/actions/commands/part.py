@@ -52,10 +52,14 @@ class CommandsPart(Part):
         self._node, self._emit = context.node, context.parts.emit
         self._switched = asyncio.Event()
         frame = None if config.floor is None else config.floor.frame
+        reading = config.floor and config.floor.pose_reading
+        self._pose = f"{context.here.device}/{reading}" if reading else ""
         self._commands = [
             Command(
                 each,
-                RequiredObservers(each.requires, each.age_max_ms * 1_000_000, context.world, frame),
+                RequiredObservers(
+                    each.requires, each.age_max_ms * 1_000_000, context.world, frame, self._pose
+                ),
                 context.node,
                 self._switched.set,
             )
@@ -66,7 +70,7 @@ class CommandsPart(Part):
 
     def listens(self) -> Listeners:
         listeners: dict[Any, Any] = {ResultEvent: self._on_result, NoResultEvent: self._on_failure}
-        if any(command.config.requires for command in self._commands):
+        if self._pose or any(command.config.requires for command in self._commands):
             listeners |= dict.fromkeys(("tracks", "sensor"), self._on_observation)
         return listeners
 

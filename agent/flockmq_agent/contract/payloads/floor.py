@@ -131,6 +131,8 @@ class TrackReport(Payload, frozen=True, omit_defaults=True):
     """Where the observer was during the scan, if that is known."""
     covers: Coverage | None = None
     """Absent if the observer does not say what it covers; it then never makes a zone count as watched."""
+    is_partial: bool = False
+    """Whether something that the sensor saw is missing, because it was refused or has no position."""
 
     def __post_init__(self) -> None:
         """Reject an observer that would be its own witness, and whose tracks would take readers long to split."""

@@ -89,7 +89,7 @@ class FloorObserver:
             self._reject(
                 "sighting", f"an observer follows at most {TRACKS_MAX} objects; send fewer"
             )
-            placed = placed._replace(covers=None)
+            placed = placed._replace(covers=None, is_partial=True)
         own = list(tracker.tracks.values())
         tracks = tuple(
             tracker.reported(each, floor, self._events.obstacle_id(each, placed)) for each in own

@@ -57,6 +57,7 @@ class ReportPacer:
             if not (
                 passed_s >= REPORT_S * (1 - JITTER)
                 or (self._last.covers is None) != (scan.covers is None)
+                or self._last.is_partial != scan.is_partial
                 or _is_news(self._last.tracks, tracks, passed_s)
             ):
                 return None
@@ -74,6 +75,7 @@ class ReportPacer:
             delay_ms=min(round((now_ns - scan.at_ns) / 1e6, 1), self._ttl_ms),
             pose=pose and (round(pose[0], 2), round(pose[1], 2), round(pose[2], 3)),
             covers=scan.covers,
+            is_partial=scan.is_partial,
         )
         return self._last
 

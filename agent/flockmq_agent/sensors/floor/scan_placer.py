@@ -47,8 +47,13 @@ class PlacedScan(NamedTuple):
     sightings: list[Sighting]
     """What becomes obstacle events: the placed sightings that have an id, and those that are not on this floor."""
     is_camera: bool
-    is_blind: bool
-    """Whether something was left out, and nothing is left."""
+    is_partial: bool
+    """Whether something was left out."""
+
+    @property
+    def is_blind(self) -> bool:
+        """Whether something was left out, and nothing is left."""
+        return self.is_partial and not self.detections
 
 
 class ScanPlacer:
@@ -96,9 +101,11 @@ class ScanPlacer:
             self._reject("scan", problem)
             is_whole = False
         covers = self._coverage(scan, pose) if is_whole else None
-        is_camera, is_blind = scan.detections is not None, not (is_whole or detections)
+        is_camera = scan.detections is not None
         detections = [with_invertible_error(each) for each in detections]
-        return PlacedScan(self._frame, at_ns, pose, covers, detections, placed, is_camera, is_blind)
+        return PlacedScan(
+            self._frame, at_ns, pose, covers, detections, placed, is_camera, not is_whole
+        )
 
     def _first_frame(self, sightings: Iterable[Sighting], scan: FloorScan) -> str:
         frames: list[object] = [scan.frame]

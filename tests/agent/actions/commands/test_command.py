@@ -29,13 +29,13 @@ def result(value=1.0, age_s=0.0):
 
 
 @contextlib.asynccontextmanager
-async def hall(*requires, frame=None):
+async def hall(*requires, frame=None, pose=""):
     """Yield a fleet with a camera, a robot's command with an age of 500 ms, and the robot's controller."""
     async with LocalFleet() as fleet:
         await fleet.add_device({"device": "camera"})
         robot = await fleet.add_device({"device": "r1"})
         config = ModelCommandConfig(topic=TOPIC, fallback=0.2, age_max_ms=500)
-        observers = RequiredObservers(requires, 500_000_000, robot.world, frame)
+        observers = RequiredObservers(requires, 500_000_000, robot.world, frame, pose)
         command = Command(config, observers, robot.node, lambda: None)
         robot.node.subscribe(lambda _: command.on_observation())
         async with controller(robot) as motor:
@@ -151,3 +151,26 @@ async def test_reading_counts_only_if_it_is_named(name, value):
         assert motor.last == value
         await drive(command, 0.5)
         assert motor.last == 0.2
+
+
+async def test_observer_that_leaves_out_an_object_does_not_count():
+    person, pallet = {"kind": "person", "x": 2.5, "y": 0}, {"kind": "pallet", "x": 9, "y": 9}
+    async with hall("camera") as (fleet, command, motor):
+        camera = fleet.device("camera")
+        await drive(command, 1, camera, payload=[person, pallet])
+        assert motor.last == 1.0
+        await drive(command, 0.6, camera, payload=[{**person, "x": "2.5m"}, pallet])
+        assert motor.last == 0.2
+        assert "have objects that were refused" in command.status.why
+        await drive(command, 0.3, camera, payload=[person, pallet])
+        assert motor.last == 1.0
+
+
+async def test_pose_that_stops_gives_the_fallback_within_the_age():
+    async with hall(pose="r1/pose") as (fleet, command, motor):
+        pose = {"x_m": 0, "y_m": 0, "heading_rad": 0}
+        await drive(command, 1, fleet.device("r1"), "flock/v1/home/sensor/r1/pose", pose)
+        assert motor.last == 1.0
+        await drive(command, 0.5)
+        assert motor.last == 0.2
+        assert command.status.why == "the pose r1/pose is missing, or older than 500 ms"
