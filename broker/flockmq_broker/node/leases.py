@@ -3,7 +3,8 @@
 A leased message names its remaining time and its fallback (`mesh/wire/expiry.py`). Every device keeps the newest one of
 each topic. If it runs out before the next one arrives, the device gives the fallback to its own subscribers, and to no
 other device. So each side of a partition is right by itself, whether the publisher has died or is merely cut off. A new
-subscriber gets the value while it holds, and the fallback afterwards.
+subscriber gets the value while it holds, and the fallback afterwards. Neither is marked as retained, or a broker that
+bridges in would store it for ever.
 
 The mesh subtracts the time that a message waits in a device, but cannot see the time that it waits in a stalled TCP
 connection. So a lease also names its end on the publisher's monotonic clock. The least difference to this device's

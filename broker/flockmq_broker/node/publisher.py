@@ -256,6 +256,10 @@ class Publisher:
             return with_time(b"", wall_ms_of(clock))
         return self.stored_properties(topic)
 
+    def is_leased(self, topic: str) -> bool:
+        """Return whether a topic's initial value is a leased message or its fallback."""
+        return topic in self.leases
+
     def stored_properties(self, topic: str) -> bytes:
         """Return the MQTT 5 properties of a retained value; empty if there are none."""
         for values in (self._mesh.retained, self._mesh.retained_local):

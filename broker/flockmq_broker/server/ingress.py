@@ -107,6 +107,9 @@ class Ingress(Protocol):
     def retained_properties(self, topic: str) -> bytes:
         """Return the MQTT 5 properties of a retained message; empty if there are none."""
 
+    def is_leased(self, topic: str) -> bool:
+        """Return whether a topic's initial value comes from a lease, so that no subscriber may store it."""
+
     @property
     def known_wills(self) -> KnownWills:
         """The mesh's knowledge of published wills."""

@@ -16,6 +16,7 @@ from flockmq_broker.mesh.wire.expiry import (
     with_expiry,
     with_lease,
 )
+from flockmq_broker.mqtt.packets import FLAG_RETAIN
 from flockmq_broker.node import leases
 from flockmq_broker.server.clients.queues.qos0_queue import Qos0Queue
 from flockmq_broker.server.clients.queues.queued_message import expires_flags
@@ -195,3 +196,15 @@ async def test_late_client_gets_the_value_with_its_remaining_time_and_an_absent_
         _, _, payload, _, values = await late.publish()
         assert payload == b"go"
         assert 0 < dict(values)[2] <= 600
+
+
+@pytest.mark.parametrize(("left_ms", "holds"), [(600_000, b"go"), (0, b"stop")])
+async def test_initial_value_is_not_marked_as_retained(left_ms, holds):
+    """A broker that bridges in would store a marked value beyond its lease."""
+    async with LocalFleet("a") as fleet, client(listening(fleet["a"])) as raw:
+        got = heard(fleet["a"])
+        await fleet["a"].publish("robot/name", "r1", retain=True)
+        lease(fleet["a"], b"go", left_ms)
+        await until(lambda: holds in payloads(got), "what holds")
+        await raw.subscribe("robot/#")
+        assert await raw.messages() == [(FLAG_RETAIN, "robot/name", b"r1"), (0, TOPIC, holds)]

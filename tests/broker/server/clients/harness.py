@@ -75,6 +75,9 @@ class FakeNode:
     def retained_properties(self, topic) -> bytes:
         return self.properties.get(topic, b"")
 
+    def is_leased(self, topic) -> bool:
+        return False
+
     def retained_count(self) -> int:
         return len(self.retained)
 
@@ -140,6 +143,9 @@ class Nowhere:
 
     def retained_properties(self, topic) -> bytes:
         return b""
+
+    def is_leased(self, topic) -> bool:
+        return False
 
     def clock(self) -> int:
         return 1 << 16

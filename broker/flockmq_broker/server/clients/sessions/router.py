@@ -679,7 +679,8 @@ class Router:
         ):
             if forbidden_character(topic):  # accepted by an older device
                 continue
-            flags, content = min(qos, published) << 1 | FLAG_RETAIN, payload
+            retain = 0 if self.ingress.is_leased(topic) else FLAG_RETAIN
+            flags, content = min(qos, published) << 1 | retain, payload
             if session.mqtt5:
                 passed_on = self.ingress.retained_properties(topic)
                 flags, content = with_properties(flags, payload, passed_on, (options,))
