@@ -420,14 +420,14 @@ class OwnModel:
     def _describe_input_misfit(self, info: ModelInfo) -> str:
         """Return why the features are incompatible with a model; empty if they are compatible.
 
-        Features may need an observation before they can fill any input. Until then, any first version is accepted. If
-        features with named inputs do not fit the running version either, device.toml may be wrong, so the new version
-        must not be marked as failed.
+        Features may need an observation before they can fill any input. Until then, any first version is accepted,
+        except with floor inputs, whose shapes follow from the settings. If features with named inputs do not fit the
+        running version either, device.toml may be wrong, so the new version must not be marked as failed.
         """
         if self._by_name is not None:
             running = self._client.in_use
             if running is None:
-                return ""
+                return "" if self._floor is None else self._shape_misfit(info)
             if not self._incompatibility(running):
                 return self._incompatibility(info)
             # Values are missing at the moment, but the shapes of the built-in features are known without them.

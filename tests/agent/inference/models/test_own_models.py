@@ -76,6 +76,10 @@ def failure(each):
     return each.report()["worker"]["last_failure"]
 
 
+def state(each):
+    return each.report()["models"].get("own", {}).get("state")
+
+
 async def run_version(each, draft, counter=1):
     await each.publish_model(payload(draft, counter))
     version = draft.version
@@ -133,6 +137,22 @@ async def test_robot_without_a_sensor_decides_from_the_floor(tmp_path):
         await until(
             lambda: each.report()["worker"]["inferences"] > runs + 1, "runs without messages"
         )
+
+
+async def test_first_version_that_misfits_the_floor_inputs_runs_once_they_are_corrected(tmp_path):
+    draft = packed(tmp_path / "models", onnx_models.echo(1, 8, 5))
+    floor = FloorConfig("hall", "pose")
+
+    async with device(tmp_path, floor=floor, inputs={"x": {"nearest": 4}}) as each:
+        await each.publish_model(payload(draft, 1))
+        await until(lambda: state(each) in {"failed", "watched", "active"}, "the end of the trial")
+        status = each.report()["models"]["own"]
+        assert (status["state"], status["version"]) == ("failed", None)
+        assert "write nearest = 8" in status["reason"]
+
+    async with device(tmp_path, floor=floor, inputs={"x": {"nearest": 8}}) as each:
+        await until(lambda: state(each) in {"watched", "active"}, "the same version")
+        assert "no current pose" in failure(each)
 
 
 def test_texts_and_windows_come_from_readings(tmp_path):
