@@ -154,7 +154,7 @@ async def _median_p99_ms(
 
 
 async def _peak_mb(pid: int, until_ns: int) -> float:
-    peak = 0.0
+    peak = rss_mb({pid}) or 0.0
     while time.monotonic_ns() < until_ns:
         peak = max(peak, rss_mb({pid}) or 0.0)
         await asyncio.sleep(0.1)

@@ -1,5 +1,5 @@
 # `promtool test rules`: what one should worry about fires each alert once, and a healthy device none.
-rule_files: [../../deploy/monitoring/alerts.yml]
+rule_files: [../../../deploy/monitoring/alerts.yml]
 evaluation_interval: 1m
 
 tests:

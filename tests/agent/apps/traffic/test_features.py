@@ -23,7 +23,7 @@ from flockmq_agent.apps.traffic.features import (
     fill_row,
 )
 
-TRACE = Path(flockmq_agent.__file__).parent / "data" / "traffic"
+TRACE = Path(flockmq_agent.__file__).parent / "apps" / "traffic" / "recordings"
 UPSTREAM: list[str | None] = ["north", None, "south", "west"]
 
 

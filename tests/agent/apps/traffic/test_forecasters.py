@@ -23,7 +23,7 @@ from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.inference.models.packing.builder import difference
 from flockmq_agent.inference.models.rollout.trial import sample_features
 
-DATA = Path(flockmq_agent.__file__).parent / "data"
+RECORDINGS = Path(flockmq_agent.__file__).parent / "apps" / "traffic" / "recordings"
 SHIPPED = {f"{each.draft.name}-{each.draft.version}": each for each in PackageFolder().packages}
 FIRST, SECOND, SMALL = (
     SHIPPED[name] for name in ("forecaster-1", "forecaster-2", "forecaster-small-1")
@@ -35,14 +35,14 @@ SIZE_BYTES_MAX = 200_000
 
 @cache
 def trace(junction: str) -> list[JunctionSecond]:
-    lines = gzip.decompress((DATA / "traffic" / f"{junction}.jsonl.gz").read_bytes()).splitlines()
+    lines = gzip.decompress((RECORDINGS / f"{junction}.jsonl.gz").read_bytes()).splitlines()
     seconds = [json.loads(line) for line in lines]
     return [JunctionSecond(*(second[key] for key in JunctionSecond._fields)) for second in seconds]
 
 
 def replay(model: bytes | None, *, with_neighbours: bool) -> float:
     """Return the mean absolute error in vehicles on the shipped trace; without a model, that of persistence."""
-    network = json.loads((DATA / "traffic" / "network.json").read_text(encoding="utf-8"))
+    network = json.loads((RECORDINGS / "network.json").read_text(encoding="utf-8"))
     junction = next(entry for entry in network["junctions"] if entry["id"] == JUNCTION)
     upstream = [approach["upstream"] for approach in junction["approaches"]]
     window = FeatureWindow(upstream)

@@ -128,7 +128,7 @@ def test_releases_read_manifests_of_models_that_they_run_and_refuse_others(relea
         )
         assert done.stdout.decode() == expected, done.stderr
         assert bool(done.returncode) is not described.plain
-        assert (b"InvalidManifestError" in done.stderr) is not described.plain
+        assert (b"ManifestInvalid" in done.stderr) is not described.plain
 
 
 @pytest.mark.slow

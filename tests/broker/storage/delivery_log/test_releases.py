@@ -44,7 +44,7 @@ async def test_long_backlog_opens_whole_and_the_log_waits_for_the_next_upgrade(
     with broker("--name", "old", "--state", state) as (process, port):
         await publish(port, 100)
     with old_broker(env, state) as (process, port):
-        await receive(port, long)
+        await receive(port, long + 100 if release == "0.4.0" else long)  # it reads the log
         process.kill()
     with broker("--name", "old", "--state", state) as (process, port):
         await receive(port, long + 100)
