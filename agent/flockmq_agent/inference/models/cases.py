@@ -72,9 +72,8 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def merge_cases(own: Sequence[Case], earlier: Iterable[Case]) -> tuple[Case, ...]:
-    """Return a version's own cases, followed by the earlier cases that have other names."""
-    names = {case.name for case in own}
-    return (*own, *(case for case in earlier if case.name not in names))
+    """Return a version's own cases, followed by the earlier cases that differ from them, also under the same name."""
+    return (*own, *(case for case in earlier if case not in own))
 
 
 def describe_tensors(tensors: Iterable[TensorInfo]) -> str:

@@ -233,3 +233,13 @@ async def test_earlier_case_that_does_not_fit_names_the_remedy(tmp_path, models)
         status = await it.wait_for_status("1", "failed")
     assert "--replace-cases" in status.reason
     assert "the model takes (1, 4)" in status.reason
+
+
+async def test_case_is_not_loosened_by_another_with_its_name(tmp_path, models):
+    publisher = Publisher()
+    publisher.sign(good(models, cases=(case_for(DENSE),)))
+    bad = publisher.sign(good(models, "2", OTHER, cases=(case_for(OTHER),)))
+    async with running_follower(tmp_path, models) as it:
+        it.follower.on_manifest(bad)
+        status = await it.wait_for_status("2", "failed", running=None)
+    assert status.reason.startswith('case: "a person" gives')
