@@ -135,6 +135,8 @@ class FloorReader:
             return [float(value)]
         if moment.pose is None or not (self._sees_blindness or moment.is_observed):
             raise InputRefused(f"{setting}: {moment.explain(_ANY_OBJECT)}")
+        if isinstance(source, NearestObjects) and not self._sees_blindness:
+            _check_detectable(setting, source.kinds, moment.floor)
         return source.values(moment).ravel()
 
     def _lower_bound(self, source: FloorValue, moment: FloorMoment) -> float | None:
@@ -165,6 +167,16 @@ class FloorReader:
         """Return when the newest scan was made; 0 if there is no observer."""
         observers = (each for moment in self._moments.values() for each in moment.floor.observers)
         return max((each.scanned_ns for each in observers), default=0)
+
+
+def _check_detectable(setting: str, kinds: frozenset[str], floor: Floor) -> None:
+    """Raise InputRefused if all observers list their kinds, and none lists any of these."""
+    coverages = floor.coverages
+    if kinds and len(coverages) == len(floor.observers) and all(each.kinds for each in coverages):
+        detected = {kind for each in coverages for kind in each.kinds}
+        if detected and kinds.isdisjoint(detected):
+            wanted, known = " or ".join(sorted(kinds)), ", ".join(sorted(detected))
+            raise InputRefused(f"{setting}: no observer detects {wanted}; they detect {known:.200}")
 
 
 def _frame_of(source: FloorSource) -> str:

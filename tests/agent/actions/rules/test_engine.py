@@ -61,6 +61,14 @@ def test_value_that_swings_gives_one_alert_in_each_pause():
     assert fleet.payloads() == 4 * ["ON", "OFF"]
 
 
+def test_each_swing_gives_an_alert_without_a_pause():
+    fleet = RuleFleet("a", rules=[gas(until=None, pause_s=0)])
+    for number in range(20):
+        fleet.measure(9_000 if number % 2 else 11_000)
+        fleet.run(0.4)
+    assert fleet.payloads() == 10 * ["ON", "OFF"]
+
+
 def test_short_peak_is_ignored_with_for_s():
     fleet = RuleFleet("a", rules=[gas(for_s=2)])
     for value in (20_000, 9_000, 20_000, 9_500):  # 9,000 is above `until`, but not above the limit

@@ -59,7 +59,7 @@ def test_valid_rules(tmp_path, changes):
         ({"when": '"status/+/state"', "above": None, "silent_s": "9"}, "published on changes only"),
         ({"when": '"count/x"', "above": None, "silent_s": "9"}, "published on changes only"),
         ({"for_s": "-1"}, '"for_s"'),
-        ({"pause_s": "0"}, '"pause_s" .* must be a number >= 1$'),
+        ({"pause_s": "-1"}, '"pause_s" .* must be a number >= 0$'),
         ({"webhook": '"gas.example/x"'}, "webhook is no address"),
         ({"webhook": '"ftp://a/x"'}, "webhook is no address"),
         ({"webhook": '"http://a:99999/x"'}, "webhook is no address"),

@@ -186,3 +186,11 @@ def test_misfit_is_refused_with_what_would_fit(source, name, shape, reason):
 def test_invalid_source_is_refused(source, reason):
     with pytest.raises(ConfigError, match=re.escape(reason)):
         make("robot", {"inputs": {"x": source}})
+
+
+def test_kind_that_no_observer_detects_is_not_taken_for_absent():
+    camera = scan(thing(1, 4, 0), covers=Coverage(HALL.outline, kinds=("person", "dog")))
+    world = world_of(pose(0, 0), camera)
+    assert values({"nearest": 1, "kinds": ["person"], "of": "x"}, world) == [4]
+    with pytest.raises(InputRefused, match="no observer detects people; they detect dog, person"):
+        values({"nearest": 1, "kinds": ["people"]}, world)

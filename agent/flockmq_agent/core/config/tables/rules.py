@@ -68,7 +68,7 @@ class RuleConfig(ConfigTable, frozen=True):
     """URL to which each alert is sent as JSON by POST, at least once. Redirects are not followed."""
     ca_file: str | None = None
     """PEM file with the authorities that may have signed the webhook's certificate; default: those of the system."""
-    pause_s: Annotated[float, Meta(ge=1, le=1e6)] = 10.0
+    pause_s: Annotated[float, Meta(ge=0, le=1e6)] = 10.0
     """Minimum time between two alerts about the same reading."""
 
 
