@@ -8,8 +8,9 @@ The systems take turns, so that each meets the same machine. The first probes of
 observers agree on their ids. A probe whose command never comes is a problem.
 
 The target is missed by what the hand-written programs leave out. By a trace of single probes, the worker process that
-isolates the model's runtime costs 0.6 ms, the three turns of the mesh 0.8 ms, checking the scan and its report 0.5 ms,
-and updating the world's obstacles and publishing the lease 0.5 ms. Tracking and fusion, which all share, take 2 ms.
+isolates the model's runtime costs about 0.6 ms, the three turns of the mesh 0.8 ms, checking the scan and its report
+0.5 ms, and updating the world's obstacles and publishing the lease 0.5 ms. Tracking and fusion, which all share, take
+about 2 ms.
 """
 
 from __future__ import annotations

@@ -110,8 +110,9 @@ class MessageStreams:
         return stream
 
     def _retained(self, topic_filter: str) -> list[Message]:
+        is_leased = self._node.lease_end_ns  # a program that forwards a command must not retain it
         return [
-            Message(topic, payload, cast("QoS", qos), retained=True, origin=self._origin(topic))
+            Message(topic, payload, cast("QoS", qos), not is_leased(topic), self._origin(topic))
             for topic, payload, qos in self._node.retained_matching(topic_filter)
         ]
 

@@ -174,3 +174,11 @@ async def test_pose_that_stops_gives_the_fallback_within_the_age():
         await drive(command, 0.5)
         assert motor.last == 0.2
         assert command.status.why == "the pose r1/pose is missing, or older than 500 ms"
+
+
+async def test_program_that_subscribes_gets_the_command_without_the_retain_flag():
+    async with hall() as (fleet, command, _):
+        await drive(command, 0.1)
+        async with fleet.device("r1").messages(TOPIC) as stream:
+            message = await anext(stream)
+        assert (message.payload, message.retained) == (b"1.0", False)
