@@ -1,8 +1,9 @@
-"""The page in a real Chromium: the demo's fleet, a killed device, a rollout, and a payload that looks like a script.
+"""The page in a real Chromium: the demos, a killed device, a rollout, and a payload that looks like a script.
 
 With README_PICTURE=1 in the environment, the picture at the beginning of README.md is made again.
 """
 
+import contextlib
 import os
 import re
 import shutil
@@ -35,21 +36,31 @@ pytestmark = [
 ]
 
 
-@pytest.fixture
-def address(tmp_path):
-    """Run the demo, and return the address that it prints first."""
+@contextlib.contextmanager
+def running(folder, *demo):
+    """Run a demo without faults, and return the address of its page."""
     port = free_ports(2 * HTTP_PORT_OFFSET, beside=TLS_PORT_OFFSET)
-    code = (
-        f"from flockmq_agent.apps.demo.command import demo; demo(port={port}, calm=True, speed=1.0)"
-    )
-    environment = {**os.environ, "TMPDIR": str(tmp_path)}
-    with started([sys.executable, "-c", code], env=environment) as process:
-        found = re.match(r"open (http://127\.0\.0\.1:(\d+)) ", process.stdout.readline())
+    command = [sys.executable, "-m", "flockmq_agent.cli", "demo", *demo, "--calm", f"--port={port}"]
+    with started(command, env={**os.environ, "TMPDIR": str(folder)}) as process:
+        addresses = (re.search(r"http://127\.0\.0\.1:(\d+)", line) for line in process.stdout)
+        found = next(filter(None, addresses))
         with socket.socket() as probe:
             poll_until(
-                lambda: probe.connect_ex(("127.0.0.1", int(found[2]))), lambda code: not code
+                lambda: probe.connect_ex(("127.0.0.1", int(found[1]))), lambda code: not code
             )
-        yield found[1]
+        yield found[0]
+
+
+@pytest.fixture
+def city(tmp_path):
+    with running(tmp_path, "city", "--speed=1") as address:
+        yield address
+
+
+@pytest.fixture
+def hall(tmp_path):
+    with running(tmp_path, "hall", "--seconds=900") as address:  # the opening's caption stays
+        yield address
 
 
 @pytest.fixture
@@ -74,14 +85,14 @@ def page():
     assert not problems
 
 
-def test_fleet_with_a_fault_a_rollout_and_a_script(address, page, tmp_path):
-    page.goto(address)
+def test_fleet_with_a_fault_a_rollout_and_a_script(city, page):
+    page.goto(city)
     rows = page.locator("#devices tbody tr")
     all_answer = page.get_by_text(f"All {len(DEVICES)} devices are up.")
     all_answer.wait_for()
     assert rows.count() == len(DEVICES)
 
-    page.get_by_role("button", name=KILLED, exact=True).click()
+    page.locator("#devices").get_by_role("button", name=KILLED, exact=True).click()
     page.get_by_role("button", name="Kill it").click()
     page.get_by_role("heading", name=f"{KILLED}: is lost").wait_for()
     assert KILLED in rows.first.inner_text()
@@ -96,12 +107,6 @@ def test_fleet_with_a_fault_a_rollout_and_a_script(address, page, tmp_path):
     for row in (2, 6, 10, 11):
         page.locator("#readings .star").nth(row).click()
     page.locator("#chosen b", has_text=re.compile(r"\d")).nth(3).wait_for()
-    picture = PICTURE if os.environ.get("README_PICTURE") else tmp_path / "page.png"
-    page.evaluate(
-        "[window, document.querySelector('#readings .scroll')].forEach((each) => each.scrollTo(0, 0))"
-    )
-    page.screenshot(path=picture)
-    assert picture.stat().st_size <= PICTURE_BYTES_MAX
 
     page.get_by_role("button", name="Publish…").first.click()
     page.get_by_label("Topic", exact=True).fill("home/note")
@@ -114,3 +119,18 @@ def test_fleet_with_a_fault_a_rollout_and_a_script(address, page, tmp_path):
     page.locator("#value pre", has_text=IMAGE).wait_for()
     assert page.locator("img").count() == 0
     assert page.title() != "run"
+
+
+def test_hall_has_its_plan_robots_with_their_speeds_and_devices_that_agree(hall, page, tmp_path):
+    page.goto(hall)
+    page.locator("#map img").wait_for()
+    page.locator("#map").get_by_text("all 5 devices agree").wait_for()
+    page.locator("#caption").get_by_text("slows down for a person").wait_for()
+    page.locator("#map .placed span", has_text=re.compile(r"^speed [\d.]+$")).nth(2).wait_for()
+    picture = tmp_path / "page.png"
+    if os.environ.get("README_PICTURE"):  # wait for a moment that fits the caption
+        picture, robot = PICTURE, page.locator("#caption p").inner_text().split()[0]
+        slow = page.locator("#map .placed li", has_text=re.compile(rf"{robot}speed 0\.[1-6]"))
+        slow.wait_for()
+    page.screenshot(path=picture, clip={"x": 0, "y": 0, "width": 1440, "height": 865})
+    assert picture.stat().st_size <= PICTURE_BYTES_MAX
