@@ -17,6 +17,7 @@ from msgspec import UNSET
 
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX, REASON_CHARACTERS_MAX
+from flockmq_agent.contract.text.printable import printable
 from flockmq_agent.core.interfaces.sensor import HUNG, WORKING_STATES, Reporting, SensorReport
 from flockmq_agent.core.reports.fields import SensorState, SilentReading
 from flockmq_agent.sensors.scan_watchdog import ScanWatchdog
@@ -130,7 +131,7 @@ class SensorRunner:
     def reject(self, what: str, reason: str) -> None:
         """Count an observed value that could not be published, and log each new reason."""
         self._counters[f"{what}s rejected"] += 1
-        problem = without_secrets(f"{what} rejected: {reason}")[:REASON_CHARACTERS_MAX]
+        problem = printable(without_secrets(f"{what} rejected: {reason}")[:REASON_CHARACTERS_MAX])
         if problem not in self._logged:
             logger.warning("%s: %s", self._device, problem)
             self._logged.append(problem)

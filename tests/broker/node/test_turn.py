@@ -45,7 +45,9 @@ def turn_of(mesh, pipe, broker=None, commit=lambda *_: True):
     commits = SimpleNamespace(
         commit=commit, turn=1, acknowledged=1, problem="", is_unsafe=False, unfinished_turn=0
     )
-    publisher = SimpleNamespace(listeners=0, deliver=lambda _: None, has_published=False)
+    publisher = SimpleNamespace(
+        listeners=0, deliver=lambda _: None, has_published=False, leases=Mock()
+    )
     return Turn("a", schedule, mesh, links, broker or Mock(), publisher, commits, Mock())
 
 

@@ -116,14 +116,15 @@ async def test_stream_that_ends_is_reopened(caplog):
     source = Scripted(stream, stream, SourceLost("no answer"), stream)
 
     async def story(camera, frames):
-        with caplog.at_level(logging.INFO, "flockmq.agent.sensors.camera.capture.reader"):
-            await until(lambda: camera.statistics().lost > 5, "it is unplugged in the end")
+        await until(lambda: camera.statistics().lost > 5, "it is unplugged in the end")
+        await until(lambda: len(frames) + camera.statistics().superseded == 6, "the last frame")
         statistics = camera.statistics()
         assert (statistics.state, statistics.last_problem) == ("away", "it is unplugged")
         assert statistics.opened == 3
         assert statistics.frames + statistics.superseded == 6
 
-    await run(source, story)
+    with caplog.at_level(logging.INFO, "flockmq.agent.sensors.camera.capture.reader"):
+        await run(source, story)
     said = [record.getMessage() for record in caplog.records]
     assert said.count("camera yard is silent: it is unplugged; trying again") == 1
     assert said.count("camera yard is silent: it delivers no more frames; trying again") == 3
