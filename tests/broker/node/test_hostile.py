@@ -53,7 +53,7 @@ ATTACKS = {
         HELLO, *[frame.encode_record(frame.PING, b"\x91" * 50_000)] * 8
     ],
     "too many bad frames, the last: too many bundle requests": [
-        HELLO, *[WANT] * 80
+        HELLO, *[WANT] * 320  # enough, although a slow machine renews the budget in between
     ],
     "hello from 'x' with protocol 1, expected 'h' and 1": [
         encode_control(Hello(1, "x", 1, 0, 1, True))
