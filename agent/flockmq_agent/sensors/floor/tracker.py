@@ -48,7 +48,7 @@ BIAS_M: Final = 0.1
 GATE: Final = 16.0
 """The squared Mahalanobis distance up to which a detection may belong to an object: four standard deviations."""
 OWN_GATE: Final = 2.0
-"""The same for a detection that continues an own track against what others claim: it must fit closely."""
+"""The squared Mahalanobis distance up to which a detection continues this observer's track, whatever others claim."""
 NEW_OBJECT_COST: Final = GATE + 8
 """The cost of starting a new object, which is above that of almost every pair within the gate."""
 JOIN_COST: Final = 2.0

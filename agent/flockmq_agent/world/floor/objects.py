@@ -31,7 +31,7 @@ class FloorObject(msgspec.Struct, frozen=True, gc=False):
     """A real object, once, however many observers see it."""
 
     id: str
-    """The same on all devices, for as long as any observer follows the object."""
+    """The object's id, which is the same on all devices for as long as any observer follows the object."""
     kind: str
     """In lower case, such as `person`."""
     frame: str
