@@ -38,8 +38,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 class Worker:
     """A client that acknowledges each job after a while."""
 
-    def __init__(self, device, name, *, clean=True):
-        self.device, self.name, self.clean = device, name, clean
+    def __init__(self, device, name, *, clean=True, group=GROUP):
+        self.device, self.name, self.clean, self.group = device, name, clean, group
         self.fleet = device.fleet
         self.session = None
         self.unacknowledged = {}
@@ -50,7 +50,7 @@ class Worker:
         session, present = router.open_session(self.name, self, clean=self.clean)
         self.session, self.parser, self.unacknowledged = session, PacketParser(), {}
         if not present:
-            router.subscribe(self.session, GROUP, 1)
+            router.subscribe(self.session, self.group, 1)
         self.device.request_flush()
 
     def disconnect(self):
@@ -269,6 +269,13 @@ class SharedSubscriptionFleet:
         """Publish a job, on any device if none is given."""
         device = device or self.random.choice([device for device in self.devices if device.up])
         self.publish(device, "jobs/a", b"%*d" % (size_bytes, self.published), 1)
+        self.published += 1
+
+    def local_job(self, device, qos=1):
+        """Publish a job on a topic that the mesh does not spread."""
+        source = device.name, device.clock(), False
+        device.router.route("local/a", b"%d" % self.published, qos, source=source)
+        device.request_flush()
         self.published += 1
 
     def worker(self, device, **options):

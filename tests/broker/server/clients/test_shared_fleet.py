@@ -5,6 +5,9 @@ import json
 
 import pytest
 
+from flockmq_broker.mqtt.packets import string_field
+from flockmq_broker.server.clients.shared_subscriptions.notice import MovedMessage, ShareNotice
+from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 from tests.broker.server.clients.shared_fleet import GROUP, simulate
@@ -401,3 +404,46 @@ def test_killed_and_restarted_robots_repeat_only_what_they_had_in_hand(run, seed
         assert last_s < killed_s + 4 + 100 * fleet.work_s
 
     run(story, seed, 3, work_s=0.06, limits=Limits(shared_in_flight_max=1))
+
+
+@pytest.mark.parametrize("group", ["$share/g/local/a", "$share/g/+/a", "$share/g/#"])
+@pytest.mark.parametrize("clean", [True, False])
+def test_local_jobs_wait_for_the_workers_of_their_own_device(run, group, clean):
+    async def story(fleet):
+        here, there = fleet.devices
+        busy = fleet.worker(here, clean=clean, group=group)
+        await asyncio.sleep(2)
+        for _ in range(60):
+            fleet.local_job(here)
+        await asyncio.sleep(2)
+        fleet.worker(there, group=group)
+        await asyncio.sleep(10)
+        for _ in range(20):
+            fleet.local_job(here)
+        busy.disconnect()
+        await asyncio.sleep(20)
+        fleet.work_s = 0.1
+        fleet.worker(here, group=group)
+        await end(fleet, 10)
+        workers = {name for done in fleet.processed.values() for _, name in done}
+        assert workers == {"d0-0", "d0-1"}
+        assert not any(fleet.logs.values()), "the other device is told nothing about the jobs"
+
+    run(story, 0, 2, work_s=1e6)
+
+
+def test_local_jobs_that_an_earlier_release_hands_over_are_ignored(run):
+    async def story(fleet):
+        (device,) = fleet.devices
+        fleet.worker(device, group="$share/g/#")
+        (key,) = device.router.shares._groups
+        jobs = [
+            SharedMessage(("old", number), 2, string_field(topic), b"%d" % number, b"")
+            for number, topic in enumerate(["local/a", "jobs/a"])
+        ]
+        moved = [MovedMessage(key, *job.stored()) for job in jobs]
+        device.router.shares.on_notice(ShareNotice(moved=moved), "old")
+        await asyncio.sleep(10)
+        assert list(fleet.processed) == [1]
+
+    run(story, 0, 1)

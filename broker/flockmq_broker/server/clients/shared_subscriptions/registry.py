@@ -474,7 +474,7 @@ class SharedSubscriptions:
             matches = topic_matcher(_filter(group.name))(message.topic_field[2:].decode())
         except (ValueError, IndexError):
             matches = False
-        if matches:
+        if matches and not message.is_local:  # release 0.4.0 sends local messages, too
             # The stored expiry time is by the other device's wall clock, so recompute it.
             message.flags &= PUBLISH_FLAGS
             if moved.left_ms > 0:
@@ -632,6 +632,8 @@ class SharedSubscriptions:
                 notice = ShareNotice(moved=[_moved(key, each) for each in moved])
                 if self._notify(notice, 1):
                     group.drop(moved)
+                return
+            if left_s < ALONE_S and group.has_local_messages:
                 return
         elif not group.is_empty and left_s < ALONE_S:
             return

@@ -10,6 +10,7 @@ from flockmq_broker.server.clients.queues.queued_message import (
     restored_flags,
     stored_flags,
 )
+from flockmq_broker.topics.contract import Route, classify
 
 if TYPE_CHECKING:
     from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
@@ -31,6 +32,7 @@ class SharedMessage:
         "check_s",
         "claimed",
         "flags",
+        "is_local",
         "is_offered",
         "message_id",
         "passed_on",
@@ -52,6 +54,8 @@ class SharedMessage:
         self.message_id = message_id
         self.flags = flags  # as in `queues/queued_message.py`, without HAS_PROPERTIES
         self.topic_field = topic_field
+        # Whether its topic stays on this device, so that only local members may get it.
+        self.is_local = classify(topic_field[2:].decode()).route is Route.LOCAL
         self.payload = payload
         self.passed_on = passed_on  # MQTT 5 properties
         self.responsible = (

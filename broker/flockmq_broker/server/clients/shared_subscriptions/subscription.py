@@ -4,6 +4,9 @@ Every device with members holds each message until some device reports it done. 
 out (`members.py`, `partitioning.py`), and claims it by reporting it as `taken`. If that device loses its members, or
 does not claim the message within UNCLAIMED_S, the next device takes over. So a message can be processed twice after a
 failure, and is lost only if all devices that hold it fail.
+
+A message on a topic that stays on its device, such as `local/jobs`, waits for the local members. It is neither
+replicated nor reported.
 """
 
 from __future__ import annotations
@@ -318,6 +321,8 @@ class SharedSubscription:
         heapq.heappush(self._checks, (at_s, message.message_id))
 
     def _choose(self, message: SharedMessage) -> str:
+        if message.is_local:
+            return self._device
         among = self._divisions.of(message.message_id)
         return self.members.choose(message.message_id, message.attempt, among)
 
@@ -325,7 +330,9 @@ class SharedSubscription:
         """Decide which device hands out a message."""
         message.responsible = self._choose(message)
         message.check_s = 0.0
-        if message.responsible == self._device and message.attempt:
+        if message.is_local:
+            self._ready.append(message)
+        elif message.responsible == self._device and message.attempt:
             self.taken.append(message.message_id)
             self._check_at(message, time.monotonic() + TAKE_OVER_S)
         elif message.responsible == self._device:
@@ -411,7 +418,7 @@ class SharedSubscription:
             self._on_acknowledged(message)
         elif self._handed_out.pop(message.message_id, None) is not None:
             self._check_at(message, time.monotonic() + RETRY_S)
-            if len(self.members) > 1:
+            if len(self.members) > 1 and not message.is_local:
                 self._replication.pass_on(message.message_id)
             self.hand_out()
 
@@ -421,7 +428,7 @@ class SharedSubscription:
         self.hand_out()
 
     def _finish(self, message: SharedMessage) -> None:
-        if self._end(message.message_id):
+        if self._end(message.message_id) and not message.is_local:
             self.done.append(message.message_id)
             self._on_done()
 
@@ -566,8 +573,9 @@ class SharedSubscription:
             self._check_at(message, time.monotonic() + UNCLAIMED_S)
 
     def _is_here(self, message_id: MessageId) -> bool:
+        """Return whether this device hands out a message that other devices may hold, too."""
         message = self._held.get(message_id)
-        return message is not None and message.responsible == self._device
+        return message is not None and message.responsible == self._device and not message.is_local
 
     def _check(self, message: SharedMessage, now_s: float) -> None:
         if message.responsible == self._device:
@@ -600,14 +608,19 @@ class SharedSubscription:
         """Whether there is nothing left to hold or report."""
         return not self._held and not self.done
 
+    @property
+    def has_local_messages(self) -> bool:
+        """Whether a message waits that no other device can take over."""
+        return any(message.is_local for message in self._held.values())
+
     def only_here(self, since: int, bytes_max: int) -> list[SharedMessage]:
-        """Return messages that arrived before `since`, and that no local member is processing.
+        """Return messages that arrived before `since`, may leave this device, and are with no local member.
 
         The result has at most `bytes_max`, but at least one message if there is any.
         """
         batch: list[SharedMessage] = []
         for message_id, message in self._held.items():
-            if message.arrived < since and message_id not in self._handed_out:
+            if message.arrived < since and not (message.is_local or message_id in self._handed_out):
                 bytes_max -= message.size_bytes
                 if batch and (bytes_max < 0 or len(batch) == MOVED_MAX):
                     break
