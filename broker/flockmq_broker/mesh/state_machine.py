@@ -146,7 +146,7 @@ class Mesh:
         self._state.clock.set_wall_clock(wall_ms, now_ns, synchronised=False)
         self._state.clock.resume(now_ns)
         restore(self._state, guard, restored, now_ns)
-        self._recall = HistoryLoader(self._state, self._intake, guard, now_ns)
+        self._recall = HistoryLoader(self._state, self._intake, guard)
 
     # Input from the driver.
 
@@ -388,7 +388,7 @@ class Mesh:
         if self._is_set_back:
             self._restart_if_clock_set_back(now_ns)
         if self._recall.pending:
-            self._recall.deliver_some()
+            self._recall.deliver_some(now_ns)
         self.is_congested = state.measure_backlog()
         changes = state.changes
         self.must_store_before_sending = (

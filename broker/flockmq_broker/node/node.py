@@ -15,7 +15,7 @@ import time
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.base.runtime.tasks import loop_defects, start_task
 from flockmq_broker.base.runtime.wall_clock import keep_wall_clock, set_wall_clock, wall_ms
 from flockmq_broker.base.values.payload import payload_bytes
 from flockmq_broker.mesh.peer.name_search import BOOT_RANDOM_BITS, new_boot
@@ -167,6 +167,7 @@ class Node:
         Raises:
             PortInUse: Another program listens on one of the addresses.
         """
+        self._problems.defects = loop_defects()
         self.border.refresh(starts=True)
         self._moving.start()
         await self._broker.start()
@@ -412,6 +413,7 @@ class Node:
             retained=problems.retained_statistics(retained),
             last_problem=problems.last_problem or self.links.refused,
             last_problem_ago_s=problems.last_problem_ago_s,
+            defects=dict(problems.defects),
             name_problem=problems.name_problem,
             dial_failures=self.links.failures(),
             closed_links=dict(problems.closed_links),

@@ -42,6 +42,8 @@ class NodeProblems:
         self.last_problem = self.last_gap = ""
         self._last_s = 0.0
         self.gaps = 0
+        self.defects: dict[str, str] = {}
+        """The tasks and steps that have failed; see `base/runtime/tasks.py`."""
         self.closed_links: dict[str, str] = {}
         """Why each link was closed, by neighbour, the newest last."""
         self.last_not_retained = ""

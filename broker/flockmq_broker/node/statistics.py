@@ -66,6 +66,8 @@ class NodeStatistics:
     """Describes the last fault of a neighbour or the disk."""
     last_problem_ago_s: float | None
     """Seconds since the last problem; None if there was none."""
+    defects: dict[str, str]
+    """By task or step of a turn that has failed because of a bug: its exception."""
     name_problem: str
     """A description of a duplicate node id, with the remedy; empty if there is none."""
     dial_failures: dict[str, str]

@@ -7,7 +7,8 @@ otherwise when a timer of the mesh is due.
 
 All code that changes state must call `TurnSchedule.request`. When the disk cannot be written, everything except
 acknowledging continues, and the next turn retries (`store/commits.py`). An exception in a subscriber is logged, and
-only that subscriber loses the message.
+only that subscriber loses the message. Any other exception is a defect (`base/runtime/tasks.py`). It ends only the step
+or the event in which it occurs, and never reaches the caller that has ended the turn.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.tasks import report_defect
 from flockmq_broker.mesh.events import (
     CloseLink,
     DeliveryEvent,
@@ -29,6 +31,7 @@ from flockmq_broker.mesh.events import (
     UndeliveredMessage,
     ValueReplaced,
 )
+from flockmq_broker.mesh.limits import MS
 from flockmq_broker.server.ingress import TurnResult
 from flockmq_broker.topics.delivered import Delivered, batch_of
 from flockmq_broker.topics.topic_names import is_of_other_site
@@ -69,6 +72,8 @@ TURNS_MIN: Final = 32
 TURNS_MAX: Final = 8_192
 """Maximum back-off, in turns, after pauses that did not pay off. One group per this many turns costs 2 % if a turn
 takes 0.1 ms."""
+DEFECT_PAUSE_MS: Final = 100
+"""How long the mesh's timers rest after a defect. The work that has failed may still be due, and would fill the CPU."""
 
 
 class TurnSchedule:
@@ -230,6 +235,8 @@ class Turn:
         """The count of messages sent to clients at the last CPU yield."""
         self._events: list[Event] = []
         """This turn's events for programs or links. They are handled after the commit."""
+        self._rest_until_ns = 0
+        """The earliest time for the next timer, after a defect."""
 
     @property
     def closed(self) -> bool:
@@ -265,7 +272,7 @@ class Turn:
         """Flush until all published messages, including large ones, are sent and stored. Used when the node stops."""
         self._mesh.stop_pacing()
         self.flush()
-        while self._commits.unfinished_turn:
+        while self._commits.unfinished_turn and time.monotonic_ns() >= self._rest_until_ns:
             self.flush()
 
     def settle(self) -> bool:
@@ -283,25 +290,27 @@ class Turn:
             schedule.due.cancel()  # a timer may have called this
             schedule.due = None
         now_ns, began_ns = time.monotonic_ns(), time.thread_time_ns()
-        unfinished = commits.unfinished_turn = mesh.finish_bundles(now_ns, commits.turn + 1)
+        try:
+            commits.unfinished_turn = mesh.finish_bundles(now_ns, commits.turn + 1)
+        except Exception as error:  # noqa: BLE001 - the other steps go on
+            self._on_defect("finishing bundles", error)
         committed = not mesh.must_store_before_sending or self._store()
-        if self._links.send_frames(now_ns):
-            if self._broker.log.group:  # so that a bridge sends now, too
-                self._broker.log.log_group()
-            self._let_receivers_run()
+        self._send(now_ns)
         # A failed sync is reported only once, so keep the first result.
         committed = self._store() and committed
         congested = mesh.is_congested
-        self._broker.flush(
-            TurnResult(
-                committed and not commits.is_unsafe,
-                congested,
-                commits.turn,
-                commits.acknowledged,
-                commits.problem,
-                unfinished > 0,
-            )
+        result = TurnResult(
+            committed and not commits.is_unsafe,
+            congested,
+            commits.turn,
+            commits.acknowledged,
+            commits.problem,
+            commits.unfinished_turn > 0,
         )
+        try:
+            self._broker.flush(result)
+        except Exception as error:  # noqa: BLE001 - the same
+            self._on_defect("writing to clients", error)
         self.let_clients_run()
         messages = self._last_messages = self._messages
         self._messages = 0
@@ -312,7 +321,9 @@ class Turn:
         else:
             self._congestion_ended.set()
         spent_ns = time.thread_time_ns() - began_ns
-        schedule.on_turn_end(now_ns, spent_ns, messages, mesh.next_timer())
+        schedule.on_turn_end(
+            now_ns, spent_ns, messages, max(mesh.next_timer(), self._rest_until_ns)
+        )
 
     def let_clients_run(self) -> None:
         """Yield the CPU if clients were sent messages since it was last yielded."""
@@ -320,6 +331,20 @@ class Turn:
             self._let_receivers_run()
 
     # Internals.
+
+    def _on_defect(self, step: str, error: Exception) -> None:
+        self._rest_until_ns = time.monotonic_ns() + DEFECT_PAUSE_MS * MS
+        report_defect(f"{self._device} {step}", error)
+
+    def _send(self, now_ns: int) -> None:
+        """Write frames to the neighbours."""
+        try:
+            if self._links.send_frames(now_ns):
+                if self._broker.log.group:  # so that a bridge sends now, too
+                    self._broker.log.log_group()
+                self._let_receivers_run()
+        except Exception as error:  # noqa: BLE001 - the other steps go on
+            self._on_defect("sending to neighbours", error)
 
     def _let_receivers_run(self) -> None:
         """Yield the CPU to processes that were just sent messages: clients or neighbours.
@@ -343,53 +368,73 @@ class Turn:
         """
         events = self._mesh.events
         while events:
-            event = events.popleft()
-            if isinstance(event, DeliveryEvent) and event.made_ns:
-                event = self._publisher.leases.admit(event)
-            for watcher in self.event_watchers:
-                watcher(event)
-            if not isinstance(event, DeliveryEvent):
-                self._events.append(event)
-                continue
-            self._publisher.deliver(event)
-            self._messages += len(event.messages)
-            for message in event.messages if self._prefixes else ():
-                if message.topic.startswith(self._prefixes):
-                    self._events.append(event)
-                    break
+            try:
+                self._route(events.popleft())
+            except Exception as error:  # noqa: BLE001 - the other events go on
+                self._on_defect("routing messages", error)
         if self._publisher.has_published:
             self._publisher.on_turn_end(unfinished=self._commits.unfinished_turn > 0)
-        committed = self._commits.commit(self._mesh.take_changes(), self._broker.take_changes())
+        try:
+            sessions = self._broker.take_changes()  # if this fails, the mesh keeps its changes
+            committed = self._commits.commit(self._mesh.take_changes(), sessions)
+        except Exception as error:  # noqa: BLE001 - the other steps go on
+            self._on_defect("storing a turn", error)
+            committed = False
         if not committed:
             self._broker.changes_lost()
         return committed
+
+    def _route(self, event: Event) -> None:
+        """Pass an event to its watchers and to MQTT sessions, and keep it if it needs handling after the commit."""
+        if isinstance(event, DeliveryEvent) and event.made_ns:
+            event = self._publisher.leases.admit(event)
+        for watcher in self.event_watchers:
+            try:
+                watcher(event)
+            except Exception as error:  # noqa: BLE001 - sessions still get the messages
+                self._on_defect("watching events", error)
+        if not isinstance(event, DeliveryEvent):
+            self._events.append(event)
+            return
+        for message in event.messages if self._prefixes else ():
+            if message.topic.startswith(self._prefixes):
+                self._events.append(event)
+                break
+        self._messages += len(event.messages)
+        self._publisher.deliver(event)
 
     def _handle_events(self) -> None:
         """Pass events to the programs of this process."""
         events, self._events = self._events, []
         for event in events:
-            match event:
-                case DeliveryEvent():
-                    self._deliver(event)
-                case ValueReplaced():
-                    self._broker.on_replaced(event)
-                case CloseLink():
-                    self._problems.report_closed_link(event)
-                    self._links.drop(event.peer)
-                case Gap():
-                    self._problems.report_gap(event)
-                case UndeliveredMessage(to, _, _, reason):
-                    self._problems.report(f"not delivered to {to}: {reason}")
-                    for callback in self._undelivered_watchers:
-                        callback(event)
-                case NameSearchResult(device, boot, another):
-                    self._links.name_check.on_answer(device, boot, name_taken=another)
-                case DuplicateName():
-                    self._problems.report_duplicate_name(event)
-                    if event.must_leave:
-                        self._links.drop_all_name_taken()
-                case ProtocolViolation(peer, reason):
-                    self._problems.report(f"bad frame from {peer}: {reason}")
+            try:
+                self._handle(event)
+            except Exception as error:  # noqa: BLE001 - the other events go on
+                self._on_defect("handling events", error)
+
+    def _handle(self, event: Event) -> None:
+        match event:
+            case DeliveryEvent():
+                self._deliver(event)
+            case ValueReplaced():
+                self._broker.on_replaced(event)
+            case CloseLink():
+                self._problems.report_closed_link(event)
+                self._links.drop(event.peer)
+            case Gap():
+                self._problems.report_gap(event)
+            case UndeliveredMessage(to, _, _, reason):
+                self._problems.report(f"not delivered to {to}: {reason}")
+                for callback in self._undelivered_watchers:
+                    callback(event)
+            case NameSearchResult(device, boot, another):
+                self._links.name_check.on_answer(device, boot, name_taken=another)
+            case DuplicateName():
+                self._problems.report_duplicate_name(event)
+                if event.must_leave:
+                    self._links.drop_all_name_taken()
+            case ProtocolViolation(peer, reason):
+                self._problems.report(f"bad frame from {peer}: {reason}")
 
     def _deliver(self, event: DeliveryEvent) -> None:
         batch, site = batch_of(event), self._broker.site
@@ -411,5 +456,8 @@ class Turn:
         if (due_ns := self._mesh.next_timer()) > now_ns:
             self._schedule.wake_at(due_ns, now_ns)  # the timer was postponed, so no turn is needed
         else:
-            self._mesh.handle_timer(now_ns)
+            try:
+                self._mesh.handle_timer(now_ns)
+            except Exception as error:  # noqa: BLE001 - the flush sets the next timer
+                self._on_defect("timers of the mesh", error)
             self.flush()

@@ -1,7 +1,11 @@
-"""A background task that fails is logged at once, since nothing awaits it."""
+"""A background task that fails is logged at once and shown as a problem, since nothing awaits it."""
 
+import msgspec
 import pytest
 
+from flockmq_agent.core.problems.own_problems import own_problems
+from flockmq_agent.core.reports.builder import node_report
+from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services.discovery.neighbourhood import Neighbourhood, NeighbourhoodSettings
 from tests.broker.node.fleet import start
@@ -24,7 +28,9 @@ async def fails(*_):
         ),
     ],
 )
-async def test_task_that_fails_is_logged_at_once(tmp_path, monkeypatch, caplog, where, what):
+async def test_task_that_fails_is_logged_and_is_a_problem(
+    tmp_path, monkeypatch, caplog, where, what
+):
     monkeypatch.setattr(where, fails)
 
     async def scenario(port):
@@ -34,6 +40,11 @@ async def test_task_that_fails_is_logged_at_once(tmp_path, monkeypatch, caplog, 
         neighbourhood = Neighbourhood(node, settings, "127.0.0.1")
         await neighbourhood.start()
         await until(lambda: what in caplog.text, "the failure in the log")
+        report = msgspec.convert(node_report(node.statistics(), 1.0), DeviceReport)
+        defects = {
+            each.about: each.why for each in own_problems(report, {}) if each.kind == "defect"
+        }
+        assert defects == {what.removesuffix(" has failed"): "RuntimeError: as the test says"}
         await neighbourhood.stop()
         await node.stop()
 

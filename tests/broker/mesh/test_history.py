@@ -1,6 +1,6 @@
 """After a boot, a device gets the messages that it had already delivered back from its neighbours, as history."""
 
-from flockmq_broker.mesh.limits import REBUILD_MS
+from flockmq_broker.mesh.limits import MS, REBUILD_MS, RECALL_MESSAGES_MAX
 from sim.network import Network
 from tests.broker.mesh.messages import new_payloads, numbered, publish_all
 
@@ -29,6 +29,19 @@ def test_restarted_device_gets_back_the_history_that_neighbours_hold():
     served = network.devices["b"].running.statistics().peers[0].bundles_out
     network.run(20_000)
     assert network.devices["b"].running.statistics().peers[0].bundles_out == served
+
+
+def test_stored_messages_that_expire_during_a_slow_start_are_left_out():
+    network = Network("a", [])
+    for _ in range(RECALL_MESSAGES_MAX):
+        network.devices["a"].running.publish("t", b"lasting", network.now_ns, qos=1)
+    network.publish("a", "t", b"brief", qos=1, lifetime_ms=1_000)
+    network.kill("a")
+    network.boot("a")  # its first turn delivers the lasting ones
+    network.now_ns += 3_000 * MS
+    network.devices["a"].running.handle_timer(network.now_ns)
+    network.turn("a")
+    assert network.payloads("a", rebuild=True) == [b"lasting"] * RECALL_MESSAGES_MAX
 
 
 def test_requests_for_history_are_forgotten_when_it_ends():

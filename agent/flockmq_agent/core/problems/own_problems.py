@@ -54,6 +54,11 @@ def own_problems(
         states: The state of each known device, from `Snapshot.states`.
         was_linked: Whether the device has had a link since its start.
     """
+    for task, error in report.defects.items():
+        yield ProblemFinding(
+            "defect", f"a task has failed because of a bug: {task}", error,
+            "restart the device, and report the traceback in its log", about=task,
+        )  # fmt: skip
     yield from _disk(report)
     yield from _links(report, states, was_linked=was_linked)
     yield from _identity(report)

@@ -66,6 +66,7 @@ def node_report(statistics: NodeStatistics, uptime_s: float) -> dict[str, Any]:
         damaged_files=statistics.damaged_files,
         last_problem=statistics.last_problem,
         last_problem_ago_s=statistics.last_problem_ago_s,
+        defects=statistics.defects,
         name_problem=statistics.name_problem,
         last_loss=statistics.last_gap,
         retained=_retained(statistics.retained),

@@ -349,6 +349,8 @@ class NodeReport(msgspec.Struct, frozen=True):
     damaged_files: tuple[str, ...] = ()
     last_problem: str = ""
     last_problem_ago_s: float | None = None
+    defects: dict[str, str] = {}
+    """By task that has failed because of a bug: its exception."""
     name_problem: str = ""
     last_loss: str = ""
     retained: RetainedUse = RetainedUse()

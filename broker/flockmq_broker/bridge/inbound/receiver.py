@@ -28,6 +28,7 @@ from collections import Counter, deque
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from flockmq_broker.base.errors import MalformedPacket, Refused, StoreFailed, TooLong
+from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.bridge.echo import EchoFilter
 from flockmq_broker.bridge.filters import without_covered
 from flockmq_broker.bridge.inbound.duplicates import (
@@ -346,7 +347,7 @@ class InwardForwarder:
         if self._client is not None and not self._exceeds(2):
             self._client.pause(paused=False)
         if self._unacknowledged and (self._acknowledging is None or self._acknowledging.done()):
-            self._acknowledging = loop.create_task(self._acknowledge())
+            self._acknowledging = start_task(self._acknowledge(), "a bridge's acknowledgements")
 
     def _publish(self, message: _Incoming) -> None:
         """Publish a message in the mesh, or count the reason for dropping it. Raises Refused."""

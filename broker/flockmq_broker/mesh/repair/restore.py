@@ -130,23 +130,19 @@ class HistoryLoader:
         state: The mesh's state, with its log restored.
         intake: Delivers the messages.
         guard: Checks the permissions of the origins.
-        now_ns: When the device booted.
     """
 
-    __slots__ = ("_bundles", "_guard", "_intake", "_now_ns", "_state", "pending")
+    __slots__ = ("_bundles", "_guard", "_intake", "_state", "pending")
 
-    def __init__(
-        self, state: MeshState, intake: BundleIntake, guard: BundleGuard, now_ns: int
-    ) -> None:
+    def __init__(self, state: MeshState, intake: BundleIntake, guard: BundleGuard) -> None:
         self._state = state
         self._intake = intake
         self._guard = guard
-        self._now_ns = now_ns
         self._bundles = state.log.all()
         self.pending = len(state.log) > 0
         """Whether messages remain, for this turn or a later one."""
 
-    def deliver_some(self) -> None:
+    def deliver_some(self, now_ns: int) -> None:
         """Deliver the next unexpired bundles, until the turn's limit of RECALL_MESSAGES_MAX is reached."""
         left = RECALL_MESSAGES_MAX
         while left > 0:
@@ -154,10 +150,10 @@ class HistoryLoader:
             if stored is None:
                 self.pending = False
                 return
-            if stored.remaining_ms(self._now_ns):
+            if stored.body and stored.remaining_ms(now_ns):
                 messages = decode_body(stored.header, stored.body)
                 if is_hidden(messages[0]):
                     continue  # retained values are stored whole; other large messages are not restored
                 left -= len(messages)
                 stored.messages = self._guard.permitted(stored.header, messages)
-                self._intake.deliver_bundle(stored, self._now_ns, rebuild=True)
+                self._intake.deliver_bundle(stored, now_ns, rebuild=True)

@@ -21,6 +21,7 @@ from hashlib import blake2b
 from typing import NamedTuple
 
 from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.base.token_bucket import TokenBuckets
 from flockmq_broker.mqtt.client_packets import (
     REFUSED_CREDENTIALS,
@@ -114,7 +115,7 @@ class PasswordLogins:
         check = _PasswordCheck(password, stored, digest, address, loop.create_future())
         self._checks.append(check)
         if self._checking is None:
-            self._checking = loop.create_task(self._run_checks(), name="passwords")
+            self._checking = start_task(self._run_checks(), "checking passwords")
         try:
             return await check.answer
         except asyncio.CancelledError:  # the client has disconnected

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.host_lookup import HostLookup
+from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.security.identity.tls import DISCONNECT_ERRORS, PORTS_MIXED_UP_HINT, explain
 from flockmq_broker.server.links.link import DialledPipe, DuplicateNodeIdError, Unwelcome
 from flockmq_broker.server.transport.tls_handshake import client_handshake
@@ -182,7 +183,7 @@ class Dialler:
         try:
             while not self._state.has_link(self.neighbour.name):
                 if len(attempts) < ATTEMPTS_MAX and not self._handshakes:
-                    task = self._loop.create_task(self._attempt(results))
+                    task = start_task(self._attempt(results), f"{self._device} dialling")
                     attempts.add(task)
                     task.add_done_callback(attempts.discard)
                 with contextlib.suppress(TimeoutError):

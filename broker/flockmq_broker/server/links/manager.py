@@ -22,7 +22,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.base.runtime.tasks import report_defect, start_task
 from flockmq_broker.mesh.wire.frame import (
     DIRECT,
     HEAD_BYTES,
@@ -311,7 +311,7 @@ class Links:
             return
         if peer in self._telemetry.waiting:
             self._telemetry.pass_on(peer)  # so that this frame does not overtake held telemetry
-        self._mesh.receive(peer, frame, time.monotonic_ns())
+        self._receive(peer, frame)
         self.request_flush()
 
     def link_detached(self, peer: str, pipe: Pipe) -> None:
@@ -386,7 +386,10 @@ class Links:
         self._notify(peer, up=True)
 
     def _receive(self, peer: str, frame: bytes) -> None:
-        self._mesh.receive(peer, frame, time.monotonic_ns())
+        try:
+            self._mesh.receive(peer, frame, time.monotonic_ns())
+        except Exception as error:  # noqa: BLE001 - the mesh repairs what a lost frame has carried
+            report_defect(f"{self._device} receiving from neighbours", error)
 
     def _remove(self, peer: str) -> None:
         self._telemetry.pass_on(peer)
@@ -400,7 +403,10 @@ class Links:
 
     def _notify(self, peer: str, *, up: bool) -> None:
         for callback in self._watchers:
-            callback(peer, up)
+            try:
+                callback(peer, up)
+            except Exception as error:  # noqa: BLE001 - the other watchers must learn of the link
+                report_defect(f"{self._device} watching links", error)
         self.request_flush()
 
     def _stop_dialler(self, peer: str) -> None:
