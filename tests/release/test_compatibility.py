@@ -215,7 +215,7 @@ def test_program_with_its_own_listener_can_refuse_plain_links(folders):
 
 @pytest.mark.slow
 def test_passwords_of_the_release_are_accepted(folders):
-    (anna,) = read_users(folders / "users").values()
+    (anna,) = read_users(folders / "users").users.values()
     assert (anna.name, anna.role) == ("anna", Role.VIEWER)
     assert matches(b"window seat", anna.stored)
 

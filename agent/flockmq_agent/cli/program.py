@@ -34,7 +34,7 @@ _GROUPS: Final = {
     }),
     "setting": ("Change settings that all devices read.", {"set": "setting", "show": "setting", "history": "setting"}),
     "user": ("Manage the users that can log in to a device with a password.", {
-        "add": "user", "remove": "user", "list": "user",
+        "add": "user", "import": "user", "remove": "user", "list": "user",
     }),
 }  # fmt: skip
 """The groups that `--help` shows, each with its help text and the folder of each of its commands."""

@@ -28,9 +28,22 @@ class HttpClient(NamedTuple):
         """The client's role and name, for display."""
         return self.admitted.described("a program on this device")
 
+    @property
+    def is_confined(self) -> bool:
+        """Whether the ACL gives the client only some topics. HTTP and gRPC, which show all, are then closed to it."""
+        access = self.admitted.access
+        return access is not None and access.rules is not None and not access.rules.allow_everything
+
+    @property
+    def limit(self) -> str:
+        """Says what the client is limited to, for a request that it lacks the right for."""
+        if self.is_confined:
+            return f"{self.name} may only use its topics in the ACL, over MQTT"
+        return f"{self.name} may only read"
+
     def has(self, right: Right) -> bool:
         """Return whether the client has a right."""
-        return all(
+        return not self.is_confined and all(
             may(identity, right, self.device, secured=self.secured)
             for identity in self.admitted.identities(self.device)
         )
@@ -38,7 +51,7 @@ class HttpClient(NamedTuple):
     @property
     def may_subscribe(self) -> bool:
         """Whether the client may read all topics. False if topic-access plugins apply, which HTTP does not ask."""
-        return self.admitted.access is None
+        return self.admitted.access is None or self.admitted.access.allows_everything
 
     def may_publish(self, topic: str) -> bool:
         """Return whether the client may publish on a topic, by the rules for MQTT clients."""

@@ -169,7 +169,7 @@ class HttpServer:
         if rule.access.value is not None:
             client = await self._admit(request, connection)
             if not client.has(rule.access.value):
-                raise web.HTTPForbidden(text=f"{client.name} may only read\n")
+                raise web.HTTPForbidden(text=f"{client.limit}\n")
             request[CLIENT] = client
         started_s = time.monotonic()
         reserved = await self._bodies.read(request, rule.body_bytes_max)

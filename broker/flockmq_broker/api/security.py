@@ -11,6 +11,7 @@ if TYPE_CHECKING:
         needs_signature,
     )
     from flockmq_broker.security.acl.rights import RIGHTS, ClientKind, Right, may
+    from flockmq_broker.security.acl.topic_rules import Acl
     from flockmq_broker.security.authority.certificate_authority import Authority, IssuedCertificate
     from flockmq_broker.security.authority.enrolment import (
         ENROLMENT_PORT,
@@ -70,12 +71,14 @@ if TYPE_CHECKING:
     from flockmq_broker.security.trust import TlsAt, Trust
     from flockmq_broker.security.users.passwords import hash_password
     from flockmq_broker.security.users.users_file import (
+        FILE_BYTES_MAX,
         Anonymous,
         User,
         Users,
         UsersAt,
         change_users,
         check_user_name,
+        parse_users,
         read_users,
     )
     from flockmq_broker.server.admission.admitted_client import AdmittedClient

@@ -83,12 +83,13 @@ class Limits:
 
     # Timeout from connecting to CONNECT. A slow radio needs a few seconds for the handshake.
     connect_timeout_s: float = 10.0
-    # Timeout from CONNECT to CONNACK: enough to check all waiting passwords on a Pi, at an estimated 0.8 s each.
-    authentication_s: float = 30.0
-    # Passwords that wait to be checked, one at a time: enough for all programs of a device after its restart. The
-    # duration of a check is set in `flockmq_broker/security/users/passwords.py`.
-    passwords_waiting_max: int = 32
-    # Token bucket for one address's pending or wrong passwords. The rate allows 8,640 guesses a day.
+    # Timeout from CONNECT to CONNACK: enough to check 75 different passwords on a Pi, at an estimated 0.8 s each.
+    authentication_s: float = 60.0
+    # Clients whose passwords wait to be checked, one at a time: enough for the boards of a large house after a restart.
+    # Beyond this, the address with the most loses its newest. The duration of a check is set in
+    # `flockmq_broker/security/users/passwords.py`.
+    passwords_waiting_max: int = 128
+    # Token bucket for one address's wrong passwords. The rate allows 8,640 guesses a day.
     passwords_burst_per_address: int = 16
     passwords_per_address_per_s: float = 0.1
     # The pause after a wrong password, in multiples of the check's duration. All guesses together then take 20 % of one

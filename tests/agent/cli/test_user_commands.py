@@ -24,7 +24,7 @@ from tests.support.program import (
     poll_until,
     running,
 )
-from tests.support.users import STORED, written
+from tests.support.users import MOSQUITTO_6, MOSQUITTO_7, STORED, written
 
 PASSWORD = "correct horse"
 
@@ -32,6 +32,38 @@ PASSWORD = "correct horse"
 @pytest.fixture(autouse=True)
 def _here(monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
+
+
+def test_import_copies_users_and_acl_of_mosquitto(call, tmp_path, quick_hashes):
+    users = written(tmp_path / "users", f"anna viewer {STORED}")
+    written(tmp_path / "passwd", f"anna:{MOSQUITTO_6}", f"bob:{MOSQUITTO_7}", mode=0o644)
+    acl = ["# the house", "topic read news/#", "user bob", "topic home/#", "user carl", "topic x"]
+    written(tmp_path / "acl", *acl)
+    code, out, err = call("user", "import", "--passwords", "passwd", "--acl", "acl")
+    assert (code, err) == (0, "")
+    assert "imported 2 users" in out
+    assert "who cannot log in: carl" in out
+    assert 'anonymous = "device"' in out
+    assert "gives dora no topics" in call("user", "add", "dora", given=PASSWORD)[1]
+    lines = users.read_text().splitlines()
+    assert lines[1:3] == [f"anna viewer {MOSQUITTO_6}", f"bob:{MOSQUITTO_7}"]
+    assert lines[-7:] == ["[acl]", *acl]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "reason"),
+    [
+        (["--acl", "passwd"], "line 1 of passwd is not `user NAME`"),
+        (["--passwords", "passwd", "--acl", "none"], "the ACL file none cannot be read"),
+        ([], "--passwords or --acl"),
+    ],
+)
+def test_failed_import_writes_nothing(call, tmp_path, arguments, reason):
+    written(tmp_path / "passwd", f"bob:{MOSQUITTO_7}")
+    code, _, err = call("user", "import", *arguments)
+    assert code == 2
+    assert reason in err
+    assert not (tmp_path / "users").exists()
 
 
 def test_add_change_list_and_remove_users(call, tmp_path, quick_hashes):
@@ -47,17 +79,17 @@ def test_add_change_list_and_remove_users(call, tmp_path, quick_hashes):
     )
     elsewhere = call("user", "add", "carl", "--file", tmp_path / "far", given=PASSWORD)
     assert f'file = "{tmp_path}/' in elsewhere[1]
-    before = read_users(tmp_path / "users")
+    before = read_users(tmp_path / "users").users
     assert matches(PASSWORD.encode(), before["anna"].stored)
     assert call("user", "add", "anna", given="another one\n")[1].startswith(
         "changed user anna, role viewer"
     )
-    after = read_users(tmp_path / "users")
+    after = read_users(tmp_path / "users").users
     assert matches(b"another one", after["anna"].stored)
     assert after["bob"] == before["bob"]
     assert call("user", "list")[1] == "users: 2 users\n  viewer anna\n  device bob\n"
     assert call("user", "remove", "anna")[1] == "removed user anna from users\n"
-    assert list(read_users(tmp_path / "users")) == ["bob"]
+    assert list(read_users(tmp_path / "users").users) == ["bob"]
 
 
 @pytest.mark.parametrize(
@@ -138,11 +170,11 @@ def test_password_is_typed_twice_without_echo(tmp_path):
     assert code == 0, seen
     assert PASSWORD not in seen
     assert "password for anna: " in seen
-    assert matches(PASSWORD.encode(), read_users(tmp_path / "users")["anna"].stored)
+    assert matches(PASSWORD.encode(), read_users(tmp_path / "users").users["anna"].stored)
     seen, code = at_a_terminal(tmp_path, "something else", "another thing")
     assert code == 2
     assert "the two passwords differ; nothing was changed" in seen
-    assert matches(PASSWORD.encode(), read_users(tmp_path / "users")["anna"].stored)
+    assert matches(PASSWORD.encode(), read_users(tmp_path / "users").users["anna"].stored)
 
 
 @pytest.mark.slow

@@ -326,6 +326,19 @@ async def test_local_users_log_in(tmp_path, monkeypatch, quick_hashes):
 
 
 @pytest.mark.event_loop("uvloop")
+async def test_users_whom_the_acl_gives_only_some_topics_get_no_pages(tmp_path, quick_hashes):
+    lines = [f"{name} device {hash_password(b'secret')}" for name in ("board", "house")]
+    acl = "[acl]", "user board", "topic board/#", "user house", "topic #"
+    path = written(tmp_path / "users", *lines, *acl)
+
+    async def story(server):
+        assert (await ask(server, "/who", headers=login("board", "secret"))).status == 403
+        assert (await ask(server, "/who", headers=login("house", "secret"))).status == 200
+
+    await run(story, tmp_path, users=UsersAt(Users(path)))
+
+
+@pytest.mark.event_loop("uvloop")
 async def test_anonymous_viewers_only_read(tmp_path, quick_hashes):
     async def story(server):
         assert (await ask(server, "/who")).status == 200

@@ -76,10 +76,8 @@ class ProgramAccess(GrpcAccess):
             text = "a user's name and password are required, as for HTTP"
             raise InferenceRefusedError(InferenceErrorCode.UNAUTHENTICATED, text) from None
         client = HttpClient(admitted, self._node.device, admission.trust is not None)
-        if infers and not client.has(Right.INFER):
-            raise InferenceRefusedError(
-                InferenceErrorCode.FORBIDDEN, f"{client.name} may only read"
-            )
+        if not client.has(Right.INFER if infers else Right.READ):
+            raise InferenceRefusedError(InferenceErrorCode.FORBIDDEN, client.limit)
 
 
 class MemberAccess(GrpcAccess):

@@ -1,8 +1,9 @@
 """Hashes and checks passwords; hashes are salted, and slow to guess.
 
 scrypt with N = 2^14, r = 8, p = 5 takes 16 MiB and 160 ms, measured on a 2-core x86 machine; a Raspberry Pi is several
-times slower, not measured. Every check costs the same, also of a wrong password or an unknown user, so its time reveals
-nothing. Hashes with another cost are therefore not accepted.
+times slower, not measured. Every refusal costs the same, of a wrong password or an unknown user, so its time reveals
+nothing. Hashes of scrypt with another cost are therefore not accepted, and a password that does not match one of
+Mosquitto's quick hashes (`mosquitto_hashes.py`) is hashed with scrypt as well.
 
 Call `matches` and `hash_password` outside the event loop: they block, but release the interpreter's lock. Check a
 stored hash with `is_hash` first.
@@ -19,6 +20,8 @@ import secrets
 from base64 import b64decode, b64encode
 from hmac import compare_digest
 from typing import Final
+
+from flockmq_broker.security.users.mosquitto_hashes import is_mosquitto_hash, matches_mosquitto_hash
 
 __all__ = ["DUMMY_HASH", "hash_password", "is_hash", "matches"]
 
@@ -40,12 +43,14 @@ def hash_password(password: bytes) -> str:
 
 
 def is_hash(text: str) -> bool:
-    """Return whether a text has the format and cost of `hash_password`."""
-    return _FORMAT.match(text) is not None
+    """Return whether a text has the format and cost of `hash_password`, or is a hash of Mosquitto."""
+    return _FORMAT.match(text) is not None or is_mosquitto_hash(text)
 
 
 def matches(password: bytes, stored: str) -> bool:
-    """Return whether a password matches a stored hash; takes equally long if not."""
+    """Return whether a password matches a stored hash. A mismatch takes equally long with every hash."""
+    if is_mosquitto_hash(stored):
+        return matches_mosquitto_hash(password, stored) or matches(password, DUMMY_HASH)
     salt, key = (_decode(field) for field in stored.removeprefix(_PREFIX).split("$"))
     return compare_digest(_derive(password, salt), key)
 

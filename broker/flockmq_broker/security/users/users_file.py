@@ -1,9 +1,13 @@
 """Reads and changes the users file of a device: who may log in with a name and a password, and with which role.
 
-Each line has a user's name, which may contain spaces, the role and a salted hash. Only the owner can read the file.
-While the file cannot be used, no user can log in, and the reason is reported, never with a hash. The roles are the same
-as in certificates. A user with role `device` is a program of this device and may publish in the device's name, as every
-local program may if there are no users.
+Each line has a user's name, which may contain spaces, the role and a salted hash. A line of Mosquitto's password file,
+`name:hash`, is a user with role `device`. The roles are the same as in certificates. A user with role `device` is a
+program of this device and may publish in the device's name, as every local program may if there are no users. After a
+line `[acl]`, the rest of the file limits the users' topics (`acl/topic_rules.py`). Releases that do not know these
+rules refuse such a file, so they never grant more than it allows.
+
+Only the owner can read the file. While the file cannot be used, no user can log in, and the reason is reported, never
+with a hash.
 
 The file must be replaced as a whole, as `flockmq user` does.
 """
@@ -13,6 +17,7 @@ from __future__ import annotations
 import fcntl
 import os
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from enum import StrEnum
 from shlex import quote
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -20,7 +25,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_broker.base.errors import SecretMissing, SecretUnusable, TextFileError, UsersUnusable
 from flockmq_broker.base.files.secret_file import read_private, write_file
 from flockmq_broker.base.files.text_file import decode_text
+from flockmq_broker.security.acl.topic_rules import Acl, TopicRules
 from flockmq_broker.security.identity.member import Identity, Role
+from flockmq_broker.security.users.mosquitto_hashes import is_mosquitto_hash, why_unreadable
 from flockmq_broker.security.users.passwords import is_hash
 
 if TYPE_CHECKING:
@@ -29,25 +36,29 @@ if TYPE_CHECKING:
 
 __all__ = [
     "ANYBODY",
+    "FILE_BYTES_MAX",
     "Anonymous",
     "User",
     "Users",
     "UsersAt",
+    "UsersFile",
     "change_users",
     "check_user_name",
+    "parse_users",
     "read_users",
 ]
 
-USERS_MAX: Final = 256
-"""Maximum users (people and programs) of one device. Fleet-wide access uses certificates instead. An estimate, not
-measured."""
-_FILE_BYTES_MAX: Final = 128 * 1024
-"""Maximum size of the users file. A line has 400 bytes at most."""
+USERS_MAX: Final = 1024
+"""Maximum users (people and programs) of one device: one for each persistent session. Fleet-wide access uses
+certificates instead."""
+FILE_BYTES_MAX: Final = 1024 * 1024
+"""Maximum size of the users file. A user's line has 500 bytes at most, which leaves as much for that user's rules."""
 NAME_CHARACTERS_MAX: Final = 64
 """Maximum length of a user name: longer than most e-mail addresses."""
 _HEADING: Final = (
     "# Name, role and salted hash of this device's users. `flockmq user` changes it.\n"
 )
+_ACL_HEADING: Final = "[acl]"
 
 
 class User(NamedTuple):
@@ -75,14 +86,24 @@ class Anonymous(StrEnum):
     DEVICE = "device"
 
 
-def read_users(path: Path) -> dict[str, User]:
-    """Return the users in a file, by name.
+@dataclass
+class UsersFile:
+    """The content of a users file."""
+
+    users: dict[str, User] = field(default_factory=dict)
+    """The users, by name."""
+    acl: Acl | None = None
+    """The rules for topics; None if only roles limit the users."""
+
+
+def read_users(path: Path) -> UsersFile:
+    """Read a users file.
 
     Raises:
         UsersUnusable: The file does not exist or cannot be read, other users may read it, or a line is damaged.
     """
     try:
-        content = read_private(path, "users file", bytes_max=_FILE_BYTES_MAX)
+        content = read_private(path, "users file", bytes_max=FILE_BYTES_MAX)
     except SecretMissing:
         raise UsersUnusable(
             f"there is no users file {path}; create it with `flockmq user add NAME --file {quote(str(path))}`"
@@ -94,35 +115,66 @@ def read_users(path: Path) -> dict[str, User]:
     except TextFileError:
         # Comments may have another encoding. A user line with such characters is refused below.
         text = content.decode(errors="replace")
-    users: dict[str, User] = {}
-    for number, line in enumerate(text.splitlines(), 1):
-        if not line.strip() or line.lstrip().startswith("#"):
+    return parse_users(text, f"the users file {path}")
+
+
+def parse_users(text: str, where: str) -> UsersFile:
+    """Parse a users file, or a password file of Mosquitto. `where` names the file, for messages.
+
+    Raises:
+        UsersUnusable: A line is damaged, or there are too many users.
+    """
+    content, lines = UsersFile(), text.splitlines()
+    for number, line in enumerate(map(str.strip, lines), 1):
+        if line == _ACL_HEADING:
+            content.acl = Acl("\n".join(lines[number:]), where, number + 1)
+            break
+        if not line or line.startswith("#"):
             continue
-        user = _user(line.rsplit(maxsplit=2))
-        if user is None:
+        user = _read_user(line, f"line {number} of {where}")
+        if user.name in content.users:
             raise UsersUnusable(
-                f"line {number} of the users file {path} is damaged; remove it, and add its user again with "
-                "`flockmq user add`"
+                f"line {number} of {where} repeats user {user.name}; remove one of the lines"
             )
-        if user.name in users:
-            raise UsersUnusable(
-                f"line {number} of the users file {path} repeats user {user.name}; remove one of the lines"
-            )
-        users[user.name] = user
-    if len(users) > USERS_MAX:
+        content.users[user.name] = user
+    if len(content.users) > USERS_MAX:
         raise UsersUnusable(
-            f"the users file {path} has {len(users)} users, but at most {USERS_MAX} are allowed"
+            f"{where} has {len(content.users)} users, but at most {USERS_MAX} are allowed"
         )
-    return users
+    return content
 
 
-def _user(fields: list[str]) -> User | None:
-    if len(fields) != 3 or not _is_name(name := fields[0].strip()) or not is_hash(fields[2]):
-        return None
-    try:
-        return User(name, Role(fields[1]), fields[2])
-    except ValueError:
-        return None
+def _read_user(line: str, where: str) -> User:
+    """Read a line in either format, or raise `UsersUnusable`."""
+    fields = line.rsplit(maxsplit=2)
+    if len(fields) == 3 and fields[1] in tuple(Role):
+        if _is_name(fields[0]) and is_hash(fields[2]):
+            return User(fields[0], Role(fields[1]), fields[2])
+    elif ":" in line:
+        name, _, stored = line.partition(":")
+        if not is_mosquitto_hash(stored):
+            raise UsersUnusable(f"{where} {why_unreadable(stored)}")
+        if not _is_name(name):
+            raise UsersUnusable(
+                f"{where} needs a user name of 1 to {NAME_CHARACTERS_MAX} printable characters"
+            )
+        return User(name, Role.DEVICE, stored)
+    raise UsersUnusable(
+        f"{where} is damaged; remove it, and add its user again with `flockmq user add`"
+    )
+
+
+def _format(content: UsersFile) -> str:
+    lines = [
+        # These users stay in Mosquitto's format, in case Mosquitto still reads the same file.
+        f"{name}:{stored}\n"
+        if role is Role.DEVICE and is_mosquitto_hash(stored) and ":" not in name
+        else f"{name} {role} {stored}\n"
+        for name, role, stored in content.users.values()
+    ]
+    if content.acl is not None:
+        lines.append(f"\n{_ACL_HEADING}\n{content.acl.text.rstrip()}\n")
+    return _HEADING + "".join(lines)
 
 
 def _is_name(name: str) -> bool:
@@ -150,13 +202,13 @@ def check_user_name(name: str) -> None:
 
 
 @contextmanager
-def change_users(path: Path) -> Iterator[dict[str, User]]:
-    """Yield the users in a file for editing, and write them back unless an exception is raised.
+def change_users(path: Path) -> Iterator[UsersFile]:
+    """Yield the content of a users file for editing, and write it back unless an exception is raised.
 
     A lock admits one process at a time.
 
     Raises:
-        UsersUnusable: The file cannot be read or written, or there are too many users.
+        UsersUnusable: The file cannot be read or written, or would become too long.
     """
     try:
         lock = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
@@ -164,14 +216,16 @@ def change_users(path: Path) -> Iterator[dict[str, User]]:
         raise UsersUnusable(f"the folder {path.parent} cannot be used: {error.strerror}") from None
     try:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        users = read_users(path) if path.exists() else {}
-        yield users
-        if len(users) > USERS_MAX:
+        content = read_users(path) if path.exists() else UsersFile()
+        yield content
+        if len(content.users) > USERS_MAX:
             raise UsersUnusable(
-                f"{path} already has {USERS_MAX} users, the maximum; remove one with `flockmq user remove`"
+                f"{path} would have more than {USERS_MAX} users, the maximum; remove some with `flockmq user remove`"
             )
-        lines = (f"{user.name} {user.role} {user.stored}\n" for user in users.values())
-        write_file(path, (_HEADING + "".join(lines)).encode(), secret=True)
+        encoded = _format(content).encode()
+        if len(encoded) > FILE_BYTES_MAX:
+            raise UsersUnusable(f"{path} would have more than {FILE_BYTES_MAX} bytes, the maximum")
+        write_file(path, encoded, secret=True)
     except SecretUnusable as error:
         raise UsersUnusable(str(error)) from None
     finally:
@@ -188,7 +242,8 @@ class Users:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._file_version = self._read_file_version()
-        self._users = read_users(path)
+        content = read_users(path)
+        self._users, self._acl = content.users, content.acl
         self.problem = ""
         """Why the file cannot be used at present, in which case there are no users; empty if it is usable."""
         self.version = 0
@@ -201,6 +256,15 @@ class Users:
         """Return the user with this name; None if there is none."""
         return self._users.get(name)
 
+    def rules_for(self, user: User | None, client_id: str) -> TopicRules | None:
+        """Return the topic rules for a user, or for a client without a name. None means that no rules apply.
+
+        Operators are exempt, since flockmq's commands need topics that an ACL file of Mosquitto does not name.
+        """
+        if self._acl is None or (user is not None and user.role is Role.OPERATOR):
+            return None
+        return self._acl.rules_for((user or ANYBODY).name or None, client_id)
+
     def split_login(self, login: str) -> tuple[str, str]:
         """Split an HTTP login, `name:password`, into name and password. A known user's name may contain colons."""
         for end in range(min(len(login) - 1, NAME_CHARACTERS_MAX), 0, -1):
@@ -209,17 +273,20 @@ class Users:
         name, _, password = login.partition(":")
         return name, password
 
-    def refresh(self) -> None:
-        """Read the file again if it has changed; takes 2 us if not."""
+    def refresh(self, *, force: bool = False) -> None:
+        """Read the file again if it has changed, or if `force` is set. Takes 2 us otherwise."""
         file_version = self._read_file_version()
-        if file_version == self._file_version:
+        if file_version == self._file_version and not force:
             return
         self._file_version = file_version
         self.version += 1
         try:
-            self._users, self.problem = read_users(self._path), ""
+            content = read_users(self._path)
         except UsersUnusable as error:
+            # The rules stay, so that clients without a name gain no rights.
             self._users, self.problem = {}, str(error)
+        else:
+            self._users, self._acl, self.problem = content.users, content.acl, ""
 
     def _read_file_version(self) -> tuple[int, ...]:
         """Return numbers that change whenever the file is replaced or written; empty if it does not exist."""

@@ -20,7 +20,16 @@ class AdmittedClient(NamedTuple):
     plugin_user: str | None = None
     """The user name that amqtt's authentication plugins accepted."""
     access: TopicAccess | None = None
-    """The topic-access plugins' cached decisions about the client."""
+    """Limits the client's topics; None if neither an ACL nor a plugin does."""
+    client_id: str = ""
+    """The client id for which the ACL's patterns were filled in."""
+
+    @property
+    def depends_on_plugins(self) -> bool:
+        """Whether plugins have admitted the client, or decide about its topics."""
+        return self.plugin_user is not None or (
+            self.access is not None and self.access.asks_plugins
+        )
 
     def identities(self, device: str) -> tuple[Identity | None, ...]:
         """Return the identities that must all permit the client's actions. None stands for a local program."""

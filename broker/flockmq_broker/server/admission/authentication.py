@@ -8,7 +8,9 @@ Decides, in this order:
    may do only what both allow.
 3. If the fleet has identities, links must use TLS. Otherwise a link is accepted only where an anonymous client may act
    as a program of the device.
-4. amqtt's authentication plugins are asked last, and only about plain clients.
+4. The ACL in the users file limits the topics of users, and of plain clients without a name. A plain link carries all
+   topics, so the ACL must allow it the link's own.
+5. amqtt's authentication plugins are asked last, and only about plain clients.
 
 Assumes: the client's session has not been touched yet. On failure: `ClientRefusedError` with the CONNACK's return code.
 `Trust`, `PasswordLogins` or this module has then counted the reason.
@@ -16,10 +18,12 @@ Assumes: the client's session has not been touched yet. On failure: `ClientRefus
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.errors import NotAdmitted
 from flockmq_broker.mqtt.client_packets import REFUSED_NOT_AUTHORIZED, REFUSED_UNAVAILABLE, Connect
+from flockmq_broker.security.acl.topic_rules import Access, TopicRules
 from flockmq_broker.security.identity.tls import is_for_links
 from flockmq_broker.security.users.users_file import ANYBODY, Anonymous, User
 from flockmq_broker.server.admission.admitted_client import AdmittedClient
@@ -36,6 +40,10 @@ if TYPE_CHECKING:
     from flockmq_broker.server.admission.plugins import Plugins
     from flockmq_broker.server.limits import Limits
     from flockmq_broker.server.statistics import Counters
+
+_LINK_WITHOUT_RULE: Final = (
+    "a link without TLS needs `topic readwrite mesh/v1/#` before the first `user` line of the ACL"
+)
 
 
 class ClientAuthenticator:
@@ -78,9 +86,38 @@ class ClientAuthenticator:
         except NotAdmitted:
             raise ClientRefusedError from None
         user = await self._user(connect, holder, address)
+        client = self.restrict(AdmittedClient(holder, user, client_id=connect.client_id))
+        if client.access is not None and claimed_device(client.client_id) is not None:
+            raise self._refuse(_LINK_WITHOUT_RULE, address)
         if holder is not None or self._plugins is None:
-            return AdmittedClient(holder, user)
-        return await self._ask_plugins(self._plugins, connect, transport, user, address)
+            return client
+        return await self._ask_plugins(self._plugins, connect, transport, client, address)
+
+    def restrict(self, client: AdmittedClient) -> AdmittedClient:
+        """Return a client with the limits that the ACL sets for it, if any."""
+        if self._rules(client) is None:
+            return client
+        access = TopicAccess(None, self._limits.topic_decisions_max, partial(self._rules, client))
+        return client._replace(access=access)
+
+    def is_current(self, client: AdmittedClient) -> bool:
+        """Return whether the users file still has the password, role and rules with which a client was admitted."""
+        user = client.user
+        if self._logins is None:
+            return True
+        if user is not None and user != ANYBODY and self._logins.users.get(user.name) != user:
+            return False
+        return self._rules(client) == (None if client.access is None else client.access.rules)
+
+    def _rules(self, client: AdmittedClient) -> TopicRules | None:
+        """Return the ACL's rules for a client. None apply to a certificate alone, or to a link that the ACL allows."""
+        if self._logins is None or (client.holder is not None and client.user is None):
+            return None
+        rules = self._logins.users.rules_for(client.user, client.client_id)
+        peer = claimed_device(client.client_id)
+        if rules is not None and peer is not None and rules.allow(Access.WRITE, f"mesh/v1/{peer}"):
+            return None
+        return rules
 
     def _holder(self, client_id: str, transport: asyncio.Transport, address: str) -> Holder | None:
         """Return the identity in a client's certificate; None for an allowed client without TLS.
@@ -125,7 +162,7 @@ class ClientAuthenticator:
         plugins: Plugins,
         connect: Connect,
         transport: asyncio.Transport,
-        user: User | None,
+        admitted: AdmittedClient,
         address: str,
     ) -> AdmittedClient:
         """Ask the authentication plugins about a client, and set up its topic-access checks.
@@ -134,7 +171,7 @@ class ClientAuthenticator:
             ClientRefusedError: A plugin refused the client, or failed.
         """
         client = plugins.describe(connect, transport)
-        access, plugin_user = None, None
+        access, plugin_user = admitted.access, None
         try:
             if plugins.authenticates:
                 if not await plugins.authenticate(client):
@@ -144,13 +181,14 @@ class ClientAuthenticator:
                 access = TopicAccess(
                     lambda action, topic: plugins.may(client, action, topic),
                     self._limits.topic_decisions_max,
+                    partial(self._rules, admitted),
                 )
                 if connect.will is not None:  # cached for the later check of the will
                     await access.decide(PUBLISH, connect.will.topic)
         except PluginFailedError as error:
             reason = f"a plugin failed: {error}"
             raise self._refuse(reason, address, REFUSED_UNAVAILABLE) from None
-        return AdmittedClient(None, user, plugin_user, access)
+        return admitted._replace(plugin_user=plugin_user, access=access)
 
     def _refuse(
         self, reason: str, address: str, code: int = REFUSED_NOT_AUTHORIZED

@@ -9,10 +9,9 @@ refusal has already been counted.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.mqtt.client_packets import ACCEPTED, Connect
-from flockmq_broker.security.users.users_file import ANYBODY
 from flockmq_broker.server.admission.admitted_client import AdmittedClient
 from flockmq_broker.server.admission.password_logins import ClientRefusedError, PasswordLogins
 from flockmq_broker.server.transport.sockets import peer_address
@@ -24,6 +23,8 @@ if TYPE_CHECKING:
     from flockmq_broker.security.users.users_file import Users
     from flockmq_broker.server.admission.authentication import ClientAuthenticator
     from flockmq_broker.server.transport.byte_stream import ConnectionTable
+
+_CLIENT_ID: Final = "http"
 
 
 class Admission(NamedTuple):
@@ -47,21 +48,21 @@ class Admission(NamedTuple):
         """
         encrypted = transport.get_extra_info("ssl_object") is not None
         if not encrypted or transport.get_extra_info("peercert"):
-            connect = Connect(ACCEPTED, "http", username=name, password=password)
+            connect = Connect(ACCEPTED, _CLIENT_ID, username=name, password=password)
             return await self.authenticator.admit(connect, transport)
         address = peer_address(transport)
         if self.logins is None:
             raise ClientRefusedError
         if name is None:
             raise self.logins.refuse_anonymous(address)
-        return AdmittedClient(None, await self.logins.login(name, password, address))
+        user = await self.logins.login(name, password, address)
+        return self.authenticator.restrict(AdmittedClient(user=user, client_id=_CLIENT_ID))
 
     def is_valid(self, client: AdmittedClient) -> bool:
-        """Return whether an admitted client may stay: its certificate is still valid, and its user unchanged."""
-        holder, user, trust = client.holder, client.user, self.trust
+        """Return whether an admitted client may stay: its certificate is still valid, its user and rules unchanged."""
+        holder, trust = client.holder, self.trust
         if holder and trust and not trust.standing(holder.certificate).is_accepted:
             return False
-        if user is None or user == ANYBODY or self.users is None:
-            return True
-        self.users.refresh()
-        return self.users.get(user.name) == user
+        if self.users is not None:
+            self.users.refresh()
+        return self.authenticator.is_current(client)

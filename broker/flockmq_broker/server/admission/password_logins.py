@@ -2,10 +2,11 @@
 
 Decides: when a password is checked. A check is slow on purpose (`flockmq_broker/security/users/passwords.py`). Checks
 run in a thread, one at a time, and a wrong password is followed by a pause of several times the check's duration. So
-all guesses together get a bounded share of the CPU, and need 16 MiB of memory. The number of waiting checks is limited,
-in total and per address, and an address with too many wrong passwords is refused for a while. Right and wrong passwords
-are cached by a keyed digest, in memory only. So guessing does not delay users who have logged in before, and a program
-that repeats an old password costs nothing.
+all guesses together get a bounded share of the CPU, and need 16 MiB of memory. Addresses take turns, and an address
+with too many wrong passwords is refused for a while. Waiting counts against no address, so many boards behind one
+address all log in after a restart. Right and wrong passwords are cached by a keyed digest, in memory only. So one check
+serves all clients with the same login, guessing does not delay users who have logged in before, and a program that
+repeats an old password costs nothing.
 
 Assumes: one event loop. On failure: `ClientRefusedError` with the return code for the client. A wrong password, an
 unknown name and a missing password have the same code and take the same time. A client that is rate-limited learns
@@ -18,6 +19,7 @@ import time
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from hashlib import blake2b
+from itertools import chain
 from typing import NamedTuple
 
 from flockmq_broker.base.logs import get_logger
@@ -29,14 +31,14 @@ from flockmq_broker.mqtt.client_packets import (
     REFUSED_UNAVAILABLE,
 )
 from flockmq_broker.security.users.passwords import DUMMY_HASH, matches
-from flockmq_broker.security.users.users_file import User, Users
+from flockmq_broker.security.users.users_file import USERS_MAX, User, Users
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.statistics import Counters
 from flockmq_broker.server.transport.addresses import network_of
 
 logger = get_logger(__name__)
 
-_CACHE_MAX = 256  # entries per cache (right and wrong passwords): the maximum number of users
+_CACHE_MAX = USERS_MAX  # entries per cache, of right and of wrong passwords
 _clock_s = time.monotonic
 
 
@@ -60,7 +62,7 @@ class PasswordLogins:
     """Checks the passwords of one device's clients."""
 
     def __init__(self, users: Users, limits: Limits, counters: Counters) -> None:
-        self._users = users
+        self.users = users
         self._limits = limits
         self._counters = counters
         self._key = secrets.token_bytes(32)
@@ -72,7 +74,8 @@ class PasswordLogins:
             limits.passwords_per_address_per_s,
             limits.addresses_max,
         )
-        self._checks: deque[_PasswordCheck] = deque()
+        # By network, in the order of their turns.
+        self._waiting: dict[str, deque[_PasswordCheck]] = {}
         self._checking: asyncio.Task[None] | None = None
         # A dedicated thread, since the allocator retains a check's memory in every thread that has run one.
         self._thread = ThreadPoolExecutor(1, "passwords")
@@ -83,19 +86,16 @@ class PasswordLogins:
         Raises:
             ClientRefusedError: The password is wrong, or cannot be checked now.
         """
-        self._users.refresh()
-        user = self._users.get(name)
+        self.users.refresh()
+        user = self.users.get(name)
         stored = DUMMY_HASH if user is None else user.stored
         if password is None:
             raise self._refuse(address)
         digest = blake2b(name.encode() + b"\0" + password, key=self._key, digest_size=32).digest()
-        if self._wrong.get(digest) == stored:
+        right = self._recall(digest, stored)
+        if not (await self._check(password, stored, digest, address) if right is None else right):
             raise self._refuse(address)
-        if self._right.get(digest) != stored and not await self._check(
-            password, stored, digest, address
-        ):
-            raise self._refuse(address)
-        if user is None or self._users.get(name) != user:
+        if user is None or self.users.get(name) != user:
             raise self._refuse(address)  # the user was changed during the check
         return user
 
@@ -107,51 +107,72 @@ class PasswordLogins:
 
     async def _check(self, password: bytes, stored: str, digest: bytes, address: str) -> bool:
         loop = asyncio.get_running_loop()
-        if len(self._checks) >= self._limits.passwords_waiting_max:
-            raise self._throttle("too many passwords wait to be checked", address)
-        network = network_of(address)
-        if not self._attempts.take(network, loop.time()):
-            raise self._throttle("too many wrong passwords", address)
         check = _PasswordCheck(password, stored, digest, address, loop.create_future())
-        self._checks.append(check)
+        self._waiting.setdefault(network_of(address), deque()).append(check)
+        if sum(map(len, self._waiting.values())) > self._limits.passwords_waiting_max:
+            newest = max(reversed(self._waiting.values()), key=len)[-1]
+            self._put_off(newest, "too many passwords wait to be checked")
         if self._checking is None:
             self._checking = start_task(self._run_checks(), "checking passwords")
         try:
             return await check.answer
-        except asyncio.CancelledError:  # the client has disconnected
-            if check in self._checks:
-                self._checks.remove(check)
-                self._attempts.refund(network)
-            raise
+        finally:
+            self._remove(check)  # the client may have disconnected
 
     async def _run_checks(self) -> None:
-        loop = asyncio.get_running_loop()
         try:
-            while self._checks:
-                check = self._checks.popleft()
-                started_s = _clock_s()
-                try:
-                    right = await loop.run_in_executor(
-                        self._thread, matches, check.password, check.stored
-                    )
-                # Without memory OpenSSL raises MemoryError or ValueError; without a thread the pool raises
-                # RuntimeError.
-                except (MemoryError, ValueError, RuntimeError):
-                    self._attempts.refund(network_of(check.address))
-                    if not check.answer.done():  # the client is still connected
-                        why = "no memory or no thread to check a password"
-                        check.answer.set_exception(self._throttle(why, check.address))
-                    continue
-                took_s = _clock_s() - started_s
-                self._remember(check.digest, check.stored, right=right)
-                if right:
-                    self._attempts.refund(network_of(check.address))
-                if not check.answer.done():
-                    check.answer.set_result(right)
-                if not right:
-                    await asyncio.sleep(took_s * self._limits.wrong_password_pauses)
+            while self._waiting:
+                network = next(iter(self._waiting))
+                checks = self._waiting[network] = self._waiting.pop(network)
+                if self._attempts.take(network, asyncio.get_running_loop().time()):
+                    await self._run_check(checks[0], network)
+                else:
+                    for check in list(checks):
+                        self._put_off(check, "too many wrong passwords")
         finally:
             self._checking = None
+
+    async def _run_check(self, check: _PasswordCheck, network: str) -> None:
+        """Check a password, and answer all clients that wait with the same login."""
+        started_s = _clock_s()
+        try:
+            right = await asyncio.get_running_loop().run_in_executor(
+                self._thread, matches, check.password, check.stored
+            )
+        # Without memory OpenSSL raises MemoryError or ValueError; without a thread the pool raises RuntimeError.
+        except (MemoryError, ValueError, RuntimeError):
+            self._attempts.refund(network)
+            self._put_off(check, "no memory or no thread to check a password")
+            return
+        took_s = _clock_s() - started_s
+        self._remember(check.digest, check.stored, right=right)
+        for other in list(chain.from_iterable(self._waiting.values())):
+            if (other.digest, other.stored) == (check.digest, check.stored):
+                self._remove(other)
+                if not other.answer.done():
+                    other.answer.set_result(right)
+        if right:
+            self._attempts.refund(network)
+        else:
+            await asyncio.sleep(took_s * self._limits.wrong_password_pauses)
+
+    def _put_off(self, check: _PasswordCheck, why: str) -> None:
+        self._remove(check)
+        if not check.answer.done():
+            check.answer.set_exception(self._throttle(why, check.address))
+
+    def _remove(self, check: _PasswordCheck) -> None:
+        network = network_of(check.address)
+        if check in self._waiting.get(network, ()):
+            self._waiting[network].remove(check)
+            if not self._waiting[network]:
+                del self._waiting[network]
+
+    def _recall(self, digest: bytes, stored: str) -> bool | None:
+        """Return whether a login was right when it was checked against this hash; None if it is not cached."""
+        if self._right.get(digest) == stored:
+            return True
+        return False if self._wrong.get(digest) == stored else None
 
     def _remember(self, digest: bytes, stored: str, *, right: bool) -> None:
         cache = self._right if right else self._wrong

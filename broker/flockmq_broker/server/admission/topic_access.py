@@ -1,8 +1,9 @@
-"""Caches the topic-access plugins' decisions about one client.
+"""Decides which topics one client may use, by the rules in the users file and by topic-access plugins.
 
-Decides: a decision is valid until the client reconnects, and the oldest is evicted when the cache is full. Assumes:
-`ask` raises `PluginFailedError` if no plugin can decide. On failure: the client is disconnected, since a message must
-neither be lost nor reach a client that may not see it.
+Decides: rules and plugins must both allow an access. As in Mosquitto, rules allow every subscription, and filter the
+messages instead. Decisions are cached until the client reconnects or rights change; a full cache evicts the oldest.
+Assumes: `ask` raises `PluginFailedError` if no plugin can decide. On failure: the client is disconnected, since a
+message must neither be lost nor reach a client that may not see it.
 """
 
 import asyncio
@@ -10,6 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice
 from typing import Final
 
+from flockmq_broker.security.acl.topic_rules import Access, TopicRules
 from flockmq_broker.topics.trace_messages import belongs_to_trace
 
 SUBSCRIBE: Final = "subscribe"
@@ -30,15 +32,24 @@ class AccessUndecidedError(Exception):
 
 
 class TopicAccess:
-    """The cached access decisions about one connected client.
+    """The access decisions about one connected client.
 
     Args:
-        ask: Asks the plugins about an action and a topic or filter.
+        ask: Asks the plugins about an action and a topic or filter; None if no plugin checks topics.
         decisions_max: The size of the cache.
+        current_rules: Returns the client's rules in the users file, or None if there are none.
     """
 
-    def __init__(self, ask: Callable[[str, str], Awaitable[bool]], decisions_max: int) -> None:
+    def __init__(
+        self,
+        ask: Callable[[str, str], Awaitable[bool]] | None,
+        decisions_max: int,
+        current_rules: Callable[[], TopicRules | None] = lambda: None,
+    ) -> None:
         self._ask = ask
+        self._current_rules = current_rules
+        self.rules = current_rules()
+        self.asks_plugins = ask is not None
         self._decisions_max = decisions_max
         self._decisions: dict[tuple[str, str], bool] = {}
         self._asking: asyncio.Task[None] | None = None
@@ -53,7 +64,7 @@ class TopicAccess:
         Raises:
             AccessUndecidedError: The decision is not cached; call `decide` first.
         """
-        decision = self._decisions.get((PUBLISH, topic))
+        decision = self._known(PUBLISH, topic)
         if decision is None:
             raise AccessUndecidedError
         return decision
@@ -64,13 +75,47 @@ class TopicAccess:
         Raises:
             PluginFailedError: A plugin failed.
         """
-        decision = self._decisions.get((action, topic))
+        decision = self._known(action, topic)
         if decision is None:
-            # Always deny traces, since they reveal topics that the client may not read.
-            decision = not belongs_to_trace(topic) and await self._ask(action, topic)
-            self._decisions[action, topic] = decision
-            if len(self._decisions) > self._decisions_max:
-                del self._decisions[next(iter(self._decisions))]
+            assert self._ask is not None, "only plugins leave a decision open"
+            decision = self._remember(action, topic, decision=await self._ask(action, topic))
+        return decision
+
+    def forget_decisions(self) -> None:
+        """Empty the cache and take the current rules, since the rights have changed."""
+        self._decisions.clear()
+        self.rules = self._current_rules()
+
+    @property
+    def allows_everything(self) -> bool:
+        """Whether no plugin is asked, and the rules grant all topics."""
+        return not self.asks_plugins and (self.rules is None or self.rules.allow_everything)
+
+    def refuser(self, action: str, topic: str) -> str:
+        """Name what has refused an access, for messages."""
+        return "a plugin" if self._rules_allow(action, topic) else "the ACL in the users file"
+
+    def _known(self, action: str, topic: str) -> bool | None:
+        """Return a decision; None if the plugins must be asked first."""
+        decision = self._decisions.get((action, topic))
+        if decision is not None:
+            return decision
+        allowed = self._rules_allow(action, topic)
+        # Traces reveal topics that the client may not read.
+        allowed = allowed and (self.allows_everything or not belongs_to_trace(topic))
+        if allowed and self.asks_plugins:
+            return None
+        return self._remember(action, topic, decision=allowed)
+
+    def _rules_allow(self, action: str, topic: str) -> bool:
+        if self.rules is None or action == SUBSCRIBE:
+            return True
+        return self.rules.allow(Access.WRITE if action == PUBLISH else Access.READ, topic)
+
+    def _remember(self, action: str, topic: str, *, decision: bool) -> bool:
+        self._decisions[action, topic] = decision
+        if len(self._decisions) > self._decisions_max:
+            del self._decisions[next(iter(self._decisions))]
         return decision
 
     @property
@@ -85,7 +130,7 @@ class TopicAccess:
         of the `following` ones, and `is_asking` is true until `on_decided` is called.
         """
         topic = topic_field[2:].decode()
-        decision = self._decisions.get((RECEIVE, topic))
+        decision = self._known(RECEIVE, topic)
         if decision is None and self._asking is None:
             others = {field[2:].decode() for field in islice(following, _ASKED_AT_ONCE)}
             loop = asyncio.get_running_loop()

@@ -104,8 +104,8 @@ async def test_changed_password_replaces_the_old_one_at_once(trials, path) -> No
     made, _ = at(path)
     assert await code(made, "anna", b"right") == 0
     assert await code(made, "anna", b"other") == 4
-    with change_users(path) as users:
-        users["anna"] = users["anna"]._replace(stored=OTHER)
+    with change_users(path) as content:
+        content.users["anna"] = content.users["anna"]._replace(stored=OTHER)
     assert await code(made, "anna", b"right") == 4
     assert await code(made, "anna", b"other") == 0
 
@@ -115,8 +115,8 @@ async def test_user_removed_during_the_check_cannot_log_in(trials, path) -> None
     trials.door.clear()
     trying = asyncio.ensure_future(code(made, "anna", b"right"))
     await until(lambda: trials.under_way, "a trial")
-    with change_users(path) as users:
-        del users["anna"]
+    with change_users(path) as content:
+        del content.users["anna"]
     assert await code(made, "anna", None) == 4  # and so the file was looked at
     trials.door.set()
     assert await trying == 4
@@ -135,7 +135,7 @@ async def test_nobody_can_log_in_while_the_users_file_is_damaged(trials, path) -
 async def test_passwords_are_checked_one_at_a_time_and_waiting_ones_are_limited(
     trials, path
 ) -> None:
-    made, counters = at(path, passwords_waiting_max=3)
+    made, counters = at(path, passwords_waiting_max=4)
     trials.door.clear()
     first = asyncio.ensure_future(code(made, "anna", b"0"))
     await until(lambda: trials.under_way, "a trial")
@@ -147,6 +147,32 @@ async def test_passwords_are_checked_one_at_a_time_and_waiting_ones_are_limited(
     assert [await each for each in (first, *waiting)] == [4] * 4
     assert trials.most_under_way == 1
     assert await code(made, "anna", b"right", "another") == 0
+
+
+async def test_one_check_serves_all_boards_with_the_same_login(trials, path) -> None:
+    made, _ = at(path)
+    boards = [code(made, "anna", password) for password in (b"right", b"stale") * 40]
+    assert await asyncio.gather(*boards) == [0, 4] * 40
+    assert len(trials.tried) == 2
+
+
+async def test_many_users_behind_one_address_all_log_in_at_once(trials, tmp_path) -> None:
+    names = [f"board-{number}" for number in range(100)]
+    made, _ = at(written(tmp_path / "users", *(f"{name} device {STORED}" for name in names)))
+    assert await asyncio.gather(*(code(made, name, b"right") for name in names)) == [0] * 100
+
+
+async def test_guesses_sent_at_once_get_no_more_checks_and_crowd_out_nobody(trials, path) -> None:
+    made, _ = at(
+        path,
+        passwords_waiting_max=10,
+        passwords_burst_per_address=3,
+        passwords_per_address_per_s=0.001,
+    )
+    guesses = [code(made, "anna", b"%d" % number) for number in range(20)]
+    codes = await asyncio.gather(*guesses, code(made, "anna", b"right", "elsewhere"))
+    assert codes == [4] * 3 + [3] * 17 + [0]
+    assert [password for password, _ in trials.tried] == [b"0", b"right", b"1", b"2"]
 
 
 async def test_address_with_too_many_wrong_passwords_is_refused_for_a_while(trials, path) -> None:
@@ -199,7 +225,7 @@ async def test_pause_after_a_wrong_password_is_a_multiple_of_its_check(
 
 
 async def test_disconnected_client_leaves_the_queue_of_checks(trials, path) -> None:
-    made, _ = at(path, passwords_waiting_max=1)
+    made, _ = at(path, passwords_waiting_max=2)
     trials.door.clear()
     first = asyncio.ensure_future(code(made, "anna", b"first"))
     await until(lambda: trials.under_way, "a trial")
@@ -224,7 +250,10 @@ async def test_only_wrong_passwords_count_as_attempts(trials, path) -> None:
         asyncio.ensure_future(code(made, *login))
         for login in (("anna", b"right"), ("bob", b"waits"))
     ]
-    await until(lambda: trials.under_way and made._checks, "one to be checked, and one to wait")
+    await until(
+        lambda: trials.under_way and len(made._waiting["here"]) == 2,
+        "one to be checked, and one to wait",
+    )
     for client in clients:
         client.cancel()
     await asyncio.gather(*clients, return_exceptions=True)

@@ -198,13 +198,13 @@ async def test_removed_or_changed_user_is_disconnected(path, monkeypatch, change
         client(node, "three") as nobody,
     ):
         looking = asyncio.create_task(node.broker.watch_users())
-        with change_users(path) as users:
+        with change_users(path) as content:
             if change == "removed":
-                del users["bob"]
+                del content.users["bob"]
             elif change == "password":
-                users["bob"] = users["bob"]._replace(stored=OTHER)
+                content.users["bob"] = content.users["bob"]._replace(stored=OTHER)
             else:
-                users["bob"] = users["bob"]._replace(role=Role.VIEWER)
+                content.users["bob"] = content.users["bob"]._replace(role=Role.VIEWER)
         await bob.closed()
         for other in (anna, nobody):
             await other.quiet()

@@ -186,7 +186,7 @@ def _check_operator(folder: Path, device_folder: Path) -> Finding:
 def _check_users(config: Config) -> Iterator[Finding]:
     assert config.users is not None
     try:
-        users = read_users(Path(config.users.file))
+        users = read_users(Path(config.users.file)).users
     except UsersUnusable as error:
         yield Finding("missing", f"users: {error}")
         return

@@ -44,6 +44,23 @@ def add(
     user.add(file, name, None if role is None else Role(role))
 
 
+@user_app.command("import")
+def import_mosquitto(
+    passwords: Annotated[Path | None, path_option(help="Mosquitto's password_file.")] = None,
+    acl: Annotated[Path | None, path_option(help="Mosquitto's acl_file.")] = None,
+    file: File = USERS,
+) -> None:
+    """Import users and their topic rights from Mosquitto.
+
+    New users get the role `device`. The ACL replaces an earlier one.
+    """
+    from flockmq_agent.cli.commands.user import users as user
+
+    if passwords is None and acl is None:
+        raise typer.BadParameter("name a file to import with --passwords or --acl")
+    user.import_mosquitto(file, passwords, acl)
+
+
 @user_app.command()
 def remove(name: Name, file: File = USERS) -> None:
     """Remove a user; open connections are closed within a second."""

@@ -13,6 +13,7 @@ from flockmq_broker.mqtt.user_properties.alert import read_mark
 from flockmq_broker.security.acl.permissions import client_may_publish
 from flockmq_broker.security.acl.rights import Right, may
 from flockmq_broker.security.identity.member import Identity
+from flockmq_broker.server.admission.topic_access import PUBLISH
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.sessions.trie import LINKS
 from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
@@ -150,9 +151,10 @@ class ClientPublisher:
         return may(who, right, self._device, secured=self._secured)
 
     def _is_writable(self, session: Session, topic: str, *, remember: bool) -> bool:
-        """Check the plugins' decision about a topic that is otherwise allowed, and cache a positive result."""
+        """Check what ACL and plugins decide about a topic that is otherwise allowed, and cache a positive result."""
         if session.access is not None and not session.access.may_publish(topic):
-            self._count_forbidden(session, topic, ": a plugin does not allow it")
+            refuser = session.access.refuser(PUBLISH, topic)
+            self._count_forbidden(session, topic, f": {refuser} does not allow it")
             return False
         if not remember:
             return True

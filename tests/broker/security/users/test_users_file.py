@@ -54,42 +54,42 @@ def test_all_hashes_have_the_documented_cost(monkeypatch):
 
 def test_users_are_written_and_read(tmp_path):
     path = tmp_path / "users"
-    with change_users(path) as found:
-        found["anna"] = User("anna", Role.VIEWER, STORED)
-        found["bob.1"] = User("bob.1", Role.OPERATOR, OTHER)
+    with change_users(path) as content:
+        content.users["anna"] = User("anna", Role.VIEWER, STORED)
+        content.users["bob.1"] = User("bob.1", Role.OPERATOR, OTHER)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
-    assert read_users(path) == {
+    assert read_users(path).users == {
         "anna": User("anna", Role.VIEWER, STORED),
         "bob.1": User("bob.1", Role.OPERATOR, OTHER),
     }
-    with change_users(path) as found:
-        del found["anna"]
-    assert list(read_users(path)) == ["bob.1"]
+    with change_users(path) as content:
+        del content.users["anna"]
+    assert list(read_users(path).users) == ["bob.1"]
 
 
 def test_failed_change_keeps_the_file(tmp_path):
     path = written(tmp_path / "users", f"anna viewer {STORED}")
 
     def fail():
-        with change_users(path) as found:
-            found.clear()
+        with change_users(path) as content:
+            content.users.clear()
             raise KeyError
 
     with pytest.raises(KeyError):
         fail()
-    assert list(read_users(path)) == ["anna"]
+    assert list(read_users(path).users) == ["anna"]
 
 
 def test_comments_and_empty_lines_are_ignored(tmp_path):
     path = written(tmp_path / "users", "# mine", "", f"  anna  viewer   {STORED}")
-    assert list(read_users(path)) == ["anna"]
+    assert list(read_users(path).users) == ["anna"]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_file_saved_by_windows_is_read(tmp_path, encoding):
     path = written(tmp_path / "users")
     path.write_bytes(f"  # mine\r\nanna viewer {STORED}\r\n".encode(encoding))
-    assert read_users(path) == {"anna": User("anna", Role.VIEWER, STORED)}
+    assert read_users(path).users == {"anna": User("anna", Role.VIEWER, STORED)}
 
 
 @pytest.mark.parametrize(
@@ -104,8 +104,8 @@ def test_file_saved_by_windows_is_read(tmp_path, encoding):
         (["anna viewer secret-in-clear"], "line 1 .*damaged"),
         ([f"anna viewer {STORED}", f"anna device {OTHER}"], "line 2 .* repeats user anna"),
         (["\udcff"], "line 1 .*damaged"),
-        (["x" * 140_000], "more than 131072 bytes"),
-        ([f"u{n} viewer {STORED}" for n in range(257)], "has 257 users, but at most 256"),
+        (["x" * 1_100_000], "more than 1048576 bytes"),
+        ([f"u{n} viewer {STORED}" for n in range(1025)], "has 1025 users, but at most 1024"),
     ],
 )
 def test_error_names_the_damaged_line_without_its_content(tmp_path, lines, reason):
@@ -141,9 +141,9 @@ def test_missing_file_and_one_that_others_can_read_are_refused(tmp_path):
 def test_names_that_people_use_are_read_as_written(tmp_path, name):
     check_user_name(name)
     path = tmp_path / "users"
-    with change_users(path) as found:
-        found[name] = User(name, Role.VIEWER, STORED)
-    assert read_users(path) == {name: User(name, Role.VIEWER, STORED)}
+    with change_users(path) as content:
+        content.users[name] = User(name, Role.VIEWER, STORED)
+    assert read_users(path).users == {name: User(name, Role.VIEWER, STORED)}
 
 
 def test_login_of_http_is_split_after_a_known_name(tmp_path):
@@ -166,9 +166,9 @@ def test_invalid_user_names_are_refused(name):
 def test_number_of_users_is_limited(tmp_path, monkeypatch):
     monkeypatch.setattr(users_file, "USERS_MAX", 2)
     path = written(tmp_path / "users", f"a viewer {STORED}", f"b viewer {STORED}")
-    with pytest.raises(UsersUnusable, match=r"already has 2 users"), change_users(path) as found:
-        found["c"] = User("c", Role.VIEWER, STORED)
-    assert len(read_users(path)) == 2
+    with pytest.raises(UsersUnusable, match=r"more than 2 users"), change_users(path) as content:
+        content.users["c"] = User("c", Role.VIEWER, STORED)
+    assert len(read_users(path).users) == 2
 
 
 def test_changes_are_read_and_a_damaged_file_has_no_users(tmp_path):
@@ -177,8 +177,8 @@ def test_changes_are_read_and_a_damaged_file_has_no_users(tmp_path):
     assert len(found) == 1
     found.refresh()
     assert found.version == 0
-    with change_users(path) as changed:
-        changed["bob"] = User("bob", Role.DEVICE, OTHER)
+    with change_users(path) as content:
+        content.users["bob"] = User("bob", Role.DEVICE, OTHER)
     found.refresh()
     assert found.get("bob") == User("bob", Role.DEVICE, OTHER)
     assert found.version == 1
@@ -211,6 +211,6 @@ def test_user_with_role_device_has_the_identity_of_the_device():
 def test_file_changed_by_root_keeps_its_owner(tmp_path):
     path = written(tmp_path / "users", f"anna viewer {STORED}")
     os.chown(path, 12_345, 12_346)
-    with change_users(path) as found:
-        found["bob"] = User("bob", Role.DEVICE, OTHER)
+    with change_users(path) as content:
+        content.users["bob"] = User("bob", Role.DEVICE, OTHER)
     assert (path.stat().st_uid, path.stat().st_gid) == (12_345, 12_346)

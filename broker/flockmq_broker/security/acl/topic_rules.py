@@ -1,0 +1,145 @@
+"""Per-user topic rights, in the syntax of Mosquitto's ACL file and with the same results.
+
+    topic read public/#           before any `user` line: for clients without a name
+    user anna
+    topic readwrite home/#        the access is read, write, readwrite (the default) or deny
+    topic deny home/alarm/#
+    pattern write boards/%c/#     for every client; %c is its client id, and %u its user name
+
+A client's `topic` lines decide first, and the patterns only if none of those lines allows or denies the access. Within
+each of the two groups `deny` wins. What no line allows is forbidden. Rules only narrow what a role may do
+(`rights.py`).
+
+Source: the manual page mosquitto.conf(5), `acl_file`.
+"""
+
+from __future__ import annotations
+
+import re
+from enum import Flag
+from typing import Final, NamedTuple
+
+from flockmq_broker.base.errors import UsersUnusable
+from flockmq_broker.mqtt.topic_filters import is_well_formed, levels_overlap
+
+__all__ = ["Access", "Acl", "TopicRules"]
+
+
+class Access(Flag):
+    """What a rule allows. The names are those in the file."""
+
+    DENY = 0
+    READ = 1
+    WRITE = 2
+    READWRITE = READ | WRITE
+
+
+_ACCESS_BY_WORD: Final = {name.lower(): access for name, access in Access.__members__.items()}
+_PLACEHOLDER: Final = re.compile("%[cu]")
+
+
+class _Rule(NamedTuple):
+    access: Access
+    levels: tuple[str, ...]
+
+
+class TopicRules(NamedTuple):
+    """The rules for one client. The first rule that allows or denies an access decides."""
+
+    rules: tuple[_Rule, ...]
+
+    def allow(self, access: Access, topic: str) -> bool:
+        """Return whether the client may read or write a topic."""
+        levels = topic.split("/")
+        is_reserved = topic.startswith("$")  # no wildcard matches such a first level (4.7.2-1)
+        for rule in self.rules:
+            decides = rule.access is Access.DENY or rule.access & access
+            if not decides or (is_reserved and rule.levels[0] != levels[0]):
+                continue
+            if levels_overlap(rule.levels, levels):
+                return rule.access is not Access.DENY
+        return False
+
+    @property
+    def allow_everything(self) -> bool:
+        """Whether the client may read and write `#` without an exception."""
+        granted = Access.DENY
+        for rule in self.rules:
+            if rule.access is Access.DENY and not rule.levels[0].startswith("$"):
+                return False
+            if rule.levels == ("#",):
+                granted |= rule.access
+            if granted is Access.READWRITE:
+                return True
+        return False
+
+
+class Acl:
+    """The rules of all clients.
+
+    Args:
+        text: The lines of an ACL file.
+        where: Names the file, for messages.
+        first_line: The number of the text's first line in that file.
+
+    Raises:
+        UsersUnusable: A line is not valid.
+    """
+
+    def __init__(self, text: str, where: str, first_line: int = 1) -> None:
+        self.text = text
+        self._topics: dict[str | None, list[_Rule]] = {}
+        self._patterns: list[_Rule] = []
+        user: str | None = None
+        for number, line in enumerate(text.split("\n"), first_line):
+            keyword, rest = _first_word(line)
+            try:
+                if keyword == "user" and rest:
+                    user = rest
+                elif keyword == "topic":
+                    self._topics.setdefault(user, []).append(_read_rule(rest))
+                elif keyword == "pattern":
+                    self._patterns.append(_read_rule(rest))
+                elif keyword and not keyword.startswith("#"):
+                    # The line is not quoted, since it may be a user's hash in the wrong place.
+                    raise ValueError("is not `user NAME`, `topic ...` or `pattern ...`")  # noqa: TRY301 - one message for all
+            except ValueError as error:
+                raise UsersUnusable(f"line {number} of {where} {error}") from None
+        for rules in (*self._topics.values(), self._patterns):
+            rules.sort(key=lambda rule: rule.access is not Access.DENY)
+
+    @property
+    def users(self) -> list[str | None]:
+        """The users that have `topic` lines. None stands for clients without a name."""
+        return list(self._topics)
+
+    def rules_for(self, user: str | None, client_id: str) -> TopicRules:
+        """Return the rules for a client, whose user is None if it has no name."""
+        rules = list(self._topics.get(user, ()))
+        # With a wildcard in its id, a client would get the topics of others.
+        if not {"+", "#"} & set(f"{user}{client_id}"):
+            values = {"%c": client_id, "%u": user or ""}
+            for access, levels in self._patterns:
+                pattern = "/".join(levels)
+                if user is not None or "%u" not in pattern:
+                    topic_filter = _PLACEHOLDER.sub(lambda found: values[found[0]], pattern)
+                    rules.append(_Rule(access, tuple(topic_filter.split("/"))))
+        return TopicRules(tuple(rules))
+
+
+def _first_word(text: str) -> tuple[str, str]:
+    """Split a text into its first word and the rest, which may contain spaces."""
+    word, rest, *_ = *text.strip().split(maxsplit=1), "", ""
+    return word, rest
+
+
+def _read_rule(text: str) -> _Rule:
+    """Read what follows `topic` or `pattern`, or raise ValueError with the end of a sentence about the line."""
+    word, topic_filter = _first_word(text)
+    if not topic_filter:
+        word, topic_filter = "readwrite", word
+    if word not in _ACCESS_BY_WORD:
+        raise ValueError(f"has the access {word!r}; use read, write, readwrite or deny")
+    if not is_well_formed(topic_filter):
+        raise ValueError(f"has {topic_filter!r}, which is not a topic filter")
+    return _Rule(_ACCESS_BY_WORD[word], tuple(topic_filter.split("/")))

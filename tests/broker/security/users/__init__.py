@@ -1,0 +1,1 @@
+"""The users file, and what people bring from Mosquitto."""
