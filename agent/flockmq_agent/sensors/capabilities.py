@@ -5,9 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.offload.fleet_models import SharedModels
 
-__all__ = ["AsksOthers", "DynamicFieldSensor"]
+__all__ = ["AsksOthers", "DynamicFieldSensor", "FindsProblems"]
 
 
 @runtime_checkable
@@ -16,6 +19,14 @@ class AsksOthers(Protocol):
 
     def use(self, models: SharedModels) -> None:
         """Receive the shared models' client. Called once before `observations`, if device.toml has [ask] or [share]."""
+
+
+@runtime_checkable
+class FindsProblems(Protocol):
+    """A sensor that may deliver and yet have a problem, which `flockmq status` should list. Optional."""
+
+    def find_problems(self) -> Iterable[ProblemFinding]:
+        """Return the present problems. Called about once a second."""
 
 
 @runtime_checkable

@@ -31,7 +31,7 @@ from flockmq_agent.core.interfaces.sensor import WORKING_STATES
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import SilentReadingsEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.sensors.capabilities import AsksOthers, DynamicFieldSensor
+from flockmq_agent.sensors.capabilities import AsksOthers, DynamicFieldSensor, FindsProblems
 from flockmq_agent.sensors.expected_readings import RegularReadings
 from flockmq_agent.sensors.mqtt.client_messages import ClientMessages, ClientSubscriber
 from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX
@@ -119,6 +119,9 @@ class SensorsPart(Part):
         await self._regular.write()
 
     def problems(self) -> Iterable[ProblemFinding]:
+        for sensor in self._context.sensors.values():
+            if isinstance(sensor, FindsProblems):
+                yield from sensor.find_problems()
         why, times = self._refused_scan
         if times:
             why, _, do = why.rpartition("; ")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
+import msgspec
+
 from flockmq_agent.contract.text.names import UNNAMED
 
 if TYPE_CHECKING:
@@ -12,7 +14,17 @@ if TYPE_CHECKING:
     import numpy as np
     import numpy.typing as npt
 
-__all__ = ["BestImage", "ImageAccess", "ImageProvider", "SensorImages", "images_of"]
+__all__ = [
+    "BestImage",
+    "Geometry",
+    "ImageAccess",
+    "ImageProvider",
+    "Renderer",
+    "SeenObject",
+    "SensorImages",
+    "SensorView",
+    "images_of",
+]
 
 ImageAccess: TypeAlias = Literal["device", "fleet"]
 """Who may see images: only this device, or the whole fleet."""
@@ -25,7 +37,49 @@ class BestImage(NamedTuple):
     """The object's id, unique until the sensor restarts."""
     kind: str
     picture: npt.NDArray[np.uint8]
-    """RGB, shape (height, width, 3)."""
+    """The object and its surroundings: RGB, shape (height, width, 3)."""
+
+
+Points: TypeAlias = tuple[tuple[float, float], ...]
+
+
+class Geometry(msgspec.Struct, frozen=True):
+    """What a camera's owner has drawn into its image: the options with these names."""
+
+    zones: dict[str, Points] = {}
+    lines: dict[str, Points] = {}
+    masks: tuple[Points, ...] = ()
+    floor: tuple[tuple[float, float, float, float], ...] = ()
+
+
+class SeenObject(msgspec.Struct, frozen=True):
+    """A tracked object in a frame."""
+
+    id: str
+    kind: str
+    score: float
+    box: tuple[float, float, float, float]
+    """Left, top, right and bottom, as shares of the image."""
+    lost: bool
+    """Whether the object was missed for so long that it does not count."""
+
+
+class SensorView(msgspec.Struct, frozen=True):
+    """What a sensor has made of one frame."""
+
+    frame: int
+    """The frame's capture time in milliseconds of the sensor's monotonic clock, which tells frames apart."""
+    objects: tuple[SeenObject, ...]
+    crossed: dict[str, tuple[int, int]]
+    """By line: the crossings in and out since the start."""
+    geometry: Geometry
+
+
+class Renderer(Protocol):
+    """Makes the image of one frame. It takes milliseconds, and may be called in any thread."""
+
+    def __call__(self, side_max: int) -> npt.NDArray[np.uint8]:
+        """Return the image with at most `side_max` pixels on a side, RGB."""
 
 
 @runtime_checkable
@@ -34,8 +88,8 @@ class SensorImages(Protocol):
 
     access: ImageAccess
 
-    def newest(self) -> npt.NDArray[np.uint8] | None:
-        """Return the newest frame, RGB; None if there is none."""
+    def newest(self) -> tuple[SensorView, Renderer] | None:
+        """Return the view of the newest frame, and the function that makes its image; None if there is no frame."""
 
     def take(self) -> tuple[Sequence[BestImage], frozenset[str]]:
         """Return the shots that have improved since the last call, and the ids of all objects in sight."""

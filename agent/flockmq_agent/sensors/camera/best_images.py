@@ -1,90 +1,131 @@
-"""Chooses the best image of each object that a camera sees.
+"""A camera's images: the newest frame, and the best image of each object. Needs OpenCV.
 
 An image's quality is the detection's score times its area. An object that is cut off by the edge of the frame counts a
-tenth. Regions that the owner has masked are black.
+tenth. An object's image is cropped to its box and a margin. Regions that the owner has masked are black.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import TYPE_CHECKING, Final, cast
 
+import cv2
 import numpy as np
 
-from flockmq_agent.core.interfaces.images import BestImage, ImageAccess
-from flockmq_agent.sensors.camera.detection.letterbox import Masks, resized
+from flockmq_agent.core.interfaces.images import (
+    BestImage,
+    Geometry,
+    ImageAccess,
+    SeenObject,
+    SensorView,
+)
+from flockmq_agent.sensors.camera.capture.opencv import shrunk
+from flockmq_agent.sensors.images.limits import SIDE_MAX
 
 if TYPE_CHECKING:
+    from collections import Counter
     from collections.abc import Sequence
 
+    from flockmq_agent.core.interfaces.images import Renderer
     from flockmq_agent.sensors.camera.capture.reader import Frame, Picture
-    from flockmq_agent.sensors.camera.detection.detections import Box, Detection
-    from flockmq_agent.sensors.camera.options import Points
+    from flockmq_agent.sensors.camera.detection.detections import Box
+    from flockmq_agent.sensors.camera.options import Options
     from flockmq_agent.sensors.camera.tracking.tracker import Track
 
 __all__ = ["CameraImages"]
 
 IMPROVEMENT_MIN: Final = 1.1
-"""Factor by which an image must beat the previous best, since each costs 10 ms to encode."""
+"""Factor by which an image must beat the previous best, since each costs milliseconds to crop and encode."""
 GAP_NS: Final = 200_000_000
-"""Minimum interval between candidate frames, so that few frames wait in memory, at 3 MB each."""
+"""Minimum interval between candidate frames, which limits the time for cropping."""
 EDGE: Final = 0.01
 CUT_OFF: Final = 0.1
+MARGIN: Final = 0.15
+"""What a crop shows around a box, as a share of the box's longer side. Boxes often cut off a head or a hand."""
+WHOLE: Final = (0.0, 0.0, 1.0, 1.0)
 
 
 class CameraImages:
     """The images of one camera; see `flockmq_agent.core.interfaces.images.SensorImages`.
 
     Args:
-        access: Who may see the images.
-        masks: Polygons to black out.
+        options: The camera's options, whose `pictures` is not `off`.
     """
 
-    def __init__(self, access: ImageAccess, masks: Sequence[Points]) -> None:
-        self.access = access
-        self._masks = Masks(masks)
-        self._newest: Frame | None = None
+    def __init__(self, options: Options) -> None:
+        self.access = cast("ImageAccess", options.pictures)
+        self._geometry = Geometry(options.zones, options.lines, options.masks, options.floor)
+        self._newest: tuple[Frame, Sequence[Track], Counter[tuple[str, int]]] | None = None
         self._quality: dict[str, float] = {}
         """The quality of the best image of each object in sight."""
-        self._improved: dict[str, tuple[str, Frame]] = {}
-        """Kind and frame of each object whose best image has improved since the last `take`."""
+        self._improved: dict[str, BestImage] = {}
+        """The images that have improved since the last `take`, by id."""
         self._checked_ns = 0
 
-    def see(self, frame: Frame, detections: Sequence[Detection], tracks: Sequence[Track]) -> None:
-        """Process a frame, given its detections and the objects that are in sight."""
-        self._newest = frame
+    def see(self, frame: Frame, tracks: Sequence[Track], crossed: Counter[tuple[str, int]]) -> None:
+        """Process a frame, given the objects in sight and the crossings so far by (line, direction)."""
+        self._newest = frame, tracks, crossed
         self._quality = {track.id: self._quality.get(track.id, 0.0) for track in tracks}
         if frame.captured_ns - self._checked_ns < GAP_NS:
             return
         self._checked_ns = frame.captured_ns
-        scores = {detection.box: detection.score for detection in detections}
         for track in tracks:
-            if track.seen_ns != frame.captured_ns:
-                continue
-            quality = scores.get(track.box, 0.0) * _visible_area(track.box)
-            if quality > IMPROVEMENT_MIN * self._quality[track.id]:
+            quality = track.score * _visible_area(track.box)
+            is_better = quality > IMPROVEMENT_MIN * self._quality[track.id]
+            if is_better and track.seen_ns == frame.captured_ns:
                 self._quality[track.id] = quality
-                self._improved[track.id] = track.kind, frame
+                crop = self._render(frame, _with_margin(track.box, frame.aspect), SIDE_MAX)
+                self._improved[track.id] = BestImage(track.id, track.kind, crop)
 
-    def newest(self) -> Picture | None:
+    def newest(self) -> tuple[SensorView, Renderer] | None:
         """See `SensorImages.newest`."""
-        return None if self._newest is None else self._for_display(self._newest)
+        if self._newest is None:
+            return None
+        frame, tracks, crossed = self._newest
+        view = SensorView(
+            frame.captured_ns // 1_000_000,
+            tuple(map(_seen, tracks)),
+            {line: (crossed[line, 1], crossed[line, -1]) for line in self._geometry.lines},
+            self._geometry,
+        )
+        return view, partial(self._render, frame, WHOLE)
 
     def take(self) -> tuple[Sequence[BestImage], frozenset[str]]:
         """See `SensorImages.take`."""
         improved, self._improved = self._improved, {}
-        shots = [
-            BestImage(name, kind, self._for_display(frame))
-            for name, (kind, frame) in improved.items()
-        ]
-        return shots, frozenset(self._quality)
+        return list(improved.values()), frozenset(self._quality)
 
-    def _for_display(self, frame: Frame) -> Picture:
-        """Return the masked image for display: the full frame if available, else the model's input, undistorted."""
-        picture = frame.whole
-        if picture is None:
+    def _render(self, frame: Frame, region: Box, side_max: int) -> Picture:
+        """Return a region of a frame, masked and RGB: of the whole frame if there is one, else of the model's input."""
+        whole = frame.whole
+        if whole is None:
             height = frame.picture.shape[0]
-            picture = resized(frame.picture, (height, max(1, round(height * frame.aspect))))
-        return np.ascontiguousarray(self._masks.apply(picture))
+            size = max(1, round(height * frame.aspect)), height
+            whole = cast("Picture", cv2.resize(frame.picture, size))[..., ::-1]
+        sides = np.array(whole.shape[:2])
+        start = np.floor(region[:2] * sides).astype(int)
+        end = np.ceil(region[2:] * sides).astype(int)
+        part = whole[start[0] : end[0], start[1] : end[1]]
+        picture = cast("Picture", cv2.cvtColor(shrunk(part, side_max), cv2.COLOR_BGR2RGB))
+        scale = np.divide(picture.shape[:2], part.shape[:2])
+        for mask in self._geometry.masks:
+            pixels = (np.fliplr(mask) * sides - start) * scale
+            cv2.fillPoly(picture, [np.fliplr(pixels).round().astype(np.int32)], (0, 0, 0))
+        return picture
+
+
+def _seen(track: Track) -> SeenObject:
+    top, left, bottom, right = (round(float(each), 3) for each in track.box)
+    box = left, top, right, bottom
+    return SeenObject(track.id, track.kind, round(float(track.score), 2), box, track.lost)
+
+
+def _with_margin(box: Box, aspect: float) -> Box:
+    """Return a box with its margin, within the image."""
+    top, left, bottom, right = box
+    down = MARGIN * max(bottom - top, (right - left) * aspect)
+    across = down / aspect
+    return max(top - down, 0), max(left - across, 0), min(bottom + down, 1), min(right + across, 1)
 
 
 def _visible_area(box: Box) -> float:

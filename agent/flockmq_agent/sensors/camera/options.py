@@ -17,7 +17,7 @@ from flockmq_broker.api.topics import is_id
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["Options", "read_camera_options"]
+__all__ = ["Options", "check_geometry", "read_camera_options"]
 
 Part = Annotated[float, Meta(ge=0, le=1)]
 Side = Annotated[int, Meta(ge=32, le=4096)]
@@ -34,6 +34,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
 
     source: Annotated[int, Meta(ge=0, le=255)] | Annotated[str, Meta(min_length=1)]
     """Number of a camera of this machine, `picamera`, a file, or an address such as `rtsp://...`."""
+    rotate: Literal[0, 90, 180, 270] = 0
+    """Degrees by which frames are turned clockwise. All points and `view_deg` refer to the turned image."""
     model: str = ""
     """Path of a detection model; empty: `detector` is used alone."""
     format: Literal[
@@ -71,6 +73,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """Time without a detection until an object no longer counts in readings: one missed frame at five a second."""
     frames_per_s: Annotated[float, Meta(gt=0, le=240)] = 5.0
     """Maximum frames per second that the model processes."""
+    rest_ms: Annotated[int, Meta(ge=0, le=20_000)] = 5_000
+    """Maximum time for which the model rests while nothing moves; 0: it examines every frame."""
     deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 1_000
     """Maximum age of a frame when the model becomes free; older frames are skipped."""
     approaches: Annotated[
@@ -114,12 +118,17 @@ def read_camera_options(options: Mapping[str, Any]) -> Options:
         raise SensorError(
             "[sensor]: set model to a file, or detector to a model that other devices share; see docs/camera.md"
         )
-    if chosen.floor and (flaw := calibration_flaw(chosen.floor)):
-        raise SensorError(f"floor in [sensor] {flaw}; see docs/floor.md")
-    _check_regions("zones", chosen.zones)
-    _check_regions("lines", chosen.lines)
-    _check_regions("masks", {str(number): each for number, each in enumerate(chosen.masks, 1)})
+    check_geometry(chosen)
     return chosen
+
+
+def check_geometry(options: Options) -> None:
+    """Raise SensorError if the zones, lines, masks or floor points of a camera cannot be used."""
+    _check_regions("zones", options.zones)
+    _check_regions("lines", options.lines)
+    _check_regions("masks", {str(number): each for number, each in enumerate(options.masks, 1)})
+    if options.floor and (flaw := calibration_flaw(options.floor)):
+        raise SensorError(f"floor in [sensor] {flaw}; see docs/floor.md")
 
 
 def _check_regions(option: str, regions: Mapping[str, Points]) -> None:

@@ -15,6 +15,7 @@ from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.interfaces.backend import InferenceError
 from flockmq_agent.sensors.camera.capture.opencv import prepared
 from flockmq_agent.sensors.camera.capture.reader import Frame
+from flockmq_agent.sensors.camera.capture.rotation import rotated
 from flockmq_agent.sensors.camera.detection.letterbox import Masks
 from flockmq_agent.sensors.camera.detection.local_detector import LocalDetector
 from flockmq_agent.sensors.camera.tracking.regions import foot_of
@@ -55,8 +56,8 @@ class PhotoResult(NamedTuple):
     """Duration of the inference."""
 
 
-def read_photo(path: Path) -> Picture:
-    """Read a photo as BGR.
+def read_photo(path: Path, degrees: int = 0) -> Picture:
+    """Read a photo as BGR, and turn it clockwise.
 
     Raises:
         SensorError: The file cannot be read, or is not an image.
@@ -72,7 +73,7 @@ def read_photo(path: Path) -> Picture:
         photo = None
     if photo is None:
         raise SensorError(f"{path} is no picture that OpenCV reads; give a JPEG or PNG file")
-    return cast("Picture", photo)
+    return np.ascontiguousarray(rotated(cast("Picture", photo), degrees))
 
 
 async def find_objects(options: Options, photo: Picture) -> PhotoResult:

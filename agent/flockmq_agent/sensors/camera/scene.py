@@ -2,7 +2,8 @@
 
 Detections become tracked objects with an id (`tracking/tracker.py`), and these become sightings with a direction, a
 distance (`tracking/lens.py`) and zones (`tracking/regions.py`). One reading counts the objects of each kind, in total
-and in each zone, and the crossings of each line since the start. `junction_reading.py` may add a second reading.
+and in each zone, and the crossings of each line since the start, in total and by kind. `junction_reading.py` may add a
+second reading.
 """
 
 from __future__ import annotations
@@ -11,15 +12,16 @@ import time
 from collections import Counter
 from typing import TYPE_CHECKING, Any, Final
 
+from flockmq_agent.contract.text.names import ID_CHARACTERS_MAX, as_id, shortened
 from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, Observation, Sighting
 from flockmq_agent.sensors.camera.floor_view import FloorView
 from flockmq_agent.sensors.camera.junction_reading import ApproachCounter
-from flockmq_agent.sensors.camera.tracking.regions import Regions
+from flockmq_agent.sensors.camera.tracking.regions import Crossing, Regions
 from flockmq_agent.sensors.camera.tracking.tracker import Tracker
 from flockmq_broker.api.runtime import EvictionPolicy
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from flockmq_agent.sensors.camera.detection.detections import Detection
     from flockmq_agent.sensors.camera.options import Options
@@ -52,8 +54,10 @@ class Scene:
         )
         self._regions = Regions(options.zones, options.lines)
         self._approaches = ApproachCounter()
-        self._crossed: Counter[tuple[str, int]] = Counter()
+        self.crossed: Counter[tuple[str, int]] = Counter()
         """The number of crossings since the start, by (line, direction)."""
+        self._crossed_by_kind: Counter[Crossing] = Counter()
+        """The same for each kind. The model's classes limit its size."""
         self._wanted: tuple[str, ...] = ()
         """Kinds that readings always count."""
         self._kinds: EvictionPolicy = EvictionPolicy(KINDS_MAX)
@@ -80,7 +84,8 @@ class Scene:
         """
         tracks = self.objects = self._tracker.see(detections, captured_ns)
         crossed = self._regions.see(self._tracker.tracks, captured_ns)
-        self._crossed.update(crossed)
+        self.crossed.update((line, direction) for line, direction, _ in crossed)
+        self._crossed_by_kind.update(crossed)
         if self._options.floor and (self._floor is None or self._floor.aspect != aspect):
             self._floor = FloorView(self._options, aspect)
         sightings = tuple(self._sighting(track, lens) for track in tracks)
@@ -100,9 +105,25 @@ class Scene:
         ] or [Observation(captured_ns, None)]
         scan = self._floor.scan(detections, tracks, self._wanted) if self._floor else None
         observations[0] = observations[0]._replace(
-            sightings=sightings, counts=tuple(crossed), floor=scan
+            sightings=sightings, counts=tuple(self._increments(crossed)), floor=scan
         )
         return observations
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the last frame left no doubt: it clearly showed every tracked object, and all are confirmed."""
+        return all(
+            track.confirmed and not track.missed and track.strong_ns == track.seen_ns
+            for track in self._tracker.tracks
+        )
+
+    def _increments(self, crossed: Iterable[Crossing]) -> Iterator[tuple[str, int]]:
+        """Yield the increments of the fleet's counters: `entry`, and `entry-person` for a kind that `kinds` names."""
+        for line, direction, kind in crossed:
+            yield line, direction
+            of_kind = shortened(f"{line}-{as_id(kind)}", ID_CHARACTERS_MAX)
+            if kind in self._wanted and as_id(kind) and of_kind not in self._options.lines:
+                yield of_kind, direction
 
     def _sighting(self, track: Track, lens: Lens) -> Sighting:
         top, left, bottom, right = (round(min(max(float(each), 0.0), 1.0), 3) for each in track.box)
@@ -141,7 +162,18 @@ class Scene:
             }
         if self._options.lines:
             reading["lines"] = {
-                line: {"in": self._crossed[line, 1], "out": self._crossed[line, -1]}
+                line: {"in": self.crossed[line, 1], "out": self.crossed[line, -1]}
+                for line in self._options.lines
+            }
+            crossed = self._crossed_by_kind
+            reading["crossings"] = {
+                line: {
+                    kind: {
+                        "in": crossed[Crossing(line, 1, kind)],
+                        "out": crossed[Crossing(line, -1, kind)],
+                    }
+                    for kind in self._kinds
+                }
                 for line in self._options.lines
             }
         return reading
@@ -151,7 +183,9 @@ class Scene:
         self._wanted = tuple(sorted(kinds)[:KINDS_MAX])
 
     def keep_field(self, reading: str, field: str) -> None:
-        """Count the kind in a field such as `dog` or `zones.gate.dog`, as if it had been seen since the start."""
-        kind = field.split(".", 2)[-1] if field.startswith("zones.") else field
+        """Count the kind in a field such as `dog`, `zones.gate.dog` or `crossings.gate.dog.in` from now on."""
+        kind = field.split(".", 2)[-1] if field.startswith(("zones.", "crossings.")) else field
+        if field.startswith("crossings."):
+            kind = kind.rpartition(".")[0]
         if reading == (self.name or OBJECTS_NAME) and kind and not kind.startswith("lines."):
             self._kinds.use(kind, time.monotonic_ns())

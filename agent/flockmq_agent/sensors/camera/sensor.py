@@ -4,6 +4,10 @@ Frames (`capture/reader.py`) go through the model in its own worker process: alw
 than `deadline_ms` (`inference/loop.py`). The model's outputs become detections (`detection/model.py`), and detections
 become observations (`scene.py`).
 
+A frame in which nothing has moved (`motion_gate.py`) skips the model, and repeats the last detections. So whoever
+stands still stays counted, and readings keep their rate. The model does not rest while an object is unconfirmed or
+missed, since one wrong result would otherwise be repeated until it counts.
+
 While the camera or the runtime is unavailable, the sensor waits and yields nothing, so other devices forget its
 obstacles after `ttl_ms`. Frames alone do not prove health: the state is also `away` if the model produces no results.
 """
@@ -20,27 +24,32 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 from weakref import WeakSet
 
 from flockmq_agent.contract.errors import SensorError
-from flockmq_agent.core.interfaces.sensor import Observation, SensorReport
+from flockmq_agent.core.interfaces.sensor import UNNAMED, Observation, SensorReport
 from flockmq_agent.inference.engine.limits import LoopLimits
 from flockmq_agent.inference.loop import Decision, InferenceLoop, InputAge
-from flockmq_agent.sensors.camera.best_images import CameraImages
 from flockmq_agent.sensors.camera.capture.reader import Capture, Frame
+from flockmq_agent.sensors.camera.capture.rotation import RotatedSource
 from flockmq_agent.sensors.camera.capture.source import SourceKind, source_of
 from flockmq_agent.sensors.camera.detection.letterbox import Masks
 from flockmq_agent.sensors.camera.detection.local_detector import LocalDetector
 from flockmq_agent.sensors.camera.detection.remote_detector import SharedDetector
+from flockmq_agent.sensors.camera.frame_rate import FrameRate
+from flockmq_agent.sensors.camera.motion_gate import MotionGate
 from flockmq_agent.sensors.camera.options import Options, read_camera_options
 from flockmq_agent.sensors.camera.scene import Scene
 from flockmq_agent.sensors.camera.tracking.lens import Lens
 from flockmq_agent.sensors.camera.tracking.tracker import WEAK_SHARE
-from flockmq_agent.sensors.images.limits import SIDE_MAX
+from flockmq_agent.sensors.images.limits import WHOLE_SIDE_MAX
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Mapping
+    from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 
     from flockmq_agent.core.interfaces.backend import InputArray
+    from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.offload.fleet_models import SharedModels
+    from flockmq_agent.sensors.camera.best_images import CameraImages
     from flockmq_agent.sensors.camera.capture.reader import Opened
+    from flockmq_agent.sensors.camera.detection.detections import Detection
     from flockmq_agent.sensors.camera.detection.local_detector import Detector
 
     Open = Callable[..., Opened]
@@ -80,7 +89,7 @@ OPENCV: Final = _Library(
     "OpenCV",
     "flockmq_agent.sensors.camera.capture.opencv",
     "OpenCvSource",
-    "pip install 'flockmq[camera]'",
+    "pip install opencv-python-headless",
     "install what it lacks, or opencv-python-headless",
 )
 PICAMERA2: Final = _Library(
@@ -127,14 +136,25 @@ class CameraSensor:
         self._masks = Masks(options.masks)
         self.pictures: CameraImages | None = None
         if options.pictures != "off":
-            self.pictures = CameraImages(options.pictures, options.masks)
+            from flockmq_agent.sensors.camera.best_images import CameraImages  # noqa: PLC0415 - OpenCV: 40 MB
+
+            self.pictures = CameraImages(options)
+        self._gate = MotionGate(options.rest_ms * 1_000_000)
+        self._rate = FrameRate(options.frames_per_s)
         self._loop: InferenceLoop[Frame] = InferenceLoop(
             self._detector,
             self._fill,
             self._decided,
+            on_failure=lambda _: self._gate.reset(),
             limits=LoopLimits(deadline_ms=options.deadline_ms),
         )
         self._capture: Capture | None = None
+        self._detections: list[Detection] = []
+        """The model's last result."""
+        self._awaited: Frame | None = None
+        """The newest frame that went to the model, until its result is there."""
+        self._still = 0
+        """The number of frames that skipped the model."""
         self._newest: list[Observation] = []
         """The observations from the newest frame."""
         self._counted: Counter[tuple[str, int]] = Counter()
@@ -146,7 +166,7 @@ class CameraSensor:
         _CAMERAS.add(self)
 
     async def observations(self) -> AsyncIterator[Observation]:
-        """Yield an observation for each frame that the model has processed, without end."""
+        """Yield an observation for each processed frame, without end."""
         async with self._running() as deciding:
             while True:
                 await self._decided_or_ended.wait()
@@ -177,10 +197,20 @@ class CameraSensor:
         if isinstance(self._detector, SharedDetector):
             self._detector.models = models
 
+    def find_problems(self) -> Iterator[ProblemFinding]:
+        """See `FindsProblems.find_problems`."""
+        if self._options.lines and (slow := self._rate.problem(self._scene.name or UNNAMED)):
+            yield slow
+
     def report(self) -> SensorReport:
         """Return the state of camera and model."""
         loop = self._loop.statistics()
-        counters = {"decided": loop.decided, "late": loop.late, "failed": loop.failed}
+        counters = {
+            "decided": loop.decided,
+            "still": self._still,
+            "late": loop.late,
+            "failed": loop.failed,
+        }
         state, problem = "starting", self._detector.problem or loop.last_failure
         if self._capture is not None:
             capture = self._capture.statistics()
@@ -204,16 +234,13 @@ class CameraSensor:
         deciding: asyncio.Task[None] | None = None
         try:
             height, width = await self._detector.start()
-            open_source = partial(self._open_source, placing=self._detector.model.placing)
-            if self._source.kind is not SourceKind.PI_CAMERA:
-                side = 0 if self.pictures is None else SIDE_MAX
-                open_source = partial(open_source, whole_side=side, cameras=len(_CAMERAS))
             name, shown = self._scene.name, self._source.shown
+            self._gate.reset()
             self._capture = Capture(
                 f"{name} ({shown})" if name else shown,
-                partial(open_source, self._source, width, height),
+                partial(self._opener(), width, height),
                 self._options.frames_per_s,
-                self._loop.submit_nowait,
+                self._take,
             )
             deciding = asyncio.create_task(self._loop.run())
             deciding.add_done_callback(lambda _: self._decided_or_ended.set())
@@ -227,24 +254,53 @@ class CameraSensor:
                 await asyncio.gather(deciding, return_exceptions=True)
             await self._detector.stop()
 
+    def _opener(self) -> Open:
+        """Return the function that opens the source, given the width and height of the model's input."""
+        opener = partial(self._open_source, self._source, placing=self._detector.model.placing)
+        if self._source.kind is not SourceKind.PI_CAMERA:
+            side = 0 if self.pictures is None else WHOLE_SIDE_MAX
+            opener = partial(opener, whole_side=side, cameras=len(_CAMERAS))
+        degrees = self._options.rotate
+        return partial(RotatedSource, opener, degrees) if degrees else opener
+
+    def _take(self, frame: Frame) -> None:
+        """Pass a new frame to the model, or repeat the last detections if it shows nothing new."""
+        frame = frame._replace(picture=self._masks.apply(frame.picture))
+        self._rate.note_frame(frame.captured_ns)
+        if self._gate.passes(frame, is_needed=not self._scene.is_settled):
+            self._awaited = frame
+            self._loop.submit_nowait(frame)
+            return
+        self._still += 1
+        if self._awaited is None:  # otherwise the last detections are out of date
+            self._observe(frame)
+
     def _fill(self, frame: Frame, into: InputArray) -> InputAge:
-        self._detector.model.fill(self._masks.apply(frame.picture), into)
+        self._detector.model.fill(frame.picture, into)
         return InputAge(frame.captured_ns, state_age_ns=0)
 
     def _decided(self, decision: Decision[Frame]) -> None:
+        frame = decision.reading
         self._decided_s = time.monotonic()
-        options, frame, model = self._options, decision.reading, self._detector.model
-        detections = model.read(
+        self._rate.note_result(frame.captured_ns, time.monotonic_ns())
+        if frame is self._awaited:
+            self._awaited = None
+        self._detections = self._detector.model.read(
             decision.outputs,
             decision.model.input.shape,
             frame,
-            WEAK_SHARE * options.score_min,
+            WEAK_SHARE * self._options.score_min,
         )
+        self._observe(frame)
+
+    def _observe(self, frame: Frame) -> None:
+        """Turn the last detections into the observations of a frame."""
+        options, model = self._options, self._detector.model
         lens = Lens(options.view_deg, model.heights_m, options.approaches)
         self._scene.want(model.kinds)
-        self._newest = self._scene.see(detections, lens, frame.captured_ns, frame.aspect)
+        self._newest = self._scene.see(self._detections, lens, frame.captured_ns, frame.aspect)
         if self.pictures is not None:
-            self.pictures.see(frame, detections, self._scene.objects)
+            self.pictures.see(frame, self._scene.objects, self._scene.crossed)
         for observation in self._newest:
             self._counted.update(observation.counts)
         self._decided_or_ended.set()

@@ -1,7 +1,8 @@
 """The part that stores the best image of each object that a device's cameras see, and serves their newest frames.
 
 Once a second the part polls each sensor for improved images, which are encoded and written in a thread. A camera with
-`pictures = "fleet"` also publishes a small image every ten seconds; a camera with "device" never does.
+`pictures = "fleet"` also publishes a small image every ten seconds; a camera with "device" never does. Such a
+camera also answers the calls of other devices whose page shows its live view (`live.py`).
 
 If encoding or writing fails, the image is lost, and `flockmq status` shows why.
 """
@@ -14,8 +15,11 @@ import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
 
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.core.config.device_config import HistoryConfig
@@ -27,11 +31,14 @@ from flockmq_agent.sensors.images.limits import (
     HELD_MAX,
     HOLD_S,
     LISTED_MAX,
+    LIVE_SENT_BYTES_MAX,
+    LIVE_SENT_SIDE_MAX,
     SEND_S,
     SENT_BYTES_MAX,
     SENT_SIDE_MAX,
     SIDE_MAX,
 )
+from flockmq_agent.sensors.images.live import SERVICE, LiveFrame, LiveFrames, LiveRequest
 from flockmq_agent.sensors.images.store import ImageStore
 from flockmq_broker.api.runtime import get_logger
 from flockmq_broker.api.topics import picture_topic
@@ -42,10 +49,11 @@ if TYPE_CHECKING:
     import numpy as np
     import numpy.typing as npt
 
-    from flockmq_agent.core.interfaces.images import SensorImages
+    from flockmq_agent.core.interfaces.images import Renderer, SensorImages
     from flockmq_agent.core.parts.base import PartTasks
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.sensors.images.store import StoredImage
+    from flockmq_broker.api.node import Request
 
 __all__ = ["ImagesPart"]
 
@@ -54,7 +62,7 @@ logger = get_logger(__name__)
 FOLDER: Final = "pictures"
 """The name of the images' folder within the state folder."""
 POLL_S: Final = 1.0
-"""Interval for polling the sensors. Each improved image costs about 10 ms in a thread."""
+"""Interval for polling the sensors. Each improved image costs up to 10 ms in a thread."""
 
 
 @dataclass(slots=True)
@@ -82,6 +90,8 @@ class ImagesPart(Part):
         """By sensor and id: when the first image of each object in sight was taken."""
         self._pending: dict[tuple[str, str], _PendingImage] = {}
         self._problem = ""
+        self._live = LiveFrames()
+        context.calls.serve(SERVICE, self._answer, binary=True)
 
     def runs(self) -> PartTasks:
         return {"pictures": self._run}
@@ -114,10 +124,42 @@ class ImagesPart(Part):
                 aged_at = now_s + 60
                 await self._in_thread(self._album.forget_aged, self._wall_ms())
 
-    async def newest(self, sensor: str) -> bytes | None:
+    async def newest(
+        self, sensor: str, side_max: int = SIDE_MAX, bytes_max: int = BYTES_MAX
+    ) -> bytes | None:
         """Return the newest frame of a sensor as JPEG; None if there is none."""
-        pictures = self.sensors.get(sensor)
-        return await self._encode(pictures.newest(), SIDE_MAX, BYTES_MAX) if pictures else None
+        frame = await self._live_frame(sensor, side_max, bytes_max, None)
+        return None if frame is None else frame.jpeg
+
+    async def live(
+        self, sensor: str, side_max: int = SIDE_MAX, bytes_max: int = BYTES_MAX
+    ) -> LiveFrame | None:
+        """Return the present frame of a sensor's live view; None if there is none."""
+        make = partial(self._live_frame, sensor, side_max, bytes_max)
+        return await self._live.get((sensor, side_max), make)
+
+    async def _live_frame(
+        self, sensor: str, side_max: int, bytes_max: int, last: LiveFrame | None
+    ) -> LiveFrame | None:
+        """Encode the newest frame of a sensor, unless that is `last`."""
+        newest = self.sensors[sensor].newest()
+        if newest is None:
+            return None
+        view, render = newest
+        if last is not None and last.view.frame == view.frame:
+            return last
+        jpeg: bytes | None = await self._in_thread(_rendered_jpeg, render, side_max, bytes_max)
+        return None if jpeg is None else LiveFrame(view, jpeg)
+
+    async def _answer(self, request: Request) -> bytes:
+        """Answer another device's call for a live frame: with nothing if there is no newer one."""
+        asked = msgspec.msgpack.decode(request.payload, type=LiveRequest)
+        pictures = self.sensors.get(asked.sensor)
+        if pictures is None or pictures.access != "fleet":
+            raise PermissionError(f'{asked.sensor} is no camera with pictures = "fleet"')
+        frame = await self.live(asked.sensor, LIVE_SENT_SIDE_MAX, LIVE_SENT_BYTES_MAX)
+        is_new = frame is not None and frame.view.frame != asked.after
+        return msgspec.msgpack.encode(frame) if is_new else b""
 
     async def kept(self) -> list[StoredImage]:
         """List the newest stored images of objects."""
@@ -134,7 +176,7 @@ class ImagesPart(Part):
         shots, in_sight = pictures.take()
         now_s = time.monotonic()
         for shot in shots:
-            jpeg = await self._encode(shot.picture, SIDE_MAX, BYTES_MAX)
+            jpeg = await self._in_thread(_jpeg, shot.picture, SIDE_MAX, BYTES_MAX)
             if jpeg is None:
                 continue
             key = name, shot.id
@@ -160,20 +202,10 @@ class ImagesPart(Part):
         for name, pictures in self.sensors.items():
             if pictures.access != "fleet":
                 continue
-            jpeg = await self._encode(pictures.newest(), SENT_SIDE_MAX, SENT_BYTES_MAX)
+            jpeg = await self.newest(name, SENT_SIDE_MAX, SENT_BYTES_MAX)
             if jpeg is not None:
                 topic = picture_topic(site=site, device=device, sensor=name)
                 self._here.node.publish_nowait(topic, jpeg)
-
-    async def _encode(
-        self, picture: npt.NDArray[np.uint8] | None, side_max: int, bytes_max: int
-    ) -> bytes | None:
-        if picture is None:
-            return None
-        from flockmq_agent.sensors.images.jpeg import jpeg_of  # noqa: PLC0415 - OpenCV: 40 MB
-
-        result: bytes | None = await self._in_thread(jpeg_of, picture, side_max, bytes_max)
-        return result
 
     async def _in_thread(self, work: Callable[..., Any], *arguments: Any) -> Any:
         """Run a function in the image thread and return its result; None if it fails."""
@@ -200,3 +232,13 @@ class ImagesPart(Part):
             pending = self._pending.pop(key)
             self._album.keep(pending.at_ms, key[0], pending.kind, key[1], pending.jpeg)
         self._problem = ""
+
+
+def _jpeg(picture: npt.NDArray[np.uint8], side_max: int, bytes_max: int) -> bytes:
+    from flockmq_agent.sensors.images.jpeg import jpeg_of  # noqa: PLC0415 - OpenCV: 40 MB
+
+    return jpeg_of(picture, side_max, bytes_max)
+
+
+def _rendered_jpeg(render: Renderer, side_max: int, bytes_max: int) -> bytes:
+    return _jpeg(render(side_max), side_max, bytes_max)

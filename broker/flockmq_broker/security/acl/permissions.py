@@ -76,9 +76,9 @@ def _writer(written_by: str) -> _Writer:
 KNOWN_TOPICS_MAX: Final = 20_000
 """Size of the cache of permitted topics, over all origins, at about 100 bytes each. The cache is cleared when full: a
 check costs 3 us."""
-OWN_SERVICES: Final = frozenset({"elsewhere", "elsewhere-readings", "kept-readings"})
+OWN_SERVICES: Final = frozenset({"elsewhere", "elsewhere-readings", "kept-readings", "live-view"})
 """Services that only devices may call, not their programs. Gateways use them to forward messages from remote sites
-(`elsewhere`) and to fetch readings."""
+(`elsewhere`) and to fetch readings, and the page to fetch the frames of cameras."""
 _NONE: Final[frozenset[str]] = frozenset()
 _WRITERS: Final = {row.name: _writer(row.written_by) for row in TABLE}
 _RIGHTS: Final = {

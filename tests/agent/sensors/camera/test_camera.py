@@ -23,6 +23,7 @@ from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.worker import protocol as wire
 from flockmq_agent.sensors.camera.capture import reader as capture
 from flockmq_agent.sensors.camera.detection import shared_worker
+from flockmq_agent.sensors.camera.detection.detections import Detection
 from flockmq_agent.sensors.camera.sensor import CameraSensor, Options, make
 from tests.agent.sensors.camera.lot import OBSTACLE, looking
 from tests.agent.sensors.camera.scripted import DETECTOR, GREEN, RED, Scripted, endless, scene
@@ -111,6 +112,56 @@ async def test_standing_thing_is_an_obstacle_until_it_leaves(labels):
     await watch(sensor, story)
 
 
+async def test_model_rests_while_nothing_moves_and_nobody_is_forgotten():
+    yard = Yard((1, 0, RED))
+    sensor = CameraSensor(options(gone_ms=0, rest_ms=20_000), yard.source.open)
+
+    async def story(next_where):
+        await next_where(lambda _: sensor.report().counters["still"] > 20)
+        decided = sensor.report().counters["decided"]
+        for _ in range(20):
+            assert [each.id for each in (await next_where(lambda _: True)).sightings] == ["seen-1"]
+        assert sensor.report().counters["decided"] <= decided + 1
+        yard.things = ()
+        await next_where(seen(0))
+
+    await watch(sensor, story)
+
+
+@pytest.mark.parametrize("things", [(), ((1, 0, RED),)], ids=["ghost", "miss"])
+async def test_one_wrong_result_is_not_repeated_while_nothing_moves(monkeypatch, things):
+    yard = Yard(*things)
+    sensor = CameraSensor(options(rest_ms=20_000), yard.source.open)
+    model, wrong = sensor._detector.model, []
+    read = model.read
+    monkeypatch.setattr(model, "read", lambda *given: wrong.pop() if wrong else read(*given))
+
+    async def story(next_where):
+        await next_where(lambda _: sensor.report().counters["still"] > 20)
+        wrong.append([] if things else [Detection("ghost", 0.9, (0.1, 0.1, 0.5, 0.5))])
+        yard.things = (*things, (3, 3, (0, 0, 60)))  # a shadow wakes the model
+        await next_where(lambda _: not wrong)
+        still = sensor.report().counters["still"]
+        await next_where(lambda _: sensor.report().counters["still"] > still + 20)
+        assert [track.missed for track in sensor._scene.objects] == [False] * len(things)
+
+    await watch(sensor, story)
+
+
+async def test_motion_behind_a_mask_does_not_wake_the_model():
+    yard = Yard()
+    masks = [[[0, 0], [0.5, 0], [0.5, 1], [0, 1]]]
+    sensor = CameraSensor(options(masks=masks, rest_ms=20_000), yard.source.open)
+
+    async def story(next_where):
+        for number in range(10):
+            yard.things = ((number % 4, 0, RED),)
+            await next_where(lambda _: True)
+        assert sensor.report().counters["decided"] <= 2
+
+    await watch(sensor, story)
+
+
 async def test_observations_use_newer_frames():
     sensor = CameraSensor(options(), Yard((0, 0, RED)).source.open)
 
@@ -154,7 +205,7 @@ async def test_model_runs_on_the_processor_while_the_edge_tpu_is_away(tpu, monke
     monkeypatch.setattr(failover_client, "plugged_in", lambda: "USB 1-1")
     monkeypatch.setattr(failover_client, "TPU_RETRY_S", 0.1)
     monkeypatch.setattr(failover_client, "OPEN_BACKOFF_S", 0.3)
-    chosen = options(edge_tpu_model=str(MODELS / "detector_edgetpu.tflite"))
+    chosen = options(edge_tpu_model=str(MODELS / "detector_edgetpu.tflite"), rest_ms=0)
     sensor = CameraSensor(chosen, Yard((1, 0, RED)).source.open)
 
     async def story(next_where):
@@ -300,6 +351,7 @@ def test_missing_file_is_explained_before_the_start(wrong, reason):
         {"source": 0},
         {"source": 0, "model": "m", "colour": True},
         {"source": -1, "model": "m"},
+        {"source": 0, "model": "m", "rotate": 45},
         *(
             {"source": 0, "model": "m", name: value}
             for name in ("mean", "deviation")
@@ -316,7 +368,7 @@ def test_invalid_camera_options_are_explained(wrong):
 def test_missing_opencv_is_explained(monkeypatch):
     monkeypatch.setitem(sys.modules, "cv2", None)
     monkeypatch.delitem(sys.modules, "flockmq_agent.sensors.camera.capture.opencv", raising=False)
-    with pytest.raises(SensorError, match=r"pip install 'flockmq\[camera\]'"):
+    with pytest.raises(SensorError, match="pip install opencv-python-headless"):
         make("lot-1", {"source": 0, "model": str(DETECTOR)})
 
 

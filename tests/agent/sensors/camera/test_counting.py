@@ -10,9 +10,11 @@ from typer.testing import CliRunner
 
 from flockmq_agent.cli.program import program
 from flockmq_agent.contract.errors import AgentError, SensorError
+from flockmq_agent.core.config.device_config import BrokerConfig, Config, SensorConfig
+from flockmq_agent.device import Device
 from flockmq_agent.sensors.camera.sensor import make
 from tests.agent.sensors.camera.detection_graphs import Known, brightest, brightest_rfdetr, dfine
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, until
 
 pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
 
@@ -39,7 +41,7 @@ def shop(tmp_path):
     }
 
 
-async def observe(options, name, until):
+async def observe(options, name, is_last):
     """Return the observations of a camera until a condition holds for one."""
 
     camera = make("shop", options)
@@ -48,7 +50,7 @@ async def observe(options, name, until):
     async with asyncio.timeout(DEADLINE_S), aclosing(camera.observations()) as observations:
         async for observation in observations:
             seen.append(observation)
-            if until(observation):
+            if is_last(observation):
                 return seen
     raise AssertionError("it ended")
 
@@ -63,7 +65,8 @@ async def test_film_of_two_crossings_is_counted(shop, tmp_path):
         return observation.reading["lines"]["entry"]["out"] == 1
 
     seen = await observe(options, "door", both)
-    assert [number for each in seen for _, number in each.counts] == [1, -1]
+    counts = [count for each in seen for count in each.counts]
+    assert counts == [("entry", 1), ("entry-person", 1), ("entry", -1), ("entry-person", -1)]
     assert seen[-1].reading["lines"] == {"entry": {"in": 1, "out": 1}}
     assert {each.reading["person"] for each in seen} == {0, 1}
     assert any(each.reading["zones"] == {"till": {"person": 1}} for each in seen)
@@ -76,6 +79,27 @@ async def test_camera_without_a_name_also_counts_for_programs_that_know_junction
     assert [each.name for each in seen[-2:]] == ["objects", "junction"]
     assert seen[-1].reading.vehicles == (0, 0, 1)
     assert seen[-1].reading.speed_mps == ()
+
+
+@pytest.mark.parametrize("degrees", [90, 180, 270])
+async def test_turned_camera_sees_the_figure_upright(shop, tmp_path, degrees):
+    mounted = np.ascontiguousarray(np.rot90(picture((0.7, 0.8)), degrees // 90))
+    cv2.imwrite(str(tmp_path / "photo.png"), mounted)
+    options = shop | {"source": str(tmp_path / "photo.png"), "rotate": degrees, "frames_min": 1}
+    (seen,) = await observe(options, "door", lambda _: True)
+    assert seen.sightings[0].box == pytest.approx([0.65, 0.4, 0.75, 0.8], abs=0.015)
+
+
+async def test_device_with_a_line_and_too_few_frames_has_a_problem(shop, tmp_path):
+    film(tmp_path / "door.avi", [None] * 5)
+    assert not list(make("shop", shop | {"frames_per_s": 1}).find_problems())
+    options = shop | {"frames_per_s": 1, "lines": {"entry": LINE}}
+    sensor = SensorConfig("flockmq_agent.sensors.camera.sensor:make", options, "door")
+    config = Config(
+        device="shop", state=str(tmp_path / "state"), broker=BrokerConfig(port=0), sensor=(sensor,)
+    )
+    async with Device(config) as device:
+        await until(lambda: "door examines too few frames" in str(device.report()), "the problem")
 
 
 async def test_masked_figure_is_not_seen(shop, tmp_path):
@@ -112,6 +136,11 @@ def test_detect_shows_boxes_scores_labels_and_zones(shop, tmp_path):
     assert (seen != photo).any()
     found = json.loads(detect(tmp_path, shop, "--json"))
     assert found["objects"][0]["box"] == pytest.approx([0.65, 0.4, 0.75, 0.8], abs=0.01)
+
+
+def test_detect_turns_the_photo_like_the_camera(shop, tmp_path):
+    cv2.imwrite(str(tmp_path / "photo.png"), np.rot90(picture((0.7, 0.8))))
+    assert "x 0.65 to 0.75, y 0.40 to 0.80" in detect(tmp_path, shop | {"rotate": 90})
 
 
 def test_detect_reports_small_boxes_exactly(shop, tmp_path):

@@ -62,6 +62,28 @@ def test_lost_object_stays_an_obstacle_but_does_not_count(lost_ms, people):
     assert [sighting.id for sighting in seen[0].sightings] == ["seen-1", "seen-2"]
 
 
+def test_crossings_are_counted_by_kind():
+    options = Options(source=0, model="m", lines={"entry": ((0, 0.6), (1, 0.6))})
+    scene, lens = Scene(options), Lens(40.0, {}, options.approaches)
+    scene.name = "door"
+    scene.want(["person", "car"])
+    scene.keep_field("door", "crossings.entry.dog.in")
+    counts = []
+    for frame in range(12):
+        down, up = 0.4 + frame / 25, 0.84 - frame / 25
+        person = Detection("person", 0.9, (down - 0.3, 0.1, down, 0.2))
+        car = Detection("car", 0.9, (up - 0.3, 0.6, up, 0.9))
+        seen = scene.see([person, car], lens, frame * 200_000_000, 1.0)
+        counts += [count for each in seen for count in each.counts]
+    assert seen[0].reading["lines"] == {"entry": {"in": 1, "out": 1}}
+    assert seen[0].reading["crossings"]["entry"] == {
+        "person": {"in": 1, "out": 0},
+        "car": {"in": 0, "out": 1},
+        "dog": {"in": 0, "out": 0},
+    }
+    assert sorted(counts) == [("entry", -1), ("entry", 1), ("entry-car", -1), ("entry-person", 1)]
+
+
 def test_crowd_is_counted_whole():
     boxes = [(16 + 32 * x, 16 + 32 * y, 20, 20, 0.9) for x in range(15) for y in range(10)]
     output = np.array(boxes, np.float32).T[None]

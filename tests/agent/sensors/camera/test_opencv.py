@@ -19,6 +19,7 @@ from tests.support.ports import closed_port
 
 cv2 = pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
 opencv = pytest.importorskip("flockmq_agent.sensors.camera.capture.opencv")
+RtspCamera = pytest.importorskip("bench.cameras.rtsp").RtspCamera
 
 SECRET = "hunter2"
 FRAMES = 5
@@ -78,8 +79,13 @@ def test_pictures_for_a_detr_are_those_of_pillow(name):
     ]
 
 
-@pytest.mark.parametrize(("cameras", "threads"), [(1, 4), (2, 2), (3, 1), (16, 1)])
-def test_cameras_share_the_threads_that_decode(tmp_path, monkeypatch, cameras, threads):
+@pytest.mark.parametrize(
+    ("cameras", "needed", "threads"), [(1, 1, 1), (1, 2, 2), (1, 8, 4), (2, 8, 2), (16, 8, 1)]
+)
+def test_decoder_gets_the_threads_that_it_needs_within_its_share(
+    tmp_path, monkeypatch, cameras, needed, threads
+):
+    monkeypatch.setattr(opencv, "THREAD_PIXELS_PER_S", 64 * 64 * FPS / needed)
     path = str(tmp_path / "yard.mp4")
     writer = cv2.VideoWriter(path, cv2.VideoWriter.fourcc(*"mp4v"), FPS, (64, 64))
     writer.write(scene())
@@ -163,6 +169,62 @@ def test_silent_stream_is_lost_after_a_timeout(monkeypatch):
         pytest.raises(SourceLost, match="its machine answers, but gives no video"),
     ):
         opened(f"rtsp://127.0.0.1:{silent.getsockname()[1]}/live")
+
+
+def numbered(number):
+    """Return a grey frame whose brightness tells its number."""
+    return np.full((64, 64, 3), number % 50 * 5, np.uint8)
+
+
+def next_number(source):
+    assert source.grab()
+    return round(source.picture().mean() / 5)
+
+
+def test_dead_camera_does_not_keep_another_from_opening(video):
+    def open_in_vain():
+        with contextlib.suppress(SourceLost):
+            opened(f"rtsp://127.0.0.1:{dead.getsockname()[1]}/live")
+
+    with socket.create_server(("127.0.0.1", 0)) as dead:
+        waiting = threading.Thread(target=open_in_vain)
+        waiting.start()
+        with dead.accept()[0] as client:
+            assert client.recv(4096).startswith(b"OPTIONS")
+            assert len(frames(opened(str(video)))) == FRAMES
+            client.setblocking(False)
+            with pytest.raises(BlockingIOError):  # OpenCV has not given up on the dead one yet
+                client.recv(4096)
+    waiting.join()
+
+
+def test_small_stream_has_no_threads_that_hold_frames_back():
+    with RtspCamera(numbered, 100) as camera, contextlib.closing(opened(camera.address)) as source:
+        assert source._capture.get(cv2.CAP_PROP_N_THREADS) == 1
+        assert camera.clients == 1
+
+
+def test_damaged_packets_do_not_end_a_stream():
+    with (
+        RtspCamera(numbered, 200, damaged={24, 25, 26}) as camera,
+        contextlib.closing(opened(camera.address)) as source,
+    ):
+        while next_number(source) < 40:
+            pass
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "habit",
+    [{"answer_s": 1.5}, {"first": 1, "key_every": 220}],
+    ids=["slow answers", "late key frame"],
+)
+def test_slow_camera_opens(habit):
+    with (
+        RtspCamera(numbered, 20, **habit) as camera,
+        contextlib.closing(opened(camera.address)) as source,
+    ):
+        assert next_number(source) == habit.get("key_every", 0) % 50
 
 
 class _Stream(http.server.BaseHTTPRequestHandler):

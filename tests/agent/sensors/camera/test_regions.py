@@ -34,7 +34,8 @@ class Scene:
             Detection("person", 0.9, (y - height, x - width / 2, y, x + width / 2)) for x, y in feet
         ]
         self.tracks = self.tracker.see(found, self.now_ns)
-        self.crossed += self.regions.see(self.tracker.tracks, self.now_ns)
+        crossed = self.regions.see(self.tracker.tracks, self.now_ns)
+        self.crossed += [(each.line, each.direction) for each in crossed]
 
     def skip(self):
         """Get no frame."""

@@ -42,8 +42,10 @@ def detect(
     try:
         from flockmq_agent.sensors.camera import photo_check  # noqa: PLC0415 - OpenCV is optional
     except ImportError as error:
-        raise SensorError(f"this needs OpenCV: {error}; pip install 'flockmq[camera]'") from None
-    image = photo_check.read_photo(photo)
+        raise SensorError(
+            f"this needs OpenCV: {error}; pip install opencv-python-headless"
+        ) from None
+    image = photo_check.read_photo(photo, options.rotate)
     with waiting("running the model"):
         result = asyncio.run(photo_check.find_objects(options, image))
     if out is not None:

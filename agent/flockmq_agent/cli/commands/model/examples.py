@@ -164,7 +164,9 @@ def _read_image(path: Path, tensor: TensorInfo, low: float, high: float) -> Arra
         from flockmq_agent.sensors.camera import photo_check  # noqa: PLC0415 - OpenCV is optional
         from flockmq_agent.sensors.camera.capture import opencv  # noqa: PLC0415 - OpenCV is optional
     except ImportError as error:
-        raise ModelUnusable(f"this needs OpenCV: {error}; pip install 'flockmq[camera]'") from None
+        raise ModelUnusable(
+            f"this needs OpenCV: {error}; pip install opencv-python-headless"
+        ) from None
     image_size = shape[1:] if colours_first else shape[:2]
     image = opencv.prepared(
         photo_check.read_photo(path), (image_size[0], image_size[1]), ImageFit.STRETCHED

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 __all__ = ["PiCameraSource"]
 
 SILENT_S: Final = 5.0
-"""Read time-out after which the camera is reopened; the same as for streams (`opencv.py`)."""
+"""Read time-out after which the camera is reopened. A module delivers many frames a second, also in the dark."""
 RGB: Final = "BGR888"
 """The pixel format for RGB: libcamera names the bytes in reverse order."""
 

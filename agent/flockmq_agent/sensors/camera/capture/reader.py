@@ -42,9 +42,8 @@ PAUSE_S: Final = 0.5
 """Initial back-off before a source is reopened; doubles each time. Covers a short network failure."""
 PAUSE_MAX_S: Final = 15.0
 """Maximum back-off, and so the longest wait for a frame after a camera is plugged in. An estimate."""
-HANG_S: Final = 20.0
-"""Time after which a blocked driver counts as hung: twice OpenCV's time-outs to open and read a stream (`opencv.py`).
-"""
+HANG_S: Final = 45.0
+"""Time after which a blocked driver counts as hung: more than twice the time-out to open a stream (`opencv.py`)."""
 FROZEN_S: Final = 60.0
 """Time after which an unchanged stream counts as frozen. Encoders may repeat a frame until the next key frame, which
 most send every few seconds. An estimate."""
@@ -70,7 +69,7 @@ class Opened(Protocol):
     aspect: float
     """Aspect ratio (width / height) of the frames before they were resized."""
     whole: Picture | None
-    """The last frame for display, RGB; None unless it was requested."""
+    """The last frame for display, BGR; None unless it was requested."""
 
     def grab(self) -> bool:
         """Wait for the next frame. Return False if there are no more."""

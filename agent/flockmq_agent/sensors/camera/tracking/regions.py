@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass, field
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from flockmq_agent.world.floor.geometry import contains, cross_product
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.sensors.camera.geometry.polygons import Point
 
-__all__ = ["FRAMES", "Regions", "foot_of"]
+__all__ = ["FRAMES", "Crossing", "Regions", "foot_of"]
 
 FRAMES: Final = 3
 """Consecutive frames needed to confirm a zone change or a crossing, as for new objects. Source: SORT."""
@@ -48,11 +48,21 @@ class TrackedObject(Protocol):
     confirmed: bool
 
 
+class Crossing(NamedTuple):
+    """An object's crossing of a line."""
+
+    line: str
+    direction: int
+    """1 for in, -1 for out."""
+    kind: str
+
+
 @dataclass(slots=True)
 class _ObjectState:
     """One object's state in relation to the zones and lines."""
 
     foot: Point
+    kind: str
     zones: dict[str, int] = field(default_factory=dict)
     """By zone: consecutive frames in which the object's position contradicted `within`."""
     within: frozenset[str] = frozenset()
@@ -80,24 +90,25 @@ class Regions:
         self._lines = lines
         self._states: dict[str, _ObjectState] = {}
 
-    def see(self, tracks: Iterable[TrackedObject], now_ns: int) -> list[tuple[str, int]]:
-        """Process all objects of a frame. Return the new crossings as (line name, 1 for in or -1 for out)."""
+    def see(self, tracks: Iterable[TrackedObject], now_ns: int) -> list[Crossing]:
+        """Process all objects of a frame, and return the new crossings."""
         states: dict[str, _ObjectState] = {}
-        crossed: list[tuple[str, int]] = []
+        crossed: list[Crossing] = []
         for track in tracks:
             foot = foot_of(track.box)
-            state = states[track.id] = self._states.get(track.id) or _ObjectState(foot)
+            state = states[track.id] = self._states.get(track.id) or _ObjectState(foot, track.kind)
             if track.seen_ns != now_ns:
                 continue
             self._update_zones(state, foot)
             crossed += [
-                (name, direction)
+                Crossing(name, direction, track.kind)
                 for name, line in self._lines.items()
                 if (direction := _update_crossing(state, name, line, track, foot))
             ]
-            state.foot = foot
+            state.foot, state.kind = foot, track.kind
         for name in self._states.keys() - states.keys():
-            crossed += self._states[name].leaving.items()
+            gone = self._states[name]
+            crossed += [Crossing(*each, gone.kind) for each in gone.leaving.items()]
         self._states = states
         return crossed
 
