@@ -6,59 +6,72 @@ import argparse
 import contextlib
 import gc
 import json
+import os
 import platform
 import sys
 import time
+from dataclasses import fields
 from itertools import count
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from sim.faults.plants import PLANTS
-from sim.runs.report import as_json, as_text
+from sim.devices import simulation as devices
+from sim.devices.simulator import DEVICES
+from sim.runs.meshes import MESHES
 from sim.runs.shrink import shrink
-from sim.runs.simulation import LARGE, Options, simulate
-from sim.runs.sweep import SweepResult, sweep
+from sim.runs.simulation import LARGE, Options
+from sim.runs.sweep import SweepResult
 from sim.scenarios import SCENARIOS
 from sim.scene import Scene
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
+    from sim.runs.simulator import R, Simulator
 
 COLLECT_AFTER: Final = 100_000
 """Allocations between two garbage collections. A fleet has millions of objects and few cycles, and the default cost a
 sixth of the time (measured)."""
+SEEDS_SHOWN: Final = 12
+"""How many failed seeds a sweep lists for each guarantee."""
 
 
 def main() -> int:
     """Run the command line."""
     gc.set_threshold(COLLECT_AFTER)
-    options, arguments = _options()
+    arguments = _parser().parse_args()
+    if arguments.devices and sys.flags.hash_randomization:
+        # Unlike the mesh, a whole device may go through a set of strings, whose order depends on this variable.
+        os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})  # noqa: S606 - this program
+    simulator: Simulator[Any] = DEVICES if arguments.devices else MESHES
     try:
         if arguments.scenario:
-            return _scenario(arguments.scenario, options.seed, as_json=arguments.json)
+            return _scenario(arguments.scenario, arguments.seed, as_json=arguments.json)
         if arguments.sweep is not None:
-            return _sweep(options, arguments.sweep, quiet=arguments.json)
-        return _run_seed(options, arguments)
+            return _sweep(simulator, _options(arguments), arguments)
+        return _run_seed(simulator, _options(arguments), arguments)
     except ValueError as error:
         print(error, file=sys.stderr)
         return 2
 
 
-def _run_seed(options: Options, arguments: argparse.Namespace) -> int:
+def _run_seed(simulator: Simulator[R], options: object, arguments: argparse.Namespace) -> int:
     began_s, cpu_began_s = time.monotonic(), time.process_time()
-    result = simulate(options)
-    seconds, cpu_seconds = time.monotonic() - began_s, time.process_time() - cpu_began_s
+    result = simulator.simulate(options)
+    wall = _wall(began_s, cpu_began_s)
     if result.violations and arguments.shrink:
-        result = shrink(result)
-    wall = {
-        "seconds": round(seconds, 2),
-        "cpu_seconds": round(cpu_seconds, 2),
-        "frames_per_cpu_s": round(result.figures["frames"] / max(cpu_seconds, 1e-9)),
+        result = shrink(simulator, result)
+    if arguments.json:
+        print(json.dumps(simulator.as_json(result, wall), indent=2))
+    else:
+        print(simulator.as_text(result, wall))
+    return 1 if result.violations else 0
+
+
+def _wall(began_s: float, cpu_began_s: float) -> dict[str, Any]:
+    return {
+        "seconds": round(time.monotonic() - began_s, 2),
+        "cpu_seconds": round(time.process_time() - cpu_began_s, 2),
         "python": platform.python_version(),
         "machine": platform.machine(),
     }
-    print(json.dumps(as_json(result, wall), indent=2) if arguments.json else as_text(result, wall))
-    return 1 if result.violations else 0
 
 
 def _scenario(name: str, seed: int, *, as_json: bool) -> int:
@@ -86,89 +99,96 @@ def _scenario(name: str, seed: int, *, as_json: bool) -> int:
     return 1 if any(row["failures"] for row in rows) else 0
 
 
-def _sweep(options: Options, seconds: float, *, quiet: bool) -> int:
-    """Run seed after seed until the time is over (0: until Ctrl-C), then report what never happened."""
-    began_s = time.monotonic()
-
-    def seeds() -> Iterator[int]:
-        for seed in count(options.seed):
-            if seconds and time.monotonic() - began_s > seconds:
-                return
-            if not quiet and seed % 100 == 0:
-                print(f"seed {seed} after {time.monotonic() - began_s:.0f} s", flush=True)
-            yield seed
-
-    done = SweepResult()
+def _sweep(simulator: Simulator[R], options: object, arguments: argparse.Namespace) -> int:
+    """Run seed after seed until the time or the seeds are used up, or Ctrl-C. Then report what never happened."""
+    began_s, cpu_began_s = time.monotonic(), time.process_time()
+    done = SweepResult(simulator)
     with contextlib.suppress(KeyboardInterrupt):
-        for seed in seeds():
-            one = sweep(options, [seed])
-            done.seeds += 1
-            done.counts.update(one.counts)
-            done.failed += one.failed
-            for failed in one.failed:
-                print(as_text(shrink(failed), {"seconds": "?"}), flush=True)
-    if quiet:
+        for seed in count(arguments.seed):
+            passed_s = time.monotonic() - began_s
+            if 0 < arguments.sweep < passed_s or done.seeds == arguments.seeds:
+                break
+            if not arguments.json and seed % 100 == 0:
+                print(f"seed {seed} after {passed_s:.0f} s", flush=True)
+            one = done.run(options, seed)
+            if one.violations and arguments.shrink:
+                print(simulator.as_text(shrink(simulator, one), {"seconds": "?"}), flush=True)
+            elif one.violations and not arguments.json:
+                broken = dict.fromkeys(row.guarantee for row in one.violations)
+                print(f"seed {seed} breaks: {', '.join(broken)}", flush=True)
+    wall = _wall(began_s, cpu_began_s)
+    if arguments.json:
         report = {
             "seeds": done.seeds,
             "failed": [result.options.seed for result in done.failed],
             "lacking": done.never_happened,
             "counts": dict(sorted(done.counts.items())),
-            "wall": {"seconds": round(time.monotonic() - began_s, 2)},
+            "wall": wall,
         }
         print(json.dumps(report, indent=2))
     else:
-        print(f"{done.seeds} seeds, {len(done.failed)} failed")
+        print(f"{done.seeds} seeds, {len(done.failed)} failed, {wall['cpu_seconds']:.0f} s of CPU")
+        for guarantee, seeds in done.failed_by_guarantee.items():
+            print(f"  {guarantee}: {len(seeds)}, such as {' '.join(map(str, seeds[:SEEDS_SHOWN]))}")
         print(f"never happened: {', '.join(done.never_happened) or 'nothing that should have'}")
     return 1 if done.failed or done.never_happened else 0
 
 
-def _options() -> tuple[Options, argparse.Namespace]:
+def _options(arguments: argparse.Namespace) -> Options | devices.Options:
+    """Return the options of a run, with the defaults of its kind.
+
+    Raises:
+        ValueError: An option belongs to the other kind.
+    """
+    names = [each.name for each in (*fields(Options), *fields(devices.Options))]
+    given = {name: value for name in names if (value := getattr(arguments, name)) is not None}
+    kind = devices.Options if arguments.devices else Options
+    if foreign := given.keys() - {each.name for each in fields(kind)}:
+        how = "does not go with" if arguments.devices else "needs"
+        raise ValueError(f"--{min(foreign)} {how} --devices")
+    if not arguments.devices and given.get("nodes", 0) >= LARGE:
+        given = {"degree": 6, "rate": 10.0} | given
+    return kind(**given)
+
+
+def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m sim", description=__doc__)
-    parser.add_argument("--nodes", type=int, default=6, help="number of devices")
-    parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--seconds", type=float, default=4.0, help="virtual seconds with faults")
-    parser.add_argument(
-        "--faults",
-        default="swarm",
-        help="swarm (the seed selects them), none, or a comma-separated list",
-    )
-    parser.add_argument(
-        "--degree", type=int, default=0, help="links per device; default 4, or 6 for large fleets"
-    )
-    parser.add_argument(
-        "--rate",
-        type=float,
-        default=0.0,
-        help="publishes per second; default 30, or 10 for large fleets",
-    )
-    parser.add_argument(
-        "--plain", action="store_true", help="publish only reliable messages of 100 bytes"
-    )
-    parser.add_argument("--plant", default="", help="inject a known bug: " + ", ".join(PLANTS))
-    parser.add_argument("--json", action="store_true")
-    parser.add_argument(
-        "--scenario", help="run a scenario: rule_01 to rule_14, wrong_clock, or all"
-    )
-    parser.add_argument(
+    add = parser.add_argument
+    add("--seed", type=int, default=1)
+    add("--nodes", type=int, help="number of devices")
+    add("--seconds", type=float, help="virtual seconds with faults")
+    add("--faults", help="swarm (the seed selects them), none, or a comma-separated list")
+    add("--plant", help="inject a known bug; an unknown name lists them")
+    add("--json", action="store_true")
+    add(
         "--sweep",
         type=float,
         metavar="SECONDS",
         help="run seed after seed, starting at --seed, for this long; 0: until Ctrl-C",
     )
-    parser.add_argument("--no-shrink", dest="shrink", action="store_false")
-    given = parser.parse_args()
-    large = given.nodes >= LARGE
-    options = Options(
-        given.seed,
-        given.nodes,
-        given.seconds,
-        given.faults,
-        given.degree or (6 if large else 4),
-        given.rate or (10.0 if large else 30.0),
-        given.plain,
-        given.plant,
+    add("--seeds", type=int, help="end a sweep after so many seeds")
+    add("--no-shrink", dest="shrink", action="store_false")
+    add = parser.add_argument_group("meshes").add_argument
+    add("--degree", type=int, help="links per device; default 4, or 6 for large fleets")
+    add("--rate", type=float, help="publishes per second; default 30, or 10 for large fleets")
+    add(
+        "--plain",
+        action="store_true",
+        default=None,
+        help="publish only reliable messages of 100 bytes",
     )
-    return options, given
+    add("--scenario", help="run a scenario: rule_01 to rule_14, wrong_clock, or all")
+    add = parser.add_argument_group("whole devices").add_argument
+    add("--devices", action="store_true", help="simulate whole devices, with clients and a hub")
+    add("--clients", help="swarm (the seed selects them), or a comma-separated list of roles")
+    add("--checks", help="all, or a comma-separated list")
+    add(
+        "--log",
+        action="store_true",
+        default=None,
+        help="print the whole story, with all that the devices log",
+    )
+    return parser
 
 
 if __name__ == "__main__":

@@ -11,12 +11,10 @@ from typing import TYPE_CHECKING, Final
 from sim.watcher import CrashKind, Watcher
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from flockmq_broker.mesh.events import Gap
     from sim.network import Network
 
-__all__ = ["MUST_HAPPEN", "CoverageWatcher", "never_happened"]
+__all__ = ["MUST_HAPPEN", "CoverageWatcher"]
 
 MUST_HAPPEN: Final = (
     "conflated",
@@ -76,8 +74,3 @@ class CoverageWatcher(Watcher):
         assert self._network is not None
         for name in self._network.devices:
             self.dying(name)
-
-
-def never_happened(counts: Mapping[str, int]) -> list[str]:
-    """Return the required events that never occurred in a sweep."""
-    return [name for name in MUST_HAPPEN if not counts.get(name)]

@@ -28,6 +28,7 @@ def command(options: Options) -> str:
 
 def as_json(result: Result, wall: dict[str, Any]) -> dict[str, Any]:
     """Return a result as JSON."""
+    cpu_seconds = max(wall["cpu_seconds"], 0.01)
     return {
         "options": asdict(result.options),
         "faults": kinds_of(result.mix),
@@ -38,7 +39,7 @@ def as_json(result: Result, wall: dict[str, Any]) -> dict[str, Any]:
         "counts": result.counts,
         "violations": [row._asdict() for row in result.violations],
         "again": command(result.options),
-        "wall": wall,
+        "wall": wall | {"frames_per_cpu_s": round(result.figures["frames"] / cpu_seconds)},
     }
 
 

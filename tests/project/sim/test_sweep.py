@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from sim.faults.plants import PLANTS
+from sim.runs.meshes import MESHES
 from sim.runs.simulation import Options, simulate
 from sim.runs.sweep import sweep
 
@@ -31,7 +32,7 @@ pytestmark = pytest.mark.slow
     [0, *(pytest.param(n * SEEDS, marks=pytest.mark.long) for n in range(1, 10))],
 )
 def test_two_hundred_seeds_have_no_violations(first):
-    done = sweep(SHORT, range(first, first + SEEDS))
+    done = sweep(MESHES, SHORT, range(first, first + SEEDS))
     assert [(r.options.seed, r.violations[0]) for r in done.failed] == []
     assert set(done.never_happened) <= set(SELDOM)
 
@@ -41,7 +42,7 @@ def test_two_hundred_seeds_have_no_violations(first):
 def test_rare_event_happens(name):
     first = SELDOM[name].seed
     for seed in range(first, first + 60):
-        done = sweep(SELDOM[name], [seed])
+        done = sweep(MESHES, SELDOM[name], [seed])
         assert not done.failed
         if done.counts[name]:
             return

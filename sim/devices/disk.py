@@ -1,0 +1,120 @@
+"""The disk of a simulated device: real files, which can be full or lose power.
+
+A power cut leaves each journal cut off somewhere after its last sync. All other files are synced by the step that
+writes them, and such a step is never interrupted here; `tests/broker/storage` tests that.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import sqlite3
+from contextlib import ExitStack, contextmanager
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Final
+from unittest.mock import patch
+
+from flockmq_broker.base.files import journal, secret_file
+from flockmq_broker.storage.delivery_log import segments
+from flockmq_broker.storage.store.database import Database
+from flockmq_broker.storage.store.state_store import Store
+from sim.devices.machines import current
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping
+    from pathlib import Path
+    from random import Random
+
+__all__ = ["Disk", "simulated_disks"]
+
+BLOCKS: Final = 1 << 20
+"""The size of a disk in blocks of 4 KiB."""
+
+
+class Disk:
+    """The state folder of one device. Each process gets its own copy, so a killed one can change nothing."""
+
+    def __init__(self, root: Path) -> None:
+        self._root, self._copies = root, 0
+        self.folder = root / "0"
+        self.fillers = 0
+        """The number of faults that keep the disk full."""
+        self.unsynced: dict[int, tuple[int, int]] = {}
+        """By inode of a journal: where its unsynced records begin and end."""
+
+    def leave(self, power_cut: Random | None) -> None:
+        """Go on with what a process leaves that ends now; in a power cut, if there is a source of randomness."""
+        self._copies += 1
+        before, self.folder = self.folder, self._root / str(self._copies)
+        self.folder.mkdir(parents=True)
+        for path in sorted(before.glob("*")):
+            if not path.name.endswith("-shm"):
+                shutil.copyfile(path, self.folder / path.name)
+            unsynced = self.unsynced.get(path.stat().st_ino)
+            if power_cut is not None and unsynced is not None and ".journal." in path.name:
+                size = power_cut.choice([unsynced[0], power_cut.randint(*unsynced)])
+                os.truncate(self.folder / path.name, size)
+        self.unsynced.clear()
+
+
+def _no_space() -> Exception:
+    return OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+def _database_full() -> Exception:
+    error = sqlite3.OperationalError("database or disk is full")
+    error.sqlite_errorcode, error.sqlite_errorname = sqlite3.SQLITE_FULL, "SQLITE_FULL"
+    return error
+
+
+@contextmanager
+def simulated_disks(disks: Mapping[str, Disk]) -> Iterator[None]:
+    """Send the writes of each machine through its disk, which `disks` has by the machine's name."""
+
+    def disk() -> Disk:
+        return disks[current().machine.name]
+
+    def unless_full(original: Any, error: Callable[[], Exception]) -> Any:
+        def guarded(*arguments: Any, **options: Any) -> Any:
+            if disk().fillers:
+                raise error()
+            return original(*arguments, **options)
+
+        return guarded
+
+    def write(file: int, data: bytes, at: int) -> int:
+        if any(data):  # the zeros that are written ahead are no records
+            unsynced, inode = disk().unsynced, os.fstat(file).st_ino
+            unsynced[inode] = unsynced.get(inode, (at,))[0], at + len(data)
+        return os.pwrite(file, data, at)
+
+    def sync(file: int) -> None:
+        disk().unsynced.pop(os.fstat(file).st_ino, None)
+
+    def statvfs(_: object) -> SimpleNamespace:
+        free = 0 if disk().fillers else BLOCKS
+        return SimpleNamespace(f_flag=0, f_frsize=4096, f_blocks=BLOCKS, f_bavail=free)
+
+    def in_memory(original: Any) -> Any:
+        def load_copy(store: Store) -> Any:
+            with patch.multiple(disk(), fillers=0, unsynced={}):
+                return original(store)
+
+        return load_copy
+
+    replacements = [
+        (journal, "_write", unless_full(write, _no_space)),
+        (journal, "_sync", sync),
+        (segments, "_for_writing", unless_full(segments._for_writing, _no_space)),
+        (segments, "_sync", lambda _: None),
+        (secret_file, "_write_temporary", unless_full(secret_file._write_temporary, _no_space)),
+        (Database, "write", unless_full(Database.write, _database_full)),
+        (Store, "_load_copy", in_memory(Store._load_copy)),
+        (os, "fsync", lambda _: None),
+        (os, "statvfs", statvfs),
+    ]
+    with ExitStack() as stack:
+        for owner, name, replacement in replacements:
+            stack.enter_context(patch.object(owner, name, replacement))
+        yield

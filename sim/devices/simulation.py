@@ -1,0 +1,154 @@
+"""Runs one seed: the clients subscribe in peace, then publish and roam under faults, and then all may settle."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import tempfile
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from sim.checkers.checker import Violation
+from sim.devices.checks import CHECKS, Judge
+from sim.devices.client import Client
+from sim.devices.faults import KINDS, FaultRunner, draw_faults, draw_kinds
+from sim.devices.ledger import Ledger
+from sim.devices.machines import running
+from sim.devices.plants import PLANTS
+from sim.devices.roles import ROLES, draw_roles
+from sim.devices.site import Site
+from sim.faults.plants import planted
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from sim.devices.faults import Fault
+
+__all__ = ["Options", "Result", "simulate"]
+
+START_S: Final = 2.0
+"""The time for the devices to link, and again for the clients to subscribe."""
+POLL_S: Final = 2.0
+QUIET_S: Final = 6.0
+"""How long all must have been well at the end of a run, so that late repeats show."""
+SETTLE_S: Final = 70.0
+"""The time after the last fault by which all must be well. The longest timeout of a device is a minute."""
+_MEMORY: Final = Path("/dev/shm")  # noqa: S108 - the folder in it has a random name
+_MAY_HEAL: Final = "served", "lost", "retained", "one-session", "replicated", "will-published"
+"""The checks whose findings may go away with time."""
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """The options of a run. The same options give the same run. Lists are separated by commas."""
+
+    seed: int
+    nodes: int = 4
+    seconds: float = 30.0
+    faults: str = "swarm"
+    """`swarm` for kinds that the seed draws, `none`, or a list of kinds and single faults."""
+    clients: str = "swarm"
+    """`swarm` for clients that the seed draws, or a list of roles."""
+    checks: str = "all"
+    plant: str = ""
+    """A bug to inject, from `plants.py`."""
+    log: bool = False
+    """Whether the story has all that the devices log, instead of their warnings."""
+
+
+@dataclass(slots=True)
+class Result:
+    """The result of a run. It depends on the options only."""
+
+    options: Options
+    faults: list[Fault]
+    clients: list[str]
+    is_ring: bool = False
+    timeline: str = ""
+    violations: list[Violation] = field(default_factory=list)
+    story: list[tuple[float, str, str]] = field(default_factory=list)
+    counts: dict[str, int] = field(default_factory=dict)
+
+
+def simulate(options: Options) -> Result:
+    """Run a seed.
+
+    Raises:
+        ValueError: An option names something that does not exist.
+    """
+    seed = options.seed
+    if options.nodes < 2:
+        raise ValueError("a site needs at least two devices")
+    kinds = (
+        draw_kinds(seed) if options.faults == "swarm" else _chosen(options.faults, KINDS, "fault")
+    )
+    roles = (
+        draw_roles(seed)
+        if options.clients == "swarm"
+        else _chosen(options.clients, ROLES, "client")
+    )
+    checks = list(CHECKS) if options.checks == "all" else _chosen(options.checks, CHECKS, "check")
+    _chosen(options.plant or "none", PLANTS, "bug")
+    result = Result(options, draw_faults(seed, kinds, options.nodes, options.seconds), roles)
+    with ExitStack() as stack:
+        memory = _MEMORY if _MEMORY.is_dir() else None
+        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="flockmq-sim-", dir=memory))
+        stack.enter_context(planted(PLANTS.get(options.plant)))
+        loop = stack.enter_context(running(seed))
+        try:
+            loop.run_until_complete(_run(result, checks, Path(folder), stack))
+        finally:
+            loop.end_processes()
+    return result
+
+
+def _chosen(text: str, known: Collection[str], what: str) -> list[str]:
+    names = [] if text == "none" else text.split(",")
+    for name in names:
+        if name.partition(".")[0] not in known:
+            raise ValueError(f"unknown {what} {name!r}; choose {', '.join(known)}")
+    return names
+
+
+async def _run(result: Result, checks: list[str], folder: Path, stack: ExitStack) -> None:
+    options, ledger = result.options, Ledger()
+    has_hub = any(ROLES[name].is_at_hub for name in result.clients)
+    site = Site(ledger, folder, options.seed, options.nodes, has_hub=has_hub)
+    stack.enter_context(site.installed(logging.INFO if options.log else logging.WARNING))
+    stack.callback(site.close)
+    clients = {name: Client(name, site, options.seed) for name in result.clients}
+    for group in (site.devices, clients):
+        for each in group.values():
+            each.start()
+        await asyncio.sleep(START_S)
+
+    for client in clients.values():
+        client.play(options.seconds)
+    runner = FaultRunner(site, clients)
+    await asyncio.gather(asyncio.sleep(options.seconds), *map(runner.run, result.faults))
+    ledger.tell("all faults have ended")
+
+    judge = Judge(site, clients)
+    await _settle(judge, ledger, [name for name in _MAY_HEAL if name in checks or name == "lost"])
+    result.violations = [
+        Violation(round(at_s * 1000), name, subject, text)
+        for name in checks
+        for at_s, subject, text in CHECKS[name](judge)
+    ]
+    result.is_ring, result.timeline = site.is_ring, site.network.trace.hexdigest()
+    result.story = list(ledger.story)
+    ledger.counts["published"] = len(ledger.messages)
+    ledger.counts["received"] = sum(map(len, ledger.receipts.values()))
+    ledger.counts["wills"] = len(ledger.wills)
+    result.counts = dict(sorted((+ledger.counts).items()))
+
+
+async def _settle(judge: Judge, ledger: Ledger, checks: list[str]) -> None:
+    """Wait until these checks have found nothing for QUIET_S, or SETTLE_S is over."""
+    began_s = unwell_s = ledger.now()
+    while ledger.now() < min(unwell_s + QUIET_S, began_s + SETTLE_S):
+        await asyncio.sleep(POLL_S)
+        if any(any(CHECKS[name](judge)) for name in checks):
+            unwell_s = ledger.now()

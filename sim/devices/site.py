@@ -1,0 +1,211 @@
+"""The devices of a simulated site and its hub: real nodes, each on a machine with a disk.
+
+The hub is a node without neighbours, which serves as an ordinary MQTT 5 broker. The first two devices bridge to it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import traceback
+from contextlib import ExitStack, contextmanager
+from itertools import combinations
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+from unittest.mock import patch
+
+from flockmq_broker.base.runtime import host_lookup, wall_clock
+from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
+from flockmq_broker.bridge.connection import BridgeAt
+from flockmq_broker.bridge.filters import Filter
+from flockmq_broker.node.node import Node
+from flockmq_broker.server.clients.sessions.session import Session
+from flockmq_broker.server.links.link import Neighbour
+from flockmq_broker.server.transport.byte_stream import ByteStream
+from flockmq_broker.storage.store.state_store import Store
+from sim.devices.disk import Disk, simulated_disks
+from sim.devices.machines import Machine, Process, current, hashed_by_serial
+from sim.devices.tcp import PORT, Network
+from sim.randomness import stream
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from flockmq_broker.topics.delivered import Delivered
+    from sim.devices.ledger import Ledger
+
+__all__ = ["HUB", "Device", "Site", "device_names"]
+
+HUB: Final = "hub"
+GATEWAYS: Final = 2
+RING_SHARE: Final = 0.3
+"""The share of seeds in which each device links with two others, instead of all."""
+OUTWARD: Final = Filter("data/#", 1, keep_s=86_400), Filter("state/#", 1)
+INWARD: Final = (Filter("orders/#", 1),)
+
+
+def device_names(number: int) -> list[str]:
+    """Return the names of a site's devices."""
+    return [f"d{each}" for each in range(1, number + 1)]
+
+
+class Device:
+    """A machine that runs a node."""
+
+    process: Process
+
+    def __init__(self, site: Site, machine: Machine, folder: Path) -> None:
+        self.name, self.machine, self.disk = machine.name, machine, Disk(folder)
+        self.neighbours: list[Neighbour] = []
+        self.hub: BrokerAddress | None = None
+        self.node: Node | None = None
+        """None while no process runs."""
+        self._site = site
+        self._has_process = False
+
+    def start(self) -> None:
+        """Start a process, after the machine if that has no power."""
+        if not self.machine.has_power:
+            self.machine.restore_power()
+        self.process, self._has_process = Process(self.machine), True
+        self.process.spawn(self._run()).add_done_callback(self._site.on_task_done)
+
+    def stop(self) -> None:
+        """Have the process shut down in order."""
+        if self.node is not None and self._has_process:
+            self.process.spawn(self._shut_down(self.node)).add_done_callback(
+                self._site.on_task_done
+            )
+
+    def kill(self, *, cuts_power: bool = False) -> None:
+        """End the process at once, if there is one."""
+        self.machine.has_power &= not cuts_power
+        if self._has_process:
+            self.node, self._has_process = None, False
+            self.process.pause()
+            self._site.network.end_process(self.process)
+            self.disk.leave(self.machine.random if cuts_power else None)
+
+    async def _run(self) -> None:
+        folder = self.disk.folder
+        store = Store(folder)
+        self._site.stores.append(store)
+        bridges = []
+        if self.hub is not None:
+            bridges = [BridgeAt(HUB, "home", self.hub, INWARD, OUTWARD, folder / "bridge.json")]
+        node = Node(
+            self.name,
+            store,
+            host=self.name,
+            port=PORT,
+            neighbours=self.neighbours,
+            bridges=bridges,
+            seed=self.machine.random.getrandbits(32),
+        )
+        node.subscribe(self._on_delivered, prefixes=("data/", "orders/", "wills/"))
+        await node.start()
+        self.node = node
+
+    async def _shut_down(self, node: Node) -> None:
+        self._site.stores.remove(node._commits._store)
+        await node.stop()
+        await asyncio.sleep(0)  # the transports report their ends
+        self.kill()
+
+    def _on_delivered(self, batch: list[Delivered]) -> None:
+        ledger = self._site.ledger
+        for each in batch:
+            if each.topic.startswith("wills/"):
+                ledger.wills.setdefault(each.payload, ledger.now())
+            else:
+                name = each.payload.partition(b" ")[0].decode()
+                ledger.messages[name].arrived_s.setdefault(self.name, ledger.now())
+
+
+class Site(logging.Handler):
+    """The devices and their network. As a handler, it records the exceptions that the devices log."""
+
+    def __init__(
+        self, ledger: Ledger, folder: Path, seed: int, size: int, *, has_hub: bool
+    ) -> None:
+        super().__init__()
+        self.ledger, self.network = ledger, Network(seed)
+        self.stores: list[Store] = []
+        """The stores that no node has closed."""
+        self.names = names = device_names(size)
+        """The devices of the mesh, without the hub."""
+        self.devices = {
+            name: Device(self, Machine(name, f"192.0.2.{number}", seed), folder / name)
+            for number, name in enumerate(names + [HUB] * has_hub, 1)
+        }
+        self.is_ring = size > 3 and stream(seed, "ring").random() < RING_SHARE
+        ring = zip(names, names[1:] + names[:1], strict=True)
+        for pair in ring if self.is_ring else combinations(names, 2):
+            for one, other in (pair, pair[::-1]):
+                address = self.devices[other].machine.address
+                self.devices[one].neighbours.append(Neighbour(other, address, PORT))
+        for name in names[:GATEWAYS] if has_hub else ():
+            self.devices[name].hub = BrokerAddress(self.devices[HUB].machine.address, PORT)
+
+    def nodes(self) -> dict[str, Node]:
+        """Return the nodes that run, by name."""
+        return {name: each.node for name, each in self.devices.items() if each.node is not None}
+
+    @contextmanager
+    def installed(self, log_level: int) -> Iterator[None]:
+        """Give the nodes this site's network and disks, and tell their log from a level on in the story."""
+        loop, logger = self.network.loop, logging.getLogger("flockmq")
+        loop.set_exception_handler(self._on_loop_error)
+        with ExitStack() as stack:
+            for each in (
+                patch.object(loop, "create_server", self.network.listen),
+                patch.object(host_lookup, "_open", self._open),
+                patch.object(wall_clock, "is_synchronised", lambda: True),
+                patch.multiple(logger, handlers=[self], propagate=False),
+                simulated_disks({name: each.disk for name, each in self.devices.items()}),
+                hashed_by_serial([ByteStream, Session]),
+            ):
+                stack.enter_context(each)
+            stack.callback(logger.setLevel, logger.level)
+            logger.setLevel(log_level)
+            yield
+
+    def close(self) -> None:
+        """Close the files of all processes."""
+        for store in self.stores:
+            store.close()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Record a line of a device's log."""
+        self.ledger.tell(f"log of {_machine()}: {record.getMessage()}")
+        if record.exc_info and record.exc_info[1] is not None:
+            self._record(record.exc_info[1])
+
+    def on_task_done(self, task: asyncio.Task[Any]) -> None:
+        """Record the exception of a task that nobody awaits."""
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._record(error)
+
+    def _on_loop_error(self, _: object, context: dict[str, Any]) -> None:
+        # The garbage collector decides when an exception that was never retrieved is reported.
+        if "exception" in context and "never retrieved" not in context["message"]:
+            self._record(context["exception"])
+
+    def _record(self, error: BaseException) -> None:
+        while isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
+        frames = reversed(traceback.extract_tb(error.__traceback__)[-4:])
+        where = " < ".join(f"{Path(each.filename).name}:{each.lineno}" for each in frames)
+        self.ledger.exceptions.append((self.ledger.now(), _machine(), f"{error!r} at {where}"))
+
+    async def _open(
+        self, family: int, address: tuple[str, int], protocol: Callable[[], Any], *_: object
+    ) -> asyncio.Transport:
+        return await self.network.connect(address[0], protocol)
+
+
+def _machine() -> str:
+    try:
+        return current().machine.name
+    except LookupError:
+        return ""
