@@ -70,6 +70,7 @@ class Node:
         tls: Where to listen for TLS, and which certificates to accept; None: no TLS, and links are plain MQTT.
         users: The accounts that may connect with name and password; None: user names are ignored.
         plugins: amqtt's authentication and topic-access plugins for plain clients, as options by class path.
+        proxies: The addresses and networks that may name their clients by the PROXY protocol.
         neighbours: Devices to dial.
         hubs: Third-party brokers through which to link with other devices.
         bridges: Foreign brokers whose own clients are joined to the mesh.
@@ -88,6 +89,7 @@ class Node:
         tls: TlsAt | None = None,
         users: UsersAt | None = None,
         plugins: Mapping[str, Mapping[str, object]] | None = None,
+        proxies: Sequence[str] = (),
         neighbours: Sequence[Neighbour] = (),
         hubs: Sequence[HubAt] = (),
         bridges: Sequence[BridgeAt] = (),
@@ -129,6 +131,7 @@ class Node:
             tls=tls,
             users=users,
             plugins=plugins,
+            proxies=proxies,
             sessions=store.sessions,
             log=store.log,
         )

@@ -83,6 +83,9 @@ class Limits:
 
     # Timeout from connecting to CONNECT. A slow radio needs a few seconds for the handshake.
     connect_timeout_s: float = 10.0
+    # Connections from proxies whose PROXY header is incomplete; beyond this the oldest is closed. A proxy sends it at
+    # once, so they are at most those that one turn accepts from the listeners' backlogs.
+    proxy_headers_max: int = 256
     # Timeout from CONNECT to CONNACK: enough to check 75 different passwords on a Pi, at an estimated 0.8 s each.
     authentication_s: float = 60.0
     # Clients whose passwords wait to be checked, one at a time: enough for the boards of a large house after a restart.

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal, TypeAlias
 
@@ -111,6 +112,18 @@ class BrokerConfig(ConfigTable, frozen=True):
     """Allow unencrypted connections from and to other machines. Only for closed networks."""
     plugins: dict[str, dict[str, Any]] = msgspec.field(default_factory=dict)
     """amqtt plugins that authenticate plain clients or check their topics, as a map from class path to options."""
+    proxies: tuple[str, ...] = ()
+    """Addresses or networks of load balancers that name their clients by the PROXY protocol; default: none."""
+
+    def __post_init__(self) -> None:
+        """Check that each proxy is an address or a network."""
+        for proxy in self.proxies:
+            try:
+                ip_network(proxy, strict=False)
+            except ValueError:
+                raise ValueError(
+                    f'proxies has {proxy!r}; write an address or a network, such as "127.0.0.1" or "192.0.2.0/24"'
+                ) from None
 
 
 class TlsConfig(ConfigTable, frozen=True):

@@ -29,6 +29,7 @@ def make_node(config: Config, store: Store, tls: TlsAt | None, users: UsersAt | 
         tls=tls,
         users=users,
         plugins=config.broker.plugins,
+        proxies=config.broker.proxies,
         hubs=[hub.at() for hub in config.hub],
         bridges=[bridge.at(config.site, Path(config.state)) for bridge in bridges],
         durability=Durability(config.store.durability),

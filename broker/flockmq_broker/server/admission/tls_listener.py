@@ -22,6 +22,7 @@ from flockmq_broker.security.trust import Trust
 from flockmq_broker.server.admission.handshake_queue import HandshakeQueue
 from flockmq_broker.server.transport.byte_stream import ByteStream, ConnectionTable
 from flockmq_broker.server.transport.deadlines import Deadline
+from flockmq_broker.server.transport.proxies import Peer, Proxies
 from flockmq_broker.server.transport.sockets import listen_on
 from flockmq_broker.server.transport.tls_handshake import server_handshake
 
@@ -39,6 +40,8 @@ class _WaitingConnection(NamedTuple):
     address: str
     neighbour: bool
     deadline: Deadline
+    peer: Peer | None
+    """The client that a proxy has named."""
 
 
 class TlsListener:
@@ -49,6 +52,7 @@ class TlsListener:
         context: Configures TLS.
         connections: Limits the rate of new connections.
         make_protocol: Creates the protocol of a connection, after its handshake.
+        proxies: The proxies that may name their clients before the handshake.
     """
 
     def __init__(
@@ -57,7 +61,9 @@ class TlsListener:
         context: ssl.SSLContext,
         connections: ConnectionTable,
         make_protocol: Callable[[], asyncio.Protocol | ByteStream],
+        proxies: Proxies | None = None,
     ) -> None:
+        self._proxies = proxies
         self._trust = trust
         self._context = context
         self._connections = connections
@@ -118,9 +124,14 @@ class TlsListener:
                     _NO_FILE_S, self._loop.add_reader, listener, self._accept
                 )
                 return
-            self._add(connection, str(address[0]))
+            add = partial(self._add, connection, address[0])
+            if self._proxies is not None and self._proxies.includes(address[0]):
+                self._proxies.read_header(connection, address[0], add)
+            else:
+                add(None)
 
-    def _add(self, connection: socket.socket, address: str) -> None:
+    def _add(self, connection: socket.socket, address: str, peer: Peer | None) -> None:
+        address = address if peer is None else peer[0]
         neighbour = self._trust.knows_neighbour_at(address)
         if not self._connections.has_room(address, neighbour=neighbour):
             connection.close()
@@ -130,7 +141,9 @@ class TlsListener:
         deadline = Deadline(
             self._loop, self._limits.handshake_s, partial(self._on_timeout, descriptor)
         )
-        self._waiting[descriptor] = _WaitingConnection(connection, address, neighbour, deadline)
+        self._waiting[descriptor] = _WaitingConnection(
+            connection, address, neighbour, deadline, peer
+        )
         dropped = self._queue.add(descriptor, address, neighbour=neighbour)
         if dropped is not None:
             self._connections.counters.handshakes_dropped += 1
@@ -171,7 +184,7 @@ class TlsListener:
             connection.deadline.cancel()
             self._evict_if_full()
             unclaimed = [connection.socket]
-            task = self._loop.create_task(self._shake_hands(unclaimed, connection.address))
+            task = self._loop.create_task(self._shake_hands(unclaimed, connection))
             self._handshakes[task] = connection.neighbour
             task.add_done_callback(partial(self._end_handshake, unclaimed))
         self._start_timer = self._loop.call_at(self._next_s, self._start_next)
@@ -189,11 +202,17 @@ class TlsListener:
         for connection in unclaimed:  # the task was cancelled before it began
             connection.close()
 
-    async def _shake_hands(self, unclaimed: list[socket.socket], address: str) -> None:
+    async def _shake_hands(
+        self, unclaimed: list[socket.socket], waiting: _WaitingConnection
+    ) -> None:
         """Run a handshake. The socket is removed from `unclaimed`, since asyncio is then responsible for closing it."""
         try:
             await server_handshake(
-                unclaimed.pop(), self._context, self._limits.handshake_s, self._make_protocol
+                unclaimed.pop(),
+                self._context,
+                self._limits.handshake_s,
+                self._make_protocol,
+                waiting.peer,
             )
         except (OSError, EOFError) as error:
-            self._trust.refuse_handshake(error, address)
+            self._trust.refuse_handshake(error, waiting.address)

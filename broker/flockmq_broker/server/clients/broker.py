@@ -34,12 +34,13 @@ from flockmq_broker.server.clients.wills.replicas import WillReplicator
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.statistics import BrokerStatistics
 from flockmq_broker.server.transport.byte_stream import ConnectionTable
+from flockmq_broker.server.transport.proxies import Proxies
 from flockmq_broker.server.transport.sockets import is_any_ipv6, is_ipv4, listen_on
 from flockmq_broker.storage.delivery_log.losses import ReaderKind
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from flockmq_broker.mesh.events import ValueReplaced
     from flockmq_broker.security.trust import TlsAt
@@ -89,6 +90,7 @@ class EmbeddedBroker:
             it.
         users: The users who may log in by name and password; with None, names are ignored.
         plugins: amqtt's plugins for plain clients: options by the dotted path of the class.
+        proxies: The addresses and networks that may name their clients by the PROXY protocol.
         limits: The broker's limits.
         sessions: The stored persistent sessions.
         log: The stored delivery log; with None, the log is only in memory.
@@ -109,6 +111,7 @@ class EmbeddedBroker:
         tls: TlsAt | None = None,
         users: UsersAt | None = None,
         plugins: Mapping[str, Mapping[str, object]] | None = None,
+        proxies: Sequence[str] = (),
         limits: Limits | None = None,
         sessions: Iterable[StoredSession] = (),
         log: StoredLog | None = None,
@@ -137,6 +140,7 @@ class EmbeddedBroker:
         self.counters: Counters = self._router.counters
         counters = self.counters
         self._connections = ConnectionTable(limits, counters, self._router.slices)
+        self._proxies = Proxies(proxies, self._connections)
         self._trust = tls.trust if tls is not None else None
         self._seals = tls.seals if tls is not None else None
         self._users = users.users if users is not None else None
@@ -373,6 +377,7 @@ class EmbeddedBroker:
             return
         for listener in self._listeners.values():
             listener.close()
+        self._proxies.close()
         self._router.wills.close()
         self._will_copies.close()
         self._router.shares.close()
@@ -400,7 +405,11 @@ class EmbeddedBroker:
                 from flockmq_broker.server.admission.tls_listener import TlsListener  # noqa: PLC0415 - a device without an identity saves 0.3 MB
 
                 tls = TlsListener(
-                    self._trust, self._trust.server, self._connections, self._new_tls_connection
+                    self._trust,
+                    self._trust.server,
+                    self._connections,
+                    self._new_tls_connection,
+                    self._proxies,
                 )
                 tls.listen(host, port)
                 return tls
@@ -411,9 +420,13 @@ class EmbeddedBroker:
             if name == _WEBSOCKET:
                 from flockmq_broker.server.transport.websocket import listen_for_websockets  # noqa: PLC0415 - it takes 20 ms
 
-                return await listen_for_websockets(self._connections, self._new_connection, address)
+                return await listen_for_websockets(
+                    self._connections, self._proxies, self._new_connection, address
+                )
             loop = asyncio.get_running_loop()
-            return await loop.create_server(self._new_connection, reuse_address=True, **address)
+            return await loop.create_server(
+                lambda: self._proxies.before(self._new_connection()), reuse_address=True, **address
+            )
         except OSError as error:
             if "sock" in address:
                 address["sock"].close()

@@ -27,6 +27,7 @@ from flockmq_broker.server.transport.addresses import network_of
 from flockmq_broker.server.transport.connection_slots import ConnectionSlots, SlotKind
 from flockmq_broker.server.transport.deadlines import READ_GRACE_S, Deadline
 from flockmq_broker.server.transport.lost_transport import LostTransport
+from flockmq_broker.server.transport.proxy_header import SIGNATURES
 from flockmq_broker.server.transport.sockets import (
     acknowledged_ago_s,
     enable_keepalive,
@@ -239,6 +240,9 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         """Handle what was read, from any transport."""
         if self._is_closed:
             return
+        if not self._last_received_s and data.startswith(SIGNATURES):
+            self._refuse_proxy()
+            return
         self._last_received_s = self._loop.time()
         self._counters.bytes_in += len(data)
         if not self._is_paused and self._slices.is_over_for(len(data)):
@@ -252,6 +256,14 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         if self._acks_are_delayed and len(data) <= _NAGLE_BYTES and not self._is_neighbour:
             self._has_written = False
             self._loop.call_soon(self._acknowledge_unless_written)
+
+    def _refuse_proxy(self) -> None:
+        assert self._transport is not None, "data has arrived"
+        self._connections.count_refused(
+            f"a connection from {peer_address(self._transport)}: it sent a PROXY header, but is not "
+            "among `proxies` in [broker]"
+        )
+        self.close("a PROXY header")
 
     def _acknowledge_unless_written(self) -> None:
         """Send the TCP acknowledgement after this turn's flush, unless a reply carried it.

@@ -20,6 +20,7 @@ from typing import Final, cast
 
 from flockmq_broker.server.limits import READ_BYTES
 from flockmq_broker.server.transport.byte_stream import ByteStream
+from flockmq_broker.server.transport.proxies import Peer, with_peer
 from flockmq_broker.server.transport.sockets import read_rest
 
 _UNREAD_S: Final = 0.005
@@ -124,6 +125,7 @@ async def server_handshake(
     context: ssl.SSLContext,
     timeout_s: float,
     make_protocol: Callable[[], asyncio.Protocol | ByteStream],
+    peer: Peer | None = None,
 ) -> None:
     """Perform the server's side of a TLS handshake. The connection is closed if the handshake fails.
 
@@ -132,13 +134,16 @@ async def server_handshake(
         context: Configures TLS.
         timeout_s: How long the handshake may take.
         make_protocol: Creates the protocol of the connection, after its handshake.
+        peer: The client that a proxy has named; None without a proxy.
 
     Raises:
         OSError: The handshake has failed.
     """
     loop = asyncio.get_running_loop()
     transport, early = await loop.connect_accepted_socket(_EarlyData, connection)
-    await _secure(transport, early.take(), context, timeout_s, make_protocol, server_side=True)
+    await _secure(
+        transport, early.take(), context, timeout_s, make_protocol, server_side=True, peer=peer
+    )
 
 
 async def client_handshake(
@@ -160,6 +165,7 @@ async def _secure(
     make_protocol: Callable[[], asyncio.Protocol | ByteStream],
     *,
     server_side: bool,
+    peer: Peer | None = None,
 ) -> None:
     loop = asyncio.get_running_loop()
     if transport.is_closing():
@@ -176,7 +182,7 @@ async def _secure(
         wrapper.secured = secured
         protocol = make_protocol()
         secured.set_protocol(protocol)
-        protocol.connection_made(secured)
+        protocol.connection_made(with_peer(secured, peer))
         if data := first.take():  # asyncio's loop may have read data already
             protocol.data_received(data)
     except BaseException:

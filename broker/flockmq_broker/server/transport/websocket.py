@@ -20,6 +20,7 @@ from websockets.protocol import State
 from flockmq_broker.mqtt.limits import CONNECT_BYTES_MAX
 from flockmq_broker.server.limits import WEBSOCKET_MESSAGE_BYTES_MAX
 from flockmq_broker.server.transport.byte_stream import ByteStream, ConnectionTable
+from flockmq_broker.server.transport.proxies import Proxies
 from flockmq_broker.server.transport.websocket_connection import (
     WebSocketConnection,
     connection_class,
@@ -90,7 +91,10 @@ class WebSocketTransport(asyncio.Transport):
 
 
 async def listen_for_websockets(
-    connections: ConnectionTable, make_stream: Callable[[], ByteStream], address: dict[str, Any]
+    connections: ConnectionTable,
+    proxies: Proxies,
+    make_stream: Callable[[], ByteStream],
+    address: dict[str, Any],
 ) -> Server:
     """Open a listener. `address` is for `asyncio.loop.create_server`: a host and a port, or a socket.
 
@@ -111,6 +115,11 @@ async def listen_for_websockets(
         finally:
             stream.connection_lost(None)
 
+    listener_connection = connection_class(connections)
+
+    def create_connection(*arguments: Any, **options: Any) -> asyncio.BaseProtocol:
+        return proxies.before(listener_connection(*arguments, **options))
+
     return await serve(
         connected,
         **address,
@@ -126,7 +135,7 @@ async def listen_for_websockets(
         ping_interval=None,
         max_size=CONNECT_BYTES_MAX,
         logger=_quiet,
-        create_connection=connection_class(connections),
+        create_connection=create_connection,  # type: ignore[arg-type]  # any protocol factory works
     )
 
 

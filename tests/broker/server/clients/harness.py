@@ -166,6 +166,7 @@ async def running(
     tls: TlsAt | None = None,
     users: UsersAt | None = None,
     plugins: dict[str, dict[str, object]] | None = None,
+    proxies: tuple[str, ...] = (),
 ) -> AsyncIterator[FakeNode]:
     node = FakeNode()
     port = 0 if websocket else None
@@ -178,6 +179,7 @@ async def running(
         tls=tls,
         users=users,
         plugins=plugins,
+        proxies=proxies,
         limits=limits,
     )
     await node.broker.start()
