@@ -127,6 +127,8 @@ class TensorInfo(NamedTuple):
     """Names of the values along the last dimension, such as class names, if the file has them."""
     known: tuple[str | float | None, ...] = ()
     """For a categorical input: one valid category per column, used to build sample inputs. None allows any value."""
+    graph_name: str = ""
+    """The tensor's name in the graph of a TFLite file, if `name` is another one from the file's signature."""
 
     @property
     def float_bytes(self) -> int:

@@ -4,26 +4,21 @@ Each version has its own CPU worker process. `prepare` loads a version beside th
 between two inferences; an inference in progress finishes in its own worker. `retire` then ends the old worker. The
 previous version may be set as a fallback, which answers when the active version fails.
 
-A version with an Edge TPU file also runs on the accelerator. Only one process can open the accelerator, so a single
-extra worker loads each version in turn. After each `use`, the CPU answers until the Edge TPU has loaded the version and
-passed its sample check. If an inference fails on the Edge TPU for any reason, the CPU handles the same input at once. A
-lost worker is restarted (`inference_client.py`); after any other failure, the Edge TPU is not used for TPU_RETRY_S.
-Losing the accelerator therefore delays one inference by at most INVOKE_TIMEOUT_S.
+A version with an Edge TPU file also runs on an accelerator, in one extra worker (`edge_tpu/runner.py`). After each
+`use`, the CPU answers until the Edge TPU has loaded and checked the version. If an inference fails on the Edge TPU, the
+CPU handles the same input at once, so losing the accelerator delays one inference by at most its time-out.
 
 Each loaded version costs one worker, so there are two while a new version is tested or monitored, and one more for an
 Edge TPU. With a model of 4 MB, a worker has 40 MB resident, of which 13 MB are private (measured).
 
-Call `start` first and `stop` last, in one event loop. `reason` explains why the Edge TPU is not in use. An unexpected
-exception in the Edge TPU's supervisor is logged and shown in `reason`, and the supervisor retries after TPU_RETRY_S.
+Call `start` first and `stop` last, in one event loop.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import logging
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, Self, TypeVar
 
 from flockmq_agent.core.interfaces.backend import (
     InferenceError,
@@ -31,11 +26,13 @@ from flockmq_agent.core.interfaces.backend import (
     ModelRejected,
     OutputNotFinite,
 )
+from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuRunner
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import Busy, ClientStatistics, NoModel, WorkerLost
-from flockmq_agent.inference.engine.runtimes.edgetpu import plugged_in
+from flockmq_agent.inference.engine.tensors.compiled_order import ShapeNotCompiledError
+from flockmq_agent.inference.engine.versions import LoadedVersion
 from flockmq_agent.inference.engine.worker.fork_server.shared import SharedForkServer
 from flockmq_broker.api.runtime import get_logger
 
@@ -43,13 +40,13 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Mapping
 
     from flockmq_agent.core.interfaces.backend import InputArray
+    from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
     from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo
-    from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
     from flockmq_agent.inference.engine.tensors.image_input import Pixels
+    from flockmq_agent.inference.engine.versions import Check, ModelFile
 
-    Check = Callable[[InferenceClient, ModelInfo], Awaitable[str]]
 
-__all__ = ["FailoverClient", "InferenceWatcher", "LoadedVersion", "ModelFile"]
+__all__ = ["FailoverClient", "InferenceWatcher"]
 
 logger = get_logger(__name__)
 
@@ -57,14 +54,6 @@ M = TypeVar("M")
 
 START_RETRY_S: Final = 30.0
 """Delay before retrying a worker that failed to start. Missing memory or a missing runtime may become available."""
-TPU_RETRY_S: Final = 10.0
-"""Polling interval for a missing accelerator, and back-off after it has failed. The value is an estimate."""
-OPEN_BACKOFF_S: Final = 30.0
-"""Maximum back-off between starts of the Edge TPU worker; each start resets the accelerator. The value is an estimate.
-"""
-INVOKE_TIMEOUT_S: Final = 2.0
-"""Time-out of an inference on the Edge TPU. The slowest known first inference takes 154 ms (coral/edgetpu #451). Three
-seconds without a result would be too long."""
 
 
 async def _accept_any(client: InferenceClient, info: ModelInfo) -> str:
@@ -74,25 +63,6 @@ async def _accept_any(client: InferenceClient, info: ModelInfo) -> str:
 
 
 NO_STATISTICS: Final = ClientStatistics(0, 0, 0, 0, 0, 0, None, "", "")
-
-
-class ModelFile(NamedTuple):
-    """A model file and its SHA-256 in lower-case hex."""
-
-    data: bytes
-    sha256: str
-
-
-class LoadedVersion(NamedTuple):
-    """A loaded version with its own worker."""
-
-    client: InferenceClient
-    info: ModelInfo
-    """Description of the version's CPU file."""
-    compiled: ModelFile | None
-    """The version's Edge TPU file, if it has one."""
-    check: Check
-    """Checks the Edge TPU file once the accelerator has loaded it. Returns the problem, or an empty string."""
 
 
 class InferenceWatcher(Protocol):
@@ -111,8 +81,7 @@ class FailoverClient:
     Args:
         limits: Limits of the CPU workers.
         num_threads: Number of runtime threads in each CPU worker.
-        edge_tpu: The accelerator; None to use only the CPU.
-        always: Whether to try the accelerator even if the kernel does not list one.
+        edge_tpu: The request for an accelerator; None to use only the CPU.
         pixels: Image normalisation; see `InferenceClient`.
         nice: Niceness of the workers; see `InferenceClient`.
         foreign_inputs: Whether other devices or programs choose the inputs. An output that is not finite is then not
@@ -124,24 +93,17 @@ class FailoverClient:
         limits: InferenceLimits | None = None,
         *,
         num_threads: int = 1,
-        edge_tpu: EdgeTpu | None = None,
-        always: bool = False,
+        edge_tpu: EdgeTpuWish | None = None,
         pixels: Pixels | None = None,
         nice: int = 0,
         foreign_inputs: bool = False,
     ) -> None:
         self._limits = limits or InferenceLimits()
         self._num_threads = num_threads
-        self._edge_tpu = edge_tpu
-        self._always = always
         self._pixels = pixels
         self._nice = nice
         self._foreign_inputs = foreign_inputs
-        self._tpu_limits = replace(
-            self._limits,
-            invoke_timeout_s=min(INVOKE_TIMEOUT_S, self._limits.invoke_timeout_s),
-            restart_backoff_max_s=OPEN_BACKOFF_S,
-        )
+        self._tpu = edge_tpu and EdgeTpuRunner(edge_tpu, self._limits, pixels, nice)
         self._fork_server: SharedForkServer | None = None
         self._serving: LoadedVersion | None = None
         self._fallback: LoadedVersion | None = None
@@ -150,17 +112,8 @@ class FailoverClient:
         self._ended_workers = NO_STATISTICS
         """Summed statistics of the workers that have ended."""
         self._retiring: set[asyncio.Task[None]] = set()
-        self._tpu: InferenceClient | None = None
-        self._tpu_file: ModelFile | None = None
-        self._tpu_digest = ""
-        """Digest of the file loaded on the Edge TPU; empty unless it belongs to the active version."""
-        self._tpu_retry_at_s = 0.0
-        self._changed = asyncio.Event()
-        self._supervision: asyncio.Task[None] | None = None
         self.watcher: InferenceWatcher | None = None
         """Observer of the active version's results."""
-        self.reason = "" if edge_tpu is not None else "edge_tpu is off"
-        """Why the Edge TPU is not in use; empty if it is."""
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -179,8 +132,8 @@ class FailoverClient:
         except BaseException:
             await self._release_fork_server()
             raise
-        if self._edge_tpu is not None:
-            self._supervision = asyncio.create_task(self._supervise_tpu(self._edge_tpu))
+        if self._tpu is not None:
+            self._tpu.start()
 
     async def start_with_retries(self, consequence: str) -> None:
         """Call `start` every START_RETRY_S until it succeeds. Log each new error, after the text `consequence`."""
@@ -198,13 +151,8 @@ class FailoverClient:
 
     async def stop(self) -> None:
         """Stop all workers and wait until they have ended."""
-        supervision, self._supervision = self._supervision, None
-        if supervision is not None:
-            supervision.cancel()
-            await asyncio.gather(supervision, return_exceptions=True)
         if self._tpu is not None:
             await self._tpu.stop()
-            self._tpu = None
         self._serving = self._fallback = None
         await asyncio.gather(*(client.stop() for client in self._clients), *self._retiring)
         self._ended_workers = _sum(
@@ -243,10 +191,8 @@ class FailoverClient:
         If `version` is None, inferences raise NoModel.
         """
         self._serving, self._fallback = version, fallback
-        self._tpu_digest, self._tpu_file = "", version.compiled if version is not None else None
-        if self._edge_tpu is not None and self._tpu_file is None:
-            self._set_reason("the version has no file for the Edge TPU")
-        self._changed.set()
+        if self._tpu is not None:
+            self._tpu.use(version)
 
     def retire(self, version: LoadedVersion) -> None:
         """End a version's worker after its current inference."""
@@ -272,16 +218,19 @@ class FailoverClient:
         self, run: Callable[[InferenceClient], Awaitable[tuple[M, InferenceResult]]]
     ) -> tuple[M, InferenceResult]:
         """Run the model in the first worker that does not fail."""
-        tpu = self._usable_tpu()
-        if tpu is not None:
+        if self._tpu is not None and (client := self._tpu.client) is not None:
             try:
-                result = await run(tpu)
-            except (WorkerLost, InvokeFailed, Busy, NoModel) as problem:
-                self._set_reason(problem.reason)
-                self._tpu_retry_at_s = asyncio.get_running_loop().time() + TPU_RETRY_S
+                result = await run(client)
+            except (ShapeNotCompiledError, OutputNotFinite, Busy):
+                pass  # the accelerator works, but only the CPU can answer this input
+            except (WorkerLost, InvokeFailed) as problem:
+                subject = (
+                    "its worker" if isinstance(problem, WorkerLost) else "an inference failed:"
+                )
+                self._tpu.note_failure(client, f"{subject} {problem.reason}")
             else:
-                self._set_reason("")
-                if self.watcher is not None and self._usable_tpu() is tpu:
+                self._tpu.note_success()
+                if self.watcher is not None and self._tpu.client is client:
                     self.watcher.add_inference(Kind.EDGETPU, result[1].invoke_ns)
                 return result
         version = self._serving
@@ -309,22 +258,19 @@ class FailoverClient:
     @property
     def wants_compiled(self) -> bool:
         """Whether this device can use a version's Edge TPU file."""
-        wanted = self._always or self._tpu is not None or plugged_in() != ""
-        return self._edge_tpu is not None and wanted
+        return self._tpu is not None and self._tpu.is_available
+
+    @property
+    def reason(self) -> str:
+        """Why the Edge TPU is not in use; empty if it is."""
+        return "edge_tpu is off" if self._tpu is None else self._tpu.reason
 
     @property
     def in_use(self) -> ModelInfo | None:
         """The model that will run the next inference."""
-        tpu = self._usable_tpu()
-        if tpu is not None:
-            return tpu.model
+        if self._tpu is not None and self._tpu.client is not None:
+            return self._tpu.client.model
         return self._serving.info if self._serving is not None else None
-
-    def _usable_tpu(self) -> InferenceClient | None:
-        tpu = self._tpu
-        if tpu is None or not self._tpu_digest or not tpu.ready:
-            return None
-        return tpu if asyncio.get_running_loop().time() >= self._tpu_retry_at_s else None
 
     def _fallback_for(
         self, version: LoadedVersion, problem: InferenceError
@@ -361,82 +307,6 @@ class FailoverClient:
         if client in self._clients:
             self._clients.remove(client)
             self._ended_workers = _sum(self._ended_workers, client.statistics())
-
-    async def _supervise_tpu(self, edge_tpu: EdgeTpu) -> None:
-        """Keep an Edge TPU worker running with the active version, until cancelled."""
-        while True:
-            try:
-                if self._tpu is None:
-                    await self._open(edge_tpu)
-                if self._tpu is not None and self._tpu_file is not None and not self._tpu_digest:
-                    await self._load_on_tpu(self._tpu, self._tpu_file)
-            except Exception as defect:
-                reason = f"unexpected error: {type(defect).__name__}: {defect}"
-                if reason != self.reason:
-                    logger.exception("Edge TPU: unexpected error")
-                self._set_reason(reason)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(TPU_RETRY_S):
-                    await self._changed.wait()
-            self._changed.clear()
-
-    async def _open(self, edge_tpu: EdgeTpu) -> None:
-        if not self._always and not plugged_in():
-            self._set_reason("no Edge TPU is plugged in")
-            return
-        client = InferenceClient(
-            self._tpu_limits,
-            kinds=(Kind.EDGETPU,),
-            edge_tpu=edge_tpu,
-            pixels=self._pixels,
-            nice=self._nice,
-        )
-        try:
-            await client.start()
-        except (InferenceError, OSError) as problem:
-            self._set_reason(str(problem))
-        else:
-            self._tpu = client
-
-    async def _load_on_tpu(self, tpu: InferenceClient, file: ModelFile) -> None:
-        version = self._serving
-        assert version is not None, "the file belongs to the version in use"
-        try:
-            info = await tpu.load(*file, Kind.EDGETPU)
-            wrong = _shape_difference(info, version.info) or await version.check(tpu, info)
-        except InferenceError as problem:
-            self._set_reason(problem.reason)
-            return
-        if file is not self._tpu_file:
-            return
-        if wrong:
-            self._tpu_file = None  # a retry would fail, too
-            self._set_reason(wrong)
-        else:
-            self._tpu_digest = file.sha256
-
-    def _set_reason(self, reason: str) -> None:
-        """Record why the Edge TPU is not in use; empty if it is."""
-        if reason == self.reason:
-            return
-        self.reason = reason
-        if reason:
-            # Most devices have no Edge TPU, so warn only where one is expected.
-            expected = self._always or self._tpu is not None
-            level = logging.WARNING if expected else logging.DEBUG
-            logger.log(level, "inference runs on the CPU; Edge TPU: %s", reason)
-        else:
-            logger.info("inference runs on the Edge TPU")
-
-
-def _shape_difference(compiled: ModelInfo, info: ModelInfo) -> str:
-    """Describe how the tensor shapes of the Edge TPU file differ from the CPU file's; empty if they match."""
-    shapes, others = (
-        tuple(tensor.shape for tensor in (*each.inputs, *each.outputs)) for each in (compiled, info)
-    )
-    if shapes == others:
-        return ""
-    return f"its file for the Edge TPU has the shapes {shapes}, the other one {others}"
 
 
 async def _load(client: InferenceClient, files: Mapping[Kind, ModelFile]) -> ModelInfo:

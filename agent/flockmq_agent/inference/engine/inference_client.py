@@ -45,6 +45,7 @@ from flockmq_agent.inference.engine.results import (
     WorkerLost,
 )
 from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
+from flockmq_agent.inference.engine.tensors.compiled_order import CompiledOrder, match_tensors
 from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs, arrays_of, read_outputs
 from flockmq_agent.inference.engine.tensors.shared_arrays import SharedArrays
 from flockmq_agent.inference.engine.worker import protocol as wire
@@ -77,7 +78,8 @@ class InferenceClient:
 
     `kinds` lists the model kinds that the worker runs; `edge_tpu` selects the accelerator if they include
     `Kind.EDGETPU`. With `pixels`, callers write images as uint8 instead of float32, and the worker normalises them for
-    the model. `nice` is added to the worker's niceness.
+    the model. `nice` is added to the worker's niceness. With `on_loss`, a lost worker is not replaced;
+    the function is called with the reason instead.
     """
 
     def __init__(
@@ -89,7 +91,9 @@ class InferenceClient:
         edge_tpu: EdgeTpu = ANY_EDGE_TPU,
         pixels: Pixels | None = None,
         nice: int = 0,
+        on_loss: Callable[[str], None] | None = None,
     ) -> None:
+        self._on_loss = on_loss
         self._limits = limits or InferenceLimits()
         self._settings = WorkerSettings(
             tuple(kinds),
@@ -114,6 +118,8 @@ class InferenceClient:
         self._requests = _BoundedLock(self._limits.callers_waiting_max)
         self._losses_in_row = 0
         self._model: ModelInfo | None = None
+        self._order: CompiledOrder | None = None
+        """Where the file has the tensors that `_model` describes; None if `_model` describes the file itself."""
         self._model_file: BinaryIO | None = None
         self._input: InputArray
         self._output: FloatArray
@@ -186,14 +192,19 @@ class InferenceClient:
         """Whether there is a model and a working worker."""
         return self._model is not None and self._current_worker is not None
 
-    async def load(self, model: bytes, sha256: str, kind: Kind = Kind.TFLITE) -> ModelInfo:
+    async def load(
+        self, model: bytes, sha256: str, kind: Kind = Kind.TFLITE, *, like: ModelInfo | None = None
+    ) -> ModelInfo:
         """Load and activate a model, provided that its bytes match the SHA-256 (lower-case hex) and it runs.
 
         After ModelRejected, NoRoom or LoadTimeoutError, the previous model stays in use. Also raises Busy, and
         WorkerLost if no worker was available to try the model.
+
+        `like` describes the CPU's file of a compiled model, whose inputs and outputs the callers then see. If they
+        differ, InterfaceMismatchError is raised, and the client has no model.
         """
         try:
-            info = await self._load(model, sha256, kind)
+            info = await self._load(model, sha256, kind, like)
         except ModelRejected as problem:
             self._models_rejected += 1
             rejected = (sha256, problem.reason)
@@ -277,6 +288,8 @@ class InferenceClient:
     ) -> InferenceResult:
         """Run the model on an array for each input. Raises InputRefused, NoRoom, InvokeFailed, WorkerLost."""
         assert self._arrays is not None, "it belongs to the shared memory"
+        if self._order is not None:
+            arrays = self._order.arrange_inputs(arrays, model)
         try:
             extent = self._arrays.write(arrays)
         except ValueError as problem:
@@ -296,6 +309,8 @@ class InferenceClient:
             worker.kill(reason)
             raise WorkerLost(reason) from problem
         self._note_success()
+        if self._order is not None:
+            outputs = self._order.arrange_outputs(outputs)
         names = [tensor.name for tensor in model.outputs]
         row = flatten_outputs(outputs, model.outputs)
         return InferenceResult(
@@ -333,7 +348,9 @@ class InferenceClient:
             last_loss=self._last_loss,
         )
 
-    async def _load(self, model: bytes, sha256: str, kind: Kind) -> ModelInfo:
+    async def _load(
+        self, model: bytes, sha256: str, kind: Kind, like: ModelInfo | None
+    ) -> ModelInfo:
         """Load a model, without updating the statistics."""
         if len(model) > self._limits.model_bytes_max:
             raise ModelRejected(
@@ -391,7 +408,8 @@ class InferenceClient:
             if self._model_file is not None:
                 self._model_file.close()
             self._model_file = file
-            self._model = ModelInfo(
+            self._model = self._order = None
+            info = ModelInfo(
                 sha256,
                 len(model),
                 flat_input,
@@ -402,7 +420,13 @@ class InferenceClient:
                 loaded.outputs,
                 loaded.plain,
             )
-            return self._model
+            if like is not None:
+                self._order = match_tensors(info, like)
+                info = like._replace(
+                    sha256=sha256, model_bytes=len(model), kind=kind, runtime=info.runtime
+                )
+            self._model = info
+            return info
 
     async def _ask_to_load(
         self, worker: WorkerProcess, file: BinaryIO, model_bytes: int, kind: Kind
@@ -454,6 +478,10 @@ class InferenceClient:
 
     async def _supervise(self, memory: BinaryIO, worker: WorkerProcess) -> None:
         """Replace each lost worker, until cancelled."""
+        if self._on_loss is not None:
+            self._last_loss = await worker.wait_lost()
+            self._on_loss(self._last_loss)
+            return
         while True:
             self._record_loss(await worker.wait_lost())
             self._worker = None
@@ -484,7 +512,7 @@ class InferenceClient:
     def _record_loss(self, reason: str) -> None:
         self._workers_lost += 1
         self._losses_in_row += 1
-        # Warn only once about a repeated loss: an accelerator may stay unplugged for months.
+        # Warn only once about a repeated loss: its cause may last for months.
         repeated = self._losses_in_row > 1 and reason == self._last_loss
         self._last_loss = reason
         level = logging.DEBUG if repeated else logging.WARNING

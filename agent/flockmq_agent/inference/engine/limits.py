@@ -78,7 +78,7 @@ class InferenceLimits:
 
     restart_backoff_max_s: float = 5.0
     """Maximum back-off between consecutive restarts. An estimate: long enough to cost little, and short enough to
-    recover soon after an accelerator is plugged in again."""
+    recover soon after memory is free again."""
 
     recovery_wait_s: float = 10.0
     """Time that a caller waits for a restarting worker. A start and a load take 0.02 s, or 0.3 s if the fork server was

@@ -36,11 +36,13 @@ from flockmq_agent.core.parts.events import (
     ResultEvent,
 )
 from flockmq_agent.core.reports.fields import ModelState, WorkerStatus
+from flockmq_agent.inference.engine.edge_tpu.ownership import Priority
+from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits, LoopLimits
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import InputRefused
-from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY, EdgeTpu
+from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY
 from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs, arrays_of
 from flockmq_agent.inference.engine.tensors.outputs import named_outputs, published_outputs
 from flockmq_agent.inference.local.field_inputs import ValueFields
@@ -153,7 +155,6 @@ class OwnModel:
             InferenceLimits(),
             num_threads=config.threads,
             edge_tpu=_edge_tpu(config),
-            always=config.edge_tpu != "auto",
         )
         self._limits = LoopLimits(
             deadline_ms=config.deadline_ms, state_age_max_ms=config.state_age_max_ms
@@ -598,8 +599,9 @@ def _second(observation: Observation) -> float:
     return observation.captured_ns / 1e9 if tick_s is None else tick_s
 
 
-def _edge_tpu(config: ModelConfig) -> EdgeTpu | None:
+def _edge_tpu(config: ModelConfig) -> EdgeTpuWish | None:
     if config.edge_tpu == "off":
         return None
     device = "" if config.edge_tpu == "auto" else config.edge_tpu
-    return EdgeTpu(config.edge_tpu_library or LIBRARY, device)
+    priority = Priority.NAMED if device else Priority.MODEL
+    return EdgeTpuWish("[model]", priority, device, config.edge_tpu_library or LIBRARY)

@@ -23,9 +23,10 @@ from flockmq_agent.core.reports.fields import (
     ServedModelStatus,
 )
 from flockmq_agent.core.reports.process_usage import battery_percent, memory_free_mb
+from flockmq_agent.inference.engine.edge_tpu.ownership import Priority
+from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
-from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
 from flockmq_agent.inference.engine.runtimes.onnx import GPU
 from flockmq_agent.inference.offload.client import OffloadingClient
 from flockmq_agent.inference.offload.fleet_models import SharedModels
@@ -244,9 +245,10 @@ class OffloadManager:
         return self.runner.ranked(wanted, 0)
 
     def _serve_others(self, share: ShareConfig) -> None:
-        for index, name in enumerate(share.models or (self._main_name,)):
+        for name in share.models or (self._main_name,):
             model, _, stage = name.partition("/")
-            edge_tpu = EdgeTpu() if share.edge_tpu == "auto" and not index else None
+            wish = EdgeTpuWish(f"the shared model {name}", Priority.SHARED)
+            edge_tpu = wish if share.edge_tpu == "auto" else None
             self._serve(model, stage, share.threads, edge_tpu, share.waiting_max, shared=True)
 
     def _serve_itself(self, ask: AskConfig) -> None:
@@ -264,7 +266,7 @@ class OffloadManager:
         model: str,
         stage: str,
         threads: int,
-        edge_tpu: EdgeTpu | None,
+        edge_tpu: EdgeTpuWish | None,
         waiting_max: int,
         *,
         shared: bool,

@@ -1,9 +1,16 @@
 /* A stand-in for libedgetpu: a TFLite delegate that takes every "edgetpu-custom-op" and doubles its input.
  *
- * What it does wrong is said by files in the folder that FLOCKMQ_STUB_TPU names: "unplugged" (it cannot be opened, and
- * running it aborts the process, as libedgetpu does on a USB error), "failing" (running it is an error), "hanging"
- * (running it never ends). The structures are the runtime's, as far as this file looks into them.
+ * FLOCKMQ_STUB_TPU names a folder. Its subfolder "usb" stands for the kernel's USB devices. As the real library does,
+ * this one gives no reason if it cannot open a stick, and takes a stick from whichever process has it, which aborts at
+ * its next inference. Each opening adds a line to the file "opens". Other files there say what it does wrong:
+ *
+ *   refusing  no stick can be opened          failing  an inference is an error
+ *   hanging   an inference never ends         old      any model crashes the process, as Google's version 16.0 does
+ *
+ * The structures are the runtime's, as far as this file looks into them.
  */
+#include <glob.h>
+#include <signal.h>
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -88,12 +95,36 @@ struct Delegate {
   void *opaque_delegate_builder;
 };
 
-static bool told_to_be(const char *what) {
-  char path[4096];
-  const char *folder = getenv("FLOCKMQ_STUB_TPU");
-  snprintf(path, sizeof path, "%s/%s", folder ? folder : "", what);
-  return folder && access(path, F_OK) == 0;
+typedef struct {
+  int type;
+  const char *path;
+} ListedDevice;
+
+static char claim[4096], claimant[64];
+
+static const char *in_folder(const char *name) {
+  static char path[4096];
+  snprintf(path, sizeof path, "%s/%s", getenv("FLOCKMQ_STUB_TPU"), name);
+  return path;
 }
+
+static bool told_to_be(const char *what) { return access(in_folder(what), F_OK) == 0; }
+
+static bool has_stick(void) {
+  char owner[64] = {0};
+  return readlink(claim, owner, sizeof owner - 1) > 0 && !strcmp(owner, claimant);
+}
+
+/* The order is not the kernel's, since the real one depends on which sticks have their firmware. */
+ListedDevice *edgetpu_list_devices(size_t *count) {
+  static glob_t found;
+  *count = glob(in_folder("usb/*"), 0, NULL, &found) ? 0 : found.gl_pathc;
+  ListedDevice *listed = calloc(*count + 1, sizeof *listed);
+  for (size_t i = 0; i < *count; i++) listed[i] = (ListedDevice){1, found.gl_pathv[*count - 1 - i]};
+  return listed;
+}
+
+void edgetpu_free_devices(ListedDevice *listed) { free(listed); }
 
 static int prepare_kernel(Context *context, Node *node) {
   (void)context, (void)node;
@@ -101,7 +132,7 @@ static int prepare_kernel(Context *context, Node *node) {
 }
 
 static int invoke_kernel(Context *context, Node *node) {
-  if (told_to_be("unplugged")) {
+  if (!has_stick()) {
     fprintf(stderr, "F driver/usb/usb_driver.cc:1 transfer on tag 2 failed. Abort.\n");
     abort();
   }
@@ -116,6 +147,7 @@ static int invoke_kernel(Context *context, Node *node) {
 
 static int prepare_delegate(Context *context, Delegate *delegate) {
   IntArray *plan, *taken;
+  if (told_to_be("old")) raise(SIGSEGV);
   if (context->GetExecutionPlan(context, &plan) != OK) return ERROR;
   taken = malloc(sizeof *taken + sizeof(int) * plan->size);
   taken->size = 0;
@@ -133,11 +165,21 @@ static int prepare_delegate(Context *context, Delegate *delegate) {
 }
 
 Delegate *tflite_plugin_create_delegate(char **keys, char **values, size_t count, void (*report)(const char *)) {
-  (void)keys, (void)values, (void)count;
-  if (told_to_be("unplugged")) {
-    report("no device");
-    return NULL;
-  }
+  (void)keys, (void)report;
+  size_t sticks;
+  ListedDevice *listed = edgetpu_list_devices(&sticks);
+  const char *number = count ? strchr(values[0], ':') : NULL;
+  size_t index = number ? atoi(number + 1) : 0;
+  if (index >= sticks || told_to_be("refusing")) return NULL;
+  const char *stick = listed[index].path, *port = strrchr(stick, '/') + 1;
+  FILE *opens = fopen(in_folder("opens"), "a");
+  fprintf(opens, "%s\n", port);
+  fclose(opens);
+  /* The kernel shows a claimed interface by a link to a driver. This link leads nowhere once the process has ended. */
+  snprintf(claim, sizeof claim, "%s/%s:1.0/driver", stick, port);
+  snprintf(claimant, sizeof claimant, "/proc/%d", getpid());
+  unlink(claim);
+  if (symlink(claimant, claim)) return NULL;
   Delegate *delegate = calloc(1, sizeof *delegate);
   delegate->Prepare = prepare_delegate;
   delegate->flags = 1; /* dynamic tensors allowed: else the runtime tries to run the operator itself first */

@@ -6,7 +6,51 @@ from pathlib import Path
 
 import pytest
 
-from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
+from flockmq_agent.inference.engine.edge_tpu import hardware, runner
+from flockmq_agent.inference.engine.edge_tpu.ownership import Priority
+from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
+
+
+class StubTpu:
+    """The USB ports of a machine, with the stand-in for libedgetpu. Files in `folder` make it fail."""
+
+    def __init__(self, library, folder):
+        self.library = library
+        self.folder = folder
+        for name in ("usb", "dev/bus/usb/002"):
+            (folder / name).mkdir(parents=True)
+        for name in ("opens", "dev/bus/usb/002/003"):
+            (folder / name).touch()
+
+    def wish(self, priority=Priority.MODEL, device=""):
+        return EdgeTpuWish(priority.name.lower(), priority, device, self.library)
+
+    def plug_in(self, port="2-1", speed=5000):
+        stick = self.folder / "usb" / port
+        (stick / f"{port}:1.0").mkdir(parents=True)
+        attributes = {
+            "busnum": 2,
+            "devnum": 3,
+            "speed": speed,
+            "idVendor": "18d1",
+            "idProduct": "9302",
+        }
+        for name, value in attributes.items():
+            (stick / name).write_text(f"{value}\n")
+
+    def unplug(self, port="2-1"):
+        shutil.rmtree(self.folder / "usb" / port)
+
+    def claim_elsewhere(self, port="2-1"):
+        """Let another program open a stick. Return the link whose removal ends that program."""
+        link = self.folder / "usb" / port / f"{port}:1.0" / "driver"
+        link.unlink(missing_ok=True)
+        link.symlink_to(self.folder)
+        return link
+
+    def opens(self):
+        """Return the port of each stick that was opened."""
+        return (self.folder / "opens").read_text().split()
 
 
 @pytest.fixture(scope="session")
@@ -23,8 +67,12 @@ def library(tmp_path_factory):
 
 @pytest.fixture
 def tpu(library, tmp_path, monkeypatch):
-    """Return a fake Edge TPU, and the folder whose files make it fail."""
-    folder = tmp_path / "tpu"
-    folder.mkdir()
-    monkeypatch.setenv("FLOCKMQ_STUB_TPU", str(folder))
-    return EdgeTpu(library), folder
+    """Return a machine with one fake Edge TPU, which models try again without much delay."""
+    stub = StubTpu(library, tmp_path / "tpu")
+    stub.plug_in()
+    monkeypatch.setenv("FLOCKMQ_STUB_TPU", str(stub.folder))
+    monkeypatch.setattr(hardware, "USB_DEVICES", stub.folder / "usb")
+    monkeypatch.setattr(hardware, "DEVICE_FILES", stub.folder / "dev")
+    monkeypatch.setattr(runner, "RETRY_S", 0.02)
+    monkeypatch.setattr(runner, "BACKOFF_MAX_S", 0.2)
+    return stub

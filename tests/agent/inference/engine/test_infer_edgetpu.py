@@ -1,24 +1,25 @@
 """Inference on an Edge TPU, with a stand-in for its library that is built from C: opening, losing and regaining it."""
 
 import asyncio
-import shutil
+import os
 
 import numpy as np
 import pytest
 
 from flockmq_agent.core.interfaces.backend import InvokeFailed, ModelRejected, RuntimeUnavailable
-from flockmq_agent.inference.engine import failover_client
-from flockmq_agent.inference.engine.failover_client import FailoverClient, ModelFile
+from flockmq_agent.inference.engine.edge_tpu import runner
+from flockmq_agent.inference.engine.edge_tpu.hardware import find_accelerators
+from flockmq_agent.inference.engine.edge_tpu.ownership import Priority
+from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import WorkerLost
 from flockmq_agent.inference.engine.runtimes.edgetpu import (
-    LIBRARY,
     EdgeTpu,
     library_problem,
-    plugged_in,
 )
+from flockmq_agent.inference.engine.versions import ModelFile
 from tests.agent.inference.engine import tiny_models
 from tests.support.waiting import DEADLINE_S
 
@@ -77,10 +78,10 @@ async def until(condition):
 
 
 async def test_compiled_model_runs_on_the_delegate(tpu):
-    async with client_for(tpu[0]) as client:
+    async with client_for(EdgeTpu(tpu.library)) as client:
         info = await client.load(COMPILED, tiny_models.sha256(COMPILED), Kind.EDGETPU)
         assert info.kind is Kind.EDGETPU
-        assert tpu[0].library in info.runtime
+        assert tpu.library in info.runtime
         np.testing.assert_array_equal(await run(client), DOUBLED)
 
 
@@ -96,10 +97,10 @@ async def test_missing_library_is_reported():
 
 
 async def test_missing_edge_tpu_is_reported(tpu):
-    (tpu[1] / "unplugged").touch()
+    tpu.unplug()
 
-    with pytest.raises(RuntimeUnavailable, match="no Edge TPU: it cannot be opened"):
-        await client_for(tpu[0]).start()
+    with pytest.raises(RuntimeUnavailable, match="libedgetpu cannot open it"):
+        await client_for(EdgeTpu(tpu.library)).start()
 
 
 async def test_compiled_model_without_the_delegate_is_rejected():
@@ -113,9 +114,11 @@ async def test_compiled_model_without_the_delegate_is_rejected():
     [("unplugged", WorkerLost), ("failing", InvokeFailed), ("hanging", WorkerLost)],
 )
 async def test_failure_during_an_inference_is_reported(tpu, wrong, kind):
-    async with InferenceClient(limits_for(wrong), kinds=(Kind.EDGETPU,), edge_tpu=tpu[0]) as client:
+    async with InferenceClient(
+        limits_for(wrong), kinds=(Kind.EDGETPU,), edge_tpu=EdgeTpu(tpu.library)
+    ) as client:
         await client.load(COMPILED, tiny_models.sha256(COMPILED), Kind.EDGETPU)
-        (tpu[1] / wrong).touch()
+        tpu.unplug() if wrong == "unplugged" else (tpu.folder / wrong).touch()
         with pytest.raises(kind):
             await run(client)
 
@@ -123,77 +126,69 @@ async def test_failure_during_an_inference_is_reported(tpu, wrong, kind):
 async def test_compiled_model_with_another_shape_is_not_used(tpu):
     """Filling its input would fail, or fill only a part."""
 
-    async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
+    async with FailoverClient(edge_tpu=tpu.wish()) as client:
         files = {
             Kind.TFLITE: file(tiny_models.read("dense_wide")),
             Kind.EDGETPU: file(COMPILED),
         }
         shape = (await take(client, files)).input.shape
-        await until(lambda: "its file for the Edge TPU has the shapes" in client.reason)
+        await until(lambda: "its file for the Edge TPU takes" in client.reason)
         assert client.in_use.kind is Kind.TFLITE
         assert str(shape) in client.reason
 
 
 @pytest.mark.parametrize("wrong", ["unplugged", "failing", "hanging"])
-async def test_processor_takes_over_until_the_edge_tpu_works_again(tpu, wrong, monkeypatch):
-    monkeypatch.setattr(failover_client, "TPU_RETRY_S", 0.1)
-    monkeypatch.setattr(failover_client, "OPEN_BACKOFF_S", 0.3)
-
-    async with FailoverClient(limits_for(wrong), edge_tpu=tpu[0], always=True) as client:
+async def test_processor_takes_over_until_the_edge_tpu_works_again(tpu, wrong):
+    async with FailoverClient(limits_for(wrong), edge_tpu=tpu.wish()) as client:
         await take(client, same_width())
         await until_on_tpu(client)
         assert client.reason == ""
         assert client.in_use.kind is Kind.EDGETPU
-        (tpu[1] / wrong).touch()
+        tpu.unplug() if wrong == "unplugged" else (tpu.folder / wrong).touch()
         for _ in range(20):
             np.testing.assert_allclose(await run(client), X + 1)
         assert client.reason
-        (tpu[1] / wrong).unlink()
+        tpu.plug_in() if wrong == "unplugged" else (tpu.folder / wrong).unlink()
         await until_on_tpu(client)
         assert client.reason == ""
 
 
-async def test_edge_tpu_that_is_plugged_in_later_is_used(tpu, monkeypatch):
-    monkeypatch.setattr(failover_client, "TPU_RETRY_S", 0.1)
-    (tpu[1] / "unplugged").touch()
+async def test_edge_tpu_that_is_plugged_in_later_is_used(tpu):
+    tpu.unplug()
 
-    async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
+    async with FailoverClient(edge_tpu=tpu.wish()) as client:
         info = await take(client, same_width())
         assert info.kind is Kind.TFLITE
-        await until(lambda: "cannot be opened" in client.reason)
+        await until(lambda: client.reason == "no Edge TPU is plugged in")
         np.testing.assert_allclose(await run(client), X + 1)
-        (tpu[1] / "unplugged").unlink()
+        tpu.plug_in()
         await until_on_tpu(client)
 
 
-async def test_version_without_a_compiled_model_runs_on_the_processor(tpu, monkeypatch):
-    monkeypatch.setattr(failover_client, "TPU_RETRY_S", 0.1)
-
-    async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
+async def test_version_without_a_compiled_model_runs_on_the_processor(tpu):
+    async with FailoverClient(edge_tpu=tpu.wish()) as client:
         await take(client, same_width())
         await until_on_tpu(client)
         await take(client, {Kind.TFLITE: file(DENSE)})
         np.testing.assert_allclose(await run(client), tiny_models.dense(X), rtol=1e-6)
         assert client.reason == "the version has no file for the Edge TPU"
+        await until(lambda: not find_accelerators()[0].obstacle())  # it is free for others
 
 
 async def test_version_with_only_a_compiled_model_is_rejected(tpu):
-    async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
+    async with FailoverClient(edge_tpu=tpu.wish()) as client:
         with pytest.raises(ModelRejected, match="no file for the CPU"):
             await take(client, {Kind.EDGETPU: file(COMPILED)})
 
 
-async def test_version_that_fails_its_sample_on_the_edge_tpu_stays_on_the_processor(
-    tpu, monkeypatch
-):
-    monkeypatch.setattr(failover_client, "TPU_RETRY_S", 0.05)
+async def test_version_that_fails_its_sample_on_the_edge_tpu_stays_on_the_processor(tpu):
     tried = []
 
     async def differs(client, info):
         tried.append(info.kind)
         return "the sample differs"
 
-    async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
+    async with FailoverClient(edge_tpu=tpu.wish()) as client:
         await take(client, same_width(), differs)
         await until(lambda: client.reason == "the sample differs")
         for _ in range(20):
@@ -204,15 +199,14 @@ async def test_version_that_fails_its_sample_on_the_edge_tpu_stays_on_the_proces
         await until_on_tpu(client)
 
 
-async def test_exception_in_the_supervision_is_logged_and_retried(tpu, monkeypatch, caplog):
-    monkeypatch.setattr(failover_client, "TPU_RETRY_S", 0.05)
+async def test_exception_in_the_supervision_is_logged_and_retried(tpu, caplog):
     tried = []
 
     async def defective(client, info):
         tried.append(info.kind)
         raise ZeroDivisionError("a defect")
 
-    async with FailoverClient(edge_tpu=tpu[0], always=True) as client:
+    async with FailoverClient(edge_tpu=tpu.wish()) as client:
         await take(client, same_width(), defective)
         await until(lambda: len(tried) > 1)
         assert client.reason == "unexpected error: ZeroDivisionError: a defect"
@@ -224,23 +218,106 @@ async def test_exception_in_the_supervision_is_logged_and_retried(tpu, monkeypat
     assert [record.exc_info[0] for record in told] == [ZeroDivisionError]
 
 
-async def test_edge_tpu_is_not_opened_when_none_is_plugged_in(monkeypatch):
-    monkeypatch.setattr(failover_client, "plugged_in", lambda: "")
+@pytest.mark.parametrize(
+    ("files", "reason"),
+    [({}, "has no file"), ({Kind.EDGETPU: file(DENSE)}, "was not compiled")],
+)
+async def test_edge_tpu_is_not_opened_without_a_file_for_it(tpu, files, reason):
+    async with FailoverClient(edge_tpu=tpu.wish(Priority.CAMERA)) as idle:
+        await take(idle, {Kind.TFLITE: file(DENSE), **files})
+        async with FailoverClient(edge_tpu=tpu.wish()) as client:
+            await take(client, same_width())
+            await until_on_tpu(client)
+        assert reason in idle.reason
+    assert tpu.opens() == ["2-1"]
 
-    async with FailoverClient(edge_tpu=EdgeTpu(LIBRARY)) as client:
-        await until(lambda: client.reason == "no Edge TPU is plugged in")
-        assert client._tpu is None
+
+async def test_new_version_is_loaded_without_opening_the_edge_tpu_again(tpu):
+    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+        for _ in range(2):
+            version = await client.prepare(same_width())
+            client.use(version)
+            await until_on_tpu(client)
+        client.use(version)  # as when its fallback is dropped
+        np.testing.assert_array_equal(await run(client), DOUBLED)
+    assert tpu.opens() == ["2-1"]
 
 
-def test_edge_tpu_is_found_by_usb_id_or_device_file(tmp_path):
-    usb, devices = tmp_path / "usb", tmp_path / "dev"
-    for name, vendor, product in (("1-1", "046d", "c52b"), ("2-1", "18d1", "9302")):
-        (usb / name).mkdir(parents=True)
-        (usb / name / "idVendor").write_text(f"{vendor}\n")
-        (usb / name / "idProduct").write_text(f"{product}\n")
-    devices.mkdir()
-    assert plugged_in(usb, devices) == "USB 2-1"
-    shutil.rmtree(usb / "2-1")
-    assert plugged_in(usb, devices) == ""
-    (devices / "apex_0").touch()
-    assert plugged_in(usb, devices) == str(devices / "apex_0")
+@pytest.mark.parametrize("priority", [Priority.CAMERA, Priority.MODEL])
+async def test_model_with_priority_takes_the_edge_tpu_until_it_ends(tpu, priority):
+    """Of two models with the same priority, the one that comes first in device.toml wins."""
+    first = FailoverClient(edge_tpu=tpu.wish(priority))
+    async with FailoverClient(edge_tpu=tpu.wish()) as second:
+        await take(second, same_width())
+        await until_on_tpu(second)
+        async with first:
+            await take(first, same_width())
+            await until_on_tpu(first)
+            for _ in range(10):
+                np.testing.assert_array_equal(await run(first), DOUBLED)
+                np.testing.assert_allclose(await run(second), X + 1)
+                await asyncio.sleep(runner.RETRY_S)
+            assert second.reason == f"{priority.name.lower()} has priority and uses USB 2-1"
+            assert len(tpu.opens()) == 2
+        await until_on_tpu(second)
+
+
+async def test_two_models_get_an_edge_tpu_each(tpu):
+    tpu.plug_in("2-2")
+    async with (
+        FailoverClient(edge_tpu=tpu.wish(Priority.NAMED, "usb:1")) as named,
+        FailoverClient(edge_tpu=tpu.wish()) as other,
+    ):
+        for client in (named, other):
+            await take(client, same_width())
+            await until_on_tpu(client)
+        np.testing.assert_array_equal(await run(named), DOUBLED)
+    assert tpu.opens() == ["2-2", "2-1"]
+
+
+async def test_edge_tpu_that_another_program_has_taken_is_left_alone(tpu):
+    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+        await take(client, same_width())
+        await until_on_tpu(client)
+        claim = tpu.claim_elsewhere()
+        np.testing.assert_allclose(await run(client), X + 1)
+        await until(lambda: client.reason == "another program uses USB 2-1")
+        assert len(tpu.opens()) == 1
+        claim.unlink()
+        await until_on_tpu(client)
+
+
+async def test_library_that_crashes_is_named_and_not_tried_again(tpu, caplog):
+    (tpu.folder / "old").touch()
+    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+        await take(client, same_width())
+        await until(lambda: "install libedgetpu1-std" in client.reason)
+        for _ in range(10):
+            np.testing.assert_allclose(await run(client), X + 1)
+            await asyncio.sleep(runner.RETRY_S)
+    assert len(tpu.opens()) == 1
+    assert "rejected" not in caplog.text
+
+
+def test_missing_rights_and_device_files_are_named(tpu, monkeypatch):
+    (stick,) = find_accelerators()
+    assert stick.obstacle() == ""
+    monkeypatch.setattr(os, "access", lambda *_: False)
+    assert "this user may not open" in stick.obstacle()
+    (tpu.folder / "dev/bus/usb/002/003").unlink()
+    assert stick.obstacle().endswith(f"in a container, mount {tpu.folder}/dev/bus/usb")
+
+
+def test_edge_tpus_are_found_by_usb_id_or_device_file(tpu):
+    tpu.plug_in("1-1")
+    (tpu.folder / "usb/1-1/idVendor").write_text("046d\n")
+    (tpu.folder / "dev/apex_0").touch()
+    pci = str(tpu.folder / "dev/apex_0")
+    selected = {
+        "": [pci, "USB 2-1"],
+        "usb": ["USB 2-1"],
+        "pci:0": [pci],
+        ":1": ["USB 2-1"],
+        "usb:1": [],
+    }
+    assert {name: list(map(str, find_accelerators(name))) for name in selected} == selected

@@ -12,12 +12,13 @@ from pathlib import Path
 import pytest
 
 from flockmq_agent.core.interfaces.backend import ModelRejected
-from flockmq_agent.inference.engine.failover_client import FailoverClient, ModelFile
+from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import WorkerLost
 from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
+from flockmq_agent.inference.engine.versions import ModelFile
 from flockmq_agent.inference.engine.worker import protocol as wire
 from flockmq_agent.inference.engine.worker.protocol import Verb, WorkerMessage
 from flockmq_agent.inference.engine.worker.settings import WorkerSettings

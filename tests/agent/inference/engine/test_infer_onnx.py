@@ -16,10 +16,11 @@ from flockmq_agent.core.interfaces.backend import (
     RuntimeUnavailable,
     TensorInfo,
 )
-from flockmq_agent.inference.engine.failover_client import FailoverClient, ModelFile
+from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.onnx import find_runtime, is_installed
+from flockmq_agent.inference.engine.versions import ModelFile
 from tests.agent.inference.engine import tiny_models, tiny_onnx
 
 # Not importorskip: importing ONNX Runtime is what starts its telemetry.

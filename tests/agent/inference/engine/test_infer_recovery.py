@@ -7,12 +7,13 @@ import signal
 import pytest
 
 from flockmq_agent.core.interfaces.backend import LoadTimeoutError, NoRoom, RuntimeUnavailable
-from flockmq_agent.inference.engine.failover_client import FailoverClient, ModelFile
+from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import WorkerLost
 from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
+from flockmq_agent.inference.engine.versions import ModelFile
 from flockmq_agent.inference.engine.worker import protocol as wire
 from flockmq_agent.inference.engine.worker.fork_server.shared import SharedForkServer
 from flockmq_agent.inference.engine.worker.process import WorkerProcess

@@ -6,13 +6,14 @@ import numpy as np
 import pytest
 
 from flockmq_agent.core.interfaces.backend import NoRoom, OutputNotFinite
-from flockmq_agent.inference.engine.failover_client import FailoverClient, ModelFile
+from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import InputRefused, WorkerLost
 from flockmq_agent.inference.engine.runtimes.onnx import is_installed
 from flockmq_agent.inference.engine.tensors.image_input import Pixels
 from flockmq_agent.inference.engine.tensors.shared_arrays import SharedArrays
+from flockmq_agent.inference.engine.versions import ModelFile
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packing.builder import VersionDescription, check_sample, pack
 from tests.agent.inference.engine import tiny_models

@@ -242,7 +242,7 @@ async def test_version_runs_on_the_processor_until_its_file_for_the_edge_tpu_arr
         it.store.add(b"nobody has this")  # as if a neighbour had it now
         await until(lambda: it.store.protected[0] != kept, "that the file is used")
         assert it.store.protected[0] == (*kept, absent.content.sha256)
-        assert it.client._tpu_file.data == b"nobody has this"
+        assert it.client._serving.compiled.data == b"nobody has this"
 
 
 async def test_version_that_did_not_fit_device_toml_is_tried_again_after_a_restart(

@@ -8,6 +8,7 @@ import sys
 import threading
 import time
 from contextlib import aclosing
+from functools import partial
 from types import ModuleType
 
 import msgspec
@@ -18,7 +19,7 @@ from flockmq_agent.cli.commands.status.summary import render
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.interfaces.backend import LoadTimeoutError
 from flockmq_agent.core.reports.fields import DeviceReport
-from flockmq_agent.inference.engine import failover_client
+from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.worker import protocol as wire
 from flockmq_agent.sensors.camera.capture import reader as capture
@@ -200,11 +201,7 @@ async def test_things_keep_their_id_after_the_camera_was_unplugged():
 
 async def test_model_runs_on_the_processor_while_the_edge_tpu_is_away(tpu, monkeypatch):
     """The thing in the picture keeps its id all the time."""
-    edge_tpu, trouble = tpu
-    monkeypatch.setattr(shared_worker, "EdgeTpu", lambda: edge_tpu)
-    monkeypatch.setattr(failover_client, "plugged_in", lambda: "USB 1-1")
-    monkeypatch.setattr(failover_client, "TPU_RETRY_S", 0.1)
-    monkeypatch.setattr(failover_client, "OPEN_BACKOFF_S", 0.3)
+    monkeypatch.setattr(shared_worker, "EdgeTpuWish", partial(EdgeTpuWish, library=tpu.library))
     chosen = options(edge_tpu_model=str(MODELS / "detector_edgetpu.tflite"), rest_ms=0)
     sensor = CameraSensor(chosen, Yard((1, 0, RED)).source.open)
 
@@ -216,22 +213,21 @@ async def test_model_runs_on_the_processor_while_the_edge_tpu_is_away(tpu, monke
             assert [each.id for each in observation.sightings] == ["seen-1"]
 
         await next_where(seen(1))
-        await on(edge_tpu.library)
-        (trouble / "unplugged").touch()
+        await on(tpu.library)
+        tpu.unplug()
         await on("ai_edge_litert, no Edge TPU: ")
-        (trouble / "unplugged").unlink()
-        await on(edge_tpu.library)
+        tpu.plug_in()
+        await on(tpu.library)
         assert sensor.report().counters["failed"] == 0
 
     await watch(sensor, story)
 
 
-async def test_doctor_leaves_the_edge_tpu_to_the_running_device(monkeypatch):
-    asked = []
-    monkeypatch.setattr(failover_client, "plugged_in", lambda: asked.append("USB"))
+async def test_doctor_leaves_the_edge_tpu_to_the_running_device(tpu, monkeypatch):
+    monkeypatch.setattr(shared_worker, "EdgeTpuWish", partial(EdgeTpuWish, library=tpu.library))
     chosen = options(edge_tpu_model=str(MODELS / "detector_edgetpu.tflite"))
     await CameraSensor(chosen, Scripted().open).check_model()
-    assert not asked
+    assert not tpu.opens()
 
 
 async def test_report_contains_no_secret(caplog):

@@ -19,9 +19,24 @@ def doctor(
         Path | None,
         path_option(help="Configuration to check; by default device.toml, if there is one."),
     ] = None,
+    accelerator: Annotated[
+        bool,
+        typer.Option(
+            "--accelerator",
+            help="Open each Edge TPU instead, and time the configured models on it.",
+        ),
+    ] = False,
+    model: Annotated[
+        Path | None,
+        path_option(
+            help="A file compiled for an Edge TPU, to time instead; implies --accelerator."
+        ),
+    ] = None,
     json: Json = False,
 ) -> None:
     """Check this machine and device.toml, and suggest remedies."""
-    from flockmq_agent.cli.commands.doctor.checks import doctor as do_doctor
+    from flockmq_agent.cli.commands.doctor import checks
 
-    raise typer.Exit(do_doctor(config, as_json=json))
+    if accelerator or model is not None:
+        raise typer.Exit(checks.doctor_accelerator(config, model, as_json=json))
+    raise typer.Exit(checks.doctor(config, as_json=json))

@@ -5,6 +5,7 @@ Only a problem that keeps a device from running is `missing`, and makes the comm
 
 from __future__ import annotations
 
+import contextlib
 import platform
 import shutil
 import struct
@@ -15,19 +16,29 @@ from typing import TYPE_CHECKING, Final
 
 from rich.markup import escape
 
+from flockmq_agent.cli.commands.doctor.accelerator_trial import (
+    TrialModel,
+    configured_models,
+    try_accelerators,
+)
 from flockmq_agent.cli.commands.doctor.device_toml import check_device_toml
+from flockmq_agent.cli.commands.doctor.edge_tpu import check_edge_tpus
 from flockmq_agent.cli.commands.doctor.finding import Finding, check_port
+from flockmq_agent.cli.commands.doctor.wifi import check_wifi
 from flockmq_agent.cli.output.tables import console_for_tables
 from flockmq_agent.cli.output.text import count_of, print_json
+from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.text.typed_values import exists
+from flockmq_agent.core.config.device_config import Config, load
 from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
-from flockmq_agent.inference.engine.runtimes import edgetpu, onnx, tflite
+from flockmq_agent.inference.engine.runtimes import onnx, tflite
+from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY
 from flockmq_broker.api.runtime import is_compiled, is_synchronised
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["doctor", "findings"]
+__all__ = ["doctor", "doctor_accelerator", "findings"]
 
 USUAL_CONFIG: Final = Path("device.toml")
 _WORST_FIRST: Final = ("missing", "warn", "ok")
@@ -35,16 +46,46 @@ _WORST_FIRST: Final = ("missing", "warn", "ok")
 
 def doctor(config_path: Path | None, *, as_json: bool = False) -> int:
     """Print a summary and all findings, the worst first; return the exit status."""
-    if config_path is None and exists(USUAL_CONFIG):
-        config_path = USUAL_CONFIG
-    results = list(findings(config_path))
+    results = list(findings(_given_or_usual(config_path)))
+    return _report(results, "A device {} work here", as_json=as_json)
+
+
+def doctor_accelerator(
+    config_path: Path | None, model: Path | None, *, as_json: bool = False
+) -> int:
+    """Time a compiled model, or else those of device.toml, on each Edge TPU; return the exit status.
+
+    Raises:
+        ConfigError: device.toml cannot be used.
+    """
+    config_path = _given_or_usual(config_path)
+    config = None if config_path is None else load(config_path)
+    models = [] if config is None else configured_models(config)
+    if model is not None:
+        models = [TrialModel.of(model)]
+    results = list(try_accelerators(_library_of(config), models))
+    return _report(results, "An Edge TPU {} be used here", as_json=as_json)
+
+
+def _given_or_usual(config_path: Path | None) -> Path | None:
+    return USUAL_CONFIG if config_path is None and exists(USUAL_CONFIG) else config_path
+
+
+def _library_of(config: Config | None) -> str:
+    """Return the name or path of the libedgetpu that a device loads."""
+    model = None if config is None else config.model
+    return (model and model.edge_tpu_library) or LIBRARY
+
+
+def _report(results: list[Finding], verdict: str, *, as_json: bool) -> int:
+    """Print the findings below a verdict, whose placeholder becomes `can` or `cannot`; return the exit status."""
     status = int(any(finding.state == "missing" for finding in results))
     if as_json:
         print_json({"findings": [finding._asdict() for finding in results]})
         return status
     console = console_for_tables()
     colours = {"ok": "green", "warn": "yellow", "missing": "red"}
-    console.print(_summary(results))
+    console.print(_summary(results, verdict))
     for finding in sorted(results, key=lambda each: _WORST_FIRST.index(each.state)):
         colour = colours[finding.state]
         console.print(f"[{colour}]{finding.state:>7}[/{colour}]  {escape(finding.what)}")
@@ -53,13 +94,14 @@ def doctor(config_path: Path | None, *, as_json: bool = False) -> int:
     return status
 
 
-def _summary(results: list[Finding]) -> str:
-    """Return a one-line summary of whether a device can run on this machine."""
+def _summary(results: list[Finding], verdict: str) -> str:
+    """Return the verdict in one line, with the numbers of problems and warnings."""
     states = Counter(finding.state for finding in results)
     warnings = f", with {count_of(states['warn'], 'warning')}" if states["warn"] else ""
     if states["missing"]:
-        return f"[bold red]A device cannot work here: {count_of(states['missing'], 'problem')}[/]{warnings}"
-    return f"[bold green]A device can work here[/]{warnings}"
+        problems = count_of(states["missing"], "problem")
+        return f"[bold red]{verdict.format('cannot')}: {problems}[/]{warnings}"
+    return f"[bold green]{verdict.format('can')}[/]{warnings}"
 
 
 def findings(config_path: Path | None) -> Iterator[Finding]:
@@ -67,7 +109,11 @@ def findings(config_path: Path | None) -> Iterator[Finding]:
     yield from _python()
     yield _message_path()
     yield from _runtimes()
-    yield _edge_tpu()
+    config = None
+    with contextlib.suppress(ConfigError):  # `check_device_toml` reports it
+        config = None if config_path is None else load(config_path)
+    yield from check_edge_tpus(_library_of(config))
+    yield from check_wifi()
     yield _clock()
     yield _mosquitto()
     if config_path is None:
@@ -112,17 +158,6 @@ def _runtimes() -> Iterator[Finding]:
             "no ONNX Runtime, so ONNX models cannot run",
             "pip install onnxruntime (64-bit)",
         )
-
-
-def _edge_tpu() -> Finding:
-    where = edgetpu.plugged_in()
-    problem = edgetpu.library_problem() if where else ""
-    if problem:
-        advice = "install libedgetpu1-std 16.0tf2.19.1 or later: see docs/raspberry-pi.md"
-        return Finding("warn", f"Edge TPU: {where}, but {problem}", advice)
-    if where:
-        return Finding("ok", f"Edge TPU: {where}, with libedgetpu")
-    return Finding("ok", "no Edge TPU; models run on the CPU")
 
 
 def _clock() -> Finding:

@@ -26,6 +26,8 @@ from flockmq_agent.core.config.factories import FactoryFailed, call_factory
 from flockmq_agent.core.interfaces.features import INSTEAD, Features
 from flockmq_agent.core.interfaces.sensor import ChecksModel, Sensor
 from flockmq_agent.core.problems.report_problems import report_problems
+from flockmq_agent.inference.engine.edge_tpu.hardware import find_accelerators
+from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY_REMEDY
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
 from flockmq_broker.api.errors import (
@@ -129,8 +131,22 @@ def _check_running(report: DeviceReport) -> Iterator[Finding]:
     for problem in report_problems(report):
         state: Literal["missing", "warn"] = "missing" if problem.level == FAILING else "warn"
         yield Finding(state, headline(problem).plain, printable(f"{problem.why}; {problem.do}"))
+    yield from _check_edge_tpu_use(report)
     if report.together is not None:
         yield from _check_offloading(report.together)
+
+
+def _check_edge_tpu_use(report: DeviceReport) -> Iterator[Finding]:
+    """Say where the running device's models run, if this machine has an Edge TPU."""
+    if not find_accelerators():
+        return
+    places = {title: each.runs_on for title, each in report.titled_sensors() if each.runs_on}
+    if report.runtime:
+        why_not = f", no Edge TPU: {report.edge_tpu}" if report.edge_tpu else ""
+        places["this device"] = report.runtime + why_not
+    for name, place in places.items():
+        state: Literal["ok", "warn"] = "warn" if LIBRARY_REMEDY in place else "ok"
+        yield Finding(state, printable(f"the model of {name} runs on {place}"))
 
 
 def _check_offloading(together: OffloadingStatus) -> Iterator[Finding]:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import re
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.cli.commands.doctor.finding import Finding
@@ -11,12 +13,13 @@ from flockmq_broker.api.runtime import damaged_files
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
 
 __all__ = ["check_state_folder"]
 
 FREE_MB_MIN: Final = 64
 """Required free space: more than the mesh's store and the models need together."""
+MOUNTS: Final = Path("/proc/self/mounts")
+MEMORY_FILE_SYSTEMS: Final = {"tmpfs", "ramfs"}
 UNSTORED: Final = "a device that cannot store acknowledges no messages"
 
 
@@ -41,7 +44,37 @@ def check_state_folder(state: Path) -> Iterator[Finding]:
         yield Finding("missing", f"{free_mb} MB free for {state}", f"free some space; {UNSTORED}")
     else:
         yield Finding("ok", f"{free_mb} MB free for {state}")
+    if _is_in_memory(existing.resolve()):
+        yield Finding(
+            "warn",
+            f"{state} is in memory (tmpfs or an overlay on it), so each boot loses acknowledged messages, models and "
+            "renewed certificates",
+            "keep the state on a disk: docs/raspberry-pi.md#a-read-only-sd-card",
+        )
     if damaged := damaged_files(state):
         names = ", ".join(path.name for path in damaged)
         advice = "the device's log says what was lost; delete them if nobody needs them"
         yield Finding("warn", f"damaged files are kept in {state}: {names}", advice)
+
+
+def _is_in_memory(folder: Path) -> bool:
+    """Return whether what is written to a folder ends in memory. An overlay writes to its upper folder."""
+    file_system, options = _mount_of(folder)
+    if file_system == "overlay" and (upper := re.search(r"upperdir=([^,]+)", options)):
+        file_system, _ = _mount_of(Path(upper[1]))
+    return file_system in MEMORY_FILE_SYSTEMS
+
+
+def _mount_of(folder: Path) -> tuple[str, str]:
+    """Return the type and the options of the file system that holds a folder; empty if they are unknown."""
+    try:
+        lines = os.fsdecode(MOUNTS.read_bytes()).splitlines()
+    except OSError:
+        return "", ""
+    mounts = {}
+    for line in lines:  # a later mount hides an earlier one at the same place
+        _, place, file_system, options, *_ = (
+            each.replace(r"\040", " ") for each in line.split(" ")
+        )
+        mounts[Path(place)] = file_system, options
+    return next((mounts[each] for each in (folder, *folder.parents) if each in mounts), ("", ""))

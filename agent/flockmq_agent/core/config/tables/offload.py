@@ -32,7 +32,7 @@ class ShareConfig(ConfigTable, frozen=True):
     threads: Annotated[int, Meta(ge=1, le=8)] = 1
     """Threads of the inference runtime."""
     edge_tpu: Literal["auto", "off"] = "auto"
-    """Use a Coral Edge TPU for the first of these models. [model] cannot use the same one."""
+    """Whether these models may use the Coral Edge TPUs that cameras and [model] leave free."""
     unsigned: bool = False
     """Like `unsigned` in [model], for devices without that table."""
 

@@ -1,9 +1,8 @@
 """The Edge TPU backend: the TFLite backend with libedgetpu's delegate.
 
-The accelerator is opened when its worker starts, and held until the worker ends. The kernel's device lists show whether
-one is plugged in, since trying to open it costs a process and several seconds. Each Edge TPU needs a worker process of
-its own: libedgetpu aborts on USB errors (frigate #4056), a second process that opens a USB stick kills the first
-(coral/edgetpu #645), and opening holds the interpreter lock for 3 s on a Pi 4 (coral/edgetpu #522).
+The accelerator is opened when its worker starts, and held until the worker ends. Each Edge TPU needs a worker process
+of its own: libedgetpu aborts on USB errors (frigate #4056), and opening holds the interpreter lock for 3 s on a Pi 4
+(coral/edgetpu #522). `engine/edge_tpu/` decides which model gets which accelerator.
 
 In every runtime a missing library raises OSError and a missing device ValueError. Both become `RuntimeUnavailable`,
 with advice. A file that was not compiled for the Edge TPU runs on the CPU; a compiled file does not run without the
@@ -14,72 +13,109 @@ from __future__ import annotations
 
 import ctypes
 import importlib
+import re
 from functools import partial
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from flockmq_agent.core.interfaces.backend import Runtime, RuntimeUnavailable, first_line
 
-__all__ = ["LIBRARY", "EdgeTpu", "find_runtime", "library_problem", "plugged_in"]
+__all__ = [
+    "LIBRARY",
+    "LIBRARY_REMEDY",
+    "EdgeTpu",
+    "explain_crash",
+    "find_runtime",
+    "is_compiled",
+    "library_problem",
+]
 
 LIBRARY: Final = "libedgetpu.so.1"
-
-USB_IDS: Final = {("1a6e", "089a"), ("18d1", "9302")}
-"""Vendor and product of the USB Accelerator, before and after its firmware is loaded. Source: Coral's udev rules."""
-PCI_DEVICES: Final = "apex_*"
-"""Devices that the gasket driver creates for PCIe and M.2."""
+LIBRARY_REMEDY: Final = (
+    "install libedgetpu1-std 16.0tf2.19.1 or later (docs/raspberry-pi.md#a-coral-edge-tpu)"
+)
+OPERATOR: Final = b"edgetpu-custom-op"
+"""The operator into which `edgetpu_compiler` turns the parts of a model that the accelerator runs."""
+CRASH: Final = re.compile(r"killed by (SIGSEGV|SIGBUS|SIGILL)")
+"""The ends of a worker whose library does not fit the runtime. After a USB error the signal is SIGABRT instead."""
 
 
 class EdgeTpu(NamedTuple):
-    """The Edge TPU to use: name or path of the library, and the library's `device` option (`usb`, `pci`, `usb:0`, ...).
-
-    An empty device means any.
-    """
+    """The Edge TPU that a worker opens."""
 
     library: str = LIBRARY
+    """Name or path of libedgetpu."""
     device: str = ""
+    """The library's `device` option, such as `usb` or `pci:1`, or the path of one accelerator; empty for any."""
+
+
+class _ListedDevice(ctypes.Structure):
+    """`struct edgetpu_device` of edgetpu_c.h."""
+
+    _fields_ = (("type", ctypes.c_int), ("path", ctypes.c_char_p))
+
+
+def is_compiled(model: bytes) -> bool:
+    """Return whether a TFLite file was compiled for an Edge TPU."""
+    return OPERATOR in model
 
 
 def find_runtime(edge_tpu: EdgeTpu) -> Runtime:
     """Open the accelerator. Raises RuntimeUnavailable."""
-    from flockmq_agent.inference.engine.runtimes.tflite import TfliteBackend, find_module  # noqa: PLC0415 - only workers need it
+    from flockmq_agent.inference.engine.runtimes import tflite  # noqa: PLC0415 - only workers need it
 
-    module_name, interpreter_class = find_module()
+    module_name, interpreter_class = tflite.find_module()
+    if problem := library_problem(edge_tpu.library):
+        raise RuntimeUnavailable(f"{problem}; {LIBRARY_REMEDY}")
     load_delegate = importlib.import_module(module_name).load_delegate
-    options = {"device": edge_tpu.device} if edge_tpu.device else {}
     try:
-        delegate = load_delegate(edge_tpu.library, options)
-    except OSError as problem:
-        reason = library_problem(edge_tpu.library) or first_line(problem)
-        raise RuntimeUnavailable(f"no Edge TPU: {reason}, or set edge_tpu to off") from None
-    except ValueError as problem:
+        delegate = load_delegate(edge_tpu.library, _options(edge_tpu))
+    except ValueError:  # libedgetpu reports no reason
         raise RuntimeUnavailable(
-            f"no Edge TPU: it cannot be opened ({first_line(problem)}); check that it is plugged in and not in use"
+            "libedgetpu cannot open it; check its cable and power supply, and that no other program uses it"
         ) from None
     interpreter = partial(interpreter_class, experimental_delegates=[delegate])
+    # A library that does not fit the runtime crashes here, before a model can be blamed for it.
+    tflite.TfliteBackend(interpreter, tflite.PROBE_MODEL, 1)
     name = f"{edge_tpu.library} in {module_name.partition('.')[0]}"
-    return Runtime(name, partial(TfliteBackend, interpreter))
+    return Runtime(name, partial(tflite.TfliteBackend, interpreter))
 
 
-def plugged_in(usb: Path = Path("/sys/bus/usb/devices"), devices: Path = Path("/dev")) -> str:
-    """Return where the kernel sees an Edge TPU; empty if there is none."""
-    for entry in sorted(usb.glob("*/idVendor")):
-        try:
-            found = entry.read_text().strip(), (entry.parent / "idProduct").read_text().strip()
-        except OSError:
-            continue  # it was just unplugged
-        if found in USB_IDS:
-            return f"USB {entry.parent.name}"
-    return next((str(device) for device in sorted(devices.glob(PCI_DEVICES))), "")
+def _options(edge_tpu: EdgeTpu) -> dict[str, str]:
+    """Return the delegate's options. Raises RuntimeUnavailable.
+
+    The delegate selects an accelerator by its position in the library's list. That position can change when a USB
+    Accelerator gets its firmware, so a path is looked up just before opening.
+    """
+    if not edge_tpu.device.startswith("/"):
+        return {"device": edge_tpu.device} if edge_tpu.device else {}
+    library, count = ctypes.CDLL(edge_tpu.library), ctypes.c_size_t()
+    library.edgetpu_list_devices.restype = ctypes.POINTER(_ListedDevice)
+    listed = library.edgetpu_list_devices(ctypes.byref(count))
+    paths = [listed[at].path.decode() for at in range(count.value)]
+    library.edgetpu_free_devices(listed)
+    if edge_tpu.device not in paths:
+        raise RuntimeUnavailable(f"libedgetpu lists {paths}, but not {edge_tpu.device}")
+    return {"device": f":{paths.index(edge_tpu.device)}"}
 
 
 def library_problem(library: str = LIBRARY) -> str:
-    """Explain why the library cannot be loaded, with advice; empty if it can."""
+    """Explain why the library cannot be loaded; empty if it can. This opens no accelerator."""
     try:
         ctypes.CDLL(library)
     except OSError as problem:
         reason = first_line(problem)
         if reason.startswith(library) and "No such file" in reason:
-            return f"{library} is not installed; install libedgetpu"
-        return f"{library} cannot be loaded ({reason}); install what it needs, or a version for this CPU"
+            return f"{library} is not installed"
+        return f"{library} cannot be loaded ({reason})"
     return ""
+
+
+def explain_crash(reason: str) -> str:
+    """Return cause and remedy if a worker's failure was a crash of the library; empty for any other failure."""
+    crash = CRASH.search(reason)
+    if crash is None:
+        return ""
+    return (
+        f"libedgetpu crashed with {crash[1]}, as Google's version 16.0 does with current runtimes; {LIBRARY_REMEDY}, "
+        "and restart the device"
+    )

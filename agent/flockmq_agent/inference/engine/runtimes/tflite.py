@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 
 from flockmq_agent.core.interfaces.backend import (
+    NAME_CHARACTERS_MAX,
     Backend,
     InvokeFailed,
     ModelRejected,
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array, FloatArray, InputArray
 
-__all__ = ["TfliteBackend", "find_module", "find_runtime", "preload"]
+__all__ = ["PROBE_MODEL", "TfliteBackend", "find_module", "find_runtime", "preload"]
 
 RUNTIMES: Final = ("ai_edge_litert.interpreter", "tflite_runtime.interpreter")
 
@@ -265,15 +266,17 @@ def _describe_tensor(kind: str, detail: dict[str, Any], name: str) -> TensorInfo
         raise ModelRejected(
             f"{kind} {name} is {dtype.name}, which is not supported; export the model with numbers"
         )
+    graph_name = "" if detail["name"] == name else detail["name"][:NAME_CHARACTERS_MAX]
+    tensor = TensorInfo(shape, dtype.name, name=name, open=free, graph_name=graph_name)
     scale, zero_point = detail["quantization"]
     if dtype.name not in {"int8", "uint8"} or scale == 0:
         # Reject per-channel quantisation, which no runtime uses for inputs and outputs.
         if len(detail["quantization_parameters"]["scales"]) > 1:
             raise ModelRejected(f"{kind} {name} is {dtype.name} without a scale for the tensor")
-        return TensorInfo(shape, dtype.name, name=name, open=free)
+        return tensor
     if not (math.isfinite(scale) and scale > 0):
         raise ModelRejected(f"{kind} {name} is {dtype.name} with the scale {scale}")
-    return TensorInfo(shape, dtype.name, float(scale), int(zero_point), name, free)
+    return tensor._replace(scale=float(scale), zero_point=int(zero_point))
 
 
 def _dequantise(raw: Any, tensor: TensorInfo) -> Array:

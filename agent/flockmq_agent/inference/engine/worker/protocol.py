@@ -152,12 +152,20 @@ def unpack_loaded(packed: bytes) -> LoadedModel:
 
 def _read_tensor(raw: Any) -> TensorInfo:
     """Decode a tensor. Raises ValueError, TypeError."""
-    shape, dtype, scale, zero_point, name, free, labels, categories = raw
+    shape, dtype, scale, zero_point, name, free, labels, categories, graph_name = raw
     tensor = TensorInfo(
-        tuple(shape), dtype, scale, zero_point, name, tuple(free), tuple(labels), tuple(categories)
+        tuple(shape),
+        dtype,
+        scale,
+        zero_point,
+        name,
+        tuple(free),
+        tuple(labels),
+        tuple(categories),
+        graph_name,
     )
     whole = all(isinstance(size, int) and size > 0 for size in shape)
-    known = all(isinstance(text, str) for text in (dtype, name, *labels))
+    known = all(isinstance(text, str) for text in (dtype, name, graph_name, *labels))
     numbers = all(isinstance(number, int | float) for number in (scale, zero_point, *free))
     known &= all(each is None or isinstance(each, str | int | float) for each in categories)
     if not (whole and known and numbers) or tensor.float_bytes > TENSOR_BYTES_MAX:

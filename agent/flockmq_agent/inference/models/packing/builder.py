@@ -23,6 +23,7 @@ from flockmq_agent.core.interfaces.backend import (
     with_categories,
 )
 from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.runtimes.edgetpu import is_compiled
 from flockmq_agent.inference.engine.runtimes.onnx import find_runtime as find_onnx
 from flockmq_agent.inference.engine.runtimes.tflite import (
     FILE_IDENTIFIER,
@@ -66,7 +67,6 @@ __all__ = [
     "tensor_of",
 ]
 
-EDGETPU_OPERATOR: Final = b"edgetpu-custom-op"
 STEPS_TOLERATED: Final = 3
 """Quantisation steps by which runtimes differ in an 8-bit output: measured, tflite-runtime 2.14 against LiteRT 2.3."""
 SPAN_TOLERATED: Final = 0.02
@@ -106,7 +106,7 @@ def kind_of(data: bytes) -> Kind:
     """Detect the kind of a model file from its bytes."""
     if data[FILE_IDENTIFIER_AT] != FILE_IDENTIFIER:
         return Kind.ONNX
-    return Kind.EDGETPU if EDGETPU_OPERATOR in data else Kind.TFLITE
+    return Kind.EDGETPU if is_compiled(data) else Kind.TFLITE
 
 
 def read_models(files: Sequence[Path]) -> list[tuple[str, bytes]]:

@@ -25,18 +25,19 @@ from flockmq_agent.core.interfaces.backend import (
     with_categories,
 )
 from flockmq_agent.inference.engine.results import InputRefused, WorkerLost
+from flockmq_agent.inference.engine.tensors.compiled_order import ShapeNotCompiledError
 from flockmq_agent.inference.engine.worker.process_exit import KILLED, LATE
 from flockmq_agent.inference.models.cases import describe_violation, inputs_of
 from flockmq_agent.inference.models.rollout.health import too_slow
 from flockmq_broker.api.runtime import run_to_completion
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable
+    from collections.abc import Callable, Iterable
 
     from flockmq_agent.core.interfaces.backend import Backend, FloatArray, TensorInfo
-    from flockmq_agent.inference.engine.failover_client import LoadedVersion
     from flockmq_agent.inference.engine.inference_client import InferenceClient
     from flockmq_agent.inference.engine.results import ModelInfo
+    from flockmq_agent.inference.engine.versions import LoadedVersion
     from flockmq_agent.inference.models.cases import Case
     from flockmq_agent.inference.models.manifest import Draft, Manifest, Sample, TensorForm
 
@@ -44,11 +45,10 @@ __all__ = [
     "INFERENCES",
     "FeatureMismatchError",
     "VersionRejectedError",
-    "accelerator_check",
+    "failed_case",
     "inference_ns",
     "run_trial",
     "sample_features",
-    "sample_mismatch",
     "shape_mismatch",
 ]
 
@@ -116,15 +116,13 @@ async def run_trial(
     if misfit := describe_misfit(info):
         raise FeatureMismatchError("wrong shape", misfit)
     try:
-        wrong = await sample_mismatch(version.client, manifest.sample, info)
+        wrong = await _sample_mismatch(version.client, manifest.sample, info)
         if wrong:
             raise VersionRejectedError("sample", wrong)
-        wrong = await _failed_case(version.client, info, manifest.cases)
+        wrong = await failed_case(version.client, info, manifest.cases)
         if not wrong and replaced is not None:
             kept = manifest.cases_kept_from(replaced)
-            wrong = await _failed_case(
-                version.client, info, kept, f" of version {replaced.version}"
-            )
+            wrong = await failed_case(version.client, info, kept, f" of version {replaced.version}")
         if wrong:
             raise VersionRejectedError("case", wrong)
         return await _compare_speed(version, running, manifest.rollout.latency_factor_max)
@@ -163,7 +161,7 @@ def _form(tensor: TensorInfo | TensorForm) -> str:
     return f"{tensor.name} ({', '.join(shape)})"
 
 
-async def sample_mismatch(client: InferenceClient, sample: Sample, info: ModelInfo) -> str:
+async def _sample_mismatch(client: InferenceClient, sample: Sample, info: ModelInfo) -> str:
     """Describe how a sample's output differs from the expected one; empty if it does not.
 
     Raises:
@@ -178,7 +176,7 @@ async def sample_mismatch(client: InferenceClient, sample: Sample, info: ModelIn
     return f"the sample's output differs by more than {sample.tolerance:.3g} from its manifest"
 
 
-async def _failed_case(
+async def failed_case(
     client: InferenceClient, info: ModelInfo, cases: Iterable[Case], origin: str = ""
 ) -> str:
     """Describe the first case that fails, with `origin` after its name; empty if all hold.
@@ -194,6 +192,8 @@ async def _failed_case(
         try:
             _, result = await client.infer_named(partial(fill, case))
             violation = describe_violation(case, result.outputs)
+        except ShapeNotCompiledError:
+            continue  # the CPU answers such inputs, and has passed this case
         except InputRefused as error:
             violation = f"does not fit (publish with --replace-cases): {error.reason}"
         except OutputNotFinite:
@@ -201,21 +201,6 @@ async def _failed_case(
         if violation:
             return f"{case}{origin} {violation}"
     return ""
-
-
-def accelerator_check(
-    manifest: Manifest,
-) -> Callable[[InferenceClient, ModelInfo], Coroutine[None, None, str]]:
-    """Return a function that checks a version's accelerator file against its manifest.
-
-    `FailoverClient` has already compared its shapes with the other file, which `run_trial` compares with the manifest.
-    """
-
-    async def check(client: InferenceClient, info: ModelInfo) -> str:
-        wrong = await sample_mismatch(client, manifest.sample, info)
-        return wrong or await _failed_case(client, info, manifest.cases)
-
-    return check
 
 
 async def inference_ns(client: InferenceClient, info: ModelInfo, count: int) -> list[int]:

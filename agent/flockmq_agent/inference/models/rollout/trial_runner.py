@@ -24,10 +24,10 @@ from flockmq_agent.core.reports.process_usage import memory_free_mb
 from flockmq_agent.inference.engine.limits import LATE_TRIES_MAX
 from flockmq_agent.inference.models.errors import RetryLaterError
 from flockmq_agent.inference.models.manifest import needs_of
+from flockmq_agent.inference.models.rollout.accelerator_check import check_accelerator
 from flockmq_agent.inference.models.rollout.health import NO_REPLY
 from flockmq_agent.inference.models.rollout.trial import (
     VersionRejectedError,
-    accelerator_check,
     run_trial,
 )
 from flockmq_broker.api.errors import SecretUnusable
@@ -36,12 +36,9 @@ from flockmq_broker.api.runtime import run_to_completion
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
-    from flockmq_agent.inference.engine.failover_client import (
-        FailoverClient,
-        LoadedVersion,
-        ModelFile,
-    )
+    from flockmq_agent.inference.engine.failover_client import FailoverClient
     from flockmq_agent.inference.engine.model_kinds import Kind
+    from flockmq_agent.inference.engine.versions import LoadedVersion, ModelFile
     from flockmq_agent.inference.models.rollout.acceptance import (
         AcceptedManifest,
         ManifestValidator,
@@ -112,7 +109,7 @@ class TrialRunner:
             RetryLaterError: There is not enough memory or no worker, or loading timed out.
         """
         self._check_memory(accepted)
-        check = accelerator_check(accepted.manifest)
+        check = partial(check_accelerator, accepted.manifest)
         try:
             return await self._client.prepare(files, check, begin, self._late_tries(accepted))
         except ModelRejected:

@@ -13,8 +13,8 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING
 
-from flockmq_agent.inference.engine.failover_client import ModelFile
 from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.versions import ModelFile
 from flockmq_agent.inference.models.errors import RetryLaterError, TransferError
 from flockmq_agent.inference.models.limits import COMPILED_STALE_S
 from flockmq_agent.inference.models.packages.library import FETCH_RETRY_S

@@ -26,12 +26,9 @@ from flockmq_broker.api.runtime import start_task
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
-    from flockmq_agent.inference.engine.failover_client import (
-        FailoverClient,
-        LoadedVersion,
-        ModelFile,
-    )
+    from flockmq_agent.inference.engine.failover_client import FailoverClient
     from flockmq_agent.inference.engine.inference_client import InferenceClient
+    from flockmq_agent.inference.engine.versions import LoadedVersion, ModelFile
     from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
     from flockmq_agent.inference.models.rollout.error_comparison import ErrorComparison
 

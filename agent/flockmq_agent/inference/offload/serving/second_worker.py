@@ -6,14 +6,15 @@ import asyncio
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.core.interfaces.backend import InferenceError, LoadTimeoutError
-from flockmq_agent.inference.engine.failover_client import ModelFile
+from flockmq_agent.inference.engine.versions import ModelFile
 from flockmq_agent.inference.models.errors import TransferError
 from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_agent.inference.engine.failover_client import FailoverClient, LoadedVersion
+    from flockmq_agent.inference.engine.failover_client import FailoverClient
+    from flockmq_agent.inference.engine.versions import LoadedVersion
     from flockmq_agent.inference.models.packages.library import ModelLibrary
     from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
 

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from flockmq_agent.contract.errors import AgentError, ModelMissing, SensorError
-from flockmq_agent.inference.engine.failover_client import ModelFile
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.tflite import FILE_IDENTIFIER, FILE_IDENTIFIER_AT
+from flockmq_agent.inference.engine.versions import ModelFile
 from flockmq_agent.inference.models.content import read_model, sha256_of
 from flockmq_agent.inference.models.limits import LOCAL_MODEL_BYTES_MAX
 from flockmq_agent.inference.models.packages.onnx_metadata import (

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 from weakref import WeakValueDictionary
 
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.interfaces.backend import InferenceError, LoadTimeoutError, ModelRejected
+from flockmq_agent.inference.engine.edge_tpu.ownership import Priority
+from flockmq_agent.inference.engine.edge_tpu.runner import EdgeTpuWish
 from flockmq_agent.inference.engine.failover_client import FailoverClient
 from flockmq_agent.inference.engine.limits import InferenceLimits
-from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
 from flockmq_agent.inference.models.limits import LOCAL_MODEL_BYTES_MAX
 from flockmq_agent.sensors.camera.detection.model_files import read_files
 from flockmq_broker.api.runtime import get_logger
@@ -20,10 +22,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_agent.core.interfaces.backend import InputArray
-    from flockmq_agent.inference.engine.failover_client import ModelFile
     from flockmq_agent.inference.engine.model_kinds import Kind
     from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo
     from flockmq_agent.inference.engine.tensors.image_input import Pixels
+    from flockmq_agent.inference.engine.versions import ModelFile
     from flockmq_agent.sensors.camera.options import Options
 
 __all__ = ["LocalModel"]
@@ -59,10 +61,11 @@ class LocalModel:
     def _reset(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None
         """The event loop in which the model runs."""
+        wish = EdgeTpuWish(f"the detector {Path(self._options.model).name}", Priority.CAMERA)
         self._client = FailoverClient(
             InferenceLimits(model_bytes_max=LOCAL_MODEL_BYTES_MAX),
             num_threads=self._options.threads,
-            edge_tpu=EdgeTpu() if self._options.edge_tpu_model else None,
+            edge_tpu=wish if self._options.edge_tpu_model else None,
             pixels=self._pixels,
         )
         self._cameras = 0
@@ -131,7 +134,7 @@ class LocalModel:
         Raises:
             SensorError: The model can never be used.
         """
-        try:  # without `start`, which would take the Edge TPU from a running device
+        try:  # without `start`, so that no Edge TPU is opened
             return await self._load(0)
         except (InferenceError, OSError):
             return None  # `flockmq doctor` reports runtimes itself

@@ -1,0 +1,1 @@
+"""Runs models on Coral Edge TPUs: finds the accelerators, assigns each to one model, and supervises its worker."""

@@ -1,0 +1,281 @@
+"""Keeps one model's active version loaded on an Edge TPU, for `FailoverClient`.
+
+The accelerator is open only while the version has a file for it, and `ownership.py` decides who gets it. A file is used
+after it has loaded and passed its check. After a failure the accelerator is closed, and opened again with exponential
+back-off. A wrong file, or a library that crashes, is not tried again until the version changes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import logging
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.core.interfaces.backend import InferenceError, RuntimeUnavailable
+from flockmq_agent.inference.engine.edge_tpu.hardware import Accelerator, find_accelerators
+from flockmq_agent.inference.engine.edge_tpu.ownership import Owners, Priority
+from flockmq_agent.inference.engine.inference_client import InferenceClient
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.runtimes.edgetpu import (
+    LIBRARY,
+    EdgeTpu,
+    explain_crash,
+    is_compiled,
+)
+from flockmq_agent.inference.engine.tensors.compiled_order import InterfaceMismatchError
+from flockmq_broker.api.runtime import get_logger
+
+if TYPE_CHECKING:
+    from flockmq_agent.inference.engine.limits import InferenceLimits
+    from flockmq_agent.inference.engine.tensors.image_input import Pixels
+    from flockmq_agent.inference.engine.versions import LoadedVersion
+
+__all__ = ["EdgeTpuRunner", "EdgeTpuWish"]
+
+logger = get_logger(__name__)
+
+RETRY_S: Final = 10.0
+"""Polling interval for an accelerator that is missing or taken, and first back-off after a failure. An estimate."""
+BACKOFF_MAX_S: Final = 300.0
+"""Maximum back-off after failures in a row. Each attempt resets the accelerator, and may interrupt a model of lower
+priority for some seconds. An estimate."""
+INVOKE_TIMEOUT_S: Final = 2.0
+"""Time-out of an inference on the Edge TPU. The slowest known first inference takes 154 ms (coral/edgetpu #451). Three
+seconds without a result would be too long."""
+NO_WAIT_S: Final = 0.001
+"""Time that an inference waits for a lost Edge TPU worker, since the CPU can answer instead."""
+NO_FILE: Final = "the version has no file for the Edge TPU"
+
+_NUMBERS: Final = itertools.count()
+"""Numbers the runners in the order of their creation, which is the order of device.toml."""
+
+
+class EdgeTpuWish(NamedTuple):
+    """A model's request for an Edge TPU."""
+
+    name: str
+    """The model's name in messages, such as `[model]`."""
+    priority: Priority
+    device: str = ""
+    """The accelerators that suit, such as `usb` or `pci:1`; empty for any. They are tried even if the kernel lists
+    none, as in a container without sysfs."""
+    library: str = LIBRARY
+
+
+class EdgeTpuRunner:
+    """Supervises the Edge TPU worker of one model. Call `start` first and `stop` last, in one event loop.
+
+    Args:
+        wish: Which accelerator the model wants.
+        limits: Limits of the model's CPU workers.
+        pixels: Image normalisation; see `InferenceClient`.
+        nice: Niceness of the worker; see `InferenceClient`.
+
+    Attributes:
+        reason: Why the Edge TPU is not in use; empty if it is.
+    """
+
+    def __init__(
+        self, wish: EdgeTpuWish, limits: InferenceLimits, pixels: Pixels | None, nice: int
+    ) -> None:
+        self.name = wish.name
+        self.rank = (wish.priority, next(_NUMBERS))
+        self.accelerator: Accelerator | None = None
+        self.reason = NO_FILE
+        self._wish = wish
+        self._limits = replace(
+            limits,
+            invoke_timeout_s=min(INVOKE_TIMEOUT_S, limits.invoke_timeout_s),
+            recovery_wait_s=NO_WAIT_S,
+        )
+        self._pixels = pixels
+        self._nice = nice
+        self._active: LoadedVersion | None = None
+        """The model's active version."""
+        self._wanted: LoadedVersion | None = None
+        """The active version, unless it cannot run on an Edge TPU."""
+        self._client: InferenceClient | None = None
+        self._is_checked = False
+        """Whether the worker has loaded the active version, and it has passed its check."""
+        self._is_broken = False
+        """Whether the worker has failed, and must be closed."""
+        self._failures_in_row = 0
+        self._failed_on: Accelerator | None = None
+        self._retry_at_s = 0.0
+        self._changed = asyncio.Event()
+        self._supervision: asyncio.Task[None] | None = None
+
+    @property
+    def is_available(self) -> bool:
+        """Whether this machine has an accelerator that suits, even if it is taken."""
+        return bool(self._wish.device or find_accelerators())
+
+    @property
+    def client(self) -> InferenceClient | None:
+        """The client that runs the active version on the Edge TPU; None if the CPU has to."""
+        client = self._client
+        return client if self._is_checked and client is not None and client.ready else None
+
+    def start(self) -> None:
+        """Start the supervision."""
+        Owners.of_running_loop().members.add(self)
+        self._supervision = asyncio.create_task(self._supervise(), name=f"Edge TPU of {self.name}")
+
+    async def stop(self) -> None:
+        """Close the accelerator, and wait until its worker has ended."""
+        supervision, self._supervision = self._supervision, None
+        if supervision is not None:
+            supervision.cancel()
+            await asyncio.gather(supervision, return_exceptions=True)
+        await self._close()
+        self._active = self._wanted = None
+        Owners.of_running_loop().members.discard(self)
+
+    def use(self, version: LoadedVersion | None) -> None:
+        """Follow the model's active version."""
+        if version == self._active:
+            return
+        self._active = self._wanted = version
+        self._is_checked, self._failures_in_row, self._retry_at_s = False, 0, 0.0
+        if version is None or version.compiled is None:
+            self._refuse(NO_FILE if self.is_available else "no Edge TPU is plugged in")
+        elif not is_compiled(version.compiled.data):
+            self._refuse("its file for the Edge TPU was not compiled with edgetpu_compiler")
+        else:
+            self._set_reason("it is being prepared", logging.DEBUG)
+        self._changed.set()
+
+    def note_success(self) -> None:
+        """Record an inference on the Edge TPU, which resets the back-off."""
+        self._failures_in_row = 0
+
+    def note_failure(self, client: InferenceClient | None, reason: str) -> None:
+        """Close the accelerator after a failure of its worker, and schedule the next attempt."""
+        if client is not self._client or self._is_broken:
+            return
+        self._is_checked, self._is_broken, self._failed_on = False, True, self.accelerator
+        if crash := explain_crash(reason):
+            self._refuse(crash)
+        else:
+            self._set_reason(reason)
+            self._retry_in(min(RETRY_S * 2 ** min(self._failures_in_row, 16), BACKOFF_MAX_S))
+            self._failures_in_row += 1
+        self._changed.set()
+
+    async def give_up(self, reason: str) -> None:
+        """See `Owner.give_up`."""
+        self._set_reason(reason)
+        self._retry_in(RETRY_S)
+        self._changed.set()
+        await self._close()
+
+    async def _supervise(self) -> None:
+        """Keep the wanted version on an accelerator, until cancelled."""
+        loop = asyncio.get_running_loop()
+        while True:
+            self._changed.clear()
+            if self._wanted is None or self._is_broken:
+                await self._close()
+            if self._wanted is not None and not self._is_checked:
+                if loop.time() >= self._retry_at_s:
+                    await self._attempt(self._wanted)
+                    continue
+                deadline = self._retry_at_s
+            else:
+                deadline = None
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout_at(deadline):
+                    await self._changed.wait()
+
+    async def _attempt(self, version: LoadedVersion) -> None:
+        """Try once to get an accelerator, and to load and check a version on it."""
+        assert version.compiled is not None, "a wanted version has the file"
+        client = self._client
+        try:
+            if client is None:
+                async with Owners.of_running_loop().opening:
+                    if version is not self._wanted or not await self._claim():
+                        return
+                    client = self._client = self._new_client()
+                    await client.start()
+            info = await client.load(*version.compiled, Kind.EDGETPU, like=version.info)
+            wrong = await version.check(client, info)
+        except InterfaceMismatchError as mismatch:
+            wrong = mismatch.reason
+        except (InferenceError, OSError) as problem:
+            self.note_failure(client, str(problem))
+            return
+        except Exception as defect:
+            reason = f"unexpected error: {type(defect).__name__}: {defect}"
+            if reason != self.reason:
+                logger.exception("Edge TPU of %s: unexpected error", self.name)
+            self.note_failure(client, reason)
+            return
+        if version is not self._wanted or client is not self._client or self._is_broken:
+            return
+        if wrong:
+            self._refuse(wrong)
+        else:
+            self._is_checked = True
+            self._set_reason("")
+
+    async def _claim(self) -> bool:
+        """Become the owner of an accelerator. Return False, and schedule the next attempt, if there is none."""
+        candidates = find_accelerators(self._wish.device)
+        if not candidates and self._wish.device:
+            return True  # the library may find one that the kernel does not list here
+        if not candidates:
+            self._set_reason("no Edge TPU is plugged in", logging.DEBUG)
+        else:
+            candidates.sort(key=lambda each: each == self._failed_on)
+            try:
+                self.accelerator = await Owners.of_running_loop().take(self, candidates)
+            except RuntimeUnavailable as problem:
+                self._set_reason(problem.reason)
+            else:
+                return True
+        self._retry_in(RETRY_S)
+        return False
+
+    def _new_client(self) -> InferenceClient:
+        device = self.accelerator.library_option() if self.accelerator else self._wish.device
+        client = InferenceClient(
+            self._limits,
+            kinds=(Kind.EDGETPU,),
+            edge_tpu=EdgeTpu(self._wish.library, device),
+            pixels=self._pixels,
+            nice=self._nice,
+            on_loss=lambda reason: self.note_failure(client, f"its worker {reason}"),
+        )
+        return client
+
+    async def _close(self) -> None:
+        """End the worker, and only then release its accelerator."""
+        client = self._client
+        self._is_checked, self._is_broken = False, True
+        if client is not None:
+            await client.stop()
+        if client is self._client:
+            self._client, self.accelerator, self._is_broken = None, None, False
+
+    def _refuse(self, reason: str) -> None:
+        """Leave the active version on the CPU, since another attempt would fail too."""
+        self._wanted = None
+        has_file = self._active is not None and self._active.compiled is not None
+        self._set_reason(reason, logging.WARNING if has_file else logging.DEBUG)
+
+    def _retry_in(self, pause_s: float) -> None:
+        self._retry_at_s = asyncio.get_running_loop().time() + pause_s
+
+    def _set_reason(self, reason: str, level: int = logging.WARNING) -> None:
+        """Record why the Edge TPU is not in use, or with an empty reason that it is, and log each change."""
+        if reason == self.reason:
+            return
+        self.reason = reason
+        if reason:
+            logger.log(level, "%s runs on the CPU; Edge TPU: %s", self.name, reason)
+        else:
+            logger.info("%s runs on the Edge TPU %s", self.name, self.accelerator or "")
