@@ -1,7 +1,7 @@
 """A machine for `deploy/pi/install`: this one's programs, with folders of the test in place of those it writes to.
 
-Everything happens in a mount namespace of its own. systemctl, udevadm and apt-get only note how they were called, but
-the service starts only if the installed program does.
+Everything happens in a mount namespace of its own. systemctl, udevadm, iw and apt-get only note how they were called,
+but the service starts only if the installed program does.
 """
 
 import os
@@ -55,7 +55,7 @@ class Machine:
 
     def __init__(self, folder):
         self.folder = folder
-        for name in (*FOLDERS, "work", "bin", "etc/udev/rules.d"):
+        for name in (*FOLDERS, "work", "bin", "net", "etc/udev/rules.d"):
             (folder / name).mkdir(parents=True, exist_ok=True)
         self._calls = folder / "calls"
         self._fail = folder / "fail"
@@ -64,7 +64,7 @@ class Machine:
         self.set_service("inactive")
         for path in (self._calls, self._fail, self._kill):
             path.touch()
-        for name in ("systemctl", "udevadm", "apt-get", "apt-mark", "sync"):
+        for name in ("systemctl", "udevadm", "apt-get", "apt-mark", "iw", "sync"):
             program = folder / "bin" / name
             program.write_text(
                 f"""#!/bin/sh
@@ -107,6 +107,7 @@ esac
             f"mount -t overlay overlay -o {layers} /etc",
             f"mount --bind {self.folder}/opt /opt",
             f"mount --bind {self.folder}/lib /var/lib",
+            f"mount --bind {self.folder}/net /sys/class/net",
             f"mount --bind {self.folder}/ensurepip $({FIND_STDLIB})/ensurepip",
         ]
         environment = os.environ | {

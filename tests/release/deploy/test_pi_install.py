@@ -4,13 +4,17 @@ import os
 import shlex
 import shutil
 import subprocess
+from importlib import metadata
 
 import pytest
+from packaging.requirements import Requirement
 
 from tests.release.deploy.machine import INSTALL, Machine, make_source, make_wheel
+from tests.support.paths import ROOT
 
 UNIT = "/etc/systemd/system/flockmq.service"
 RULES = "/etc/udev/rules.d/60-flockmq-edgetpu.rules"
+WIFI = "/etc/NetworkManager/conf.d/flockmq-wifi.conf"
 GET_COMPILER = "apt-get install -y -qq --no-install-recommends gcc python3-dev"
 WRITE_CONFIG = "runuser -u flockmq -- sh -c 'echo 1 >/var/lib/flockmq/device.toml'"
 
@@ -154,8 +158,50 @@ def test_unsuitable_machine_is_explained_before_anything_changes(machine, tmp_pa
     (tmp_path / "bin" / "getconf").write_text("#!/bin/sh\necho 32\n")
     (tmp_path / "bin" / "getconf").chmod(0o755)
     assert "use 64-bit Raspberry Pi OS" in failed(machine.install(wheel))
+    (tmp_path / "bin" / "getconf").rename(tmp_path / "bin" / "findmnt").write_text(
+        "#!/bin/sh\necho overlayroot\n"
+    )
+    assert "the next boot would undo this" in failed(machine.install(wheel))
     assert "unknown option --upgrade" in failed(machine.install("--upgrade"))
     assert machine.files() == before
+
+
+@pytest.mark.slow
+def test_wifi_power_saving_is_switched_off_once(machine, tmp_path):
+    (tmp_path / "net/wlan0/phy80211").mkdir(parents=True)
+    done(machine.shell("mkdir -p /etc/NetworkManager/conf.d"))
+    before, wheel = machine.files(), make_wheel(tmp_path, "1")
+    assert "switching Wi-Fi power saving off" in done(machine.install(wheel))
+    assert "iw dev wlan0 set power_save off" in machine.calls()
+    assert "wifi.powersave=2" in done(machine.shell(f"cat {WIFI}; sed -i s/=2/=3/ {WIFI}"))
+    assert "power saving" not in done(machine.install(wheel))
+    assert "wifi.powersave=3" in done(machine.shell(f"cat {WIFI}"))
+    done(machine.install("--remove", "--yes"))
+    assert machine.files() == before
+
+
+def test_pins_beside_the_picamera2_of_debian_12_accept_numpy_1():
+    functions = INSTALL.read_text().rpartition('\nmain "$@"')[0]
+    script = f"{functions}\nPYTHON=true\nconstraints_for ."  # `true` has picamera2 and numpy 1
+    printed = subprocess.run(
+        ["bash", "-c", script], cwd=ROOT, capture_output=True, text=True, check=True
+    ).stdout
+    pins = [
+        Requirement(text)
+        for line in printed.splitlines()
+        if (text := line.partition("#")[0].strip())
+    ]
+    assert str(pins[0]) == "numpy<2"
+    refusing = [
+        f"{pin} needs {needed}"
+        for pin in pins
+        for installed in metadata.distributions(name=pin.name)
+        if installed.version in pin.specifier
+        for needed in map(Requirement, installed.requires or ())
+        if needed.name == "numpy" and "1.26.4" not in needed.specifier
+        if needed.marker is None or needed.marker.evaluate({"extra": "", "python_version": "3.11"})
+    ]
+    assert refusing == []
 
 
 def install_source(machine, source, free_mb):
