@@ -178,6 +178,10 @@ class Trust:
             self.expiry.see(certificate, self.latest_ms())
         return standing
 
+    def is_revoked(self, serial: int) -> bool:
+        """Return whether the certificate with this serial is revoked."""
+        return serial in self._revocations.serials
+
     def statistics(self) -> TrustStatistics:
         """Return the state of the identity and the counters."""
         certificate = self.certificate

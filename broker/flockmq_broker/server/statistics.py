@@ -55,4 +55,5 @@ class BrokerStatistics:
     users: int | None = None  # the number of users with a password; None: names are ignored
     users_problem: str = ""  # why no user can log in at present
     crowd: str = ""  # the common prefix of the sessions that fill all slots; empty: some are free
+    filter_crowd: str = ""  # who has the most subscriptions, while no more fit; else empty
     log: LogStatistics = field(default_factory=LogStatistics)  # backlogs and losses

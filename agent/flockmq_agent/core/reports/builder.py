@@ -97,7 +97,10 @@ def node_report(statistics: NodeStatistics, uptime_s: float) -> dict[str, Any]:
         last_unfit=counters.last_unfit,
         last_forbidden=counters.last_forbidden,
         last_login_refused=counters.last_login_refused,
-        crowds={"MQTT sessions": statistics.broker.crowd},
+        crowds={
+            "MQTT sessions": statistics.broker.crowd,
+            "MQTT subscriptions": statistics.broker.filter_crowd,
+        },
         users=statistics.broker.users,
         users_problem=statistics.broker.users_problem,
     )

@@ -3,11 +3,21 @@
 `authentication.py` decides who is admitted, and `flockmq_broker/security/acl/permissions.py` what each identity may do.
 """
 
-from typing import NamedTuple
+import re
+from typing import Final, NamedTuple
+from urllib.parse import unquote
 
 from flockmq_broker.security.identity.member import Holder, Identity, Role
 from flockmq_broker.security.users.users_file import User
 from flockmq_broker.server.admission.topic_access import TopicAccess
+
+_USER_PART: Final = re.compile(r".*@user:([^@]*)(@plugin:.*|@[^@]+)?", re.DOTALL)
+
+
+def user_of_session(name: str) -> str:
+    """Return the local user in a name that `AdmittedClient.session_name` has made; empty if there is none."""
+    match = _USER_PART.fullmatch(name)
+    return unquote(match[1]) if match else ""
 
 
 class AdmittedClient(NamedTuple):

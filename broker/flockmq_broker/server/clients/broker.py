@@ -22,13 +22,12 @@ from flockmq_broker.base.errors import CannotListen, NotStarted, PortInUse, Refu
 from flockmq_broker.base.eviction import describe_common_prefix
 from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mqtt.reason_codes import ADMINISTRATIVE_ACTION
-from flockmq_broker.security.identity.member import CertificateStatus
 from flockmq_broker.security.users.users_file import Anonymous, UsersAt
 from flockmq_broker.server.admission.authentication import ClientAuthenticator
 from flockmq_broker.server.admission.external_servers import Admission
 from flockmq_broker.server.admission.password_logins import PasswordLogins
 from flockmq_broker.server.clients.connection import Connection
+from flockmq_broker.server.clients.sessions.rights import SessionRights
 from flockmq_broker.server.clients.sessions.router import Router
 from flockmq_broker.server.clients.wills.replicas import WillReplicator
 from flockmq_broker.server.limits import Limits
@@ -128,6 +127,8 @@ class EmbeddedBroker:
         self.log = self._router.log
         self._taken_log: LogChanges | None = None
         self._router.restore(sessions)
+        if log is not None:
+            self._router.records.restore(log.values, self._router.sessions)
         self._will_copies = WillReplicator(
             self._router.wills, links, device, limits, secured=tls is not None
         )
@@ -144,6 +145,7 @@ class EmbeddedBroker:
         self._trust = tls.trust if tls is not None else None
         self._seals = tls.seals if tls is not None else None
         self._users = users.users if users is not None else None
+        self._rights = SessionRights(self._router, self._users, self._trust)
         self._logins = None if users is None else PasswordLogins(users.users, limits, counters)
         self._plugins = self._load_plugins(plugins, limits) if plugins else None
         self._authenticator = ClientAuthenticator(
@@ -260,7 +262,7 @@ class EmbeddedBroker:
         self._router.writes.on_synced(durable)
 
     async def watch_users(self) -> None:
-        """Watch the users file until cancelled, and disconnect users who are removed or changed."""
+        """Watch the users file until cancelled, and apply its changes to the sessions."""
         if self._users is None:
             return
         version, problem = self._users.version, ""
@@ -275,22 +277,19 @@ class EmbeddedBroker:
                     logger.error("no user can log in by password: %s", self._users.problem)
             else:
                 logger.info("%d users may log in by password", len(self._users))
-                self._router.drop_changed_users(self._users)
+                self.recheck_rights()
             problem = self._users.problem
 
     def judge_again(self) -> None:
-        """Recheck all certificates: disconnect clients with invalid ones, and drop the wills of revoked members."""
+        """Recheck all certificates: disconnect invalid ones, and end the sessions and wills of revoked members."""
         for peer in self._seals.revoked_devices() if self._seals is not None else ():
             self._will_copies.revoke(peer)
-        for name, session in list(self._router.sessions.items()):
-            output, holder = session.output, session.client.holder
-            if holder is None or self._trust is None:
-                continue
-            standing = self._trust.standing(holder.certificate)
-            if standing is CertificateStatus.REVOKED:
-                self._router.wills.revoke(name)
-            if output is not None and not standing.is_accepted:
-                output.drop(f"its certificate is {standing.value}", ADMINISTRATIVE_ACTION)
+        self._rights.check_identities()
+
+    def recheck_rights(self) -> None:
+        """Apply the current users and topic rights to all sessions, subscriptions, backlogs and wills."""
+        self._rights.check_identities()
+        self._rights.check_topics()
 
     def statistics(self) -> BrokerStatistics:
         """Return the current gauges, and a copy of the counters."""
@@ -306,6 +305,7 @@ class EmbeddedBroker:
             crowd=describe_common_prefix(sessions)
             if len(sessions) >= self._router.limits.sessions_max
             else "",
+            filter_crowd=self._router.describe_full_trie(),
         )
 
     @property
@@ -367,6 +367,7 @@ class EmbeddedBroker:
         self._router.shares.start()
         self._router.expiry.start(self._router.sessions.values())
         self._router.sys_topics.start()
+        self._rights.check_identities()  # users may have been removed while the device was off
 
     async def shutdown(self) -> None:
         """Close the listeners, then every connection. The clients' wills are left to the next start.
@@ -384,6 +385,7 @@ class EmbeddedBroker:
         await self._connections.close_all("the broker is shutting down")
         self._router.expiry.close()
         self._router.backlogs.close()
+        self._rights.close()
         self.log.store_counts()
         self._router.sys_topics.close()
         if self._logins is not None:

@@ -54,6 +54,7 @@ from flockmq_broker.server.admission.topic_access import (
     TopicAccess,
 )
 from flockmq_broker.server.clients.sessions.past_subscriptions import live_filter
+from flockmq_broker.server.clients.sessions.rights import narrow_session
 from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
 from flockmq_broker.server.links.link import (
     AcceptedLinkPipe,
@@ -265,6 +266,12 @@ class Connection(ByteStream):
             )
             self._refuse(REFUSED_UNAVAILABLE)
             return
+        if client.access is not None and not connect.clean:
+            try:
+                await narrow_session(self._router, name, client.access)
+            except PluginFailedError:
+                self._refuse(REFUSED_UNAVAILABLE)
+                return
         if client.holder is not None and not is_link:
             limit = self._limits.connections_per_member_max
             others = self._router.connections_of(client.holder) - self._router.is_connected(name)
@@ -309,6 +316,7 @@ class Connection(ByteStream):
         )
         self._session = session
         session.client, session.sent_id = client, client_id
+        self._router.records.on_admitted(session)
         session.writable_topics.clear()
         session.restrict(client.access)
         if client.access is not None:

@@ -40,6 +40,8 @@ class LossCause(StrEnum):
     SOURCE_AWAY = "it was cut off from their sensor, whose device did not answer in time"
     MEMORY_FULL = "all queues together were full, and its own was the longest"
     TOO_MANY_SESSIONS = "there were too many sessions, and its own was the least used"
+    TOO_MANY_FILTERS = "there were too many subscriptions, and it had not returned to its own"
+    NO_RIGHTS = "its user was removed, or its certificate revoked"
     EXPIRED = "it stayed away until its session expired"
     PAST_LEFT = "it left before it had all past messages that it had asked for"
     PAST_GONE = "it read past messages so slowly that some were no longer kept"

@@ -34,6 +34,18 @@ class Secrets(BaseTopicPlugin):
         return session.username == "boss" or "secret" not in topic
 
 
+class Denies(BaseTopicPlugin):
+    """Gives or raises the answer that a test has set for an action and a first level, and allows everything else."""
+
+    answers: ClassVar[dict[tuple[str, str], bool | Exception]] = {}
+
+    async def topic_filtering(self, *, session=None, topic=None, action=None) -> bool:
+        answer = self.answers.get((str(action), topic.partition("/")[0]), True)
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
+
+
 class Answers0(BaseAuthPlugin):
     """Gives the configured answer for each client."""
 

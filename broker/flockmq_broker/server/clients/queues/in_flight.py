@@ -100,6 +100,17 @@ class InFlightWindow:
                 result.append((packet_id, (flags, topic_field, content)))
         return result
 
+    def topics(self) -> set[str]:
+        """Return the topics of the messages that `unfinished` returns."""
+        return {message[1][2:].decode() for _, message in self.unfinished() if message is not None}
+
+    def keep(self, is_allowed: Callable[[str], bool]) -> None:
+        """Treat the messages on other topics as received, so that they are not sent again."""
+        for packet_id, message in self.unfinished():
+            if message is not None and not is_allowed(message[1][2:].decode()):
+                self.acknowledge(PUBACK, packet_id)
+                self.acknowledge(PUBREC, packet_id)
+
     def send(
         self,
         flags: int,

@@ -7,7 +7,7 @@ The queue holds only the head of the backlog: when it is full, later messages go
 import time
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from operator import itemgetter
 
@@ -86,6 +86,15 @@ class MessageQueue:
         self.size_bytes -= len(content) + OVERHEAD_BYTES
         if serial and self._journal is not None:
             self._journal.record("done", self._client_id, serial)
+
+    def keep(self, is_wanted: Callable[[QueuedMessage], bool]) -> None:
+        """Drop all other messages."""
+        for _ in range(len(self.messages)):
+            message = self.messages.popleft()
+            if is_wanted(message):
+                self.messages.append(message)
+            else:
+                self.remove(message[2], message[3])
 
     # Limits.
 

@@ -4,7 +4,8 @@ A session whose queue is full gets a log reader until it has caught up. Messages
 turn that also stores the reader's new position, so a restart neither loses nor repeats one.
 
 Decides: the QoS, subscription options and maximum packet size that apply are those at the time a message is read from
-the log. If the session has unsubscribed meanwhile, it gets its logged messages at QoS 1.
+the log. If the session has unsubscribed meanwhile, it gets its logged messages at QoS 1, unless plugins check its
+subscriptions: it may then have lost the subscription with its rights (`rights.py`).
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from flockmq_broker.server.clients.sessions.past_subscriptions import (
     live_filter,
     past_seconds,
 )
+from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
 from flockmq_broker.storage.delivery_log.losses import (
     LogStatistics,
     LossCause,
@@ -128,6 +130,18 @@ class Backlogs:
             past.shortened = f"this device keeps only the last {duration_text(keep_s)}"
         return past
 
+    def is_subscribed(self, session: Session, topic: str) -> bool:
+        """Return whether a topic matches a subscription of a session, which may be a shared one."""
+        return any(
+            target is session
+            or (isinstance(target, SharedSubscription) and session in target.sessions)
+            for named in (
+                0,
+                1,
+            )  # other sites' topics match only filters that name their first level
+            for target, _, _ in self._match(topic, named)[0]
+        )
+
     def fill(self, session: Session) -> None:
         """Record whether a session's client is consuming, and start to refill its queue if it `wants_more`."""
         if session.reader is not None and session.output is not None:
@@ -189,8 +203,11 @@ class Backlogs:
 
     def _deliver(self, session: Session, entries: list[LogEntry]) -> None:
         subscriptions: dict[str, tuple[bytes, int, tuple[int, ...]]] = {}
+        is_checked = session.access is not None and session.access.asks_plugins
         for entry in entries:
             if entry.has_expired:
+                continue
+            if is_checked and not self.is_subscribed(session, entry.topic):
                 continue
             if not entry.origin:  # queued by the session on another device, before it migrated
                 _queue_again(session, entry)

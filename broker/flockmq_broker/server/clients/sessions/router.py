@@ -33,16 +33,15 @@ from flockmq_broker.mqtt.packets import (
     string_field,
 )
 from flockmq_broker.mqtt.properties import MESSAGE_EXPIRY, encode_variable
-from flockmq_broker.mqtt.reason_codes import ADMINISTRATIVE_ACTION
 from flockmq_broker.mqtt.topic_filters import first_level, is_valid_filter
 from flockmq_broker.security.identity.member import Holder
-from flockmq_broker.security.users.users_file import ANYBODY, Users
 from flockmq_broker.server.clients.queues.message_queue import OVERHEAD_BYTES, SessionMessage
 from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES, expires_flags
 from flockmq_broker.server.clients.queues.routed_message import RoutedMessage, with_properties
 from flockmq_broker.server.clients.sessions.backlogs import Backlogs
 from flockmq_broker.server.clients.sessions.client_publisher import ClientPublisher
 from flockmq_broker.server.clients.sessions.duplicate_ids import DuplicateIdDetector
+from flockmq_broker.server.clients.sessions.eviction import abandoned_with_many_filters, least_used
 from flockmq_broker.server.clients.sessions.migration_interface import MessageTap, MigrationHooks
 from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.server.clients.sessions.past_subscriptions import (
@@ -50,8 +49,9 @@ from flockmq_broker.server.clients.sessions.past_subscriptions import (
     asks_for_past,
     live_filter,
 )
+from flockmq_broker.server.clients.sessions.records import SessionRecords
 from flockmq_broker.server.clients.sessions.session import Session
-from flockmq_broker.server.clients.sessions.session_expiry import SessionExpiry, least_used
+from flockmq_broker.server.clients.sessions.session_expiry import SessionExpiry
 from flockmq_broker.server.clients.sessions.trie import LINKS, Trie
 from flockmq_broker.server.clients.sessions.writes import WriteScheduler
 from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource, ShareNotice
@@ -93,6 +93,8 @@ MEMBERSHIP_S = 7 * 86_400
 """How long an absent program remains a member of a work queue: longer than a weekend. The value is an estimate."""
 # Filters of one session that are removed between two checks of the time: 0.4 ms if each has 64 levels.
 _FILTERS_AT_ONCE = 16
+# Filters that a command of flockmq gets even if the trie is full, so that `flockmq status` can name the cause.
+_COMMAND_FILTERS = 64
 _UNICAST = Route.UNICAST  # a member of an enumeration takes 70 ns to look up
 
 
@@ -150,6 +152,7 @@ class Router:
         )
         self.log = DeliveryLog(log)
         self.log.on_lost, self.log.device = self._count_lost, device
+        self.records = SessionRecords(self.log.entries)
         self.backlogs = Backlogs(self.log, self.trie.match, self.flush_session)
         self.writes.fill, self.writes.slowed_topics = self.backlogs.fill, self.log.pace.topics
         self.log.pace.on_ended = self.writes.release_slowed
@@ -403,6 +406,8 @@ class Router:
             existing = None
         session = existing or self._create_session(client_id, clean=not expiry_s)
         self.expiry.client_connected(session, expiry_s)
+        if present:
+            self.records.on_resumed(session)
         session.attach(output, options, bridge=bridge)
         self.shares.client_connected(session)
         self.connected += 1
@@ -507,6 +512,7 @@ class Router:
             self.remove_session(session)
             return
         self.expiry.client_left(session)
+        self.records.on_left(session)
         if self.migration is not None:
             self.migration.on_left(session)
         if len(self.sessions) > self.limits.sessions_max:
@@ -517,21 +523,18 @@ class Router:
                 len(self.sessions),
                 absent.waiting,
             )
-            self._record_loss(absent, absent.unacknowledged, LossCause.TOO_MANY_SESSIONS)
-            self.remove_session(absent)
+            self.evict(absent, LossCause.TOO_MANY_SESSIONS)
 
-    def drop_changed_users(self, users: Users) -> None:
-        """Disconnect users who were removed, or whose password or role has changed."""
-        for session in list(self.sessions.values()):
-            user, output = session.client.user, session.output
-            if output is None or user is None or user == ANYBODY:
-                continue
-            if users.get(user.name) != user:
-                output.drop("the user was removed or changed", ADMINISTRATIVE_ACTION)
+    def evict(self, session: Session, cause: LossCause) -> None:
+        """Remove a session that has no connection, and record the loss of its messages."""
+        self._record_loss(session, session.unacknowledged, cause)
+        self.remove_session(session)
+        self.ingress.request_flush()
 
     def remove_session(self, session: Session) -> None:
         """Remove a session that has no connection."""
         self.expiry.forget(session)
+        self.records.forget(session)
         self.wills.session_ended(session.client_id)
         del self.sessions[session.client_id]
         if not session.clean:
@@ -611,7 +614,7 @@ class Router:
             or first_level(matched) == LINKS
             or (
                 topic_filter not in session.subscriptions
-                and self._exceeds_limits(session, topic_filter)
+                and not self._find_room(session, topic_filter)
             )
         ):
             self.counters.subscriptions_refused += 1
@@ -654,6 +657,7 @@ class Router:
             Refused: There are too many subscriptions.
         """
         session = self.sessions.get(name) or self._create_session(name, clean=False)
+        self.records.on_resumed(session)  # a program names its session on purpose
         self.expiry.client_connected(session, MEMBERSHIP_S)
         if (
             topic_filter not in session.subscriptions
@@ -687,13 +691,45 @@ class Router:
             retained.append((flags, string_field(topic), content))
         session.replay(retained)
 
-    def _exceeds_limits(self, session: Session, topic_filter: str) -> bool:
-        limits = self.limits
+    def _find_room(self, session: Session, topic_filter: str) -> bool:
+        """Return whether another filter fits the limits, if necessary after evicting abandoned sessions."""
+        limits, filters = self.limits, len(session.subscriptions)
         levels = session.filter_levels + topic_filter.count("/") + 1
-        return (
-            len(session.subscriptions) >= limits.subscriptions_per_session_max
+        if (
+            filters >= limits.subscriptions_per_session_max
             or levels > limits.subscription_levels_per_session_max
-            or ("+" in topic_filter and self.trie.shapes >= limits.subscription_shapes_max)
+        ):
+            self._remark(session, f"is refused: {session.client_id} has too many filters")
+            return False
+        while self._is_trie_full(topic_filter):
+            output = session.output
+            if output is not None and output.is_command and filters < _COMMAND_FILTERS:
+                break
+            absent = abandoned_with_many_filters(self.sessions.values(), limits)
+            if absent is None:
+                self._remark(session, "is refused: all clients together have too many filters")
+                return False
+            logger.warning(
+                "removing the session of %s, which has not returned, to make room for filters",
+                absent.client_id,
+            )
+            # Here, since `remove_session` may leave filters to a later turn.
+            for each in absent.subscriptions:
+                self.trie.remove(each, absent)
+            self.evict(absent, LossCause.TOO_MANY_FILTERS)
+        return True
+
+    def describe_full_trie(self) -> str:
+        """Name the client with the most filters, if no further filter fits; otherwise return an empty text."""
+        if not self.sessions or not self._is_trie_full("+"):
+            return ""
+        largest = max(self.sessions.values(), key=lambda each: len(each.subscriptions))
+        return f"{largest.client_id} has {len(largest.subscriptions)}, more than any other client"
+
+    def _is_trie_full(self, topic_filter: str) -> bool:
+        limits = self.limits
+        return (
+            ("+" in topic_filter and self.trie.shapes >= limits.subscription_shapes_max)
             or self.trie.count >= limits.subscriptions_max
             or self.trie.levels >= limits.subscription_levels_max
         )

@@ -59,6 +59,7 @@ from flockmq_broker.server.clients.queues.queued_message import (
 from flockmq_broker.server.clients.queues.replies import ReplyQueue
 from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.server.clients.sessions.past_subscriptions import PastReplay
+from flockmq_broker.server.clients.sessions.records import NO_RECORD
 from flockmq_broker.server.ingress import TurnResult
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.statistics import Counters
@@ -82,6 +83,7 @@ class Session:
         self.expiry_s = 0 if journal is None else NEVER_S  # the session expiry interval
         self.left_s = 0  # wall time at which its client left; 0: connected, or unknown
         self.used_ns = (0, 0)  # monotonic times of the first connect and the last disconnect
+        self.record = NO_RECORD  # what is known about its client: see `records.py`
         self.mqtt5 = False  # whether the client uses MQTT 5
         self.replaying = False  # whether retained messages are still being sent; survives a restart
         self.is_bridge = False  # whether the client is a bridging broker: see `Router.route`
@@ -154,6 +156,11 @@ class Session:
         """Send only messages that the topic-access plugins let the client receive, while it is connected."""
         self.access = access
         self._blocked = self._blocked or access is not None
+
+    def keep_waiting(self, is_allowed: Callable[[str], bool]) -> None:
+        """Drop the queued, retained and past messages on other topics."""
+        self.queue.keep(lambda message: is_allowed(message[1][2:].decode()))
+        self._replay = deque(each for each in self._replay if is_allowed(each[1][2:].decode()))
 
     def detach(self) -> None:
         """Release the connection. QoS 0 and replies are dropped; QoS 1 and 2 stay."""

@@ -4,9 +4,7 @@ The interval starts when the connection ends. Time that passed before a restart 
 clock was synchronised when the client left, and only once it is synchronised again. A Raspberry Pi boots with an old
 time, by which a client could seem to have been away for weeks.
 
-Sessions of older clients do not expire; `Limits.sessions_max` bounds their number. Beyond it, the sessions of one-off
-clients, such as tests and phones, are evicted before that of a board which wakes up once a day
-(`flockmq_broker/base/eviction.py`).
+Sessions of older clients do not expire; `eviction.py` removes them when there are too many.
 """
 
 from __future__ import annotations
@@ -16,7 +14,6 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.base.eviction import stays_until
 from flockmq_broker.base.runtime.wall_clock import is_synchronised
 from flockmq_broker.mqtt.client_packets import NEVER_S
 
@@ -31,16 +28,8 @@ SECOND_S: Final = 1.0
 CLOCK_CHECK_S: Final = 10.0
 """Polling interval for clock synchronisation after a start. The value is an estimate."""
 RETURN_NS: Final = 24 * 3_600 * 1_000_000_000
-"""Restored sessions are treated as if they had been in use for a day, since their real usage is unknown. So their
-clients have a day to return. The value is an estimate."""
-
-
-def least_used(sessions: Iterable[Session], latest: Session) -> Session:
-    """Return the disconnected session to evict first. `latest` is chosen only if there is no other."""
-    absent = (
-        each for each in sessions if each.output is None and each.used_ns[1] and each is not latest
-    )
-    return min(absent, key=lambda each: stays_until(*each.used_ns), default=latest)
+"""Restored sessions are treated as if they had been in use for a day, since only their records are stored. So they
+outlast otherwise equal sessions for a day. The value is an estimate."""
 
 
 class SessionExpiry:

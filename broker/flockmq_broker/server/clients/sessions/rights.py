@@ -1,0 +1,189 @@
+"""Keeps sessions within the current rights of their users.
+
+A session ends when its user is removed or its certificate is revoked, whether or not its client is connected. Rights to
+topics can only be checked while the client is there, since a plugin may decide by its password or address. So they are
+checked before a client resumes its session, wherever that was stored, and for connected clients after each change.
+
+A session loses the subscriptions that its client could not make any more, and with them the waiting messages that no
+remaining subscription matches. `backlogs.py` applies the latter rule to the messages in the delivery log.
+
+On failure: a client is refused or disconnected if a plugin fails, and its session stays as it is.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import TYPE_CHECKING
+
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.mqtt.reason_codes import ADMINISTRATIVE_ACTION
+from flockmq_broker.security.users.users_file import ANYBODY
+from flockmq_broker.server.admission.admitted_client import user_of_session
+from flockmq_broker.server.admission.topic_access import (
+    PUBLISH,
+    RECEIVE,
+    SUBSCRIBE,
+    PluginFailedError,
+)
+from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
+from flockmq_broker.storage.delivery_log.losses import LossCause
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from flockmq_broker.security.trust import Trust
+    from flockmq_broker.security.users.users_file import Users
+    from flockmq_broker.server.admission.topic_access import TopicAccess
+    from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.server.clients.sessions.session import Session
+
+__all__ = ["SessionRights", "narrow_session"]
+
+logger = get_logger(__name__)
+
+
+class SessionRights:
+    """Applies changes of users, certificates and topic rights to the sessions of one broker.
+
+    Args:
+        router: The broker's sessions.
+        users: The local users; None if user names are ignored.
+        trust: Checks certificates; None if there is no TLS.
+    """
+
+    def __init__(self, router: Router, users: Users | None, trust: Trust | None) -> None:
+        self._router = router
+        self._users = users
+        self._trust = trust
+        self._checks: dict[Session, asyncio.Task[None]] = {}
+        """The running checks of topic rights, at most one for each connected client."""
+
+    def check_identities(self) -> None:
+        """End the sessions and wills of removed users and revoked members, and disconnect outdated logins."""
+        router = self._router
+        for held in router.wills.known():
+            if self._is_user_removed(held.session):
+                router.wills.revoke(held.session)
+        for name, session in list(router.sessions.items()):
+            if self._is_user_removed(name):
+                self._end(session, "the user was removed")
+            elif self._is_revoked(session):
+                self._end(session, "its certificate is revoked")
+            else:
+                self._check_login(session)
+
+    def check_topics(self) -> None:
+        """Ask again what each connected client may subscribe to, receive and publish."""
+        for session in self._router.sessions.values():
+            if (access := session.access) is not None:
+                access.forget_decisions()
+                session.writable_topics.clear()
+                if (earlier := self._checks.get(session)) is not None:
+                    earlier.cancel()
+                check = self._check_topics(session, access)
+                self._checks[session] = start_task(check, "checking a client's rights")
+
+    def close(self) -> None:
+        """Cancel the running checks."""
+        for check in self._checks.values():
+            check.cancel()
+
+    def _is_user_removed(self, session_name: str) -> bool:
+        users, name = self._users, user_of_session(session_name)
+        return users is not None and not users.problem and bool(name) and users.get(name) is None
+
+    def _is_revoked(self, session: Session) -> bool:
+        serial = session.record.certificate_serial
+        return self._trust is not None and bool(serial) and self._trust.is_revoked(serial)
+
+    def _end(self, session: Session, reason: str) -> None:
+        self._router.wills.revoke(session.client_id)
+        if session.output is not None:
+            session.output.close(reason, ADMINISTRATIVE_ACTION)
+        if not session.is_removed:
+            logger.info("removing the session of %s: %s", session.client_id, reason)
+            self._router.evict(session, LossCause.NO_RIGHTS)
+
+    def _check_login(self, session: Session) -> None:
+        """Disconnect a client whose certificate, password or role is outdated. Its session stays."""
+        users, (holder, user, *_) = self._users, session.client
+        problem = ""
+        if holder is not None and self._trust is not None:
+            standing = self._trust.standing(holder.certificate)
+            problem = "" if standing.is_accepted else f"its certificate is {standing.value}"
+        if users is not None and user is not None and user != ANYBODY:
+            current = users.get(user.name) or user  # an unusable file has no users
+            if current.role is not user.role:  # the will was permitted for the earlier role
+                self._router.wills.revoke(session.client_id)
+            if current != user:
+                problem = "the user was changed"
+        if problem and session.output is not None:
+            session.output.drop(problem, ADMINISTRATIVE_ACTION)
+
+    async def _check_topics(self, session: Session, access: TopicAccess) -> None:
+        name, wills = session.client_id, self._router.wills
+        try:
+            for held in [each for each in wills.known() if each.session == name]:
+                if not await access.decide(PUBLISH, held.will.topic):
+                    wills.discard(held)
+            await narrow_session(self._router, name, access)
+        except PluginFailedError:
+            access.on_failure()
+        del self._checks[session]
+
+
+async def narrow_session(router: Router, name: str, access: TopicAccess) -> None:
+    """Remove what its client may not get from the session with this name, if there is one.
+
+    The session may change while the answers are awaited. On return it has nothing that was not checked.
+
+    Raises:
+        PluginFailedError: A plugin failed.
+    """
+    answers: dict[tuple[str, str], bool] = {}
+    while (session := router.sessions.get(name)) is not None:
+        unanswered = [each for each in _questions(session) if each not in answers]
+        if not unanswered:
+            _narrow(router, session, access, answers)
+            return
+        for question in unanswered:
+            answers[question] = await access.decide(*question)
+
+
+def _questions(session: Session) -> list[tuple[str, str]]:
+    """Return the actions and topics that decide about a session's subscriptions and its messages in flight."""
+    filters = [(SUBSCRIBE, matched_filter(each)) for each in session.subscriptions]
+    sent = session.window.topics()
+    return filters + [(action, topic) for topic in sent for action in (SUBSCRIBE, RECEIVE)]
+
+
+def _narrow(
+    router: Router, session: Session, access: TopicAccess, answers: dict[tuple[str, str], bool]
+) -> None:
+    denied = [
+        each for each in session.subscriptions if not answers[SUBSCRIBE, matched_filter(each)]
+    ]
+    for topic_filter in denied:
+        router.unsubscribe(session, topic_filter)
+    if denied:
+        logger.warning(
+            "%s loses %d subscriptions that its rights do not allow, such as %r",
+            session.client_id,
+            len(denied),
+            denied[0][:80],
+        )
+
+    @cache
+    def is_subscribed(topic: str) -> bool:
+        return router.backlogs.is_subscribed(session, topic)
+
+    if access.asks_plugins:  # nothing else refuses subscriptions
+        session.keep_waiting(is_subscribed)
+    # A delivery that has begun is completed after an UNSUBSCRIBE (3.10.4-3), so only the rights can end it.
+    session.window.keep(
+        lambda topic: (
+            answers[RECEIVE, topic] and (answers[SUBSCRIBE, topic] or is_subscribed(topic))
+        )
+    )
+    router.flush_session(session)
