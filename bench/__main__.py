@@ -21,6 +21,7 @@ from bench.common.result import BenchResult, show
 from flockmq_broker.base.runtime.event_loop import loop_factory
 
 NAMES: Final = (
+    "mosquitto",
     "clients",
     "chain",
     "fleet",

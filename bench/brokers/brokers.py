@@ -25,7 +25,7 @@ allow_anonymous true
 persistence false
 max_queued_messages 0
 max_inflight_messages 0
-set_tcp_nodelay true
+set_tcp_nodelay {no_delay}
 """
 
 
@@ -88,14 +88,19 @@ async def _amqtt(processes: Processes) -> PlainBroker:
     return await _start_role(processes, "amqtt", "AmqttBroker")
 
 
-async def start_mosquitto(processes: Processes, port: int = 0) -> PlainBroker | str:
-    """Start a Mosquitto whose queues have no limits, or return why that is impossible."""
+async def start_mosquitto(
+    processes: Processes, port: int = 0, *, no_delay: bool = True
+) -> PlainBroker | str:
+    """Start a Mosquitto whose queues have no limits, or return why that is impossible.
+
+    `no_delay` switches Nagle's algorithm off, which lowers Mosquitto's latency, and also its throughput.
+    """
     path = program("mosquitto")
     if path is None:
         return "mosquitto is not installed"
     port = port or free_port()
     config = processes.directory("mosquitto") / "mosquitto.conf"
-    config.write_text(_MOSQUITTO.format(port=port))
+    config.write_text(_MOSQUITTO.format(port=port, no_delay=str(no_delay).lower()))
     pid = await processes.start_program("mosquitto", [path, "-c", str(config)], port)
     return PlainBroker(pid, port)
 
