@@ -155,7 +155,8 @@ class Command:
         were_missing, self.missing_observers = self.missing_observers, self._observers.check(now_ns)
         if were_missing and not self.missing_observers:
             self._observed_since_ns = now_ns
-            self._why = self._why and "the model has given no result since its observers returned"
+            if self._why not in {"", NO_RESULT}:
+                self._why = "the model has given no result since its observers returned"
 
     def _payload(self, value: float) -> bytes:
         return b"%s%r%s" % (self._before, value, self._after)

@@ -273,7 +273,7 @@ class OwnModel:
         await asyncio.sleep(PUBLISHED_WITHIN_S)
         if self.follower.status is None and self.follower.active is None:
             logger.warning(
-                "%s: no version of %s is published, so there are no forecasts; `flockmq model publish FOLDER` "
+                "%s: no version of %s is published, so the model does not run; `flockmq model publish FOLDER` "
                 "publishes a version that `flockmq model pack` has created",
                 self._device,
                 self._name,

@@ -153,7 +153,7 @@ def _sighting(entry: object, frame: str, pose: Pose | None) -> Sighting:
         x, y, frame = distance_m * math.cos(bearing), distance_m * math.sin(bearing), OWN_FRAME
     if x is None or y is None:
         raise PlacementError(
-            f"a {kind[:32]} has no position, but {_keys(entry)}; give x and y in metres, or range_m and bearing_rad"
+            f"a {kind[:32]} has no position, only {_keys(entry)}; give x and y in metres, or range_m and bearing_rad"
         )
     distance_m = event_distance_m((0.0, 0.0, 0.0) if frame == OWN_FRAME else pose, (x, y))
     score = _number(entry, "score")

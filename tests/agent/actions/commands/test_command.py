@@ -117,9 +117,16 @@ async def test_lost_observer_gives_the_fallback_within_the_age_although_results_
         assert (motor.last, command.status.fallbacks) == (1.0, 1)
 
 
+async def test_first_scan_is_not_called_the_return_of_an_observer():
+    async with hall("camera") as (fleet, command, _):
+        await fleet.device("camera").publish(SCAN, [])
+        await asyncio.sleep(0.05)
+        assert command.status.why == "the model has given no result yet"
+
+
 async def test_result_from_before_an_observer_returned_is_not_used():
     async with hall("camera") as (fleet, command, motor):
-        blind = result()
+        command.on_result(blind := result())
         await fleet.device("camera").publish(SCAN, [])
         await asyncio.sleep(0.05)
         command.on_result(blind)

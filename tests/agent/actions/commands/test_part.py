@@ -124,7 +124,7 @@ async def test_lasting_fallback_is_a_problem_that_names_the_missing_observer(tmp
         assert problem["what"] == f"{TOPIC} has its fallback, 0.2"
         assert "r1/lidar" in problem["why"]
         await robot.publish("local/flockmq/scan/lidar", [])
-        await until(lambda: "returned" in status(robot)["why"], "the observer")
+        await until(lambda: "r1/lidar" not in status(robot)["why"], "the observer")
         await robot.publish(READING, {"m": 1})
         await until(lambda: not problems(), "the end of the problem")
 

@@ -69,7 +69,7 @@ def test_scan_may_give_its_age_its_pose_and_what_it_covers():
     [
         (thing("person", math.nan, 2), "x is nan"),
         (thing("person", 1, math.inf), "y is inf"),
-        (thing("person", None, 2), "has no position, but kind, y"),
+        (thing("person", None, 2), "has no position, only kind, y"),
         (thing("person", "1,5", 2), "x is '1,5'"),
         (thing("person", True, 2), "x is True"),
         (thing("person", 10**400, 2), "x is 1000"),
