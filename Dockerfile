@@ -1,13 +1,14 @@
 # One device of a flockmq mesh, for x86_64 and aarch64. BuildKit is not needed.
+# With `--build-arg MACHINE_CODE=true`, the broker is compiled; docs/docker.md says what that gains and costs.
 FROM python:3.11-slim-bookworm AS builder
 
 WORKDIR /src
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_ROOT_USER_ACTION=ignore \
     PIP_CONSTRAINT=/src/constraints.txt
 
-# For machine code, and for the commit in the version.
+# The version names the commit, which git reads.
 RUN apt-get update -qq \
- && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends gcc git python3-dev
+ && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends git
 
 # Dependencies first, so that a change of the code does not download them again.
 COPY pyproject.toml constraints.txt ./
@@ -15,12 +16,21 @@ RUN python3 -m venv /build \
  && python3 -m venv --without-pip /opt/flockmq \
  && python3 -c "import tomllib; project = tomllib.load(open('pyproject.toml', 'rb')); \
       hook = project['tool']['hatch']['build']['targets']['wheel']['hooks']['custom']; \
-      print(*project['build-system']['requires'], *hook['dependencies'], sep='\n', file=open('/build/requires', 'w')); \
+      print(*project['build-system']['requires'], sep='\n', file=open('/build/requires', 'w')); \
+      print(*hook['dependencies'], sep='\n', file=open('/build/compiler', 'w')); \
       print(*project['project']['dependencies'], sep='\n', file=open('/build/dependencies', 'w'))" \
  && /build/bin/pip install -q -r /build/requires \
  && /build/bin/pip --python /opt/flockmq/bin/python install -q -r /build/dependencies
 
-# flockmq itself, as a wheel with machine code. If compiling fails, for lack of memory say, it is plain Python.
+ARG MACHINE_CODE=false
+RUN case $MACHINE_CODE in \
+      false) ;; \
+      true) DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends gcc python3-dev \
+            && /build/bin/pip install -q -r /build/compiler ;; \
+      *) echo "MACHINE_CODE is '$MACHINE_CODE', but must be true or false" >&2; exit 1 ;; \
+    esac
+
+# flockmq itself, as a wheel.
 COPY README.md LICENSE ./
 COPY broker broker
 COPY agent agent
@@ -29,16 +39,14 @@ COPY deploy deploy
 COPY tools/compiled.py tools/
 # The pattern also fits an archive without a repository; then the version names no commit.
 COPY LICENSE .gi[t] .git/
-ARG MYPYC_OPT_LEVEL=2
-RUN wheel="/build/bin/pip wheel -q --no-deps --no-build-isolation -w /dist ." \
- && { HATCH_BUILD_HOOK_ENABLE_CUSTOM=true $wheel || $wheel; } \
+RUN HATCH_BUILD_HOOK_ENABLE_CUSTOM=$MACHINE_CODE /build/bin/pip wheel -q --no-deps --no-build-isolation -w /dist . \
  && /build/bin/pip --python /opt/flockmq/bin/python install -q --no-deps /dist/*.whl
 
 
 FROM python:3.11-slim-bookworm
 
-# mosquitto_sub and mosquitto_pub are for `docker compose exec`, since no port is published, and for the health check:
-# that takes 5 ms of CPU time, where `flockmq status` takes 200 ms, most of it to start Python.
+# mosquitto_sub and mosquitto_pub are for `docker compose exec`. The health check uses mosquitto_sub too, because it takes
+# 5 ms of CPU time, where `flockmq status` takes 200 ms, most of it to start Python.
 RUN apt-get update -qq \
  && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends mosquitto-clients \
  && rm -rf /var/lib/apt/lists/* /var/cache/apt/* \

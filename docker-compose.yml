@@ -6,9 +6,13 @@
 #             ╲     ╱
 #              j-1-2
 #
-# Links use mutual TLS; `identities` creates the certificates at the first start, and `authority` renews them. No port
-# of a device is published, and the network is internal, so devices and other machines cannot reach each other. Use
-# `docker compose exec` and plain MQTT on a container's loopback; docs/docker.md shows how.
+# Links use mutual TLS; `identities` creates the certificates at the first start, and `authority` renews them. The
+# devices' network is internal, so devices and other machines cannot reach each other. `relay` lets programs of this
+# machine use j-1-1:
+#
+#     mosquitto_sub -t '#' -v       and the page at http://127.0.0.1:8080
+#
+# If these ports are taken, set MQTT_PORT and PAGE_PORT. docs/docker.md has more.
 
 name: flockmq
 
@@ -41,7 +45,7 @@ x-foreign: &foreign
 services:
   j-1-1:
     <<: *device
-    build: {context: ., args: [MYPYC_OPT_LEVEL]}  # 0 is quicker to build, for tests
+    build: {context: ., args: [MACHINE_CODE]}
     volumes: ["./deploy/compose/j-1-1.toml:/etc/flockmq/device.toml:ro", "j-1-1:/var/lib/flockmq"]
   j-0-1:
     <<: *device
@@ -76,6 +80,7 @@ services:
       - j-1-2:/members/j-1-2
       - j-2-1:/members/j-2-1
       - operator:/members/operator
+      - relay:/members/relay
       - prometheus:/members/prometheus
       - mosquitto:/members/mosquitto
 
@@ -95,6 +100,16 @@ services:
     healthcheck: {disable: true}
     entrypoint: ["flockmq", "model", "publish", "--host", "j-1-1", "--identity", "/var/lib/flockmq/identity"]
     command: ["forecaster-1", "--first"]
+
+  # Forwards two ports of this machine's loopback to j-1-1, and adds the TLS and the certificate that a device requires.
+  relay:
+    <<: *device
+    networks: [mesh, published]
+    ports: ["127.0.0.1:${MQTT_PORT:-1883}:1883", "127.0.0.1:${PAGE_PORT:-8080}:8080"]
+    volumes: ["./deploy/compose/relay.py:/relay.py:ro", "relay:/var/lib/flockmq"]
+    healthcheck: {disable: true}
+    entrypoint: ["python3", "/relay.py"]
+    command: ["j-1-1"]
 
   # `docker compose --profile monitoring up -d`: the devices' metrics at http://127.0.0.1:3000, without a login.
   prometheus:
@@ -150,6 +165,8 @@ services:
 networks:
   mesh:
     internal: true
+  published: {}                 # only for `relay`, because Docker publishes no port of an internal network
   monitoring: {}                # not internal, so that a browser on this machine reaches Grafana
 
-volumes: {j-1-1: {}, j-0-1: {}, j-1-0: {}, j-1-2: {}, j-2-1: {}, operator: {}, ca: {}, prometheus: {}, mosquitto: {}}
+volumes:
+  {j-1-1: {}, j-0-1: {}, j-1-0: {}, j-1-2: {}, j-2-1: {}, ca: {}, operator: {}, relay: {}, prometheus: {}, mosquitto: {}}

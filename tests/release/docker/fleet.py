@@ -40,9 +40,11 @@ class ComposeFleet:
         self.compose = compose
 
     def run(self, line, *, check=True):
-        """Run a `docker` command as documented, and return its output."""
+        """Run a `docker` command or an MQTT client of the host as documented, and return its output."""
         words = shlex.split(line)
-        if words[1] == "compose":
+        if words[0] != "docker":
+            words += ["-p", str(self.published_port(1883))]
+        elif words[1] == "compose":
             # Tests have no terminal.
             arguments = ["exec", "-T", *words[3:]] if words[2] == "exec" else words[2:]
             words = [*self.compose.docker_compose_command(), *arguments]
@@ -55,6 +57,12 @@ class ComposeFleet:
         if check:
             assert done.returncode == 0, f"{line}: {done.stdout}{done.stderr}"
         return done.stdout
+
+    def published_port(self, port):
+        """Return the port on the host's loopback that stands for a port of the relay."""
+        host, _, published = self.run(f"docker compose port relay {port}").partition(":")
+        assert host == "127.0.0.1"
+        return int(published)
 
     def receive(self, device, *topic_filters, count):
         """Subscribe at a device, and return the payloads of the first `count` messages by topic."""
@@ -118,7 +126,8 @@ def started(override):
         project = f"flockmq-test-{secrets.token_hex(4)}"
         patch.setenv("COMPOSE_PROJECT_NAME", project)
         patch.setenv("TESTCONTAINERS_RYUK_DISABLED", "true")
-        patch.setenv("MYPYC_OPT_LEVEL", "0")  # as .ci/run, which has built the image by now
+        patch.setenv("MQTT_PORT", "0")  # the engine chooses free ports
+        patch.setenv("PAGE_PORT", "0")
         compose = DockerCompose(ROOT, "docker-compose.yml", build=True, wait=False)
         everything = DockerCompose(ROOT, ["docker-compose.yml", str(override)])
         try:

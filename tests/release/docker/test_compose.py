@@ -11,7 +11,7 @@ import pytest
 
 from flockmq.version import source_version
 from flockmq_agent.apps.demo.plan import DEVICES
-from tests.release.docker.fleet import ROOT, started, why_docker_is_unusable
+from tests.release.docker.fleet import DEADLINE_S, ROOT, started, why_docker_is_unusable
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(300)]
 
@@ -101,26 +101,55 @@ def test_version_names_the_commit(fleet):
     )
 
 
-def test_devices_run_machine_code(fleet):
-    assert "run as machine code" in fleet.run("docker compose exec j-1-1 flockmq doctor")
+def test_default_image_is_not_compiled(fleet):
+    assert "run as machine code" not in fleet.run("docker compose exec j-1-1 flockmq doctor")
 
 
-def test_documented_commands_show_the_fleet_s_topics(fleet):
-    assert "other devices up" in fleet.run("docker compose exec j-1-1 flockmq status")
-    for line in (
-        "docker compose exec j-1-1 mosquitto_sub -v -C 5 -t 'flock/v1/+/status/+'",
-        "docker compose exec j-1-1 mosquitto_sub -v -C 20 -t 'flock/v1/+/heartbeat/+'",
-        "docker compose exec j-1-1 mosquitto_sub -v -C 3 -t 'flock/v1/+/obstacle/#'",
-        "docker compose exec j-1-1 mosquitto_sub -v -C 5 -t 'flock/v1/+/model-status/#'",
+@pytest.mark.long
+@pytest.mark.timeout(1_800)
+def test_machine_code_is_an_option(fleet, monkeypatch):
+    monkeypatch.setattr("tests.release.docker.fleet.COMMAND_S", 1_500)
+    try:
+        fleet.run("docker compose build --build-arg MACHINE_CODE=true")
+        fleet.run("docker compose up -d")
+        fleet.until_all_up()
+        assert "run as machine code" in fleet.run("docker compose exec j-1-1 flockmq doctor")
+    finally:
+        fleet.run("docker compose up -d --build")
+
+
+def test_clients_of_the_host_see_the_fleet_without_a_certificate(fleet):
+    everything = "mosquitto_sub -t '#' -v"
+    assert "flock/v1/city/status/j-2-1 " in fleet.run(f"{everything} -C 100")
+    for line, topic_class in (
+        ("mosquitto_sub -v -C 5 -t 'flock/v1/+/heartbeat/+'", "heartbeat"),
+        ("mosquitto_sub -v -C 5 -t 'flock/v1/+/obstacle/#'", "obstacle"),
+        ("mosquitto_sub -v -C 5 -t 'flock/v1/+/model-status/#'", "model-status"),
     ):
-        shown = fleet.run(line).splitlines()
-        assert len(shown) == int(line.split(" -C ")[1].split()[0])
-        assert all(one.startswith("flock/v1/city/") for one in shown)
+        assert [one.split("/")[3] for one in fleet.run(line).splitlines()] == [topic_class] * 5
+
+
+def test_page_opens_on_the_host_without_a_certificate(fleet):
+    address = f"http://127.0.0.1:{fleet.published_port(8080)}"
+    request = urllib.request.Request(f"{address}/metrics", headers={"Origin": address})
+    for asked, shown in ((address, b"<html"), (request, b"flockmq_")):
+        with urllib.request.urlopen(asked, timeout=DEADLINE_S) as answer:
+            assert shown in answer.read()
+
+
+def test_relay_refuses_everybody_but_the_host(fleet):
+    with pytest.raises(AssertionError, match="connection was lost"):
+        fleet.run("docker compose exec j-0-1 mosquitto_pub -h relay -q 1 -t notes/x -m x")
+    assert "which is not the Docker host" in fleet.run("docker compose logs relay")
+
+
+def test_documented_commands_show_a_device(fleet):
+    assert "other devices up" in fleet.run("docker compose exec j-1-1 flockmq status")
     assert "serves MQTT" in fleet.run("docker compose logs j-1-1")
 
 
-def test_retained_message_reaches_another_device(fleet):
-    fleet.run("docker compose exec j-0-1 mosquitto_pub -q 1 -r -t notes/today -m 'road works'")
+def test_retained_message_of_the_host_reaches_another_device(fleet):
+    fleet.run("mosquitto_pub -q 1 -r -t notes/today -m 'road works'")
     fleet.until(
         lambda: fleet.run("docker compose exec j-1-2 mosquitto_sub -v -C 1 -t notes/today"),
         lambda shown: shown == "notes/today road works\n",
@@ -235,7 +264,7 @@ def test_viewer_can_subscribe_from_the_host(fleet, tmp_path):
     fleet.run("docker compose cp authority:/ca/desk desk".replace(" desk", f" {here}"))
     address = fleet.run("docker compose exec j-1-1 hostname -i").strip()
     page = (ROOT / "docs" / "docker.md").read_text()
-    (shown,) = re.findall("^mosquitto_sub .*", page, re.MULTILINE)
+    (shown,) = re.findall("^mosquitto_sub --insecure .*", page, re.MULTILINE)
     words = shlex.split(shown.replace("172.18.0.3", address).replace(" desk/", f" {here}/"))
     done = subprocess.run(
         [*words, "-C", "5", "-W", "20"], capture_output=True, text=True, check=False, timeout=60
@@ -322,7 +351,7 @@ def inspected(container):
     return found
 
 
-def test_containers_are_healthy_restricted_and_publish_no_ports(fleet):
+def test_devices_are_healthy_restricted_and_publish_no_ports(fleet):
     fleet.until(
         lambda: {c.Service: c.Health for c in fleet.compose.get_containers() if c.Service},
         lambda health: all(health.get(name) == "healthy" for name in DEVICES),

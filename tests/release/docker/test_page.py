@@ -34,7 +34,7 @@ def blocks(language):
 def test_devices_and_links_are_those_of_the_demo():
     configs = {path.stem: load(path) for path in DEPLOY.glob("*.toml")}
     usual = {name for name, service in SERVICES.items() if "profiles" not in service}
-    assert set(configs) == set(DEVICES) == usual - {"operator", "identities", "authority"}
+    assert set(configs) == set(DEVICES) == usual - {"operator", "identities", "authority", "relay"}
     dialled = {(name, n.name) for name, config in configs.items() for n in config.neighbour}
     assert dialled == {(a, b) for a, b in LINKS} | {(b, a) for a, b in LINKS}
     for name, config in configs.items():
@@ -122,9 +122,12 @@ def test_revoked_operator_does_not_stop_the_script(tmp_path, made, call):
     assert made() == first
 
 
-def test_only_grafana_publishes_a_port_on_loopback():
+def test_ports_are_published_on_loopback_only():
     ports = {name: service["ports"] for name, service in SERVICES.items() if "ports" in service}
-    assert ports == {"grafana": ["127.0.0.1:3000:3000"]}
+    assert ports == {
+        "relay": ["127.0.0.1:${MQTT_PORT:-1883}:1883", "127.0.0.1:${PAGE_PORT:-8080}:8080"],
+        "grafana": ["127.0.0.1:3000:3000"],
+    }
 
 
 def test_images_of_others_are_pinned_and_their_files_exist():

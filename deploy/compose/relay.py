@@ -1,0 +1,106 @@
+"""`relay.py DEVICE`: lets programs on the Docker host use a device of the Compose fleet without a certificate.
+
+A device admits other machines only with mutual TLS, and for a container the host is another machine. This program
+accepts plain connections, and forwards each over TLS with a certificate of its own.
+
+Compose publishes the ports on the host's loopback only. That is not enough: other containers can reach the ports, and
+before Docker Engine 28 so can machines in the host's network segment. The relay therefore checks each peer's address.
+"""
+
+import asyncio
+import logging
+import socket
+import ssl
+import sys
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+PORTS: Final = {1883: 8883, 8080: 8080}
+"""Maps each port of the relay to the device's port: MQTT, and the page."""
+IDENTITY: Final = Path("/var/lib/flockmq/identity")
+DOCKER_DESKTOP_HOST: Final = "192.168.65.1"
+"""The address from which Docker Desktop forwards connections. Docker Engine uses the container's default gateway."""
+CONNECT_S: Final = 30.0
+"""How long a client waits for a device that is starting. A start takes 5 s on two cores (measured)."""
+RETRY_S: Final = 0.5
+READ_BYTES: Final = 65_536
+
+logger = logging.getLogger("relay")
+
+
+def default_gateways(routes: str) -> set[str]:
+    """Return the gateways of the default routes, given the text of /proc/net/route."""
+    rows = [line.split() for line in routes.splitlines()[1:]]
+    return {
+        socket.inet_ntoa(int(gateway, 16).to_bytes(4, sys.byteorder))
+        for _, destination, gateway, *_ in rows
+        if int(destination, 16) == 0
+    }
+
+
+async def connect(
+    device: str, port: int, tls: ssl.SSLContext
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Connect to the device, and wait for it if it does not listen yet.
+
+    Raises:
+        OSError: The device did not answer within CONNECT_S, or TLS failed.
+    """
+    async with asyncio.timeout(CONNECT_S):
+        while True:
+            with suppress(ConnectionRefusedError, socket.gaierror):
+                return await asyncio.open_connection(device, port, ssl=tls)
+            await asyncio.sleep(RETRY_S)
+
+
+async def copy(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
+    """Copy one direction of a connection until it ends, then close the target."""
+    with closing(target), suppress(OSError):
+        while data := await source.read(READ_BYTES):
+            target.write(data)
+            await target.drain()
+
+
+async def forward(
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+    *,
+    device: str,
+    port: int,
+    tls: ssl.SSLContext,
+    hosts: set[str],
+) -> None:
+    """Forward one connection to the device, if it comes from one of the addresses in `hosts`."""
+    with closing(writer):
+        peer = writer.get_extra_info("peername")[0]
+        if peer not in hosts:
+            logger.warning("refused a connection from %s, which is not the Docker host", peer)
+            return
+        try:
+            device_reader, device_writer = await connect(device, port, tls)
+        except OSError as error:
+            logger.warning("cannot connect to %s:%d: %s", device, port, str(error) or "no answer")
+            return
+        await asyncio.gather(copy(reader, device_writer), copy(device_reader, writer))
+
+
+async def serve(device: str) -> None:
+    """Forward all ports until the process is stopped."""
+    tls = ssl.create_default_context(cafile=IDENTITY / "ca.pem")
+    tls.load_cert_chain(IDENTITY / "own.pem", IDENTITY / "own.key")
+    routes = await asyncio.to_thread(Path("/proc/net/route").read_text)
+    hosts = default_gateways(routes) | {DOCKER_DESKTOP_HOST}
+    async with asyncio.TaskGroup() as servers:
+        for own_port, port in PORTS.items():
+            handler = partial(forward, device=device, port=port, tls=tls, hosts=hosts)
+            server = await asyncio.start_server(handler, "0.0.0.0", own_port)  # noqa: S104 - `forward` checks the peer
+            servers.create_task(server.serve_forever())
+            logger.info("forwards port %d to %s:%d", own_port, device, port)
+
+
+if __name__ == "__main__":
+    logging.basicConfig(level=logging.INFO, format="%(message)s")
+    with suppress(KeyboardInterrupt):
+        asyncio.run(serve(sys.argv[1]))
