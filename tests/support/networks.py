@@ -7,6 +7,7 @@ import contextlib
 import os
 import shlex
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -19,16 +20,17 @@ HOLD = "ip link set lo up && echo up && exec sleep infinity"
 
 
 class Machine:
-    """One of them; `flockmq` is in its path."""
+    """One of them; `flockmq` and `python` are in its path."""
 
     def __init__(self, folder, holder):
         self.folder = folder
         user = [] if os.geteuid() == 0 else ["--user", "--preserve-credentials"]
         self.enter = ["nsenter", "--target", str(holder), "--net", *user, "--"]
         (folder / "bin").mkdir(parents=True)
-        program = folder / "bin" / "flockmq"
-        program.write_text(f'#!/bin/sh\nexec {shlex.join(PROGRAM)} "$@"\n')
-        program.chmod(0o755)
+        for name, words in {"flockmq": PROGRAM, "python": [sys.executable]}.items():
+            program = folder / "bin" / name
+            program.write_text(f'#!/bin/sh\nexec {shlex.join(words)} "$@"\n')
+            program.chmod(0o755)
         self.options = {
             "cwd": folder,
             "env": {**os.environ, "PATH": f"{folder}/bin:{os.environ['PATH']}"},

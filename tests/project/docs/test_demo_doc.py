@@ -1,4 +1,4 @@
-"""Every command of docs/demo.md is run, as it stands there but for ports and running times."""
+"""Every command of docs/demo.md, and those of the README for the demo, are run but for ports and running times."""
 
 import json
 import re
@@ -9,6 +9,7 @@ import subprocess
 import pytest
 
 from flockmq_agent.apps.demo.ports import TLS_PORT_OFFSET
+from tests.project.docs.pages import blocks
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.program import PROGRAM, started
@@ -24,14 +25,17 @@ pytestmark = [
 def test_every_command_is_run():
     blocks = re.findall(r"^```\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
     shown = [line for text in blocks for line in text.splitlines()]
-    assert sorted(shown) == sorted([*HALL, HALL_CHECK, *LOOKING, FIND, *PROVING, *SERVING])
+    assert sorted(shown) == sorted(
+        [HALL_DEMO, *HALL, HALL_CHECK, *LOOKING, FIND, *PROVING, *SERVING]
+    )
 
 
 HALL = [
     "mosquitto_sub -p 18831 -t local/flockmq/floor/hall/objects",
     "mosquitto_sub -p 18831 -t 'robots/+/speed' -v",
 ]
-HALL_CHECK = "flockmq demo hall --headless --json"
+HALL_DEMO = "flockmq demo hall"
+HALL_CHECK = f"{HALL_DEMO} --headless --json"
 FIND = 'cd "$(ls -dt /tmp/flockmq-demo-*/identity-viewer | head -n 1)"'
 LOOKING = [
     "mosquitto_sub -p 18831 -t 'flock/v1/+/obstacle/#' -v",
@@ -52,7 +56,7 @@ def words(command, ports):
     """A command's words, with the page's ports replaced."""
     for old, new in ports.items():
         command = command.replace(str(old), str(new))
-    found = shlex.split(command)
+    found = shlex.split(command, comments=True)
     if found[0] == "flockmq":
         return [*PROGRAM, *found[1:]]
     return found
@@ -96,6 +100,9 @@ def test_every_step_of_the_hall_happens_and_can_be_watched(tmp_path, monkeypatch
         assert any("Three robots drive" in line for line in process.stdout)
         assert json.loads(first_line(words(HALL[0], ports)))[0]["kind"] == "person"
         assert re.fullmatch(r"robots/robot-\d/speed [\d.]+\n", first_line(words(HALL[1], ports)))
+        (watching,) = blocks("README.md", "Watch it with mosquitto_sub")
+        for line in watching.lines:
+            assert first_line(words(line, ports)).startswith(("flock/v1/hall/", "robots/")), line
         caption = first_line(words("mosquitto_sub -p 18831 -t demo/caption", ports))
         assert json.loads(caption)["command"].startswith(f"mosquitto_sub -p {base} ")
         lines = list(process.stdout)

@@ -14,7 +14,14 @@ PATH_IN_CODE = re.compile(r"`([\w.-]+/[\w./-]*)`")
 MODULE = re.compile(r"`(\w+\.py)`")
 LINK = re.compile(r"\]\((?!\w+:)([^)#\s]*)#?([^)\s]*)\)")
 
-NOT_FILES = {"deploy/compose/j-0-0.toml", "my_sensor.py", "sim/scenarios/rule_NN.py"}
+NOT_FILES = {
+    "deploy/compose/j-0-0.toml",
+    "my_sensor.py",
+    "sim/scenarios/rule_NN.py",
+    "detector.py",
+    "drive.py",
+    "train.py",
+}
 """Created by the reader, and a placeholder."""
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import re
+import shlex
 
 import aiomqtt
 import msgspec
@@ -16,7 +17,7 @@ from tests.support.paths import ROOT
 from tests.support.waiting import DEADLINE_S, until
 
 PAGE = (ROOT / "docs" / "sensors.md").read_text()
-MQTT, SEVERAL, HOURLY = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
+BOARD, MQTT, SEVERAL, HOURLY = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
 CODE = re.compile(r"`([^`]+)`")
 
 
@@ -39,6 +40,13 @@ def test_several_sensors_are_valid(tmp_path):
     path = tmp_path / "device.toml"
     path.write_text(SEVERAL)
     assert [sensor.name for sensor in load(path).sensors] == ["drive", "gas"]
+
+
+async def test_message_of_a_board_becomes_a_reading(tmp_path):
+    path = tmp_path / "device.toml"
+    path.write_text(BOARD)
+    topic, payload = shlex.split(re.search("^flockmq pub (.*)", PAGE, re.MULTILINE)[1])
+    assert await published_and_read(path, [(topic, payload)]) == {"air-cellar": json.loads(payload)}
 
 
 async def test_each_payload_of_the_page_gives_its_reading(tmp_path):

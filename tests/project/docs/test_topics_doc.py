@@ -1,9 +1,23 @@
-"""The table in topics.md equals the one in the code."""
+"""topics.md has the table of the code, and for each topic when it is sent and a payload that devices accept.
 
+tests/project/docs/test_tutorial.py compares the payloads with those of running devices.
+"""
+
+import json
+
+import msgspec
+import pytest
+
+from flockmq_agent.contract.messages import CLASSES, decode
+from flockmq_agent.fleet.sites.messages import SubscriptionInterest
+from flockmq_broker.bridge.election.claims import Claim
 from flockmq_broker.topics.contract import TABLE, Lifetime, TopicClass
-from tests.support.paths import ROOT
+from tests.project.docs.pages import blocks, section, topic_heading
 
-PAGE = ROOT / "topics.md"
+ROWS = [row for row in TABLE if row.pattern.startswith("flock/")]
+WITHOUT_EXAMPLE = {"picture", "chunk", "outdone"}
+"""Two are binary, and the third has the payload of another topic."""
+OTHER_TYPES = {"bridge": Claim, "wanted": SubscriptionInterest}
 
 
 def _row(row: TopicClass) -> list[str]:
@@ -24,7 +38,7 @@ def _row(row: TopicClass) -> list[str]:
 
 
 def test_page_equals_the_table():
-    lines = [line for line in PAGE.read_text().splitlines() if line.startswith("|")]
+    lines = [line for line in section("topics.md", "Delivery").splitlines() if line.startswith("|")]
     cells = [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
     header = [
         "topic",
@@ -44,3 +58,18 @@ def test_lifetimes_are_whole_seconds():
     assert all(
         isinstance(row.lifetime_ms, Lifetime) or row.lifetime_ms % 1000 == 0 for row in TABLE
     )
+
+
+@pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
+def test_topic_says_when_it_is_sent_and_has_a_valid_example(row):
+    assert section("topics.md", topic_heading(row)).lstrip().startswith("Sent ")
+    if row.name in WITHOUT_EXAMPLE:
+        return
+    (example,) = blocks("topics.md", topic_heading(row))
+    fields = json.loads(example.text).keys()
+    if row.name in OTHER_TYPES:
+        message = msgspec.json.decode(example.text, type=OTHER_TYPES[row.name])
+        assert fields <= set(message.__struct_fields__)
+    elif row.name in CLASSES:
+        message = decode(row.name, example.text.encode())
+        assert row.name in {"sensor", "model"} or fields <= set(message.__struct_fields__)
