@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.clock import ClockOffset
     from flockmq_broker.mesh.events import OwnBundle
     from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
-    from flockmq_broker.mesh.wire.bundle import Position
+    from flockmq_broker.mesh.wire.bundle import Position, Span
 
 __all__ = ["Disk"]
 
@@ -30,6 +30,7 @@ class _Content:
     heard: dict[str, tuple[int, int]] = field(default_factory=dict)
     own: dict[tuple[int, Position], OwnBundle] = field(default_factory=dict)
     passed: dict[tuple[str, int], Position] = field(default_factory=dict)
+    holes: dict[tuple[str, int], list[Span]] = field(default_factory=dict)
     retained: dict[str, RetainedEntry] = field(default_factory=dict)
     large: dict[str, RetainedEntry] = field(default_factory=dict)
     proofs: dict[str, Proof] = field(default_factory=dict)
@@ -41,6 +42,7 @@ class _Content:
             heard=dict(self.heard),
             own=dict(self.own),
             passed=dict(self.passed),
+            holes=dict(self.holes),
             retained=dict(self.retained),
             large=dict(self.large),
             proofs=dict(self.proofs),
@@ -63,6 +65,9 @@ class _Content:
         for lane, upto in changes.own_held.items():
             self.own = {k: v for k, v in self.own.items() if k[0] != lane or k[1] > upto}
         self.passed.update(changes.passed)
+        self.holes = {
+            stream: spans for stream, spans in (self.holes | changes.holes).items() if spans
+        }
         for topic, entry in changes.retained.items():
             if entry is None:
                 self.retained.pop(topic, None)
@@ -135,6 +140,7 @@ class Disk:
             heard=dict(content.heard),
             own=own,
             passed=dict(content.passed),
+            holes=dict(content.holes),
             retained=content.retained | content.large,
             first_boot=first,
             proofs=dict(content.proofs),

@@ -181,7 +181,7 @@ def controls() -> dict[str, tuple[str, list[bytes]]]:
         "hello": ("the first record on a link", Hello(1, "j-1-1", 7, 3, CLOCK, True, True)),
         "ping": ("", Ping(123_456_789, 4_000, 1_048_576)),
         "digest": ("of all streams", Digest(True, True, False, 2**64 - 1, 5, CLOCK, rows)),
-        "bundle-request": ("requests (6, 3) to (7, 41)", BundleRequest([("j-1-1", 5, 6, 3, 7, 41)])),
+        "bundle-request": ("searches (6, 3) to (7, 41)", BundleRequest([("j-1-1", 5, 6, 3, 7, 41)], 16)),
         "ranges": ("one range as fingerprints, one as a list", Ranges(
             CLOCK, [(0, 0, sums)], [(1, 15, [(0xF << 60, 9, CLOCK, "j-1-1")])])),
         "entries": ("a value with properties, and a deletion", Entries([

@@ -1,14 +1,14 @@
 """Checks that no acknowledged message is lost silently.
 
-A message that one surviving device holds must reach all devices. A message that no device holds must be reported as a
-gap.
+A message that one surviving device holds must reach all devices, also those that have reported it in a gap. A message
+that no device holds must be reported as a gap.
 
 A message is acknowledged once it is on its publisher's disk at the end of a turn. A publisher that loses its disk
 starts a new incarnation without knowing its last position. A device that receives this incarnation first skips the rest
 of the old one; all others must receive the rest while a running device holds it.
 
 Exceptions:
-- A device need not receive a message that it reported in a gap, or that was published before it had any state.
+- A device need not receive a message that was published before it had any state.
 - A gap is legitimate if no reachable device had held the bundle for long enough to report it, or if links had changed
   within the time that a device waits before it gives up.
 """
@@ -153,6 +153,7 @@ class LossChecker(Checker):
                 if (
                     message.at_ns > settled_ns
                     and self._lacks(name, message)
+                    and not self._reported(name, message)
                     and self._received_later(name, message)
                 ):
                     text = f"{_described(message)} was skipped without a reported gap"
@@ -174,7 +175,6 @@ class LossChecker(Checker):
             message.serial not in received.known
             and message.serial not in received.doubtful
             and message.at_ns >= received.born_ns
-            and not self._reported(name, message)
             and not self._is_history(name, message)
             and not (message.forgotten and self._skipped_by_new_incarnation(name, message))
         )

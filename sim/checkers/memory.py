@@ -50,6 +50,8 @@ def _sizes(mesh: Mesh) -> Iterator[tuple[str, int, int]]:
     weights = (stored.weight_bytes for rows in waiting for stored in rows.values())
     slack = 2 * limits.MESSAGE_BYTES_MAX
     yield "bytes waiting", sum(weights), limits.WAITING_BYTES_MAX + slack
+    yield "holes", len(state.holes), limits.HOLES_MAX
+    yield "searches", sum(map(len, state.hole_search.forwarded.values())), limits.SEARCHES_MAX
     yield "routes", len(state.routes), limits.ROUTES_MAX
     yield "unicast windows", len(state.unicast_windows), limits.UNICAST_SENDERS_MAX
     yield "relayed unicast", len(state.relayed_unicast), limits.UNICAST_RELAYED_MAX

@@ -1,7 +1,8 @@
 """Checks that messages of one publisher arrive in order.
 
-Reliable messages arrive in the order of publishing in each lane. For best-effort messages, an older value of a topic
-never follows a newer one. The check restarts for a device that lost its disk or its unsynced commits.
+Reliable messages arrive in the order of publishing in each lane, except those that fill a reported gap. For best-effort
+messages, an older value of a topic never follows a newer one. The check restarts for a device that lost its disk or its
+unsynced commits.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class OrderChecker(Checker):
 
     def delivered(self, now_ns: int, device: str, event: DeliveryEvent) -> None:
         """Compare each message with the one before it."""
-        if event.rebuild:
+        if event.rebuild or event.fills_gap:
             return
         for row, message in zip(event.messages, self._ledger.find_all(event), strict=True):
             if message is None or message.retained or message.to:

@@ -1,10 +1,11 @@
-"""The scenarios by name: one for each of the fourteen protocol rules, and one for wrong clocks."""
+"""The scenarios by name: one for each of the fourteen protocol rules, and others by their subject."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, cast
 
 from sim.scenarios import (
+    late_gap,
     rule_01,
     rule_02,
     rule_03,
@@ -36,4 +37,7 @@ SCENARIOS: Final = {
         ),
         start=1,
     )
-} | {"wrong_clock": cast("Scenario", wrong_clock)}  # fmt: skip
+} | {
+    "late_gap": cast("Scenario", late_gap),
+    "wrong_clock": cast("Scenario", wrong_clock),
+}  # fmt: skip

@@ -13,6 +13,7 @@ from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry  # no
 from flockmq_broker.mesh.wire.bundle import (  # msgspec reads the types of what is stored
     START,
     Position,
+    Span,
     Stream,
 )
 from flockmq_broker.mesh.wire.pieces import is_large
@@ -26,6 +27,7 @@ __all__ = [
     "DuplicateName",
     "Event",
     "Gap",
+    "Loss",
     "MeshChanges",
     "MeshFullError",
     "MessageTooLongError",
@@ -54,6 +56,8 @@ class DeliveryEvent(NamedTuple):
     """Whether a neighbour resent the messages on request, so they may be older than earlier deliveries."""
     header: Header | None = None
     """The header of the bundle that carried the messages, or their last piece; None if they belong to no stream."""
+    fills_gap: bool = False
+    """Whether the stream had moved past these messages, so that later ones were delivered before them."""
 
 
 class ValueReplaced(NamedTuple):
@@ -73,7 +77,16 @@ class ValueReplaced(NamedTuple):
 
 
 class Gap(NamedTuple):
-    """Messages of a stream that are lost for this device: no reachable log has them any more."""
+    """A stream has moved past bundles that no reachable log has. They are still delivered if they turn up later."""
+
+    origin: str
+    lane: int
+    after: Position
+    upto: Position
+
+
+class Loss(NamedTuple):
+    """Bundles of an earlier `Gap` have not turned up, and are given up."""
 
     origin: str
     lane: int
@@ -128,6 +141,7 @@ Event = (
     DeliveryEvent
     | ValueReplaced
     | Gap
+    | Loss
     | ProtocolViolation
     | CloseLink
     | UndeliveredMessage
@@ -173,6 +187,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     own_replaced: bool = False
     """Whether `own` replaces all stored own bundles, because the incarnation was raised."""
     passed: dict[Stream, Position] = {}
+    holes: dict[Stream, list[Span]] = {}
+    """By stream: all its holes; see `repair/holes.py`. Releases up to 0.4.0 ignore this field."""
     retained: dict[str, RetainedEntry | None] = {}
     """By topic; None deletes the entry, including its tombstone. Large values have placeholders here."""
     large: dict[str, RetainedEntry] = {}
@@ -212,6 +228,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
                 held[lane] = max(upto, held.get(lane, upto))
             self.own = [own for own in self.own if own.position > held.get(own.lane, START)]
         self.passed.update(newer.passed)
+        if newer.holes:
+            self.holes.update(newer.holes)
         if newer.retained:
             self.retained.update(newer.retained)
             for topic in newer.retained:
@@ -250,6 +268,7 @@ class RestoredState:
     heard: dict[str, tuple[int, int]] = field(default_factory=dict)
     own: list[OwnBundle] = field(default_factory=list)
     passed: dict[Stream, Position] = field(default_factory=dict)
+    holes: dict[Stream, list[Span]] = field(default_factory=dict)
     retained: dict[str, RetainedEntry] = field(default_factory=dict)
     first_boot: bool = True
     relayed: list[RelayedBundle] = field(default_factory=list)

@@ -110,6 +110,13 @@ OWN_STORED_BUNDLES: Final = 1_024
 WAITING_BUNDLES_MAX: Final = 1_024
 """Bundles in the reorder buffer of one stream, where they wait for a gap to close. Beyond this limit the bundle
 farthest ahead is dropped, and repair fetches it again."""
+HOLES_MAX: Final = 1_024
+"""Ranges of streams that stay open for bundles that may still come, at about 300 bytes each. Beyond this limit the
+oldest is given up. A search for all of them fits into one frame."""
+SEARCHES_MAX: Final = 1_024
+"""Ranges that a device requests for others at a time: as many as HOLES_MAX."""
+SEARCH_HOPS_MAX: Final = 16
+"""Links over which a search is forwarded. Equals NAME_QUERY_HOPS_MAX."""
 WAITING_BYTES_MAX: Final = 8 * 1024 * 1024
 """Bytes in the reorder buffers of all streams: a quarter of the log. An estimate, not measured."""
 DUPLICATE_WINDOW: Final = 1_024
@@ -398,11 +405,20 @@ OPTIMISE_HOPS: Final = 3
 """A lazy path that is shorter by this many links replaces the eager one. The Plumtree paper uses 7 among 10,000 nodes.
 An estimate, not measured."""
 GAP_TIMEOUT_MS: Final = 5_000
-"""A gap is declared lost if its origin is a neighbour and has not been able to fill it for this long. An estimate, not
-measured."""
+"""A stream moves past a gap if its origin is a neighbour and has not been able to fill it for this long. An estimate,
+not measured."""
 GAP_TIMEOUT_AWAY_MS: Final = 15_000
 """Gap time-out if the origin is not a neighbour, since it may return after a network split. Later bundles of the stream
 wait meanwhile. An estimate, not measured."""
+HOLE_MS: Final = TOMBSTONE_MS
+"""How long a hole stays open. It is as long as a device may be away without other consequences."""
+SEARCH_PAUSE_MS: Final = 2_000
+"""First pause between two searches for the bundles of holes. An estimate, not measured."""
+SEARCH_PAUSE_MAX_MS: Final = 30_000
+"""Longest pause between two searches. A device that returns beyond the neighbours is found within this time."""
+SEARCH_MS: Final = 10_000
+"""How long a forwarded search waits for an answer, and is not forwarded again. Equals WORK_MS, so that forwarding never
+exceeds the work that a neighbour allows."""
 REBUILD_RETRY_MS: Final = 2_000
 """An unanswered request for history is repeated after this time."""
 REBUILD_REQUESTS_MAX: Final = 15

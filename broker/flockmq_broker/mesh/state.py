@@ -15,6 +15,7 @@ from flockmq_broker.mesh.events import (
     CloseLink,
     DeliveryEvent,
     Event,
+    Gap,
     MeshChanges,
     ProtocolViolation,
     RelayedBundle,
@@ -30,6 +31,8 @@ from flockmq_broker.mesh.limits import (
 )
 from flockmq_broker.mesh.origin_clocks import OriginClocks
 from flockmq_broker.mesh.peer.peer import FormerPeers
+from flockmq_broker.mesh.repair.hole_search import HoleSearch
+from flockmq_broker.mesh.repair.holes import Holes
 from flockmq_broker.mesh.repair.rebuild import HistoryFetcher
 from flockmq_broker.mesh.repair.repair import GapRepair
 from flockmq_broker.mesh.repair.vector import VersionVector
@@ -94,6 +97,8 @@ class MeshStatistics:
     flights: int
     """Unicast bundles of this device that are not acknowledged yet."""
     streams: int
+    missing: dict[str, int]
+    """By origin: how many bundles are missing at least, and are delivered if they turn up."""
     log_bundles: int
     log_bytes: int
     retained: int
@@ -146,6 +151,8 @@ class MeshState:
         """Interned stream names, shared by the vectors of all neighbours."""
         self.vector = VersionVector(self.kept, self.log)
         self.repair = GapRepair(self.kept, self.peers)
+        self.holes = Holes(restored, now_ns)
+        self.hole_search = HoleSearch(self)
         self.rebuild = HistoryFetcher(self.kept, self.log)
         self.routes = Routes(self.peers)
         self.flights = Flights()
@@ -234,6 +241,13 @@ class MeshState:
         kept = self.kept[stream]
         is_whole = kept.position >= kept.large[1]  # no large message is in progress
         self.changes.passed[stream] = kept.position if is_whole else kept.position_to_store
+
+    def open_hole(self, stream: Stream, after: Position, upto: Position, now_ns: int) -> None:
+        """Report bundles that a stream has moved past, and keep their range open."""
+        self.events.append(Gap(*stream, after, upto))
+        self.holes.open(stream, after, upto, now_ns)
+        self.events.extend(self.holes.give_up(now_ns))
+        self.hole_search.on_progress(now_ns)
 
     def on_peer_established(self, now_ns: int) -> None:
         """Record that a neighbour's hello has arrived."""
@@ -360,12 +374,15 @@ class MeshState:
         made_ns: int = 0,
         late: bool = False,
         header: Header | None = None,
+        fills_gap: bool = False,
     ) -> None:
         """Deliver messages to this device's subscribers."""
         if messages:
             self.counters["rebuilt" if rebuild else "delivered"] += len(messages)
             self.events.append(
-                DeliveryEvent(origin, incarnation, messages, rebuild, made_ns, late, header)
+                DeliveryEvent(
+                    origin, incarnation, messages, rebuild, made_ns, late, header, fills_gap
+                )
             )
 
     def statistics(self) -> MeshStatistics:
@@ -380,6 +397,7 @@ class MeshState:
             last_refused_message=self.refused_messages.last,
             flights=len(self.flights),
             streams=len(self.kept) + len(self.fresh),
+            missing=self.holes.missing(),
             log_bundles=len(self.log),
             log_bytes=self.log.size_bytes,
             retained=self.retained.live,

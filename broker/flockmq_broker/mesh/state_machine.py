@@ -70,6 +70,7 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.spread.last_arrival import Arrival
     from flockmq_broker.mesh.state import MeshStatistics, RandomChoice
+    from flockmq_broker.mesh.wire.bundle import Span, Stream
     from flockmq_broker.mesh.wire.tags import Authenticator
 
 __all__ = ["Mesh"]
@@ -505,6 +506,8 @@ class Mesh:
         )  # large messages
         if state.origin_clocks.has_unstored:
             changes.heard = state.origin_clocks.take_unstored()
+        if state.holes.unstored:
+            changes.holes = state.holes.take_unstored()
         has_others = changes != _NO_CHANGES
         changes.clock_bound = state.clock.bound_to_store(with_others=has_others)
         if changes.clock_bound is not None:
@@ -593,6 +596,11 @@ class Mesh:
     def positions(self) -> dict[tuple[str, int], tuple[int, int]]:
         """Return the position in each reliable stream."""
         return {stream: kept.position for stream, kept in self._state.kept.items()}
+
+    def holes(self) -> dict[Stream, list[Span]]:
+        """Return the ranges below `positions` whose bundles are missing, and are delivered if they turn up."""
+        holes = self._state.holes
+        return {stream: holes.spans(stream) for stream in holes.by_stream}
 
     def push_to_all(self) -> None:
         """Push this device's next bundles directly to every neighbour, so none depends on a relay that may fail."""

@@ -21,6 +21,7 @@ from flockmq_broker.mesh.limits import (
     HOUSEKEEPING_MS,
     LINK_TIMEOUT_MS,
     MS,
+    SEARCH_HOPS_MAX,
 )
 from flockmq_broker.mesh.wire import frame
 
@@ -182,13 +183,25 @@ class MeshTimers:
         if repair_ns is None or now_ns < repair_ns:
             return
         actions = state.repair.due(now_ns)
-        for name, rows in actions.ranges.items():
-            for request in state.repair.pages(rows):
-                state.peers[name].send(request)
+        for by_name, hops in ((actions.ranges, 0), (actions.searches, SEARCH_HOPS_MAX)):
+            for name, rows in by_name.items():
+                for request in state.repair.pages(rows, hops):
+                    state.peers[name].send(request)
         for origin, name in actions.grafts:
             self._tree.graft(origin, state.peers[name])
-        for stream, position in actions.lost:
+        for stream, position in actions.skips:
             self._intake.skip_gap(stream, position, now_ns)
+
+    def _search_holes(self, now_ns: int) -> None:
+        """Give up old holes, fill others from the log, and search for the rest."""
+        state = self._state
+        state.events.extend(state.holes.give_up(now_ns))
+        for stream in list(state.holes.by_stream):
+            for hole in state.holes.spans(stream):
+                # The log may have bundles that did not fit into the reorder buffer.
+                for stored in state.log.between(stream, *hole):
+                    self._intake.fill_hole(stored, now_ns)
+        state.hole_search.search(now_ns)
 
     def _count_steady(self) -> None:
         """Count the records too long for a steady link, and the seconds in which its backlog exceeds one second."""
@@ -206,6 +219,9 @@ class MeshTimers:
         state = self._state
         self._count_steady()
         state.log.expire(now_ns)
+        state.hole_search.expire(now_ns)
+        if state.hole_search.is_due(now_ns):
+            self._search_holes(now_ns)
         if state.join_until_ns is not None and now_ns >= state.join_until_ns:
             state.joining = False
         if state.rebuild_until_ns is not None and now_ns >= state.rebuild_until_ns:

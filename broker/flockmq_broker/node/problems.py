@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Final
 from flockmq_broker.base.eviction import describe_common_prefix
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.retained.quotas import PROGRAMS, share_of
+from flockmq_broker.mesh.wire.bundle import bundles_between
 from flockmq_broker.node.statistics import RetainedStatistics
 from flockmq_broker.server.links.manager import LINKS_MAX
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.events import CloseLink, DuplicateName, Gap
+    from flockmq_broker.mesh.events import CloseLink, DuplicateName, Gap, Loss
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
 
 __all__ = ["NodeProblems"]
@@ -39,9 +40,10 @@ class NodeProblems:
     """The recorded faults of one node."""
 
     def __init__(self, device: str) -> None:
-        self.last_problem = self.last_gap = ""
+        self.last_problem = self.last_loss = ""
         self._last_s = 0.0
         self.gaps = 0
+        self.lost_bundles = 0
         self.defects: dict[str, str] = {}
         """The tasks and steps that have failed; see `base/runtime/tasks.py`."""
         self.closed_links: dict[str, str] = {}
@@ -116,11 +118,15 @@ class NodeProblems:
         )
 
     def report_gap(self, gap: Gap) -> None:
-        """Report a loss that no neighbour can repair."""
+        """Report messages that later ones have overtaken, since no reachable device has them."""
         self.gaps += 1
-        where = f"lane {gap.lane} after {gap.after} up to {gap.upto}"
-        self.last_gap = f"messages of {gap.origin} on {where}; no neighbour has them any more"
-        self.report(f"lost: {self.last_gap}")
+        self.report(f"missing: {_describe(gap)}; no neighbour has them, but they may still come")
+
+    def report_loss(self, loss: Loss) -> None:
+        """Report missing messages that are given up."""
+        self.lost_bundles += bundles_between(loss.after, loss.upto)
+        self.last_loss = _describe(loss)
+        self.report(f"lost: {self.last_loss}")
 
     def report_closed_link(self, closed: CloseLink) -> None:
         """Record why this device closed a link."""
@@ -129,3 +135,9 @@ class NodeProblems:
         self.closed_links[closed.peer] = closed.reason
         if len(self.closed_links) > LINKS_MAX:
             del self.closed_links[next(iter(self.closed_links))]
+
+
+def _describe(gap: Gap | Loss) -> str:
+    """Describe a range of bundles. Each has one or more messages, and only their origin knows how many."""
+    count = bundles_between(gap.after, gap.upto)
+    return f"{count} or more messages of {gap.origin} on lane {gap.lane} after {gap.after} up to {gap.upto}"

@@ -58,8 +58,10 @@ class NodeStatistics:
     damaged_files: tuple[str, ...]
     """The paths of damaged state files that are kept."""
     gaps: int
-    """Losses that no neighbour could repair."""
-    last_gap: str
+    """How often a stream has moved past missing bundles. `mesh.missing` counts those that have not turned up since."""
+    lost_bundles: int
+    """Missing bundles that were given up, each with one or more messages."""
+    last_loss: str
     """Describes the last such loss."""
     retained: RetainedStatistics
     last_problem: str

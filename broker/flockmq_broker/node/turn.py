@@ -26,6 +26,7 @@ from flockmq_broker.mesh.events import (
     DuplicateName,
     Event,
     Gap,
+    Loss,
     NameSearchResult,
     ProtocolViolation,
     UndeliveredMessage,
@@ -423,6 +424,8 @@ class Turn:
                 self._links.drop(event.peer)
             case Gap():
                 self._problems.report_gap(event)
+            case Loss():
+                self._problems.report_loss(event)
             case UndeliveredMessage(to, _, _, reason):
                 self._problems.report(f"not delivered to {to}: {reason}")
                 for callback in self._undelivered_watchers:

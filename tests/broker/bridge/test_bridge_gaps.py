@@ -292,7 +292,7 @@ async def test_source_of_an_earlier_release_leaves_the_loss_that_the_mesh_report
         await site.miss(100)
         await site.sent("a")
         assert site.received == sorted(site.received) and site.received[-1] == 119
-        assert "messages of barn" in site["a"].statistics().last_gap
+        assert "barn" in site["a"].statistics().mesh.missing
 
 
 @pytest.mark.virtual_time

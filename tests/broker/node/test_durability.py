@@ -312,12 +312,12 @@ async def test_losses_past_the_retention_limit_are_reported_and_retained_values_
     assert news == list(range(news[0], 100))
     assert news[0] > 0
     report = node_report(b.statistics(), 1.0)
-    assert report["counters"]["lost_for_good"] >= 1
-    assert report["last_loss"].startswith("messages of a on lane 5 after")
+    assert report["missing"] == {"a": 60 + 1 + news[0]}
+    assert not report["counters"]["lost_for_good"]
     shown = io.StringIO()
     render(msgspec.convert(report, DeviceReport), Console(file=shown, width=200))
     text = " ".join(shown.getvalue().split())
-    assert "messages lost permanently" in text
-    assert f", the last: {report['last_loss']}" in text
+    assert "messages of a are missing" in text
+    assert f"{report['missing']['a']} or more" in text
     await a.stop()
     await b.stop()

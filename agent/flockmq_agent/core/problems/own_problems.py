@@ -340,6 +340,12 @@ def _loss_advice(report: DeviceReport, name: str, usual: str) -> str:
 
 def _events(report: DeviceReport) -> Iterator[ProblemFinding]:
     """Yield a finding for each kind of event that has occurred at least once."""
+    for origin, count in report.missing.items():
+        yield ProblemFinding(
+            "missing", f"messages of {origin} are missing", f"{count} or more; no reachable device has them",
+            "start the devices that are off; the messages still come if one of them has them", NOTE,
+            about=origin, times=count,
+        )  # fmt: skip
     for counter, field, what, do in _EVENTS:
         last = getattr(report, field) if field else ""
         count = report.counters.get(counter, 0)

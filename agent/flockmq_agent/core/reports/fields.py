@@ -352,6 +352,8 @@ class NodeReport(msgspec.Struct, frozen=True):
     defects: dict[str, str] = {}
     """By task that has failed because of a bug: its exception."""
     name_problem: str = ""
+    missing: dict[str, int] = {}
+    """By origin: how many messages are missing at least, and are delivered if they turn up."""
     last_loss: str = ""
     retained: RetainedUse = RetainedUse()
     dial_failures: dict[str, str] = {}

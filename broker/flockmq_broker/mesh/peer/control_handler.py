@@ -112,6 +112,8 @@ class ControlHandler:
                 self._on_digest(peer, control, now_ns)
             case BundleRequest(ranges=ranges):
                 self._on_bundle_request(peer, ranges, now_ns)
+                if control.hops:
+                    self._state.hole_search.forward(peer, control, now_ns)
             case Ping():
                 peer.work_budget.charge(WORK_REQUEST, "pings", now_ns)
                 peer.on_ping(control)
@@ -196,6 +198,7 @@ class ControlHandler:
             state.repair.on_digest_rows(peer, ahead, now_ns, at_once=True)
         if not hello.heard:
             self.send_hello(peer, now_ns)
+        state.hole_search.on_new_neighbour(peer)
 
     def _raise_incarnation(self, known: int) -> None:
         """Start an incarnation above one known to a neighbour, after this device lost its stored state.

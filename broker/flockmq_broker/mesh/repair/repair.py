@@ -1,4 +1,4 @@
-"""Repairs gaps in reliable streams: requests missing bundles, and declares them lost if no neighbour has them.
+"""Repairs gaps in reliable streams: requests missing bundles, and moves past them if no device has them.
 
 This is the anti-entropy part of the protocol. The broadcast trees deliver bundles quickly; digests and requests ensure
 that none is missed.
@@ -8,9 +8,9 @@ one. A gap is requested after a short delay, since the missing bundle may only b
 new link it is requested at once. Each range is requested from one neighbour at a time, and from another neighbour
 (`gap_search.py`) if nothing arrives within REPAIR_RETRY_MS.
 
-A gap that no neighbour can fill is declared lost. If the origin is a neighbour, the loss is certain after
-GAP_TIMEOUT_MS. Otherwise the time-out is GAP_TIMEOUT_AWAY_MS, because the origin may return after a network split.
-Meanwhile all neighbours are asked in turn, since one may hold the bundles behind a gap of its own.
+If no neighbour claims to hold the bundles, all are asked in turn to search for them (`hole_search.py`). The stream
+moves past the gap after GAP_TIMEOUT_MS if the origin is a neighbour, and otherwise after GAP_TIMEOUT_AWAY_MS, so that a
+short network split does not change the order of messages. The range then stays open as a hole (`holes.py`).
 
 Links deliver in order or go down. If a link loses records anyway, the hash in the digests reveals the loss.
 """
@@ -50,8 +50,10 @@ class RepairActions(NamedTuple):
 
     ranges: dict[str, list[BundleRange]]
     """By neighbour: the ranges to request."""
-    lost: list[tuple[Stream, Position]]
-    """Streams that must continue at a position, because everything before it is lost."""
+    searches: dict[str, list[BundleRange]]
+    """By neighbour: the ranges that it is to search for, since no neighbour claims to hold them."""
+    skips: list[tuple[Stream, Position]]
+    """Streams that must continue at a position, because no device has supplied what is before it."""
     grafts: list[tuple[str, str]]
     """(origin, neighbour) pairs: send the neighbour a GRAFT, because the origin's tree is broken."""
 
@@ -152,7 +154,7 @@ class GapRepair:
 
     def due(self, now_ns: int) -> RepairActions:
         """Return the actions for all gaps whose timers have expired."""
-        actions = RepairActions({}, [], [])
+        actions = RepairActions({}, {}, [], [])
         for stream in [s for s, gap in self._gaps.items() if gap.due_ns <= now_ns]:
             gap, mine = self._gaps[stream], self._streams.get(stream)
             search = GapSearch(stream, gap, mine, self._peers)
@@ -161,20 +163,20 @@ class GapRepair:
                     del self._gaps[stream]
                 gap.due_ns = now_ns + REPAIR_RETRY_MS * MS  # a neighbour may return
                 continue
-            loss = _position_after_loss(search, now_ns)
-            if loss is not None:
-                actions.lost.append((stream, loss))
+            behind = _position_behind_gap(search, now_ns)
+            if behind is not None:
+                actions.skips.append((stream, behind))
                 gap.due_ns, gap.unfillable_since_ns = now_ns, None
                 gap.unanswered_upto = max(gap.unanswered_upto, gap.requested_upto)
                 continue
             self._request(search, now_ns, actions)
         return actions
 
-    def pages(self, rows: list[BundleRange]) -> list[BundleRequest]:
-        """Split ranges into request records."""
+    def pages(self, rows: list[BundleRange], hops: int = 0) -> list[BundleRequest]:
+        """Split ranges into request records, which are forwarded over `hops` further links."""
         self.wants += len(rows)
         return [
-            BundleRequest(rows[at : at + REQUEST_RANGES_MAX])
+            BundleRequest(rows[at : at + REQUEST_RANGES_MAX], hops)
             for at in range(0, len(rows), REQUEST_RANGES_MAX)
         ]
 
@@ -214,7 +216,8 @@ class GapRepair:
         if after > position:
             rows += [(a, min(b, resent_upto)) for a, b in gaps if a < resent_upto]
         if rows:
-            ranges = actions.ranges.setdefault(peer.name, [])
+            by_name = actions.ranges if gap.unfillable_since_ns is None else actions.searches
+            ranges = by_name.setdefault(peer.name, [])
             ranges += [(*stream, *a, *b) for a, b in rows]
             gap.requested_upto = max(after, *(b for _, b in rows))
             gap.requested_ns = now_ns
@@ -231,15 +234,15 @@ def _answer_timeout_ns(peer: Peer) -> int:
     return max(REPAIR_RETRY_MS * MS, 4 * (peer.rtt_ns or 0))
 
 
-def _position_after_loss(search: GapSearch, now_ns: int) -> Position | None:
-    """Return the position at which to continue if everything before it is lost, else None."""
+def _position_behind_gap(search: GapSearch, now_ns: int) -> Position | None:
+    """Return the position at which to continue if it is time to move past the gap, else None."""
     gap, position, ahead = search.gap, search.position, search.ahead
     if search.holders():
         gap.unfillable_since_ns = None
         return None
     if gap.unfillable_since_ns is None:
         gap.unfillable_since_ns = now_ns
-    # Wait even if the loss is certain: a neighbour may be about to give up an earlier gap, and can then fill this one.
+    # Wait even if the origin lacks them: a neighbour may be about to skip an earlier gap, and can then fill this one.
     certain = search.stream[0] in ahead or position < gap.unanswered_upto
     timeout_ms = GAP_TIMEOUT_MS if certain else GAP_TIMEOUT_AWAY_MS
     if now_ns - gap.unfillable_since_ns < timeout_ms * MS:
@@ -253,10 +256,10 @@ def _position_after_loss(search: GapSearch, now_ns: int) -> Position | None:
     first = search.mine.first_waiting() if search.mine else None
     if first is not None:
         floors.append(first.header.previous)
-    loss = min((floor for floor in floors if floor > position), default=None)
-    if loss is None:
+    behind = min((floor for floor in floors if floor > position), default=None)
+    if behind is None:
         # All neighbours that are ahead claim to hold the bundles. Either the claims are false or frames were lost, so
         # all are asked again.
         gap.failed_requests.clear()
         gap.unfillable_since_ns = None
-    return loss
+    return behind

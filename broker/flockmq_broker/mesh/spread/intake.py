@@ -10,7 +10,7 @@ from collections import OrderedDict
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.clock import LARGE_MARK, WILL_MARK, is_will
-from flockmq_broker.mesh.events import Gap, OwnBundle
+from flockmq_broker.mesh.events import OwnBundle
 from flockmq_broker.mesh.limits import (
     EXPECTED_MAX,
     FRESH_TOPICS_MAX,
@@ -21,7 +21,12 @@ from flockmq_broker.mesh.limits import (
 )
 from flockmq_broker.mesh.retained.horizon import horizon_of
 from flockmq_broker.mesh.retained.retained_map import entry_of
-from flockmq_broker.mesh.spread.large_messages import drop_unfinished, join_pieces
+from flockmq_broker.mesh.spread.large_messages import (
+    drop_unfinished,
+    join_history,
+    join_in_order,
+    join_late,
+)
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.spread.streams import AcceptResult, BestEffortStream, ReliableStream
 from flockmq_broker.mesh.spread.will_deduplication import PublishedWills, as_published, is_copy
@@ -37,7 +42,7 @@ from flockmq_broker.mesh.wire.bundle import (
 )
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY, RESENT, InvalidFrameError
 from flockmq_broker.mesh.wire.hashes import shortened
-from flockmq_broker.mesh.wire.pieces import REQUESTS_TOPIC, is_hidden, is_large
+from flockmq_broker.mesh.wire.pieces import REQUESTS_TOPIC, is_hidden, is_large, seems_piece
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
@@ -80,7 +85,10 @@ class BundleIntake:
         if stored.stream not in state.kept and not state.has_room(stored.stream):
             state.counters["streams_refused"] += 1
             return
-        if self._is_duplicate(peer, stored):
+        fills = stored.stream in state.holes.by_stream and state.holes.admits(header)
+        is_awaited = hops == RESENT and state.hole_search.awaits(stored)
+        is_new = fills or not self._is_duplicate(peer, stored)
+        if not (is_new or is_awaited):
             state.counters["duplicates"] += 1
             return
         if guard.checks:
@@ -90,10 +98,52 @@ class BundleIntake:
                 remaining_ms, stored.body = 0, b""
         if remaining_ms != NO_EXPIRY:
             stored.expires_ns = now_ns + remaining_ms * MS
+        if fills or is_awaited:
+            self._receive_passed(peer, stored, now_ns, fills=fills, is_awaited=is_awaited)
+        if fills or not is_new:
+            return
         if header.lane & KEPT:
             self._receive_kept(peer, stored, remaining_ms, now_ns)
         else:
             self._receive_fresh(peer, stored, remaining_ms, now_ns)
+
+    def _receive_passed(
+        self, peer: Peer, stored: EncodedBundle, now_ns: int, *, fills: bool, is_awaited: bool
+    ) -> None:
+        """Process a bundle below its stream's position, which this device or a neighbour is searching for."""
+        state = self._state
+        messages = self._decode(peer, stored, now_ns) if stored.remaining_ms(now_ns) else []
+        stored.is_hidden = bool(messages) and is_hidden(messages[0])
+        if is_awaited:
+            state.hole_search.pass_back(peer, stored, now_ns)
+        if fills:
+            stream = state.kept[stored.stream]
+            if not stream.knows(stored.position):
+                stream.accept(stored)  # so that it is not taken as history, too
+            self._log_older(stored)
+            self.fill_hole(stored, now_ns)
+
+    def fill_hole(self, stored: EncodedBundle, now_ns: int) -> None:
+        """Deliver a logged bundle that is in a hole. The hole of a large message stays until it is complete."""
+        state = self._state
+        if not state.holes.admits(stored.header):
+            return
+        if seems_piece(stored.body):
+            stored.is_hidden = is_hidden(decode_body(stored.header, stored.body)[0])
+        if not (stored.is_hidden and seems_piece(stored.body) and stored.remaining_ms(now_ns)):
+            state.holes.fill(stored.header, stored.position)
+            state.hole_search.on_progress(now_ns)
+        stored.hops = RESENT
+        self.deliver_bundle(stored, now_ns, fills_gap=True)
+
+    def _log_older(self, stored: EncodedBundle) -> None:
+        """Log a bundle below its stream's position."""
+        state = self._state
+        state.add_to_log(stored)
+        if state.log.lower_floor(stored.stream):
+            state.vector.changed[stored.stream] = None
+            for other in state.peers.values():
+                other.digest_due = True  # others may be waiting for a source of these bundles
 
     def accept_own(self, finished: FinishedBundle, now_ns: int) -> None:
         """Log, forward and deliver a bundle that this device has just finished."""
@@ -214,11 +264,7 @@ class BundleIntake:
                 state.repair.note_waiting(name, peer.name, now_ns)
                 state.timers_changed = True
         elif verdict is AcceptResult.REBUILD:
-            state.add_to_log(stored)
-            if state.log.lower_floor(name):
-                state.vector.changed[name] = None
-                for other in state.peers.values():
-                    other.digest_due = True  # others may be waiting for a source of this history
+            self._log_older(stored)
             self.deliver_bundle(stored, now_ns, rebuild=True)
         else:
             state.counters["waiting_full"] += 1
@@ -246,7 +292,7 @@ class BundleIntake:
         self._state.mark_advanced(name)
 
     def skip_gap(self, name: Stream, to: Position, now_ns: int) -> None:
-        """Give up the missing bundles of a stream up to `to`, report the loss, and continue from there."""
+        """Move a stream past its missing bundles up to `to`, leave a hole for them, and continue from there."""
         state = self._state
         stream = state.kept.get(name)
         if stream is None:
@@ -257,7 +303,8 @@ class BundleIntake:
         after, before = stream.position, stream.waiting_bytes
         to = stream.jump(to)
         state.note_incarnation(name[0], to[0])
-        state.events.append(Gap(name[0], name[1], after, to))
+        if after < to:
+            state.open_hole(name, after, to, now_ns)
         state.counters["gaps"] += 1
         state.log.floors[name] = max(to, state.log.floors.get(name, to))
         state.mark_advanced(name)
@@ -266,7 +313,9 @@ class BundleIntake:
         for peer in state.peers.values():
             peer.digest_due = True  # the bundles behind the gap are available from here now
 
-    def deliver_bundle(self, stored: EncodedBundle, now_ns: int, *, rebuild: bool = False) -> None:
+    def deliver_bundle(
+        self, stored: EncodedBundle, now_ns: int, *, rebuild: bool = False, fills_gap: bool = False
+    ) -> None:
         """Deliver the messages of a bundle that have neither expired nor been superseded."""
         state, header, guard = self._state, stored.header, self._guard
         messages, stored.messages = stored.messages, None
@@ -277,7 +326,9 @@ class BundleIntake:
         if messages is None:
             messages = guard.permitted(header, decode_body(header, stored.body))
         if stored.is_hidden and messages:
-            self._receive_internal(stored, messages[0], now_ns, rebuild=rebuild)
+            self._receive_internal(
+                stored, messages[0], now_ns, rebuild=rebuild, fills_gap=fills_gap
+            )
             return
         if guard.checks and header.lane & KEPT:
             rebuild = rebuild or guard.predates_join(header, now_ns)
@@ -300,6 +351,7 @@ class BundleIntake:
             made_ns=_made_ns(stored) if header.lifetime_ms else 0,
             late=stored.hops == RESENT,
             header=header,
+            fills_gap=fills_gap,
         )
 
     def _current_messages(
@@ -338,15 +390,26 @@ class BundleIntake:
         return [as_published(m, header.clock) for m in current] if by_will else current
 
     def _receive_internal(
-        self, stored: EncodedBundle, message: Message, now_ns: int, *, rebuild: bool
+        self,
+        stored: EncodedBundle,
+        message: Message,
+        now_ns: int,
+        *,
+        rebuild: bool,
+        fills_gap: bool,
     ) -> None:
         """Process a mesh-internal message: a piece of a large message, or a request for large values."""
         state, header = self._state, stored.header
         if message.topic == REQUESTS_TOPIC:
-            if not rebuild and len(state.value_requests) < VALUE_REQUESTERS_MAX:
+            if not (rebuild or fills_gap) and len(state.value_requests) < VALUE_REQUESTERS_MAX:
                 state.value_requests[header.origin] = message.payload
             return
-        large = join_pieces(state, stored, message.payload, in_order=not rebuild)
+        if rebuild:
+            large = join_history(state, header, message.payload)
+        elif fills_gap:
+            large = join_late(state, header, message.payload, now_ns)
+        else:
+            large = join_in_order(state, header, message.payload, now_ns)
         if large is None:
             return
         if not self._guard.permitted(header, [large]):
@@ -366,6 +429,7 @@ class BundleIntake:
                 made_ns=made_ns if large.lifetime_ms else 0,
                 late=stored.hops == RESENT,
                 header=header,
+                fills_gap=fills_gap,
             )
 
     def _published_ns(

@@ -1,14 +1,14 @@
 """Checks message sizes, and reassembles large messages from their pieces, which are consecutive bundles of a stream.
 
 The log holds all reliable bundles anyway, so nothing else is stored until the last piece arrives. If the log has
-evicted a piece by then, the message is lost, and the loss is reported as a gap.
+evicted a piece by then, the message becomes a hole (`repair/holes.py`).
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.events import Gap, MessageTooLongError
+from flockmq_broker.mesh.events import MessageTooLongError
 from flockmq_broker.mesh.limits import (
     LARGE_MESSAGE_BYTES_MAX,
     MESSAGE_BYTES_MAX,
@@ -21,13 +21,15 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import OwnBundle
     from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
     from flockmq_broker.mesh.state import MeshState
-    from flockmq_broker.mesh.wire.bundle import Header, Message, Position, Stream
+    from flockmq_broker.mesh.wire.bundle import Header, Message, Position, Span, Stream
 
 __all__ = [
     "bundles_after",
     "check_size",
     "drop_unfinished",
-    "join_pieces",
+    "join_history",
+    "join_in_order",
+    "join_late",
     "without_unfinished",
 ]
 
@@ -45,41 +47,78 @@ def check_size(topic: str, payload: bytes, *, may_be_large: bool) -> None:
         )
 
 
-def join_pieces(
-    state: MeshState, stored: EncodedBundle, payload: bytes, *, in_order: bool = True
-) -> Message | None:
-    """Return the message that a piece completes, or None.
+def join_in_order(state: MeshState, header: Header, payload: bytes, now_ns: int) -> Message | None:
+    """Return the message that a piece completes when its stream reaches it, or None."""
+    stream, span = state.kept[header.stream], _span_of(state, header, payload)
+    if span is None:
+        return None
+    before, last = span
+    if header.sequence == before[1] + 1:
+        stream.large = (header.previous, last)
+    if header.position < last:
+        return None
+    (after, upto), stream.large = stream.large, (START, START)
+    large = _join(state, header.stream, span)
+    if large is not None:
+        _close_hole(state, header.stream, span)
+        return large
+    state.counters["large_incomplete"] += 1
+    # If the first piece was not seen, it is in a hole already, or was sent before this device joined.
+    if upto == last:
+        state.open_hole(header.stream, after, upto, now_ns)
+    return None
 
-    Args:
-        state: The mesh's state.
-        stored: The bundle of the piece, which is in the log.
-        payload: The piece.
-        in_order: Whether the piece is delivered in stream order. Pieces fetched as history come in any order.
+
+def join_late(state: MeshState, header: Header, payload: bytes, now_ns: int) -> Message | None:
+    """Return the message that a piece from a hole completes, or None.
+
+    Until then the hole covers all pieces, since a restart empties the log.
     """
-    header = stored.header
-    incarnation, sequence = header.position
-    after = upto = START
+    span = _span_of(state, header, payload)
+    if span is None or span[1] > state.kept[header.stream].position:
+        return None  # `join_in_order` joins the message when the stream reaches its last piece
+    large = _join(state, header.stream, span)
+    if large is None:
+        state.holes.open(header.stream, *span, now_ns)
+    else:
+        _close_hole(state, header.stream, span)
+    return large
+
+
+def join_history(state: MeshState, header: Header, payload: bytes) -> Message | None:
+    """Return the message that a piece of history completes, or None. Such pieces come in any order."""
+    span = _span_of(state, header, payload)
+    return None if span is None else _join(state, header.stream, span)
+
+
+def _span_of(state: MeshState, header: Header, payload: bytes) -> Span | None:
+    """Return the range of all pieces of the message that a piece belongs to; None if the piece is invalid."""
     try:
         place, total, _ = read_piece(payload)
-        before, last = sequence - place - 1, sequence - place - 1 + total
-        if in_order and place == 0:
-            state.kept[header.stream].large = (header.previous, (incarnation, last))
-        if in_order and sequence < last:
-            return None
-        if in_order:
-            after, upto = state.kept[header.stream].large
-            state.kept[header.stream].large = (START, START)
-        bundles = state.log.encoded(header.stream, (incarnation, before), (incarnation, last))
-        if not in_order and len(bundles) < total:
-            return None
+    except InvalidBundleError:
+        place = total = header.sequence
+    before = header.sequence - place - 1
+    if before < 0:
+        state.counters["large_incomplete"] += 1
+        return None
+    return (header.incarnation, before), (header.incarnation, before + total)
+
+
+def _join(state: MeshState, stream: Stream, span: Span) -> Message | None:
+    """Return the message whose pieces are in a range of the log; None if some are missing or invalid."""
+    bundles = state.log.encoded(stream, *span)
+    if len(bundles) < span[1][1] - span[0][1]:
+        return None
+    try:
         return join(read_pieces(bundles))
     except InvalidBundleError:
-        state.counters["large_incomplete"] += 1
-        # Report a gap only if the first piece was seen. Otherwise that piece was in an earlier gap, or was sent before
-        # this device joined.
-        if upto == header.position:
-            state.events.append(Gap(header.origin, header.lane, after, upto))
         return None
+
+
+def _close_hole(state: MeshState, stream: Stream, span: Span) -> None:
+    """Remove the pieces of a joined message from the holes."""
+    if stream in state.holes.by_stream:
+        state.holes.fill(state.log.between(stream, *span)[0].header, span[1])
 
 
 def drop_unfinished(state: MeshState, first: Header) -> None:

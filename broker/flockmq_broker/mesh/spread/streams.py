@@ -8,7 +8,7 @@ a stream is one chain over all incarnations:
 
 One position, (incarnation, sequence), acknowledges everything before it, like a cumulative acknowledgement in TCP.
 `ReliableStream.accept` accepts bundles in any order, and passes the bundles that are next in sequence. Others wait in a
-bounded reorder buffer until repair fills the gap, or until `jump` gives the gap up because no neighbour can fill it.
+bounded reorder buffer until repair fills the gap, or until `jump` moves past it (`repair/holes.py`).
 
 After a boot the stored position shows what was delivered before. Bundles up to `rebuild_upto` that are fetched again
 are history: they are delivered once, marked `rebuild`, and do not change the position.
@@ -129,7 +129,7 @@ class ReliableStream:
         return gaps_between(chain, self.position, upto)[:at_most]
 
     def jump(self, to: Position) -> Position:
-        """Give up the missing bundles up to `to`, but no waiting ones. Returns the new position."""
+        """Move past the missing bundles up to `to`, but no waiting ones. Returns the new position."""
         first = self.first_waiting()
         if first is not None:
             to = min(to, first.header.previous)

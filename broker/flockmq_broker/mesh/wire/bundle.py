@@ -68,8 +68,10 @@ __all__ = [
     "Message",
     "MessageWithProperties",
     "Position",
+    "Span",
     "Stream",
     "UnicastId",
+    "bundles_between",
     "decode_body",
     "decode_header",
     "encode_body",
@@ -90,6 +92,9 @@ Stream = tuple[str, int]
 
 Position = tuple[int, int]
 """(incarnation, sequence): a place in a stream."""
+
+Span = tuple[Position, Position]
+"""(after, up to and including): a range of a stream."""
 
 UnicastId = tuple[str, int, str, int]
 """(origin, incarnation, destination, number): identifies a unicast bundle."""
@@ -176,6 +181,11 @@ def lane_of(priority: int, *, kept: bool) -> int:
 
 
 @lru_cache(maxsize=1024)
+def bundles_between(after: Position, upto: Position) -> int:
+    """Return how many bundles are in (after, upto] at least. Those of earlier incarnations cannot be counted."""
+    return max(1, upto[1] - after[1] if after[0] == upto[0] else upto[1])
+
+
 def is_device_id(name: str) -> bool:
     """Return whether this is a valid device id. Ids end up in logs and tables, so no others are accepted."""
     return _DEVICE.fullmatch(name) is not None

@@ -129,6 +129,8 @@ class BundleRequest(msgspec.Struct, array_like=True, frozen=True):
     """Requests logged bundles."""
 
     ranges: list[BundleRange]
+    hops: Count = 0
+    """Over how many further links the receiver is to request what it lacks. Releases up to 0.4.0 ignore this field."""
 
 
 class Ranges(msgspec.Struct, array_like=True, frozen=True):

@@ -56,6 +56,8 @@ class RunTracker:
             self._own_run += event.origin == self._device
         elif isinstance(event, DeliveryEvent) and event.rebuild:
             self._arrived = 0, ALONE  # of history, only the new retained values are routed
+        elif isinstance(event, DeliveryEvent) and event.fills_gap:
+            self._arrived = event.incarnation, ALONE
         elif isinstance(event, DeliveryEvent):
             header = event.header
             run = ALONE if header is None else self._run_of(header, len(event.messages))

@@ -79,4 +79,4 @@ def drop_other_streams(changes: MeshChanges) -> None:
     changes.passed = {
         stream: position for stream, position in changes.passed.items() if stream[0] == device
     }
-    changes.relayed = []
+    changes.holes, changes.relayed = {}, []

@@ -1,4 +1,4 @@
-"""Stores the state of the mesh in SQLite: incarnation, clock bound, positions, retained map, and own bundles.
+"""Stores the state of the mesh in SQLite: incarnation, clock bound, positions, holes, retained map, and own bundles.
 
 The store calls this within a transaction. If that fails, it is rolled back, and the store still has the changes.
 """
@@ -21,6 +21,7 @@ from flockmq_broker.mesh.limits import (
     WILLS_KNOWN_MAX,
 )
 from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
+from flockmq_broker.mesh.wire.bundle import Span
 
 if TYPE_CHECKING:
     import sqlite3
@@ -37,6 +38,7 @@ OWN_BYTES_MAX: Final = LOG_BYTES_MAX
 """Maximum size of own bundles that are stored until a neighbour has them. The mesh log could not load more at boot."""
 
 _decode_own: Final = msgspec.msgpack.Decoder(list[OwnBundle]).decode
+_decode_spans: Final = msgspec.msgpack.Decoder(list[Span]).decode
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -77,6 +79,8 @@ CREATE TABLE IF NOT EXISTS own_held (
 CREATE TABLE IF NOT EXISTS passed (
     origin TEXT, lane INTEGER, incarnation INTEGER NOT NULL, sequence INTEGER NOT NULL,
     PRIMARY KEY (origin, lane)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS holes (
+    origin TEXT, lane INTEGER, spans BLOB NOT NULL, PRIMARY KEY (origin, lane)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS retained (
     topic TEXT PRIMARY KEY, rank INTEGER NOT NULL, clock INTEGER NOT NULL, origin TEXT NOT NULL,
     payload BLOB NOT NULL, qos INTEGER NOT NULL) WITHOUT ROWID;
@@ -121,6 +125,10 @@ CREATE TABLE IF NOT EXISTS heard (
                 for origin, lane, incarnation_of, sequence in _rows(
                     database, "passed", str, int, int, int
                 )
+            },
+            holes={
+                (origin, lane): _decode_spans(spans)
+                for origin, lane, spans in _rows(database, "holes", str, int, bytes)
             },
             retained=self._load_retained(database),
             first_boot=first_boot or "salvaged" in numbers,
@@ -209,6 +217,7 @@ CREATE TABLE IF NOT EXISTS heard (
                 "INSERT OR REPLACE INTO passed VALUES (?, ?, ?, ?)",
                 [(*stream, *position) for stream, position in changes.passed.items()],
             )
+        self._write_holes(database, changes)
         self._write_retained(database, changes)
         if changes.wills:
             numbers = [(number,) for number in changes.wills[-WILLS_KNOWN_MAX:]]
@@ -217,6 +226,13 @@ CREATE TABLE IF NOT EXISTS heard (
                 "DELETE FROM will WHERE place <= (SELECT max(place) FROM will) - ?",
                 (WILLS_KNOWN_MAX,),
             )
+
+    @staticmethod
+    def _write_holes(database: sqlite3.Connection, changes: MeshChanges) -> None:
+        for stream, spans in changes.holes.items():
+            database.execute("DELETE FROM holes WHERE origin = ? AND lane = ?", stream)
+            if spans:
+                database.execute("INSERT INTO holes VALUES (?, ?, ?)", (*stream, _encode(spans)))
 
     @staticmethod
     def _write_retained(database: sqlite3.Connection, changes: MeshChanges) -> None:

@@ -1,0 +1,149 @@
+"""Searches the whole mesh for bundles that no neighbour claims to hold.
+
+A search is a bundle request with a hop limit. Its receiver answers from its log as usual. For the ranges that it has
+passed but no longer holds, it asks its other neighbours, and passes their answers back without keeping them. A device
+forwards no range twice within SEARCH_MS. That ends the flood, and limits what a neighbour can make this device request
+to one log in that time. Devices of releases up to 0.4.0 answer a search, but do not forward it.
+
+A device searches for its holes when a link comes up, and otherwise with pauses that double up to SEARCH_PAUSE_MAX_MS.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.mesh.limits import (
+    MS,
+    SEARCH_HOPS_MAX,
+    SEARCH_MS,
+    SEARCH_PAUSE_MAX_MS,
+    SEARCH_PAUSE_MS,
+    SEARCHES_MAX,
+)
+from flockmq_broker.mesh.spread.log import gaps_between
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.peer.peer import Peer
+    from flockmq_broker.mesh.spread.log import EncodedBundle
+    from flockmq_broker.mesh.state import MeshState
+    from flockmq_broker.mesh.wire.bundle import Position, Span, Stream
+    from flockmq_broker.mesh.wire.control import BundleRange, BundleRequest
+
+__all__ = ["HoleSearch"]
+
+
+class _Forwarded:
+    """A range that this device has requested for others."""
+
+    __slots__ = ("after", "answered", "askers", "until_ns", "upto")
+
+    def __init__(self, after: Position, upto: Position, asker: str, now_ns: int) -> None:
+        self.after = after
+        self.upto = upto
+        self.askers = {asker: None}
+        self.answered = after
+        """The last bundle that was passed back. Answers come in order, so earlier bundles are copies."""
+        self.until_ns = now_ns + SEARCH_MS * MS
+
+
+class HoleSearch:
+    """Sends the searches of one device, and forwards those of others."""
+
+    __slots__ = ("_due_ns", "_pause_ms", "_state", "forwarded")
+
+    def __init__(self, state: MeshState) -> None:
+        self._state = state
+        self._pause_ms = SEARCH_PAUSE_MS
+        self._due_ns = 0
+        self.forwarded: dict[Stream, list[_Forwarded]] = {}
+        """By stream: the ranges that are requested for others. They do not overlap."""
+
+    # This device's holes.
+
+    def on_new_neighbour(self, peer: Peer) -> None:
+        """Ask a neighbour whose link has come up. The answer may be lost, so pauses begin anew."""
+        self._request([peer], self._missing_ranges(), SEARCH_HOPS_MAX)
+        self._pause_ms, self._due_ns = SEARCH_PAUSE_MS, 0
+
+    def on_progress(self, now_ns: int) -> None:
+        """Note that a hole has opened or shrunk. The next search follows soon, but not while answers arrive."""
+        self._pause_ms, self._due_ns = SEARCH_PAUSE_MS, now_ns + SEARCH_PAUSE_MS * MS
+
+    def is_due(self, now_ns: int) -> bool:
+        """Return whether it is time for `search`."""
+        return now_ns >= self._due_ns and len(self._state.holes) > 0
+
+    def search(self, now_ns: int) -> None:
+        """Ask all neighbours for the bundles of all holes."""
+        self._request(list(self._state.peers.values()), self._missing_ranges(), SEARCH_HOPS_MAX)
+        self._due_ns = now_ns + self._pause_ms * MS
+        self._pause_ms = min(2 * self._pause_ms, SEARCH_PAUSE_MAX_MS)
+
+    def _missing_ranges(self) -> list[BundleRange]:
+        """Return the holes without what the log has, such as some pieces of a large message."""
+        state = self._state
+        return [
+            (*stream, *after, *upto)
+            for stream in state.holes.by_stream
+            for hole in state.holes.spans(stream)
+            for after, upto in state.log.gaps(stream, *hole)
+        ]
+
+    def _request(self, peers: list[Peer], rows: list[BundleRange], hops: int) -> None:
+        for peer in peers:
+            if peer.accepts_bundles:
+                for request in self._state.repair.pages(rows, hops):
+                    peer.send(request)
+
+    # The searches of others.
+
+    def forward(self, asker: Peer, request: BundleRequest, now_ns: int) -> None:
+        """Ask the other neighbours for the ranges of a search that this device has passed but does not hold."""
+        state = self._state
+        room = SEARCHES_MAX - sum(map(len, self.forwarded.values()))
+        rows: list[BundleRange] = []
+        for origin, lane, *numbers in request.ranges:
+            stream = (origin, lane)
+            if (kept := state.kept.get(stream)) is None:
+                continue
+            wanted = (numbers[0], numbers[1]), min((numbers[2], numbers[3]), kept.position)
+            for gap in state.log.gaps(stream, *wanted):
+                for after, upto in self._join(stream, gap, asker, now_ns)[: room - len(rows)]:
+                    forwarded = _Forwarded(after, upto, asker.name, now_ns)
+                    self.forwarded.setdefault(stream, []).append(forwarded)
+                    rows.append((*stream, *after, *upto))
+        others = [peer for peer in state.peers.values() if peer is not asker]
+        self._request(others, rows, min(request.hops, SEARCH_HOPS_MAX) - 1)
+
+    def _join(self, stream: Stream, gap: Span, asker: Peer, now_ns: int) -> list[Span]:
+        """Add a neighbour to the askers of the forwarded ranges in a gap. Return the rest of the gap."""
+        known = self.forwarded.get(stream, [])
+        asker.work_budget.charge(1 + len(known), "searches", now_ns)
+        after, upto = gap
+        overlapping = [each for each in known if each.after < upto and after < each.upto]
+        for each in overlapping:
+            each.askers[asker.name] = None
+        return gaps_between(sorted((each.after, each.upto) for each in overlapping), after, upto)
+
+    def awaits(self, stored: EncodedBundle) -> bool:
+        """Return whether a bundle answers a search that this device has forwarded."""
+        ranges = self.forwarded.get(stored.stream, ())
+        return any(each.answered < stored.position <= each.upto for each in ranges)
+
+    def pass_back(self, sender: Peer, stored: EncodedBundle, now_ns: int) -> None:
+        """Send a checked answer to the neighbours that have asked for it."""
+        for each in self.forwarded[stored.stream]:
+            if each.answered < stored.position <= each.upto:
+                each.answered, each.until_ns = stored.position, now_ns + SEARCH_MS * MS
+                for name in each.askers:
+                    peer = self._state.peers.get(name)
+                    if peer is not None and peer is not sender and peer.accepts_bundles:
+                        peer.outbox.add(stored)
+
+    def expire(self, now_ns: int) -> None:
+        """Forget the forwarded ranges without a recent request or answer."""
+        self.forwarded = {
+            stream: recent
+            for stream, ranges in self.forwarded.items()
+            if (recent := [each for each in ranges if each.until_ns > now_ns])
+        }

@@ -1,0 +1,102 @@
+"""Bundles that a stream has moved past are delivered once if they turn up, and are a loss only when given up."""
+
+from random import Random
+
+import pytest
+
+from flockmq_broker.mesh.events import Loss, RestoredState
+from flockmq_broker.mesh.limits import (
+    GAP_TIMEOUT_AWAY_MS,
+    HOLE_MS,
+    HOLES_MAX,
+    MS,
+    SEARCH_PAUSE_MAX_MS,
+)
+from flockmq_broker.mesh.repair.holes import Holes
+from flockmq_broker.mesh.wire.bundle import Header
+from sim.network import Network
+from tests.broker.mesh.messages import new_payloads, numbered, publish_all
+
+STREAM = ("a", 5)
+
+
+def header_at(sequence):
+    return Header(*STREAM, 1, sequence, 1, 1, 0, 1)
+
+
+def moved_past(payloads, edges=(("a", "b"), ("a", "c"), ("b", "c")), **options):
+    """Return a network in which b has moved past messages that only a holds, and a is cut off."""
+    network = Network(sorted({name for edge in edges for name in edge}), edges, **options)
+    network.run(4_000)
+    network.kill("b")
+    publish_all(network, "a", payloads, 100)
+    network.run(5_000)
+    network.partition([edge for edge in edges if "a" in edge])
+    for name in sorted(network.devices.keys() - {"a", "b"}):
+        network.kill(name)
+    for name in sorted(network.devices.keys() - {"a"}):
+        network.restart(name)
+    network.run(GAP_TIMEOUT_AWAY_MS + 60_000)
+    assert network.devices["b"].running.holes()
+    assert not new_payloads(network, "b")
+    return network
+
+
+@pytest.mark.parametrize(
+    "payloads", [numbered(20), [b"0", Random(1).randbytes(300_000), b"2"]], ids=["small", "large"]
+)
+def test_messages_come_as_soon_as_their_origin_is_linked_again(payloads):
+    network = moved_past(payloads)
+    network.heal()
+    network.run(1_500)
+    assert new_payloads(network, "b") == payloads
+    assert not network.devices["b"].running.holes()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_search_crosses_restarted_relays_over_lossy_links(seed):
+    ring = [("a", "c"), ("c", "d"), ("c", "e"), ("d", "e"), ("b", "d"), ("b", "e")]
+    network = moved_past(numbered(20), ring, seed=seed, loss=0.05)
+    network.heal()
+    network.run(4 * SEARCH_PAUSE_MAX_MS)
+    assert sorted(new_payloads(network, "b")) == sorted(numbered(20))
+    assert sorted(new_payloads(network, "d")) == sorted(numbered(20))
+    assert not network.devices["d"].running._state.hole_search.forwarded
+
+
+def test_late_value_does_not_undo_its_deletion():
+    network = moved_past(numbered(1))
+    network.publish("a", "door", b"open", qos=1, retained=True)
+    network.run(10)
+    network.publish("c", "door", b"", qos=1, retained=True)
+    network.heal()
+    network.run(5_000)
+    assert network.retained("b") == {}
+
+
+def test_hole_is_a_loss_after_ten_days():
+    holes = Holes(RestoredState(), 0)
+    holes.open(STREAM, (1, 2), (1, 9), 0)
+    holes.fill(header_at(5), (1, 5))
+    assert holes.missing() == {"a": 6}
+    assert not holes.admits(header_at(5))
+    assert holes.give_up(HOLE_MS * MS - 1) == []
+    assert holes.give_up(HOLE_MS * MS) == [
+        Loss(*STREAM, (1, 2), (1, 4)),
+        Loss(*STREAM, (1, 5), (1, 9)),
+    ]
+    assert holes.take_unstored() == {STREAM: []}
+
+
+def test_oldest_hole_gives_way_and_none_is_split_in_a_full_table():
+    holes = Holes(RestoredState(), 0)
+    for number in range(HOLES_MAX + 1):
+        holes.open((f"o-{number}", 5) if number != 1 else STREAM, (1, 0), (1, 9), number)
+    assert holes.give_up(HOLES_MAX) == [Loss("o-0", 5, (1, 0), (1, 9))]
+    assert [holes.admits(header_at(sequence)) for sequence in (1, 5, 9)] == [True, False, True]
+
+
+def test_stored_hole_ends_at_the_stored_position():
+    spans = [((1, 2), (1, 6)), ((1, 7), (1, 8))]
+    holes = Holes(RestoredState(passed={STREAM: (1, 4)}, holes={STREAM: spans}), 0)
+    assert holes.take_unstored() == {STREAM: [((1, 2), (1, 4))]}
