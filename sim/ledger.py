@@ -109,6 +109,8 @@ class Ledger(Watcher):
             if (held := self._deletions.get((device, topic, 0))) is not None:
                 self._deletions.setdefault((device, topic, entry.clock), held)
         for own in changes.own:
+            if not own.body:
+                continue  # it had expired when it was given a new position
             rows = decode_body(decode_header(own.head), own.body)
             positions = [(own.lane, own.position)]
             if rows[0].topic == PIECES_TOPIC:

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from flockmq_broker.mesh.peer import outbox
 from flockmq_broker.mesh.peer.control_handler import ControlHandler
 from flockmq_broker.mesh.repair.gap_search import GapSearch
-from flockmq_broker.mesh.repair.holes import Holes
 from flockmq_broker.mesh.repair.repair import GapRepair
 from flockmq_broker.mesh.repair.vector import VersionVector
 from flockmq_broker.mesh.retained import reconcile
@@ -148,10 +147,6 @@ PLANTS: Final = {
     "gap-given-up-early": PlantedBug(
         "a gap is given up although a neighbour can fill it",
         "hub", GapSearch, "holders", _always_returns(list),
-    ),
-    "holes-not-filled": PlantedBug(
-        "bundles that turn up after their stream has moved past them are dropped",
-        "partition,restart,tight", Holes, "admits", _always_returns(bool),
     ),
     "no-requests": PlantedBug(
         "missing bundles are never requested",

@@ -10,13 +10,17 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.limits import GAP_TIMEOUT_AWAY_MS, REBUILD_MS, SEARCH_PAUSE_MAX_MS
-from sim.faults.plants import PLANTS
+from flockmq_broker.mesh.repair.holes import Holes
+from sim.faults.plants import PlantedBug
 
 if TYPE_CHECKING:
     from sim.scene import Scene
 
 RULE = "a gap stays open for any device that returns with its bundles"
-BUG = PLANTS["holes-not-filled"]
+BUG = PlantedBug(
+    "bundles that turn up after their stream has moved past them are dropped",
+    "", Holes, "admits", lambda _original: lambda *_: False,
+)  # fmt: skip
 
 
 def run(scene: Scene) -> None:

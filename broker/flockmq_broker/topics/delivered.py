@@ -55,7 +55,7 @@ class Delivered(msgspec.Struct, frozen=True, gc=False):
 
 def batch_of(event: DeliveryEvent) -> list[Delivered]:
     """Return the messages that one event of the mesh delivers, in order."""
-    origin, incarnation, messages, rebuild, made_ns, _, _ = event
+    origin, incarnation, messages, rebuild, made_ns = event[:5]
     return [
         Delivered(
             origin,

@@ -286,6 +286,29 @@ async def test_gap_is_filled_through_a_device_of_the_first_release(tmp_path, mon
 
 
 @pytest.mark.virtual_time
+async def test_readings_that_the_mesh_delivers_late_are_not_fetched_again(tmp_path):
+    async with site_of(tmp_path, "a") as site:
+        for name in ("barn", "relay"):
+            await site.start(name)
+        await site.measure(1)
+        await until(lambda: site.bridge("a").waiting, "a first reading")
+        await site.stop("a")
+        await site.measure(10)
+        await asyncio.sleep(1)
+        for name in ("barn", "relay"):
+            await site.stop(name)
+        for name in ("relay", "a"):
+            await site.start(name)
+        await until(lambda: site["a"].statistics().mesh.missing, "the gap")
+        await site.start("barn")
+        await until(lambda: not site["a"].statistics().mesh.missing, "the late readings")
+        await site.sent("a")
+        await asyncio.sleep(2 * gaps.AWAY_S)
+        assert site.received == [*range(11)]
+        assert site.losses("a") == []
+
+
+@pytest.mark.virtual_time
 async def test_source_of_an_earlier_release_leaves_the_loss_that_the_mesh_reports(tmp_path):
     async with site_of(tmp_path, "a") as site:
         await site.start("barn", keeps=False)

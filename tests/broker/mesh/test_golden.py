@@ -26,7 +26,7 @@ FIELDS = {
     1: ("protocol", "device", "incarnation", "known", "clock", "heard", "unpacks"),
     2: ("stamp", "spent_bytes", "granted_bytes"),
     6: ("full", "settled", "more", "vector_hash", "retained_hash", "floor", "entries"),
-    7: ("ranges",),
+    7: ("ranges", "hops"),
     8: ("floor", "sums", "lists"),
     9: ("entries", "properties"),
     10: ("floor", "unknown", "newer"),

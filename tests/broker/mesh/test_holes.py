@@ -14,7 +14,9 @@ from flockmq_broker.mesh.limits import (
 )
 from flockmq_broker.mesh.repair.holes import Holes
 from flockmq_broker.mesh.wire.bundle import Header
+from sim.faults.fault_mix import FaultMix
 from sim.network import Network
+from sim.runs.simulation import Options, Simulation
 from tests.broker.mesh.messages import new_payloads, numbered, publish_all
 
 STREAM = ("a", 5)
@@ -62,6 +64,22 @@ def test_search_crosses_restarted_relays_over_lossy_links(seed):
     assert sorted(new_payloads(network, "b")) == sorted(numbered(20))
     assert sorted(new_payloads(network, "d")) == sorted(numbered(20))
     assert not network.devices["d"].running._state.hole_search.forwarded
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [5, 68, 69])
+def test_guarantees_hold_under_outages_that_outlast_the_wait_for_a_gap(seed):
+    mix = FaultMix(
+        partitions_per_s=0.1,
+        partition_ms=40_000,
+        restarts_per_s=0.6,
+        down_ms=25_000,
+        power=0.2,
+        mid_turn=0.3,
+    )
+    result = Simulation(Options(seed, seconds=200, degree=2, rate=2), mix).run()
+    assert result.violations == []
+    assert result.counts["holes_filled"]
 
 
 def test_late_value_does_not_undo_its_deletion():

@@ -6,7 +6,8 @@ their order, and are not written to disk again.
 
 If the source does not answer, later messages go first, and the gap is requeued once the source answers again. Readings
 that the source no longer has, or does not supply within `keep`, are recorded as a loss. If the source has no `keep`,
-the loss that the mesh reported stands.
+the gap that the mesh reported stands. Readings that the mesh delivers late enter the backlog like other messages, and
+are left out of the fetch.
 """
 
 from __future__ import annotations
@@ -19,9 +20,10 @@ import msgspec
 
 from flockmq_broker.base.errors import CallFailed, FlockmqError, MalformedPacket
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mesh.events import Gap
+from flockmq_broker.mesh.events import DeliveryEvent, Gap
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.wire.bundle import Position  # noqa: TC001 - msgspec reads the annotation
+from flockmq_broker.mesh.spread.log import gaps_between
+from flockmq_broker.mesh.wire.bundle import Position, Span, bundles_between
 from flockmq_broker.mqtt.properties import parse_message_properties
 from flockmq_broker.storage.delivery_log.losses import LossCause
 from flockmq_broker.storage.delivery_log.readings_call import (
@@ -35,6 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from flockmq_broker.mesh.events import Event
+    from flockmq_broker.mesh.wire.bundle import Header
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.log import DeliveryLog
     from flockmq_broker.storage.delivery_log.reader import LogReader
@@ -54,6 +57,8 @@ STORE_READINGS: Final = 50
 """A gap's progress is stored after this many readings. A restart repeats the readings since then."""
 GAPS_MAX: Final = 1_000
 """Two gaps for each of 500 devices. Further gaps are recorded as losses."""
+FILLED_MAX: Final = 64
+"""Ranges of one gap that are remembered as delivered late. They mostly come as one; further ones are sent twice."""
 LOST_MAX: Final = 2**32
 """Cap on the readings in one loss: 49 days at 1,000 a second. Without it, sums of bogus numbers could not be stored."""
 _AWAY: Final = 0
@@ -70,6 +75,13 @@ class _StoredGap(msgspec.Struct, array_like=True):
     at_ms: int
     position: int
     """The gap comes before the log entry at this position."""
+    filled: list[Span] = []
+    """The ranges that the mesh has delivered late."""
+
+    def lacks(self, after: Position, upto: Position) -> list[Span]:
+        """Return the parts of a range that the mesh has not delivered late."""
+        filled = sorted(span for span in self.filled if span[0] < upto)
+        return gaps_between(filled, after, upto)
 
 
 class GapFetch:
@@ -112,14 +124,26 @@ class GapFiller:
             each.missed.position = min(each.missed.position, reader.end)
 
     def on_event(self, event: Event) -> None:
-        """Note a gap that the mesh reports."""
-        if isinstance(event, Gap) and event.lane == LANE and self._is_wanted(event.origin):
+        """Note a gap that the mesh reports, or a bundle that fills one."""
+        if isinstance(event, DeliveryEvent):
+            if event.fills_gap and event.header is not None and event.header.lane == LANE:
+                self._note_filled(event.header)
+        elif isinstance(event, Gap) and event.lane == LANE and self._is_wanted(event.origin):
             now_ms = self._log.entries.clock.now_ms()
             missed = _StoredGap(event.origin, event.after, event.upto, now_ms, _AWAY)
             if len(self.all) >= GAPS_MAX:
                 self._lose(missed, missed.after, missed.upto, LossCause.SOURCE_AWAY)
             else:
                 self._enqueue(GapFetch(missed))
+
+    def _note_filled(self, header: Header) -> None:
+        for missed in [each.missed for each in self.all if each.missed.origin == header.origin]:
+            if missed.after < header.position <= missed.upto:
+                if missed.filled and missed.filled[-1][1] == header.previous:
+                    missed.filled[-1] = missed.filled[-1][0], header.position
+                elif len(missed.filled) < FILLED_MAX:
+                    missed.filled.append((header.previous, header.position))
+                self._store()
 
     def next_before(self, position: int) -> GapFetch | None:
         """Return the first gap that has to be read before the entry at a position."""
@@ -206,7 +230,12 @@ class GapFiller:
             after = lost_upto
             missed.after = missed.after if fetch.unfinished else lost_upto
         now_ms = self._log.entries.clock.now_ms()
-        entries = [each for each in response.entries if self._is_reading(each, missed.origin)]
+        entries = [
+            each
+            for each in response.entries
+            if self._is_reading(each, missed.origin)
+            and missed.lacks((each.incarnation, each.bundle - 1), (each.incarnation, each.bundle))
+        ]
         for entry in entries:
             entry.at_ms = max(0, now_ms - max(0, response.now_ms - entry.at_ms))
             entry.position, entry.run = 0, -missed.upto[1]
@@ -230,9 +259,9 @@ class GapFiller:
 
     def _lose(self, missed: _StoredGap, after: Position, upto: Position, cause: LossCause) -> None:
         """Record the loss of a range of bundles, counting one reading for each, which is the minimum."""
-        bundles = min(upto[1] - after[1] * (after[0] == upto[0]), LOST_MAX)
-        reader, times_ms = self._reader, (0, missed.at_ms)
-        self._log.lose(reader.kind, reader.name, max(1, bundles), times_ms, cause)
+        if bundles := sum(bundles_between(*span) for span in missed.lacks(after, upto)):
+            reader, times_ms = self._reader, (0, missed.at_ms)
+            self._log.lose(reader.kind, reader.name, min(bundles, LOST_MAX), times_ms, cause)
 
     def _store(self) -> None:
         self.all = [each for each in self.all if each.wanted or each.unfinished]

@@ -102,16 +102,17 @@ def _restore_relayed(state: MeshState, relayed: RelayedBundle, now_ns: int) -> S
 def _restore_own(state: MeshState, own: OwnBundle, now_ns: int) -> None:
     try:
         header = decode_header(own.head)
-        decode_body(header, own.body)
+        if own.body:  # it is empty if the bundle had expired when it was given a new position
+            decode_body(header, own.body)
     except InvalidBundleError:
         state.counters["store_damaged"] += 1
         return
-    expires_ns = None
-    if header.lifetime_ms:
+    expires_ns = None if own.body else now_ns
+    if header.lifetime_ms and own.body:
         age_ms = max(0, -state.clock.ahead_ms(header.clock, now_ns))
         expires_ns = now_ns + (header.lifetime_ms - age_ms) * MS
     head, authenticator = own.head, state.authenticator
-    if authenticator is not None and not authenticator.is_current(header):
+    if own.body and authenticator is not None and not authenticator.is_current(header):
         header, head = with_tag(header, own.body, authenticator)
     stored = EncodedBundle(header, head, own.body, expires_ns, 0)
     if header.stream not in state.kept:

@@ -120,6 +120,7 @@ class BundleIntake:
             stream = state.kept[stored.stream]
             if not stream.knows(stored.position):
                 stream.accept(stored)  # so that it is not taken as history, too
+            state.counters["holes_filled"] += 1
             self._log_older(stored)
             self.fill_hole(stored, now_ns)
 

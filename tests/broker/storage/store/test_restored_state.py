@@ -13,14 +13,14 @@ from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
 from flockmq_broker.mqtt.client_packets import NEVER_S
 from flockmq_broker.storage.store.session_journal import SessionChanges
 from flockmq_broker.storage.store.state_store import Store
-from flockmq_broker.storage.store.tables.mesh import FIRST_INCARNATION_MAX
+from flockmq_broker.storage.store.tables.mesh import RANDOM_INCARNATION_MAX, TIMED_INCARNATION_MAX
 from tests.broker.storage.store.state import boot, commit
 
 
 def test_first_boot_restores_nothing(tmp_path):
     restored = boot(tmp_path)
     assert restored.first_boot
-    assert 1 <= restored.incarnation <= FIRST_INCARNATION_MAX
+    assert 1 <= restored.incarnation <= TIMED_INCARNATION_MAX
     assert not (restored.own or restored.passed or restored.retained or restored.clock_bound)
     assert restored.known_since is None
     assert restored.clock_run is None
@@ -275,3 +275,14 @@ def test_properties_of_a_value_that_release_0_1_0_has_replaced_are_not_restored(
         database.execute("INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?)", row)
     restored = boot(tmp_path).retained
     assert restored == {"kept": values["kept"], "replaced": RetainedEntry(0, 78, "a", b"new", 1)}
+
+
+def test_first_incarnation_rises_with_a_plausible_clock(tmp_path, monkeypatch):
+    def first_at(wall_ms):
+        monkeypatch.setattr("time.time_ns", lambda: wall_ms * 1_000_000)
+        with closing(Store(tmp_path / str(wall_ms))) as store:
+            return store.boot().incarnation
+
+    now_ms = 1_800_000_000_000
+    assert first_at(0) <= RANDOM_INCARNATION_MAX < first_at(now_ms) < first_at(now_ms + 60_000)
+    assert first_at(3 * now_ms) <= RANDOM_INCARNATION_MAX

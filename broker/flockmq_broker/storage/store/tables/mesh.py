@@ -11,9 +11,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.mesh.clock import ClockOffset
 from flockmq_broker.mesh.events import OwnBundle, RestoredState
 from flockmq_broker.mesh.limits import (
+    CLOCK_SET_MS,
     INCARNATION_STEP,
     LOG_BUNDLES_MAX,
     LOG_BYTES_MAX,
@@ -31,8 +33,12 @@ if TYPE_CHECKING:
 
 __all__ = ["MeshTable", "unstored_incarnation"]
 
-FIRST_INCARNATION_MAX: Final = 1 << 24
-"""A device without stored state starts with a random incarnation up to this number, which leaves 4 billion more."""
+RANDOM_INCARNATION_MAX: Final = 1 << 24
+"""A device without stored state whose clock is implausible starts with a random incarnation up to this number."""
+TIMED_INCARNATION_MAX: Final = 1 << 30
+"""The highest first incarnation that is taken from the clock: that of the year 2060. It leaves a billion more."""
+JITTER_S: Final = 32
+"""Range of the random part of a first incarnation. Two devices with one name that start together should differ."""
 
 OWN_BYTES_MAX: Final = LOG_BYTES_MAX
 """Maximum size of own bundles that are stored until a neighbour has them. The mesh log could not load more at boot."""
@@ -40,6 +46,18 @@ OWN_BYTES_MAX: Final = LOG_BYTES_MAX
 _decode_own: Final = msgspec.msgpack.Decoder(list[OwnBundle]).decode
 _decode_spans: Final = msgspec.msgpack.Decoder(list[Span]).decode
 _encode: Final = msgspec.msgpack.Encoder().encode
+
+
+def _first_incarnation() -> int:
+    """Return the incarnation of a device without stored state: the seconds since 2026, if the clock is plausible.
+
+    The name may have been used before, with a disk that is lost or by a program that has ended. By the clock, the new
+    incarnation exceeds those of that time even if no reachable device knows them.
+    """
+    seconds = (wall_ms() - CLOCK_SET_MS) // 1000
+    if RANDOM_INCARNATION_MAX < seconds < TIMED_INCARNATION_MAX:
+        return seconds + secrets.randbelow(JITTER_S)
+    return secrets.randbelow(RANDOM_INCARNATION_MAX) + 1
 
 
 def unstored_incarnation(restored: RestoredState) -> int:
@@ -100,11 +118,8 @@ CREATE TABLE IF NOT EXISTS heard (
         """Load the stored state, with the number of the new incarnation."""
         numbers = dict(database.execute("SELECT name, value FROM number"))
         first_boot = "incarnation" not in numbers
-        # Random, since a device that lost its disk must not use an incarnation again.
         incarnation = (
-            secrets.randbelow(FIRST_INCARNATION_MAX) + 1
-            if first_boot
-            else numbers["incarnation"] + INCARNATION_STEP
+            _first_incarnation() if first_boot else numbers["incarnation"] + INCARNATION_STEP
         )
         return RestoredState(
             incarnation=incarnation,
