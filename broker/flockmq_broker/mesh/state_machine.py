@@ -602,6 +602,10 @@ class Mesh:
         holes = self._state.holes
         return {stream: holes.spans(stream) for stream in holes.by_stream}
 
+    def history_positions(self) -> dict[tuple[str, int], tuple[int, int]]:
+        """Return the position up to which each stream is history, which a device that has just joined skips."""
+        return {stream: kept.rebuild_upto for stream, kept in self._state.kept.items()}
+
     def push_to_all(self) -> None:
         """Push this device's next bundles directly to every neighbour, so none depends on a relay that may fail."""
         self._tree.push_to_all(self._state.device)

@@ -105,6 +105,7 @@ class Publisher:
         """Deliver to this broker. Must be called before anything is published."""
         self._broker = broker
         self._filters = broker.filters
+        self._router = broker.router
         self._shares = broker.shares
 
     def publish(
@@ -158,7 +159,10 @@ class Publisher:
             # No tombstone is needed, since no other device could bring the value back.
             self._mesh.retained_local.drop(topic)
         self.has_published = True
-        if self._is_deferring or retained or qos > 1 or unicast or not self._filters.count:
+        # A stamp names the message's bundle, which exists only at the end of the turn.
+        needs_stamp = qos > 0 and self._router.stamp_users > 0
+        needs_turn = retained or qos > 1 or unicast or needs_stamp
+        if self._is_deferring or needs_turn or not self._filters.count:
             self._is_deferring = True
         else:
             self._routed.add(clock)
@@ -294,6 +298,7 @@ class Publisher:
             return
         route, has_subscribers = self._broker.route, self._filters.count > 0
         routed = self._routed if event.origin == self._device else ()
+        header = event.header if self._router.stamp_users else None
         for message in event.messages:
             if not event.incarnation:
                 self.on_compared(message.topic, message.clock)
@@ -308,14 +313,24 @@ class Publisher:
             if properties and event.made_ns:
                 passed_ms = (time.monotonic_ns() - event.made_ns) // MS
                 properties = reduce_expiry(properties, passed_ms)
+            qos, stamp = flags >> QOS_SHIFT & 3, None
+            if header is not None and qos:
+                stamp = (
+                    event.origin,
+                    header.lane,
+                    header.incarnation,
+                    header.sequence,
+                    message.clock,
+                )
             route(
                 message.topic,
                 message.payload,
-                flags >> QOS_SHIFT & 3,
+                qos,
                 retained=bool(flags & FLAG_RETAINED),
                 properties=properties,
                 source=(event.origin, message.clock, event.late),
                 via=flags >> VIA_SHIFT,
+                stamp=stamp,
             )
 
     def _deliver_new_values(self, history: DeliveryEvent) -> None:

@@ -229,6 +229,8 @@ class Turn:
         self._undelivered_watchers: list[Callable[[UndeliveredMessage], None]] = []
         self.event_watchers: list[Callable[[Event], None]] = []
         """See `Node.watch_events`."""
+        self.on_gap: Callable[[Gap], None] = lambda _: None
+        """Called when a stream has moved past messages that are missing."""
         self._congestion_ended = asyncio.Event()
         self._messages = self._last_messages = 0
         """Number of messages delivered in this turn and in the previous turn."""
@@ -424,6 +426,7 @@ class Turn:
                 self._links.drop(event.peer)
             case Gap():
                 self._problems.report_gap(event)
+                self.on_gap(event)
             case Loss():
                 self._problems.report_loss(event)
             case UndeliveredMessage(to, _, _, reason):

@@ -18,9 +18,10 @@ class Sessions:
     def __init__(self):
         self.filters = SimpleNamespace(count=1)
         self.shares = SimpleNamespace(has_new_division=False)
+        self.router = SimpleNamespace(stamp_users=0)
         self.routed = []
 
-    def route(self, topic, payload, qos, *, retained=False, properties=b"", source=None, via=0):
+    def route(self, topic, payload, qos, **_):
         self.routed.append((topic, payload))
 
 

@@ -78,8 +78,24 @@ def own_problems(
                 "rule", f"rule {name} may not work", rule.problem,
                 "correct the rule in device.toml, or the reading that it watches", NOTE, about=name, after_s=30.0,
             )  # fmt: skip
+    yield from _sessions(report)
     yield from full_tables(report)
     yield from _events(report)
+
+
+def _sessions(report: DeviceReport) -> Iterator[ProblemFinding]:
+    sessions = report.delivery_log.movable
+    if sessions.unmerged:
+        yield ProblemFinding(
+            "sessions_unmerged", "clients lack the messages that wait in their earlier sessions",
+            ", ".join(sessions.unmerged),
+            "bring that device back, and the clients get these messages late", NOTE, after_s=ALONE_S,
+        )  # fmt: skip
+    if sessions.duplicates:
+        yield ProblemFinding(
+            "sessions_duplicate", "two clients use the same client id", ", ".join(sessions.duplicates),
+            "give each a client id of its own; a clean start with the old id ends both sessions", NOTE,
+        )  # fmt: skip
 
 
 def _disk(report: DeviceReport) -> Iterator[ProblemFinding]:

@@ -23,6 +23,7 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING
 
 from flockmq_broker.base.errors import MalformedPacket, Refused, TooLong
+from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mqtt import client_packets, packets, properties
 from flockmq_broker.mqtt.client_packets import (
     ACCEPTED,
@@ -78,6 +79,8 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.wills.will import HeldWill
     from flockmq_broker.server.ingress import LinkIngress
     from flockmq_broker.server.links.padding import ConstantRatePacer
+
+logger = get_logger(__name__)
 
 
 class Connection(ByteStream):
@@ -261,9 +264,7 @@ class Connection(ByteStream):
         if self._is_closed:
             return
         if not has_session:
-            self._connections.count_refused(
-                f"client {self.name}: its session is still being migrated"
-            )
+            logger.info("client %s must retry: its session has not arrived yet", self.name)
             self._refuse(REFUSED_UNAVAILABLE)
             return
         if client.access is not None and not connect.clean:
@@ -430,7 +431,7 @@ class Connection(ByteStream):
             self._drop_invalid(session, packets.PUBLISH, flags, body, invalid)
             return
         qos = flags >> 1 & 3
-        if qos == 2 and self._is_duplicate(session, packet_id):
+        if qos == 2 and self._is_duplicate(session, packet_id, flags):
             self._acknowledge(session, qos, packet_id)
             return
         try:
@@ -462,12 +463,13 @@ class Connection(ByteStream):
         elif qos:
             self._acknowledge(session, qos, packet_id, code)
 
-    def _is_duplicate(self, session: Session, packet_id: int) -> bool:
+    def _is_duplicate(self, session: Session, packet_id: int, flags: int) -> bool:
         """Return whether a QoS 2 message is a duplicate.
 
         Raises:
             MalformedPacket: The message is new, and too many earlier ones are unreleased.
         """
+        session.replies.free_if_inherited(packet_id, is_resent=bool(flags & packets.FLAG_DUP))
         incoming = session.replies.incoming
         if packet_id not in incoming and len(incoming) >= self._limits.incoming_qos2_max:
             reason = "too many QoS 2 messages without releasing them"
@@ -508,7 +510,7 @@ class Connection(ByteStream):
         The retained value that it would have replaced is deleted, since that value is outdated.
         """
         qos, code = flags >> 1 & 3, QUOTA_EXCEEDED
-        if qos == 2 and self._is_duplicate(session, invalid.packet_id):
+        if qos == 2 and self._is_duplicate(session, invalid.packet_id, flags):
             code = SUCCESS  # a duplicate: its packet id stays in use until PUBREL
         else:
             ingress = self._router.ingress

@@ -57,7 +57,10 @@ class MigrationChannel:
     async def call(
         self, to: str, request: MigrationRequest, response_type: object, seconds: float = CALL_S
     ) -> Any:
-        """Send a request to a device and return its response, decoded as `response_type`."""
+        """Send a request to a device, which may be this one. Return its response, decoded as `response_type`."""
+        if to == self._host.device:
+            response = _encode(await self._serve(to, request))
+            return msgspec.msgpack.decode(response, type=response_type)
         request_id = secrets.token_bytes(_REQUEST_ID_BYTES)
         answer = self._pending[to, request_id] = asyncio.get_running_loop().create_future()
         try:

@@ -57,6 +57,8 @@ class SessionDirectory:
         """By device, least recently updated first: the keys and lineages that it lists."""
         self._heard_from: set[str] = set()
         """The devices that have sent a notice since the start. Bounded by the number of names in the mesh."""
+        self._not_merging: set[str] = set()
+        """Those of them that run release 0.4.0."""
         self._count = 0
         self._changed: dict[int, DirectoryRow] = {}
         self._is_whole_due = self._asks = self._is_scheduled = False
@@ -88,6 +90,10 @@ class SessionDirectory:
         row = self._rows.get(key, {}).get((device, line))
         return row is not None and row.has is not RowKind.END
 
+    def can_merge(self, device: str) -> bool:
+        """Return whether a device merges sessions, as far as is known."""
+        return device not in self._not_merging
+
     def others(self, name: SessionIdentity) -> frozenset[str]:
         """Return the other devices that may have a session or its replica.
 
@@ -113,9 +119,18 @@ class SessionDirectory:
             self._tombstones[row.line] = None
             self._host.store("end", str(row.line), row)
             if len(self._tombstones) > ENDED_MAX:
-                oldest = self._own[next(iter(self._tombstones))]
-                self.put(DirectoryRow(oldest.key, oldest.line, 0, RowKind.NOTHING))
+                self.remove(self._own[next(iter(self._tombstones))])
         self._schedule(0.0)
+
+    def repeat(self, row: DirectoryRow) -> None:
+        """Announce a row of this device's list, even if it is unchanged."""
+        self._own.pop(row.line, None)
+        self.put(row)
+
+    def remove(self, row: DirectoryRow) -> None:
+        """Remove a row from this device's list, if it is there."""
+        if row.line in self._own:
+            self.put(DirectoryRow(row.key, row.line, 0, RowKind.NOTHING))
 
     def start(self) -> None:
         """Load the stored tombstones of ended sessions into the directory."""
@@ -155,7 +170,9 @@ class SessionDirectory:
         for at in range(0, max(len(rows), whole), NOTICE_ROWS_MAX):
             is_first = whole and not at
             batch = rows[at : at + NOTICE_ROWS_MAX]
-            notice = DirectoryNotice(batch, self.replica_holder, is_first, is_first and self._asks)
+            notice = DirectoryNotice(
+                batch, self.replica_holder, is_first, is_first and self._asks, merges=True
+            )
             if not self._host.send(msgspec.json.encode(notice)):
                 self._is_whole_due = True
                 self._schedule(RETRY_S)
@@ -172,6 +189,7 @@ class SessionDirectory:
         except (ValueError, RecursionError):  # msgspec's errors are ValueErrors
             return
         self._heard_from.add(sender)
+        (self._not_merging.discard if notice.merges else self._not_merging.add)(sender)
         if notice.whole:
             self._forget(sender)
             self._loaded_s = min(self._loaded_s, time.monotonic() + 2 * LINKED_S)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -12,6 +13,7 @@ from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.mesh.events import MeshFullError
 from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES
+from flockmq_broker.server.links.manager import LINKS_MAX
 from flockmq_broker.server.migration.checkpoints import covers
 from flockmq_broker.server.migration.limits import POLL_S
 from flockmq_broker.server.migration.reconciled_values import ReconciledValues
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.server.clients.sessions.router import Router
     from flockmq_broker.server.migration.checkpoints import VersionVector
+    from flockmq_broker.server.migration.merging.history import StreamGap
 
 __all__ = ["MigrationDeclinedError", "MigrationError", "MigrationHost", "wait_until"]
 
@@ -78,6 +81,10 @@ class MigrationHost:
         self.compared = ReconciledValues(mesh)
         self.linked: set[str] = set()
         """The neighbours whose links are up."""
+        self.lost_neighbours: deque[str] = deque(maxlen=LINKS_MAX)
+        """The most recent neighbours whose links went down and have not come up again."""
+        self.is_joining = False
+        """Whether the device is joining a fleet, so that it does not know yet which messages it will skip."""
         self._values = {name: value for name, value in values.items() if name.startswith(_PREFIX)}
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_closed = False
@@ -85,6 +92,10 @@ class MigrationHost:
     def vector(self) -> VersionVector:
         """Return this device's current version vector. Call `settle` first."""
         return self.mesh.positions()
+
+    def holes(self) -> list[StreamGap]:
+        """Return the messages below this device's vector that are missing, and are delivered if they turn up."""
+        return [(stream, *hole) for stream, holes in self.mesh.holes().items() for hole in holes]
 
     def passed_vector(self) -> VersionVector:
         """Return the version vector up to which this device will never deliver a message again.
@@ -128,6 +139,10 @@ class MigrationHost:
             ReaderKind.CLIENT, name, messages, (since_ms or now_ms, to_ms or now_ms), cause
         )
         self.router.ingress.request_flush()
+
+    def has_lost(self, kind: ReaderKind, name: str) -> bool:
+        """Return whether this device has recorded a loss of a session or replica."""
+        return any((each.kind, each.name) == (kind, name) for each in self.log.losses)
 
     def send(self, payload: bytes, to: str = "", deadline_s: float = 0.0) -> bool:
         """Send a message to one device or to all, hidden from clients. Return False if the mesh is full."""

@@ -16,8 +16,6 @@ through other devices takes less time."""
 LAST_ANSWER_S: Final = 3.0
 """Timeout for the last device that has the session, after which the client starts a new session. A neighbour gets
 CALL_S instead."""
-PROBE_S: Final = 1.25
-"""How long a connection has to prove that it is alive. The kernel probes it after a second of silence."""
 START_S: Final = 3.0
 """How long after its start a device waits for the directory before it serves a session. The value is an estimate."""
 SUBACK_S: Final = 1.0
@@ -86,6 +84,19 @@ ENDED_FILTERS_MAX: Final = 256
 The value is an estimate."""
 RELEASED_MAX: Final = 4_096
 """Maximum packet ids to release after a kill: a full window, plus what a fast client gets between two reports."""
+
+# Merging two sessions
+MEET_S: Final = 1.5
+"""How long two devices may take from their first repaired message to the merge of a session: LINKED_S and RETRY_S for
+the directory, and a round trip."""
+PAUSE_S_MAX: Final = 10.0
+"""How long a client's messages are held back for a merge. After that it may get repeats instead. An estimate."""
+MERGE_PROBES: Final = 3
+"""Unanswered probes after which a merge waits until the other session is announced again."""
+SCANNED_MAX: Final = 20_000
+"""Messages of a replica that are searched for the last acknowledged one: more than a client takes in a tick."""
+NAMED_MAX: Final = 5
+"""Sessions that the statistics name for each kind of conflict. More do not fit into a line."""
 
 # The directory
 LINKED_S: Final = 0.3

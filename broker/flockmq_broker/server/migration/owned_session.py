@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import time
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.server.migration.checkpoints import Checkpoint, Checkpoints
-from flockmq_broker.server.migration.host import wait_until
-from flockmq_broker.server.migration.limits import ENDED_FILTERS_MAX, PROBE_S, TICK_S
+from flockmq_broker.server.migration.keys import unclaimed_key
+from flockmq_broker.server.migration.limits import TICK_S
+from flockmq_broker.server.migration.merging.tracker import SessionTracker
 from flockmq_broker.server.migration.tap import filters_hash
 from flockmq_broker.server.migration.wire import (
+    NUMBER_MAX,
     DirectoryRow,
     Number,
     ReplicaStatus,
@@ -25,6 +28,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.migration.checkpoints import VersionVector
     from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.merging.history import SessionHistory
 
 __all__ = ["OwnedSession", "SessionIdentity", "new_random_id"]
 
@@ -45,30 +49,36 @@ class SessionIdentity(Struct, array_like=True):
     others: frozenset[str] = frozenset()
     """The other devices that had the session or its replica. They are stored because the directory lacks them after a
     restart in a partitioned network."""
+    is_duplicate: bool = False
+    """See `DirectoryRow.is_duplicate`."""
 
 
 class OwnedSession:
     """The migration state of one session that this device owns."""
 
-    def __init__(self, host: MigrationHost, session: Session, name: SessionIdentity) -> None:
+    def __init__(
+        self, host: MigrationHost, session: Session, name: SessionIdentity, history: SessionHistory
+    ) -> None:
         self.session, self.name = session, name
-        self.address = ""
-        """The network address of the session's client."""
+        self.tracker = SessionTracker(host, session, history)
         self.connection_id = new_random_id()
-        self.may_have_delivered = False
-        """Whether the client may have received messages that the replica holder still considers pending."""
-        self.is_defended = False
-        """Whether this connection has already kept the session against a higher epoch once."""
-        self.is_requested_elsewhere = False
-        """Whether a client with this connection's address has requested the session on another device."""
+        self.connected_s: float | None = None
+        """Monotonic time at which the client last connected here."""
+        self.defended_against: set[str] = set()
+        """The devices against whose higher epochs this connection has kept the session."""
+        self.migrated_as: tuple[str, int] | None = None
+        """The device that has fetched the session for its client, and the revision that it has got."""
+        self.absorbed_revision: int | None = None
+        """The revision that was merged into another session."""
+        self.merge_lock = asyncio.Lock()
+        self.is_in_repair = False
+        """Whether the replica is being searched for messages that this device has missed."""
         self.is_contested = False
         """Whether another device claims the session, and this connection has not yet proved to be alive."""
         self.retry_after_s = 0.0
         """Monotonic time before which no replica is requested again, since the replica holder had no capacity."""
         self.doubtful_ids: list[int] = []
         """Packet ids that a killed owner may have left unreleased at the client."""
-        self.ended: set[int] = set()
-        """The hashes of the filters that the client has unsubscribed from since `ahead_ms`."""
         self.is_replica_late = False
         """Whether a SUBACK or UNSUBACK timed out waiting for the replica, which has not caught up since."""
         self.wants_exact = False
@@ -87,11 +97,13 @@ class OwnedSession:
         self._was_busy = False
         self._in_log, self._in_queue = Checkpoints(), Checkpoints()
         """Checkpoints, numbered by log position and by journal serial respectively."""
+        session.uses_log |= session.output is None  # the log stores the messages' stamps
 
     @property
     def row(self) -> DirectoryRow:
         """The session's row in the directory."""
-        return DirectoryRow(self.name.key, self.name.line, self.name.epoch, RowKind.SESSION)
+        name = self.name
+        return DirectoryRow(name.key, name.line, name.epoch, RowKind.SESSION, "", name.is_duplicate)
 
     @property
     def version(self) -> int:
@@ -114,15 +126,34 @@ class OwnedSession:
         left_s = None if session.output is not None else self._router.expiry.left_s(session)
         return SessionStatus(self.connection_id, session.expiry_s, left_s, session.window.oldest_id)
 
-    async def is_alive(self, since_s: float) -> bool:
-        """Probe the connection for up to PROBE_S. Return whether it shows life after `since_s` (loop time)."""
+    @property
+    def is_owned(self) -> bool:
+        """Whether the session still exists and can migrate."""
+        return self.session.tracker is self.tracker
+
+    @property
+    def is_separate(self) -> bool:
+        """Whether the session is never merged with another lineage, since that may be another client's."""
+        name = self.name
+        return name.is_duplicate or name.key == unclaimed_key(self.session.client_id)
+
+    @property
+    def revision(self) -> int:
+        """A hash that changes whenever the session gets something that a copy of it would not collect by itself."""
+        tracker = self.tracker
+        state = self.connection_id, self.version, tracker.history.merges, tracker.unstamped
+        return text_hash(repr(state)) & NUMBER_MAX
+
+    @property
+    def is_absorbed(self) -> bool:
+        """Whether another session has everything of this one."""
+        return self.absorbed_revision == self.revision
+
+    @property
+    def silent_s(self) -> float | None:
+        """Seconds since the client last sent data; None if it is not connected."""
         output = self.session.output
-        if output is None:
-            return False
-        is_decided = await wait_until(
-            lambda: self.session.output is not output or output.is_heard_since(since_s), PROBE_S
-        )
-        return is_decided and self.session.output is not None
+        return None if output is None else asyncio.get_running_loop().time() - output.heard_s
 
     async def sends_again(self) -> bool:
         """Wait until the client sends another packet (True) or its connection ends (False)."""
@@ -131,7 +162,18 @@ class OwnedSession:
             if output.heard_s > since_s:
                 return True
             await asyncio.sleep(TICK_S)
-        return self.session.output is not None
+        return False
+
+    def close(self) -> None:
+        """Stop tracking the session, and delete its stored identity and history."""
+        self.tracker.close()
+        self._host.store("session", self.session.client_id, None)
+
+    def on_connected(self) -> None:
+        """Record that the client has connected."""
+        self.connection_id, self.connected_s = new_random_id(), time.monotonic()
+        self.tracker.connected_clock = self._router.ingress.clock()
+        self.is_changed, self.wants_exact, self.defended_against = True, False, set()
 
     def store(self) -> None:
         """Store the session's identity."""
@@ -144,8 +186,6 @@ class OwnedSession:
         """
         name, others = self.name, others | {replica_holder}
         ahead_ms = name.ahead_ms if len(others) > 1 else 0
-        if not ahead_ms:
-            self.ended.clear()
         if (ahead_ms, others) != (name.ahead_ms, name.others):
             name.ahead_ms, name.others = ahead_ms, others
             self.store()
@@ -155,21 +195,25 @@ class OwnedSession:
         if not self.name.ahead_ms:
             self.name.ahead_ms = max(1, self._host.log.entries.clock.now_ms())
             self.store()
-        if topic_filter not in self.session.subscriptions and len(self.ended) < ENDED_FILTERS_MAX:
-            self.ended.add(text_hash(topic_filter))
-        # Discard the checkpoints, since they do not cover the retained messages of a new filter.
-        self._version, self.is_changed = None, True
-        self._in_log, self._in_queue, self.done, self.reported = (
-            Checkpoints(),
-            Checkpoints(),
-            {},
-            {},
-        )
+        self.tracker.on_filter(topic_filter)
+        self._version = None
+        self._restart_progress()
+
+    def on_merged(self) -> None:
+        """Record that the session has absorbed another one."""
+        self.tracker.store()
+        self._restart_progress()
+
+    def _restart_progress(self) -> None:
+        """Discard the checkpoints, since the backlog has got messages out of their streams' order."""
+        self._in_log, self._in_queue = Checkpoints(), Checkpoints()
+        self.done, self.reported, self.is_changed = {}, {}, True
 
     def advance_done(self, vector: VersionVector) -> None:
         """Advance the `done` watermark, given that all messages up to `vector` have been routed to the session."""
         session, reader = self.session, self.session.reader
         oldest = session.oldest_serial
+        self.tracker.drop_finished()
         # The replica also collects the messages that a client with No Local has published itself.
         if session.window.last_id != self._last_id or self._was_busy or session.skips_own:
             self.replica_status = max(self.replica_status, ReplicaStatus.WAITING)

@@ -1,63 +1,44 @@
-"""The owner's side of session migration: tracks migratable sessions and resolves ownership conflicts.
+"""The owner's side of session migration: lists the sessions that can migrate, and follows their clients.
 
 Decides: a session is migratable if it is persistent, its client is on another machine and was admitted without plugins,
-and it subscribes to nothing below `local/`. A session yields to a higher epoch of its lineage, unless its client is
-connected and responds. If one connection is contested twice, two clients have the same name, and the local session
-starts a lineage of its own.
+and it subscribes to nothing below `local/`. Each connection raises its session's epoch, so the session that a client
+has used last wins a conflict (`merging/conflicts.py`).
+
+Releases before 0.4.0 stored neither where a client was nor its roles. So the first start lists all stored sessions as
+unclaimed, under a key without roles. A client's next connection claims its session, on any device.
 """
 
 from __future__ import annotations
 
-import asyncio
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.mqtt.packets import PUBREL, encode_ack
-from flockmq_broker.mqtt.reason_codes import SESSION_TAKEN_OVER
 from flockmq_broker.mqtt.topic_filters import first_level
+from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
 from flockmq_broker.server.migration.host import wait_until
+from flockmq_broker.server.migration.keys import unclaimed_key
 from flockmq_broker.server.migration.limits import DRAIN_S, EXACT_MESSAGES_MAX, HAND_OVER_S
+from flockmq_broker.server.migration.merging.history import SessionHistory
 from flockmq_broker.server.migration.owned_session import (
     OwnedSession,
     SessionIdentity,
     new_random_id,
 )
 from flockmq_broker.server.migration.replication.progress_reports import ProgressReporter
-from flockmq_broker.server.migration.transfer.subscription_merge import make_offer
-from flockmq_broker.server.migration.wire import (
-    NUMBER_MAX,
-    DirectoryRow,
-    FilterOffer,
-    ReplicaStatus,
-    RowKind,
-)
+from flockmq_broker.server.migration.wire import NUMBER_MAX, DirectoryRow, ReplicaStatus, RowKind
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_broker.server.admission.admitted_client import AdmittedClient
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.migration.channel import MigrationChannel
     from flockmq_broker.server.migration.directory import SessionDirectory
     from flockmq_broker.server.migration.host import MigrationHost
-    from flockmq_broker.server.migration.wire import DirectoryNotice
 
-__all__ = ["SessionOwner", "session_key"]
+__all__ = ["SessionOwner"]
 
-logger = get_logger(__name__)
-
-
-def session_key(name: str, client: AdmittedClient) -> int | None:
-    """Return the session key: a hash of the session's name and its client's roles.
-
-    Returns None if this device's plugins took part in admitting the client, so that its session must not migrate.
-    """
-    if client.depends_on_plugins:
-        return None
-    by_certificate = "" if client.holder is None else client.holder.identity.role
-    by_password = "" if client.user is None else client.user.role
-    return text_hash(f"{name}\0{by_certificate}\0{by_password}") >> 11
+_NEVER_MOVES: Final = ("@program/", "@plugin:")
+"""Parts of the names of programs' work queue memberships, and of sessions of clients that a plugin has admitted."""
 
 
 class SessionOwner:
@@ -83,37 +64,64 @@ class SessionOwner:
         self.is_leaving = False
         """Whether the device is shutting down."""
         self.reports = ProgressReporter(host, channel, directory, reported)
-        self._host, self._channel, self._directory = host, channel, directory
+        self._host, self._directory = host, directory
+        self._by_key: dict[int, OwnedSession] = {}
+        self._are_sorted: bool = dict(host.take_stored("sorted", bool)).get("", False)
+        """Whether the stored sessions without an identity are known to stay on this device."""
 
     def start(self) -> None:
         """Resume the stored sessions. An earlier release may have removed some of them in the meantime."""
-        for name, stored in self._host.take_stored("session", SessionIdentity):
-            if (session := self._host.router.sessions.get(name)) is not None:
-                self._add(OwnedSession(self._host, session, stored))
+        host = self._host
+        histories = dict(host.take_stored("history", SessionHistory))
+        for name, stored in host.take_stored("session", SessionIdentity):
+            if (session := host.router.sessions.get(name)) is not None:
+                history = histories.get(name) or SessionHistory()
+                self._add(OwnedSession(host, session, stored, history))
             else:
-                self._host.store("session", name, None)
-        self._host.spawn(self.reports.run(lambda: bool(self.sessions)))
+                host.store("session", name, None)
+                host.store("history", name, None)
+        if not self._are_sorted and host.router.sessions:
+            self._list_unclaimed()
+        host.spawn(self.reports.run(lambda: bool(self.sessions)))
 
-    def hold(self, session: Session, name: SessionIdentity) -> OwnedSession:
+    def with_key(self, key: int) -> OwnedSession | None:
+        """Return the session with a key."""
+        return self._by_key.get(key)
+
+    def hold(
+        self, session: Session, name: SessionIdentity, history: SessionHistory
+    ) -> OwnedSession:
         """Register a session as migratable."""
+        self._mark_sorted()
         name.others = self._directory.others(name)
-        held = OwnedSession(self._host, session, name)
+        held = OwnedSession(self._host, session, name, history)
         self._add(held)
         held.store()
         return held
 
+    def claim(self, held: OwnedSession) -> None:
+        """Raise a session's epoch above that of all other sessions of its client."""
+        self._set_epoch(held, self.epoch_for(held.name.key, held.name.epoch))
+
+    def epoch_for(self, key: int, epoch: int = 0) -> int:
+        """Return an epoch above a given one, and above all that are listed for a key."""
+        listed = (row.epoch for _, row in self._directory.rows(key)[:1])
+        return self._host.epoch_above(max((epoch, *listed)))
+
+    def separate(self, held: OwnedSession) -> None:
+        """Give a session a lineage of its own, since another live client has the same id."""
+        self._unlist(held, RowKind.NOTHING)
+        held.name = SessionIdentity(
+            held.name.key, new_random_id(), held.name.epoch, is_duplicate=True
+        )
+        held.reported, held.absorbed_revision, held.migrated_as = {}, None, None
+        self._add(held)
+        held.store()
+
     def give_up(self, held: OwnedSession) -> None:
-        """Remove a session that continues on another device, and offer that device any filters that it may lack."""
-        name, winner = held.name, self._conflicting_owner(held)
-        if name.ahead_ms and winner is not None and winner[1].has is not RowKind.END:
-            filters = dict(held.session.subscriptions)
-            offer = FilterOffer(held.session.client_id, name.key, name.line, filters, name.ahead_ms)
-            self._host.spawn(make_offer(self._host, self._channel, winner[0], offer))
+        """Remove a session without a connection that has ended or continues on another device."""
         self._forget(held, RowKind.NOTHING)
-        if held.session.output is not None:
-            held.session.output.close("its session has moved", SESSION_TAKEN_OVER)
-        if not held.session.is_removed:
-            self._host.router.remove_session(held.session)
+        self._host.router.remove_session(held.session)
 
     async def leave(self) -> None:
         """Prepare for shutdown: drain in-flight messages, disconnect the clients, and wait for exact replicas."""
@@ -143,10 +151,13 @@ class SessionOwner:
 
     # Client events.
 
-    def on_connected(self, session: Session, key: int | None, address: str) -> None:
+    def on_connected(self, session: Session, key: int | None, *, clean: bool) -> None:
         """Record that a client has connected. Without a key, its session is not migratable."""
         held = self.sessions.get(session.client_id)
-        if not session.expiry_s or any(map(_is_local, session.subscriptions)):
+        history = SessionHistory() if held is None else held.tracker.history
+        if session.expiry_s:
+            self._mark_sorted()
+        if not _may_move(session):
             key = None
         if held is not None and held.name.key != key:
             self._forget(held, RowKind.END)
@@ -154,34 +165,26 @@ class SessionOwner:
         if key is None:
             return
         if held is None:
-            held = self.hold(
-                session, SessionIdentity(key, new_random_id(), self._host.epoch_above(0))
-            )
-        elif (
-            self._directory.replica_holder
-            and self._directory.replica_holder not in self._host.linked
-        ):
-            # The replica holder is unreachable, and its replica may be in use.
-            self._set_epoch(held, self._host.epoch_above(held.name.epoch))
-        held.address, held.connection_id, held.may_have_delivered = address, new_random_id(), True
-        held.is_changed, held.is_defended, held.wants_exact = True, False, False
-        held.is_requested_elsewhere = False
+            epoch = self.epoch_for(key)
+            history.clean_epoch = epoch * clean
+            held = self.hold(session, SessionIdentity(key, new_random_id(), epoch), history)
+        else:
+            self.claim(held)
+        held.on_connected()
         for packet_id in held.doubtful_ids:
             session.replies.reply(encode_ack(PUBREL, packet_id))
         held.doubtful_ids = []
         self.reports.wake()
 
-    def on_left(self, session: Session) -> None:
+    def on_left(self, held: OwnedSession) -> None:
         """Record that a client's connection has ended."""
-        if (held := self.sessions.get(session.client_id)) is not None:
-            if (
-                self._directory.replica_holder
-                and self._directory.replica_holder not in self._host.linked
-            ):
-                # This epoch beats the replica holder's tombstone for an expired replica, but loses to a migration.
-                self._set_epoch(held, min(held.name.epoch + 2, NUMBER_MAX))
-            held.is_changed, held.wants_exact = True, session.waiting <= EXACT_MESSAGES_MAX
-            self.reports.wake()
+        replica_holder = self._directory.replica_holder
+        if replica_holder and replica_holder not in self._host.linked and not held.is_contested:
+            # This epoch beats the replica holder's tombstone for an expired replica, but loses to a migration.
+            self._set_epoch(held, min(held.name.epoch + 2, NUMBER_MAX))
+        held.session.uses_log = True  # the log stores the messages' stamps
+        held.is_changed, held.wants_exact = True, held.session.waiting <= EXACT_MESSAGES_MAX
+        self.reports.wake()
 
     def on_filter(self, session: Session, topic_filter: str) -> None:
         """Record that a subscription was added, changed or removed."""
@@ -203,53 +206,24 @@ class SessionOwner:
         if (held := self.sessions.get(session.client_id)) is not None:
             self._forget(held, RowKind.END)
 
-    # Conflicting claims of other devices.
+    # The list of sessions.
 
-    def on_notice(self, notice: DirectoryNotice) -> None:
-        """Give up the sessions that a notice shows to be superseded. Probe those that are connected first."""
-        for row in notice.sessions:
-            held = self.lineages.get(row.line)
-            if held is None or held.is_contested or self._conflicting_owner(held) is None:
-                continue
-            if held.session.output is None:
-                logger.info("the session of %s has moved or ended", held.session.client_id)
-                self.give_up(held)
-            else:
-                held.is_contested = True
-                self._host.spawn(self._resolve_conflict(held))
+    def _list_unclaimed(self) -> None:
+        for name, session in self._host.router.sessions.items():
+            is_special = any(part in name for part in _NEVER_MOVES)
+            if name not in self.sessions and _may_move(session) and not is_special:
+                identity = SessionIdentity(unclaimed_key(name), new_random_id(), 1)
+                self.hold(session, identity, SessionHistory())
+        self._mark_sorted()
 
-    def _conflicting_owner(self, held: OwnedSession) -> tuple[str, DirectoryRow] | None:
-        """Return the owner with the highest epoch and its row; None if that owner is this device."""
-        device, row = self._directory.rows(held.name.key, held.name.line)[0]
-        holder = row.holder or device
-        return None if holder == self._host.device else (holder, row)
-
-    async def _resolve_conflict(self, held: OwnedSession) -> None:
-        # The client's machine is known to be up and answers TCP probes, so only an MQTT packet is proof.
-        if is_requested_elsewhere := held.is_requested_elsewhere:
-            is_alive = await held.sends_again()
-        else:
-            is_alive = await held.is_alive(asyncio.get_running_loop().time())
-        held.is_contested = held.is_requested_elsewhere = False
-        if (
-            self.lineages.get(held.name.line) is not held
-            or (winner := self._conflicting_owner(held)) is None
-        ):
-            return
-        if not is_alive:
-            self.give_up(held)
-        elif held.is_defended or is_requested_elsewhere:
-            self._forget(held, RowKind.NOTHING)
-            held.name = SessionIdentity(held.name.key, new_random_id(), held.name.epoch)
-            self._add(held)
-            self._set_epoch(held, held.name.epoch)
-            held.reported = {}
-        else:
-            held.is_defended = True
-            self._set_epoch(held, self._host.epoch_above(winner[1].epoch))
+    def _mark_sorted(self) -> None:
+        if not self._are_sorted:
+            self._are_sorted = True
+            self._host.store("sorted", "", value=True)
 
     def _add(self, held: OwnedSession) -> None:
-        self.sessions[held.session.client_id] = self.lineages[held.name.line] = held
+        self.sessions[held.session.client_id] = held
+        self.lineages[held.name.line] = self._by_key[held.name.key] = held
         self._directory.put(held.row)
         self.reports.wake()
 
@@ -259,9 +233,12 @@ class SessionOwner:
         self._directory.put(held.row)
 
     def _forget(self, held: OwnedSession, kind: RowKind) -> None:
+        self._unlist(held, kind)
+        held.close()
+
+    def _unlist(self, held: OwnedSession, kind: RowKind) -> None:
         name = held.name
-        del self.sessions[held.session.client_id], self.lineages[name.line]
-        self._host.store("session", held.session.client_id, None)
+        del self.sessions[held.session.client_id], self.lineages[name.line], self._by_key[name.key]
         # Raise the epoch by only one. A stale session that expires must not end a migration that this device has not
         # learnt of yet.
         self._directory.put(
@@ -269,5 +246,9 @@ class SessionOwner:
         )
 
 
+def _may_move(session: Session) -> bool:
+    return bool(session.expiry_s) and not any(map(_is_local, session.subscriptions))
+
+
 def _is_local(topic_filter: str) -> bool:
-    return first_level(topic_filter) == "local"
+    return first_level(matched_filter(topic_filter)) == "local"

@@ -14,8 +14,6 @@ from flockmq_broker.server.clients.sessions.trie import LINKS
 from flockmq_broker.server.clients.shared_subscriptions.registry import PREFIX, matched_filter
 from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.wire import NUMBER_MAX
-from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
-from flockmq_broker.topics.contract import Route, classify
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,15 +23,16 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["FilterTap", "check_filters", "filters_hash", "is_transferable", "message_hash"]
+__all__ = ["FilterTap", "check_filters", "collected_filters", "filters_hash", "message_hash"]
 
 
-def is_transferable(topic: str) -> bool:
-    """Return whether a topic's messages may be transferred with a session.
-
-    Only topics that reach every device qualify. Others, such as calls, never leave their device.
-    """
-    return classify(topic).route in {Route.TREE, Route.FLOOD} and topic != CLIENTS_TOPIC
+def collected_filters(filters: Filters) -> frozenset[str]:
+    """Return the filters whose messages wait in a session: those at QoS 1 and 2 that are not shared."""
+    return frozenset(
+        each
+        for each, options in filters.items()
+        if options & QOS_MASK and not each.startswith(PREFIX)
+    )
 
 
 def message_hash(entry: LogEntry) -> bytes:
@@ -83,18 +82,16 @@ class FilterTap(MessageTap):
     ) -> None:
         self._router = router
         self._take = take
-        self._filters = [
-            each
-            for each, options in filters.items()
-            if options & QOS_MASK and not each.startswith(PREFIX)
-        ]
+        self._filters = sorted(collected_filters(filters))
+        self._is_closed = False
+        router.stamp_users += 1
         for each in self._filters:
             router.trie.add(each, self, 1)
         router.reader_filters += len(self._filters)
 
     def take(self, entry: LogEntry) -> LogReader | None:
-        """Pass a transferable message to the callback, and return the callback's log reader."""
-        return self._take(entry) if is_transferable(entry.topic) else None
+        """Pass a message to the callback, and return the callback's log reader."""
+        return self._take(entry)
 
     def matches(self, topic: str) -> bool:
         """Return whether the tap receives the messages on a topic."""
@@ -102,7 +99,10 @@ class FilterTap(MessageTap):
 
     def close(self) -> None:
         """Remove the tap's subscriptions. Idempotent."""
-        filters, self._filters = self._filters, []
-        for each in filters:
+        if self._is_closed:
+            return
+        self._is_closed = True
+        for each in self._filters:
             self._router.trie.remove(each, self)
-        self._router.reader_filters -= len(filters)
+        self._router.reader_filters -= len(self._filters)
+        self._router.stamp_users -= 1

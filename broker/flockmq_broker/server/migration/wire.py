@@ -13,7 +13,8 @@ from msgspec import Meta, Struct
 
 from flockmq_broker.mqtt.client_packets import NEVER_S
 from flockmq_broker.server.migration.checkpoints import VersionVector  # noqa: TC001 - msgspec reads it
-from flockmq_broker.storage.delivery_log.entry import LogEntry  # noqa: TC001 - msgspec reads it
+from flockmq_broker.server.migration.merging.history import SessionHistory, StreamGap  # noqa: TC001 - msgspec reads it
+from flockmq_broker.storage.delivery_log.entry import LogEntry, Stamp  # noqa: TC001 - msgspec reads it
 
 Number: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 62)]
 Seconds: TypeAlias = Annotated[int, Meta(ge=0, le=NEVER_S)]
@@ -51,6 +52,8 @@ class DirectoryRow(Struct, array_like=True, frozen=True):
     has: RowKind
     holder: Device = ""
     """In the row of a replica: the session's owner."""
+    is_duplicate: bool = False
+    """Whether another live client has the same id, so that this lineage is never merged with another."""
 
 
 class DirectoryNotice(Struct):
@@ -63,6 +66,8 @@ class DirectoryNotice(Struct):
     """Whether this notice begins a full list, which replaces the sender's previous list."""
     asks: bool = False
     """Whether the other devices are requested to send their full lists."""
+    merges: bool = False
+    """Whether the sender merges sessions. Release 0.4.0 does not."""
 
 
 class SessionStatus(Struct, array_like=True):
@@ -89,6 +94,10 @@ class SessionProgress(Struct, array_like=True):
     wants_exact: bool
     vector: Number
     """Index into the report's `vectors`. The client has acknowledged everything up to that vector."""
+    merges: Number = 0
+    """See `SessionHistory.merges`. A replica from before a merge is fetched again."""
+    last_done: Stamp | None = None
+    """The newest message that the client has acknowledged together with all before it; None if that is no news."""
 
 
 class ReplicaStatus(IntEnum):
@@ -119,6 +128,13 @@ class ProbeRequest(Struct, array_like=True, tag=2):
     line: Number
 
 
+class MergeTerms(Struct, array_like=True):
+    """Marks a transfer whose session is merged into another one."""
+
+    connected_s: float | None
+    """Seconds since the client last connected to the destination; None if that is unknown."""
+
+
 class OpenRequest(Struct, array_like=True, tag=3):
     """Starts a transfer.
 
@@ -129,7 +145,8 @@ class OpenRequest(Struct, array_like=True, tag=3):
     key: Number
     line: Number
     address: str | None
-    """The address of the migrating client; None if a replica is being fetched."""
+    """The address of the migrating client; None for a replica or a merge. Only release 0.4.0 reads its text."""
+    merge: MergeTerms | None = None
 
 
 class OpenResponse(Struct, array_like=True):
@@ -173,6 +190,16 @@ class SessionState(Struct, array_like=True):
     """See `SessionIdentity.ahead_ms`. Only set for a migrating client."""
     lost_ms: tuple[Number, Number] = (0, 0)
     """Start and end of the wall-time range in which a replica has lost messages; zeros if unknown."""
+    history: SessionHistory | None = None
+    """None from release 0.4.0."""
+    is_duplicate: bool = False
+    """See `DirectoryRow.is_duplicate`."""
+    revision: Number = 0
+    """Identifies this state of the session in a `ReleaseRequest`."""
+    has_lost: bool = False
+    """Whether the source has dropped messages that the client never got, so a missing message proves nothing."""
+    holes: list[StreamGap] = []
+    """The session's messages that the source's mesh still misses, and would deliver if they turned up."""
 
 
 class CutResponse(Struct, array_like=True):
@@ -216,8 +243,25 @@ class FilterOffer(Struct, array_like=True, tag=6):
     """Wall time since which the filters of the two sessions may differ."""
 
 
+class ReleaseRequest(Struct, array_like=True, tag=7):
+    """Says that a session was merged into another one, so that it and its replicas may be removed.
+
+    The response is a bool: false if the session has changed since it was fetched.
+    """
+
+    line: Number
+    holder: Device
+    revision: Number
+
+
 MigrationRequest: TypeAlias = (
-    ProgressReport | ProbeRequest | OpenRequest | CutRequest | ReadRequest | FilterOffer
+    ProgressReport
+    | ProbeRequest
+    | OpenRequest
+    | CutRequest
+    | ReadRequest
+    | FilterOffer
+    | ReleaseRequest
 )
 
 

@@ -18,6 +18,7 @@ __all__ = [
     "LogEntry",
     "LogQuery",
     "ReadResult",
+    "Stamp",
     "decode_entries",
     "encode_entries",
     "end_of",
@@ -28,6 +29,10 @@ __all__ = [
 
 OVERHEAD_BYTES: Final = 48
 """The size of an encoded entry without topic, payload and properties, for a device name of typical length."""
+
+Stamp = tuple[str, int, int, int, int]
+"""A message's place in the mesh, which is the same on all devices: origin, lane, the incarnation and sequence number of
+its bundle, and its hybrid clock."""
 
 
 class LogEntry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
@@ -58,6 +63,8 @@ class LogEntry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     """On gateways: see `continuity.py`."""
     bundle: int = 0
     """For reliable readings at their source: the sequence number of their bundle."""
+    stamp: Stamp | None = None
+    """Set only on devices with sessions that can migrate, or with their replicas."""
 
     @property
     def size_bytes(self) -> int:

@@ -202,6 +202,15 @@ class DeliveryLog:
             del self.losses[next(expired, 0)]
         self._has_lost = self.entries.is_changed = True
 
+    def withdraw_loss(self, kind: ReaderKind, name: str, cause: LossCause) -> None:
+        """Delete the records of a reader's losses for one cause, since the messages have arrived after all."""
+        withdrawn = kind.value, name, cause.value
+        for loss in [
+            each for each in self.losses if (each.kind, each.name, each.cause) == withdrawn
+        ]:
+            self.losses.remove(loss)
+            self._has_lost = self.entries.is_changed = True
+
     def _may_warn(self, now_ms: int) -> bool:
         """Return whether the rate limit allows another loss warning. Expired sessions do not count."""
         losses = [each for each in self.losses if each.cause != LossCause.EXPIRED]

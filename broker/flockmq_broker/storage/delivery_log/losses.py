@@ -49,7 +49,6 @@ class LossCause(StrEnum):
     STAYED = "its session came from another device, and they must not leave that"
     SUBSCRIBED_APART = "it had subscribed at a device that was cut off from its session here"
     SUBSCRIPTIONS_LEFT = "its session went on at another device, which may lack subscriptions"
-    UNREACHABLE = "no device with its session answered, so it began a new one"
 
 
 class ReaderBacklog(msgspec.Struct, frozen=True):
@@ -88,6 +87,10 @@ class MigrationStatistics(msgspec.Struct, frozen=True):
     """The replica holder: the neighbour that has these replicas."""
     copies: int = 0
     """Number of replicas that this device holds for neighbours."""
+    unmerged: tuple[str, ...] = ()
+    """Clients that have a second session on a device that does not answer, as "NAME on DEVICE". The first few."""
+    duplicates: tuple[str, ...] = ()
+    """Client ids that two live clients use, with the device of the other one, as "NAME on DEVICE". The first few."""
 
 
 class LogStatistics(msgspec.Struct, frozen=True):

@@ -108,6 +108,9 @@ class Site:
             name: [c.waiting for c in replicas] for name, replicas in keepers.items() if replicas
         }
 
+    def sessions(self, name):
+        return self[name].statistics().broker.log.movable
+
     def lost(self, name):
         return [(each.messages, each.cause) for each in self[name].statistics().broker.log.lost]
 
@@ -154,10 +157,13 @@ class Refusal(Exception):
 class Client:
     """Keeps its state over connections as MQTT demands. It takes a message at QoS 2 once, until its id is released."""
 
-    def __init__(self, site, name, address, *, expiry_s=None, login=(None, None), will=None):
+    def __init__(
+        self, site, name, address, *, expiry_s=None, login=(None, None), will=None, will_delay_s=0
+    ):
         self._site, self.name, self.address = site, name, address
         self._expiry_s, self._login, self._will = expiry_s, login, will
-        self.device = ""
+        self._will_delay_s = will_delay_s
+        self.device, self.latency_s = "", LATENCY_S
         self.got, self.packets, self.unreleased, self.answers = [], [], set(), []
         self.ignores = set()
         """The kinds of packets that get no answer."""
@@ -175,7 +181,11 @@ class Client:
             self.send(connect_packet(self.name, clean=clean, **options))
         else:
             values = [(properties.SESSION_EXPIRY, self._expiry_s)]
-            self.send(connect5(self.name, clean=clean, values=values))
+            will = {
+                "will": self._will,
+                "will_values": [(properties.WILL_DELAY, self._will_delay_s)],
+            }
+            self.send(connect5(self.name, clean=clean, values=values, **will))
         present, code = await self._connack
         if code:
             raise Refusal(code)
@@ -244,16 +254,16 @@ class _Wire(asyncio.Transport):
         self._loop.call_later(0.5, self._ping)
 
     def send(self, data):
-        self._loop.call_later(LATENCY_S, self._receive, data)
+        self._loop.call_later(self._client.latency_s, self._receive, data)
 
     def write(self, data):
         if not self._is_closing:
-            self._loop.call_later(LATENCY_S, self._client.on_data, self, data)
+            self._loop.call_later(self._client.latency_s, self._client.on_data, self, data)
 
     def abort(self):
         if not self._is_closing:
             self._is_closing = True
-            self._loop.call_later(2 * LATENCY_S, self._lose)
+            self._loop.call_later(2 * self._client.latency_s, self._lose)
 
     close = write_eof = abort
 

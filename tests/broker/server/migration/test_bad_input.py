@@ -95,9 +95,9 @@ async def test_fetch_that_is_given_up_lets_the_session_go_on(site):
     name, call = site["a"]._moving.holder.sessions["c"].name, site["b"]._moving._channel.call
     opened = await call("a", OpenRequest("c", name.key, name.line, None), OpenResponse)
     await call("a", CutRequest(opened.loan, {}), object)
-    assert site["a"].clients.sessions["c"].transfers == 1
+    assert site["a"].clients.sessions["c"].pauses == 1
     await asyncio.sleep(32)
-    assert (site["a"].clients.sessions["c"].transfers, site["a"].clients.filters.count) == (0, 1)
+    assert (site["a"].clients.sessions["c"].pauses, site["a"].clients.filters.count) == (0, 1)
 
 
 @pytest.mark.parametrize(

@@ -51,7 +51,7 @@ async def test_backlog_of_queue_and_log_comes_before_live_messages_and_outlasts_
     client = await site.subscribed("a")
     await client.leave()
     await site.publish("a", numbers(0, 2500))
-    assert site["a"].clients.sessions["c"].reader.waiting == 2400
+    assert site["a"].clients.sessions["c"].reader.waiting == 2500
     live = asyncio.create_task(site.publish("a", numbers(2500, 2600), each_s=0.002))
     client.ignores = {packets.PUBLISH}
     assert await client.connect("b")
@@ -184,16 +184,22 @@ async def test_programs_that_connect_to_their_machines_name_keep_their_sessions(
 
 
 @pytest.mark.virtual_time
-async def test_two_machines_with_one_id_each_keep_their_session(site):
+async def test_two_machines_with_one_id_each_keep_their_session_and_are_named(site):
     await site.boot("ab")
-    one = await site.subscribed("a")
-    other = await site.subscribed("b", topic_filter="u", address="192.0.2.8")
+    one, other = await site.subscribed("a"), site.client(address="192.0.2.8")
+    await other.connect("b")
+    await other.subscribe("u", 1)
+    await asyncio.sleep(3)
     for client, device in ((one, "a"), (other, "b")):
         await client.leave()
-        await site.publish("a", [device.encode()], {"a": "t", "b": "u"}[device])
+        await site.publish("a", [device.encode()], "u")
         assert await client.connect(device)
     await asyncio.sleep(1)
-    assert (one.got, other.got) == ([b"a"], [b"b"])
+    assert (one.got, other.got) == ([], [b"a", b"b"])
+    assert (site.sessions("a").duplicates, site.sessions("b").duplicates) == (
+        ("c on b",),
+        ("c on a",),
+    )
 
 
 @pytest.mark.virtual_time

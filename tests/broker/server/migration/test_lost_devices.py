@@ -245,7 +245,7 @@ async def test_split_network_serves_the_client_on_both_sides_and_one_session_is_
     assert site.holders() == ["a"]
     assert await client.connect("b")
     await asyncio.sleep(1)
-    assert client.got == [b"before", b"b", b"a", b"b"]
+    assert client.got == [b"before", b"b", b"a"]
 
 
 @pytest.mark.virtual_time
@@ -324,7 +324,7 @@ async def test_copy_that_was_killed_with_messages_in_memory_says_that_some_may_b
 
 
 @pytest.mark.virtual_time
-async def test_client_whose_session_nobody_can_give_is_told_so_and_the_old_one_stays(site):
+async def test_client_whose_session_nobody_can_give_is_told_so_and_gets_its_messages_late(site):
     await site.boot("abc")
     client, device = await site.subscribed("a"), target(site, "other")
     await client.leave()
@@ -332,13 +332,11 @@ async def test_client_whose_session_nobody_can_give_is_told_so_and_the_old_one_s
     site.cut(device)
     with pytest.raises(Refusal, match="3"):  # its neighbours may only be slow
         await client.connect(device)
-    await asyncio.sleep(2)
+    await asyncio.sleep(6)
     assert await client.connect(device) is False
-    assert site.lost(device) == [(0, LossCause.UNREACHABLE)]
+    assert (site.lost(device), site.sessions(device).unmerged) == ([], ("c on a",))
     await site.heal()
-    assert await client.connect("a")
-    await asyncio.sleep(0.1)
-    assert client.got == [b"0"]
+    assert (client.got, site.holders(), site.sessions(device).unmerged) == ([b"0"], [device], ())
 
 
 @pytest.mark.virtual_time

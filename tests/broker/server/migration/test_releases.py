@@ -1,14 +1,15 @@
-"""A session moves through a device of an earlier release."""
+"""A session moves through a device of a release without migration, and to and from one of release 0.4.0."""
 
 import asyncio
 from contextlib import AsyncExitStack, suppress
 
 import pytest
 
+from flockmq.testing import until
 from flockmq_broker.mqtt import packets
 from flockmq_broker.node.node import Node
 from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.server.migration import coordinator
+from flockmq_broker.server.migration.transfer import search
 from flockmq_broker.storage.store.state_store import Store
 from tests.broker.server.clients.harness import RawClient, connect_packet
 from tests.support.releases import environment, old_broker
@@ -75,6 +76,58 @@ async def test_session_moves_through_an_earlier_release_but_not_to_it(
                 ports.append(node.port)
             await move(ports[0], old, ports[1])
 
-    monkeypatch.setattr(coordinator, "LAST_ANSWER_S", DEADLINE_S)  # for a busy machine
+    monkeypatch.setattr(search, "LAST_ANSWER_S", DEADLINE_S)  # for a busy machine
     with old_broker(environment(release, tmp_path / release), tmp_path / "old") as (_, port):
         await story(port)
+
+
+async def resumed(port):
+    """Return a client that has got its session at a device, after as many attempts as that takes."""
+    async with asyncio.timeout(DEADLINE_S):
+        while (attempt := await connected(port, "c"))[2]:
+            attempt[0].writer.close()
+    assert attempt[1] == 1
+    return attempt[0]
+
+
+async def leave(client):
+    await client.messages()  # the device has read the acknowledgements
+    client.send(b"\xe0\0")
+    await client.closed()
+    client.writer.close()
+
+
+@pytest.mark.slow
+async def test_session_moves_to_and_from_release_0_4_and_outlasts_it(tmp_path):
+    with old_broker(environment("0.4.0", tmp_path / "0.4.0"), tmp_path / "old") as (process, old):
+        node = Node(
+            "a", Store(tmp_path / "a"), port=0, neighbours=[Neighbour("old", "127.0.0.1", old)]
+        )
+        await node.start()
+        try:
+            await until(node.has_neighbours, "the link")
+            client, *_ = await connected(node.port, "c")
+            await client.subscribe("t", 1)
+            for number, port in enumerate((old, node.port, old)):
+                await until(lambda: is_copied(node), "a replica on the other device")
+                await leave(client)
+                await node.publish("t", b"%d" % number, qos=1)
+                client = await resumed(port)
+                assert await client.take(1) == [b"%d" % number]
+                is_here = port == node.port
+                await until(lambda here=is_here: ("c" in node.clients.sessions) == here, "the move")
+            await until(lambda: is_copied(node), "a replica here")
+            await leave(client)
+            process.kill()
+            await node.publish("t", b"last", qos=1)
+            client = await resumed(node.port)
+            while await client.take(1) != [b"last"]:
+                pass
+            await leave(client)
+        finally:
+            await node.stop()
+
+
+def is_copied(node):
+    sessions = node.statistics().broker.log.movable
+    return sessions.copied or sessions.copies

@@ -108,7 +108,7 @@ async def test_subscriptions_of_both_sides_of_a_split_go_on(site, order):
     for topic in ("t", first, last):
         await site.publish(last, [topic.encode()], topic)
     assert (client.got, site.holders()) == ([first.encode(), last.encode()], [last])
-    assert site.lost(last) == [(0, LossCause.SUBSCRIBED_APART)]
+    assert site.lost(first) == site.lost(last) == []
 
 
 @pytest.mark.parametrize("is_taken", [True, False])
@@ -128,7 +128,7 @@ async def test_device_that_returns_hands_in_a_subscription_or_names_the_loss(sit
     await site.boot("a", 2)
     await site.publish("a", [b"0"], "u")
     assert client.got == [b"0"] * is_taken
-    assert site.lost("a") == [(0, LossCause.SUBSCRIPTIONS_LEFT)] * (not is_taken)
+    assert site.lost("b") == [(0, LossCause.SUBSCRIPTIONS_LEFT)] * (not is_taken)
 
 
 @pytest.mark.virtual_time

@@ -21,6 +21,7 @@ class ReplyQueue:
         self._client_id = client_id
         self._journal = journal
         self.incoming: set[int] = set()  # QoS 2 packet ids that the client has not released
+        self.inherited: frozenset[int] = frozenset()  # see `free_if_inherited`
         self.ready: list[bytes] = []  # for the next write
         self.is_waiting = False  # whether any of the following queues has entries
         self._uncommitted_acks: list[bytes] = []  # PUBACK and PUBREC
@@ -65,11 +66,24 @@ class ReplyQueue:
 
     def release(self, packet_id: int) -> None:
         """Release a QoS 2 packet id after PUBREL, and answer with PUBCOMP."""
+        self._forget(packet_id)
+        self.reply_when_durable(encode_ack(PUBCOMP, packet_id))
+
+    def free_if_inherited(self, packet_id: int, *, is_resent: bool) -> None:
+        """Free a QoS 2 packet id that is `inherited`, unless its PUBLISH is resent.
+
+        These ids came from a connection to another device that is still open, so they may be another client's.
+        """
+        if packet_id in self.inherited:
+            self.inherited -= {packet_id}
+            if not is_resent:
+                self._forget(packet_id)
+
+    def _forget(self, packet_id: int) -> None:
         if packet_id in self.incoming:
             self.incoming.remove(packet_id)
             if self._journal is not None:
                 self._journal.record("release", self._client_id, packet_id)
-        self.reply_when_durable(encode_ack(PUBCOMP, packet_id))
 
     def hold_back(self) -> bool:
         """Defer all replies that are not yet durable to the next turn that is stored, after a failed commit.

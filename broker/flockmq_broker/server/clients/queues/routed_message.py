@@ -24,6 +24,7 @@ from flockmq_broker.server.clients.queues.queued_message import (
 
 if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.session import Session
+    from flockmq_broker.storage.delivery_log.entry import Stamp
 
 _IDENTIFIER: Final = bytes((properties.SUBSCRIPTION_ID,))
 
@@ -81,7 +82,13 @@ class RoutedMessage:
         """QoS 0 PUBLISH packets by flags and content. The content in the key is None for MQTT 3.1.1."""
 
     def deliver(
-        self, session: Session, granted: int, options: tuple[int, ...], *, is_own: bool
+        self,
+        session: Session,
+        granted: int,
+        options: tuple[int, ...],
+        *,
+        is_own: bool,
+        stamp: Stamp | None = None,
     ) -> None:
         """Deliver the message to a session.
 
@@ -90,6 +97,7 @@ class RoutedMessage:
             granted: The highest QoS of its matching subscriptions.
             options: The options of all its matching subscriptions; empty if none has more than a QoS.
             is_own: Whether the session's own client published the message.
+            stamp: The message's place in the mesh, if that is known.
         """
         flags, identifiers = 0, b""
         if session.is_bridge and not options:
@@ -110,7 +118,7 @@ class RoutedMessage:
         if not session.takes(kind, self._topic_field, content):
             return
         if qos:
-            session.deliver_qos12(kind | self._expires, self._topic_field, content)
+            session.deliver_qos12(kind | self._expires, self._topic_field, content, stamp)
         else:
             frame = self._frame(flags, content, mqtt5=session.mqtt5)
             session.deliver_qos0(frame, self._expires)

@@ -190,7 +190,7 @@ class Backlogs:
         reader = session.reader
         if reader is not None and reader.waiting:
             batch = await reader.read(reader.position, MESSAGES_AT_ONCE, BYTES_AT_ONCE)
-            if session.reader is not reader or session.output is None or session.transfers:
+            if session.reader is not reader or session.output is None or session.pauses:
                 return
             # If the log is full, the reader may have been advanced during the read.
             entries = [entry for entry in batch.entries if entry.position >= reader.position]
@@ -198,14 +198,15 @@ class Backlogs:
             reader.advance(entries)
             self._log.pace.on_read(reader, before_bytes - reader.waiting_bytes)
             self._deliver(session, entries)
-        if reader is None or not reader.waiting:
+        is_drained = session.reader is None or not session.reader.waiting
+        if is_drained and session.output is not None and not session.pauses:
             self.forget(session)
 
     def _deliver(self, session: Session, entries: list[LogEntry]) -> None:
         subscriptions: dict[str, tuple[bytes, int, tuple[int, ...]]] = {}
         is_checked = session.access is not None and session.access.asks_plugins
         for entry in entries:
-            if entry.has_expired:
+            if entry.has_expired or _is_repeat(session, entry):
                 continue
             if is_checked and not self.is_subscribed(session, entry.topic):
                 continue
@@ -218,7 +219,7 @@ class Backlogs:
             message = RoutedMessage(
                 field, entry.payload, entry.qos, retained=entry.retained, passed_on=entry.properties
             )
-            message.deliver(session, granted, options, is_own=False)
+            message.deliver(session, granted, options, is_own=False, stamp=entry.stamp)
 
     def _subscription(self, session: Session, topic: str) -> tuple[bytes, int, tuple[int, ...]]:
         """Return the encoded topic, and the QoS and options with which a session receives it."""
@@ -252,6 +253,14 @@ class Backlogs:
             del session.pasts[0]
 
 
+def _is_repeat(session: Session, entry: LogEntry) -> bool:
+    return (
+        session.tracker is not None
+        and entry.stamp is not None
+        and session.tracker.is_acknowledged(entry.topic, entry.payload, entry.stamp)
+    )
+
+
 def _queue_again(session: Session, entry: LogEntry) -> None:
     flags, content = (
         entry.qos << 1 | entry.retained | expires_flags(entry.properties),
@@ -261,7 +270,7 @@ def _queue_again(session: Session, entry: LogEntry) -> None:
         flags, content = with_properties(flags, content, entry.properties, ())
     field = string_field(entry.topic)
     if session.takes(flags, field, content):
-        session.deliver_qos12(flags, field, content)
+        session.deliver_qos12(flags, field, content, entry.stamp)
 
 
 def _past_message(entry: LogEntry, options: int, *, mqtt5: bool) -> SessionMessage:

@@ -5,14 +5,26 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Protocol
 
+from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
+from flockmq_broker.topics.contract import Route, classify
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_broker.server.admission.admitted_client import AdmittedClient
     from flockmq_broker.server.clients.sessions.session import Session
-    from flockmq_broker.storage.delivery_log.entry import LogEntry
+    from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
+    from flockmq_broker.storage.delivery_log.entry import LogEntry, Stamp
     from flockmq_broker.storage.delivery_log.losses import MigrationStatistics
     from flockmq_broker.storage.delivery_log.reader import LogReader
+
+
+def is_transferable(topic: str) -> bool:
+    """Return whether a topic's messages may be transferred with a session.
+
+    Only topics that reach every device qualify. Others, such as calls, never leave their device.
+    """
+    return classify(topic).route in {Route.TREE, Route.FLOOD} and topic != CLIENTS_TOPIC
 
 
 class MessageTap(ABC):
@@ -20,7 +32,28 @@ class MessageTap(ABC):
 
     @abstractmethod
     def take(self, entry: LogEntry) -> LogReader | None:
-        """Receive a QoS 1 or 2 message from the mesh. Return a log reader if the message is to be logged for it."""
+        """Receive a transferable QoS 1 or 2 message. Return a log reader if the message is to be logged for it.
+
+        All taps get the same entry, so copy it before appending it to the log later.
+        """
+
+
+class DeliveryTracker(ABC):
+    """Follows the QoS 1 and 2 messages of a session that can migrate."""
+
+    @abstractmethod
+    def admits(
+        self, topic: str, payload: bytes, stamp: Stamp, source: MessageSource | None
+    ) -> bool:
+        """Return whether the session gets a message from the mesh: not if it has had it on another device."""
+
+    @abstractmethod
+    def is_acknowledged(self, topic: str, payload: bytes, stamp: Stamp) -> bool:
+        """Return whether the client has had a message of its backlog on another device, so that it is skipped."""
+
+    @abstractmethod
+    def on_queued(self, serial: int, stamp: Stamp | None) -> None:
+        """Record the journal serial of a message that has entered the session's queue or window."""
 
 
 class MigrationHooks(Protocol):

@@ -12,7 +12,6 @@ does not replace the QoS. A client without credentials can close another client'
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from copy import copy
 from functools import partial
 from itertools import chain
 
@@ -42,7 +41,11 @@ from flockmq_broker.server.clients.sessions.backlogs import Backlogs
 from flockmq_broker.server.clients.sessions.client_publisher import ClientPublisher
 from flockmq_broker.server.clients.sessions.duplicate_ids import DuplicateIdDetector
 from flockmq_broker.server.clients.sessions.eviction import abandoned_with_many_filters, least_used
-from flockmq_broker.server.clients.sessions.migration_interface import MessageTap, MigrationHooks
+from flockmq_broker.server.clients.sessions.migration_interface import (
+    MessageTap,
+    MigrationHooks,
+    is_transferable,
+)
 from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.server.clients.sessions.past_subscriptions import (
     PastReplay,
@@ -73,7 +76,7 @@ from flockmq_broker.server.ingress import Ingress
 from flockmq_broker.server.limits import TURN_SLICE_S, Limits
 from flockmq_broker.server.statistics import Counters
 from flockmq_broker.server.transport.time_slices import TimeSlices
-from flockmq_broker.storage.delivery_log.entry import LogEntry
+from flockmq_broker.storage.delivery_log.entry import LogEntry, Stamp
 from flockmq_broker.storage.delivery_log.log import DeliveryLog
 from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from flockmq_broker.storage.delivery_log.reader import LogReader
@@ -157,6 +160,7 @@ class Router:
         self.writes.fill, self.writes.slowed_topics = self.backlogs.fill, self.log.pace.topics
         self.log.pace.on_ended = self.writes.release_slowed
         self.reader_filters = 0  # trie entries of log readers and taps, which are not subscriptions
+        self.stamp_users = 0  # trackers and taps; while there are any, messages must carry stamps
         self._last_remark = ""
         self._copies_max = limits.copies_max  # or 0 while memory is short
         self._unchecked_bytes = 0  # bytes routed at QoS 1 and 2 since the queues were last summed
@@ -177,12 +181,14 @@ class Router:
         named: int = 0,
         via: int = 0,
         is_history: bool = False,
+        stamp: Stamp | None = None,
     ) -> None:
         """Deliver a live message to the sessions that subscribed.
 
         RETAIN is 0 (3.3.1.3), except for bridges: they receive the flag as it was published, and none of their own
         messages. MQTT 5 subscriptions can request the same. For `named`, see `Trie.match`. `via` identifies the bridge
         through which the message came in. Work queues get no history, since those jobs were done on other devices.
+        The `stamp` is for the sessions' `DeliveryTracker`.
         """
         targets, field = self.trie.match(topic, named)
         if not targets:
@@ -211,7 +217,11 @@ class Router:
                     flags = qos << 1 | retained | expires
                     self.shares.offer(session, flags, field, payload, properties, source)
                 continue
-            if session.is_removed:  # its last filters are being removed
+            if session.is_removed or (  # the last filters of a removed session may be left
+                stamp is not None
+                and session.tracker is not None
+                and not session.tracker.admits(topic, payload, stamp, source)
+            ):
                 continue
             if (
                 qos
@@ -231,14 +241,14 @@ class Router:
                         field, payload, qos, retained=retained, passed_on=properties
                     )
                 is_own = session.skips_own and self.publisher.is_own(session, source)
-                message.deliver(session, granted, options, is_own=is_own)
+                message.deliver(session, granted, options, is_own=is_own, stamp=stamp)
             elif qos and granted:
                 flags = min(qos, granted) << 1 | expires
                 if session.mqtt5:
                     content = block + payload if properties else payload
-                    session.deliver_qos12(flags | flags5, field, content)
+                    session.deliver_qos12(flags | flags5, field, content, stamp)
                 else:
-                    session.deliver_qos12(flags, field, payload)
+                    session.deliver_qos12(flags, field, payload, stamp)
             elif session.mqtt5:
                 if frame5 is None:
                     frame5 = publish_frame(0, field, payload, block=block)
@@ -252,6 +262,7 @@ class Router:
             entry = LogEntry(
                 0, 0, b"", topic, payload, qos, origin, clock, retained, via, properties
             )
+            entry.stamp = stamp
             self._log(readers, taps, entry, source)
         if qos and (copies := len(targets) - len(readers) - len(taps)):
             self._unchecked_bytes += copies * (len(payload) + OVERHEAD_BYTES)
@@ -272,8 +283,8 @@ class Router:
         """
         if source is None:
             self.ingress.request_flush()
-        elif taps and entry.qos:
-            readers = [*readers, *filter(None, [tap.take(copy(entry)) for tap in taps])]
+        elif taps and entry.qos and is_transferable(entry.topic):
+            readers = [*readers, *filter(None, [tap.take(entry) for tap in taps])]
         if readers:
             self.log.append(readers, entry)
 
@@ -333,6 +344,17 @@ class Router:
         """Write a session at the end of this turn, and read more of its backlog."""
         self.writes.touch(session)
         self.ingress.request_flush()
+
+    def pause(self, session: Session) -> None:
+        """Hold a session's QoS 1 and 2 messages back in the log, until `resume` is called as often."""
+        session.pauses += 1
+        session.uses_log = True
+
+    def resume(self, session: Session) -> None:
+        """End one `pause`."""
+        session.pauses -= 1
+        if not session.is_removed:
+            self.flush_session(session)
 
     def _notify_shares(self, notice: ShareNotice, qos: int) -> bool:
         payload = encode_notice(ClientNotice(shares=notice))

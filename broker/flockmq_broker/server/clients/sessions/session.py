@@ -67,6 +67,8 @@ from flockmq_broker.storage.store.session_journal import Change, SessionJournal,
 from flockmq_broker.topics.topic_names import forbidden_character
 
 if TYPE_CHECKING:
+    from flockmq_broker.server.clients.sessions.migration_interface import DeliveryTracker
+    from flockmq_broker.storage.delivery_log.entry import Stamp
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
 logger = get_logger(__name__)
@@ -99,9 +101,8 @@ class Session:
         self.output: SessionOutput | None = None
         self.uses_log = False  # whether new messages at QoS 1 and 2 must wait in the delivery log
         self.reader: LogReader | None = None  # the log reader for those messages
-        self.transfers = (
-            0  # running session transfers; the logged backlog must stay in place meanwhile
-        )
+        self.pauses = 0  # while above 0, the backlog in the log is not read: see `Router.pause`
+        self.tracker: DeliveryTracker | None = None  # only if the session can migrate
         self.pasts: list[PastReplay] = []  # running `$past/` replays
         self.remark = ""  # for the next SUBACK: why a filter is refused or shortened
         self.subscriptions: dict[str, int] = {}
@@ -216,7 +217,9 @@ class Session:
         elif self.output is not None:
             self._qos0_queue.add(frame, expires)
 
-    def deliver_qos12(self, flags: int, topic_field: bytes, payload: bytes) -> None:
+    def deliver_qos12(
+        self, flags: int, topic_field: bytes, payload: bytes, stamp: "Stamp | None" = None
+    ) -> None:
         """Deliver a message at the QoS in its flags, 1 or 2."""
         if (
             self.output is not None
@@ -227,8 +230,12 @@ class Session:
             and self.access is None
         ):
             self._ready.append(self.window.send(flags, topic_field, payload))
+            if self.tracker is not None:
+                self.tracker.on_queued(self.window.serials[self.window.last_id], stamp)
             return
         self.queue.add(flags, topic_field, payload)
+        if self.tracker is not None:
+            self.tracker.on_queued(self._waiting[-1][3], stamp)
         if self.queue.is_full:
             self.uses_log = True
         if not self._is_lagging and self.reader is None and self.queue.backlog() > 1:
@@ -290,9 +297,7 @@ class Session:
         """Whether its client is ready for more messages from the log."""
         if self.pasts:
             return not self._replay
-        return (
-            self.uses_log and self.output is not None and self.queue.is_short and not self.transfers
-        )
+        return self.uses_log and self.output is not None and self.queue.is_short and not self.pauses
 
     @property
     def waiting(self) -> int:
@@ -311,10 +316,10 @@ class Session:
             return self.queue.since_ms
         return self.reader.since_ms
 
-    def unsent(self) -> list[SessionMessage]:
-        """Return the messages at QoS 1 and 2 that wait outside the log, without past ones."""
-        retained = [each for each in self._replay if each[0] & 0x06 and each[0] & FLAG_RETAIN]
-        return retained + [(each[0], each[1], each[2]) for each in self._waiting]
+    def unsent(self) -> list[tuple[int, SessionMessage]]:
+        """Return the messages at QoS 1 and 2 that wait outside the log, but no past ones, with their serials or 0."""
+        retained = [(0, each) for each in self._replay if each[0] & 0x06 and each[0] & FLAG_RETAIN]
+        return retained + [(each[3], each[:3]) for each in self._waiting]
 
     @property
     def oldest_serial(self) -> int | None:

@@ -595,9 +595,12 @@ class SharedSubscriptions:
                 group.on_given(message_id, new_owner, now)
 
     def _copy_for_absent(self, key: str, group: SharedSubscription) -> None:
-        """Replicate the backlog of absent local members to devices whose connected members joined later."""
+        """Replicate the backlog of absent local members to the devices that joined later.
+
+        That includes the device with the replica of an absent member's session, so the backlog outlasts this device.
+        """
         others = (members[key] for _, members in self._others.values() if key in members)
-        since = min((holds for holds, steps in others if steps), default=0)
+        since = max((holds for holds, _ in others), default=0)
         if since <= group.copied_before:
             return
         if time.monotonic() < group.settles_s + LATE_S:  # reports may be on the way

@@ -18,6 +18,8 @@ class ClientNotice(msgspec.Struct, omit_defaults=True):
     """An answer: the will keys of clients that are connected to the sender."""
     published: list[int] = []
     """The ids of wills that the sender has published because their clients' device is lost."""
+    resumed: list[tuple[str, str]] = []
+    """The devices and names of sessions that the sender has taken over from a replica, since their clients returned."""
     shares: ShareNotice | None = None
 
 

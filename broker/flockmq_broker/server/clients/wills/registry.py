@@ -87,6 +87,8 @@ class Wills:
         """Called with the key and will of each local client, and with None once that will is published or discarded."""
         self.on_found: Callable[[str], None] = lambda _: None
         """Called with the will key of each client that some device reports as connected."""
+        self.on_resumed: Callable[[str, str], None] = lambda *_: None
+        """Called with the former device and the name of each session that has continued from its replica."""
         self.has_met_others = False
         """Whether there has been a link since the start."""
         self._replaced_values = ReplacedValues(ingress, self._is_connected)
@@ -194,6 +196,19 @@ class Wills:
         if held is not None and held.will.delay_s:
             # In a later turn, since a session may be removed in the middle of another message.
             asyncio.get_running_loop().call_soon(self._delay_passed, held)
+
+    def session_moved(self, session: str, *, was_half_open: bool) -> None:
+        """Drop the will of a client that has resumed its session on another device, as `client_returned` would here.
+
+        The end of a connection that `was_half_open` until after the migration is no loss of the client either.
+        """
+        due = self._due.get(session)
+        if due is not None and (was_half_open or due.restored or session in self._delays):
+            self._finish(due)
+
+    def announce_resumed(self, device: str, session: str) -> None:
+        """Tell the neighbours of an unreachable device that one of its clients is back, so its will is not due."""
+        self._notify_mesh(ClientNotice(resumed=[(device, session)]))
 
     def _delay_passed(self, held: HeldWill) -> None:
         if (timer := self._delays.pop(held.session, None)) is not None:
@@ -404,6 +419,8 @@ class Wills:
 
     def on_notice(self, notice: ClientNotice, sender: str) -> None:
         """Handle a device's notice about clients. This device receives its own, too."""
+        for device, session in notice.resumed:
+            self.on_resumed(device, session)
         due = {held.key: held for held in self._due.values()}
         if notice.published:
             for held in [held for held in due.values() if held.number in notice.published]:

@@ -129,6 +129,7 @@ class WillReplicator:
         """Replicas by neighbour. A former neighbour stays as long as this device has any of its wills."""
         wills.on_change = self._on_change
         wills.on_found = self._on_found
+        wills.on_resumed = self._on_resumed
         links.receive_wills(self._on_message)
 
     def close(self) -> None:
@@ -172,6 +173,12 @@ class WillReplicator:
         """Drop the replicas of a will whose client was found. Its device's current neighbours have their own."""
         for name, neighbour in self._neighbours.items():
             if name not in self._has_full_list:
+                neighbour.drop(key)
+
+    def _on_resumed(self, device: str, session: str) -> None:
+        """Drop the will that a client left on a device, since it has resumed its session on another."""
+        if (neighbour := self._neighbours.get(device)) is not None:
+            for key in [key for key, copy in neighbour.copies.items() if copy.session == session]:
                 neighbour.drop(key)
 
     # Sending.

@@ -194,13 +194,15 @@ class ProgressReporter:
         report = ProgressReport([], [])
         vector_indexes: dict[tuple[int, int], int] = {}
         # Sessions in use come first, so their replicas are also fetched first.
-        for held in sorted(self._sessions(), key=lambda each: not each.may_have_delivered):
+        for held in sorted(self._sessions(), key=lambda each: each.session.output is None):
             held.advance_done(vector)
             name = held.name
             if is_reset or not self._directory.is_listed(replica_holder, name.key, name.line):
                 held.replica_status = max(held.replica_status, ReplicaStatus.MISSING)
                 held.reported = {}
-            has_news = held.replica_status is ReplicaStatus.WAITING and held.done != held.reported
+            has_news = held.replica_status is ReplicaStatus.WAITING and (
+                held.done != held.reported or held.tracker.last_done is not None
+            )
             is_missing = (
                 held.replica_status >= ReplicaStatus.MISSING and held.retry_after_s <= now_s
             )
@@ -212,8 +214,9 @@ class ProgressReporter:
                 report.vectors.append(dict(held.done.items() - held.reported.items()))
             session = held.session.client_id
             state = held.version, held.standing, held.wants_exact, vector_indexes[pair]
-            report.sessions.append(SessionProgress(session, name.key, name.line, *state))
-            held.is_changed = False
+            progress = held.tracker.history.merges, held.tracker.last_done
+            report.sessions.append(SessionProgress(session, name.key, name.line, *state, *progress))
+            held.is_changed, held.tracker.last_done = False, None
             due.append((held, held.done))
         if not due:
             return
@@ -230,7 +233,6 @@ class ProgressReporter:
             )
             if replica_status < ReplicaStatus.MISSING and not held.is_changed:
                 held.wants_exact = held.is_replica_late = False
-                held.may_have_delivered = held.session.output is not None
                 rows = self._directory.rows(held.name.key, held.name.line)
                 if (self._host.device, held.row) in rows:  # the session is still owned here
                     held.on_replicated(replica_holder, self._directory.others(held.name))

@@ -12,19 +12,26 @@ from __future__ import annotations
 import math
 import time
 from collections import deque
+from copy import copy
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from flockmq_broker.mesh.wire.bundle import START
 from flockmq_broker.mqtt.client_packets import NEVER_S
+from flockmq_broker.server.clients.sessions.session import Session
+from flockmq_broker.server.clients.shared_subscriptions.registry import PREFIX
 from flockmq_broker.server.migration.checkpoints import Checkpoint, Checkpoints
 from flockmq_broker.server.migration.limits import (
+    PAGE_MESSAGES,
     RECENT_BYTES_MAX,
     RECENT_MESSAGES_MAX,
     RECENT_S,
     RECONCILED_MAX,
+    SCANNED_MAX,
 )
-from flockmq_broker.server.migration.tap import FilterTap, filters_hash
+from flockmq_broker.server.migration.tap import FilterTap, collected_filters, filters_hash
 from flockmq_broker.server.migration.wire import (
     DirectoryRow,
     Filters,
@@ -37,7 +44,8 @@ from flockmq_broker.storage.delivery_log.losses import ReaderKind
 if TYPE_CHECKING:
     from flockmq_broker.server.migration.checkpoints import VersionVector
     from flockmq_broker.server.migration.host import MigrationHost
-    from flockmq_broker.storage.delivery_log.entry import LogEntry
+    from flockmq_broker.server.migration.merging.history import StreamGap
+    from flockmq_broker.storage.delivery_log.entry import LogEntry, Stamp
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
 __all__ = ["ReplicaRecord", "SessionReplica"]
@@ -61,14 +69,21 @@ class ReplicaRecord(Struct, array_like=True):
 
 
 class SessionReplica:
-    """One session replica. Its initial backlog must be in the log already, for the reader named `record.title`."""
+    """One session replica. Its initial backlog must be in the log already, for the reader named `record.title`.
 
-    def __init__(self, host: MigrationHost, record: ReplicaRecord, filters: Filters) -> None:
+    The first `in_order` messages of that backlog are in the same order as on the owner.
+    """
+
+    def __init__(
+        self, host: MigrationHost, record: ReplicaRecord, filters: Filters, *, in_order: int = 0
+    ) -> None:
         self.record, self.state = record, record.state
         self.filters, self.version = filters, filters_hash(filters)
         self.reader = host.log.open(ReaderKind.COPY, record.title)
         self.done: VersionVector = {}
         """The version vector up to which the client has acknowledged everything."""
+        self.last_done: Stamp | None = None
+        """A message that the client has acknowledged together with all before it, until it is searched for."""
         self.ends_s: float | None = None
         """Monotonic time at which the session expires; None while its client is connected."""
         self.transfers = 0
@@ -80,18 +95,33 @@ class SessionReplica:
         self._recent_bytes = 0
         self._count = self.reader.waiting
         """The local sequence number of the newest message."""
+        self._in_order = in_order
         self._checkpointed = 0
         self._is_stored = True
         self._checkpoints = Checkpoints()
         self._tap = FilterTap(host.router, filters, self._collect)
-        self.state.is_whole &= record.is_logged
-        record.is_logged = True
+        self._member = Session(
+            record.title, host.router.limits, host.router.counters, host.router.journal
+        )
+        """Stands in for the session as an absent member of its shared subscriptions, so that these keep their jobs."""
+        self._share(filters)
+        if not record.is_logged:  # the device was killed with messages in memory
+            self.state.is_whole, record.is_logged = False, True
+            for stream, position in host.vector().items():
+                self.miss((stream, START, position))
 
     @property
     def row(self) -> DirectoryRow:
         """The replica's row in the directory."""
         record = self.record
-        return DirectoryRow(record.key, record.line, self.state.epoch, RowKind.COPY, record.holder)
+        return DirectoryRow(
+            record.key,
+            record.line,
+            self.state.epoch,
+            RowKind.COPY,
+            record.holder,
+            self.state.is_duplicate,
+        )
 
     @property
     def waiting(self) -> int:
@@ -102,6 +132,20 @@ class SessionReplica:
     def crowded(self) -> bool:
         """Whether messages have arrived since the last checkpoint."""
         return self._count > self._checkpointed
+
+    def snapshot(self) -> SessionState:
+        """Return the session's state, with a history that includes the owner's last report."""
+        state = replace(self.state, has_lost=bool(self.state.lost or self.reader.lost))
+        if state.history is not None:
+            state.history = replace(state.history)
+            state.history.add_acknowledged(state.history.up_to(dict(self.done)))
+        return state
+
+    def miss(self, gap: StreamGap) -> None:
+        """Record that this device has skipped some messages."""
+        self._is_stored = False
+        if self.state.history is not None:
+            self.state.history.miss(gap)
 
     def start_expiry(self, *, is_away: bool = False) -> None:
         """Start the session's expiry countdown, or cancel it if the client is connected.
@@ -129,6 +173,11 @@ class SessionReplica:
         self._tap.close()
         self._tap = FilterTap(self._host.router, filters, self._collect)
         self.filters, self.version, self.state.is_whole = filters, filters_hash(filters), False
+        self._share(filters)
+        if self.state.history is not None:
+            self.state.history.follow(
+                collected_filters(filters), self._host.vector(), extends=False
+            )
         self._host.store("filters", self.record.title, filters)
         self.store()
 
@@ -139,6 +188,7 @@ class SessionReplica:
 
     async def drop_done(self) -> None:
         """Drop the messages that the client has acknowledged."""
+        await self._drop_up_to_last_done()
         checkpoint = None if self.transfers else self._checkpoints.take_covered(self.done)
         while (
             checkpoint is not None
@@ -153,6 +203,23 @@ class SessionReplica:
                 return
             self.reader.advance(batch.entries)
             self._host.router.ingress.request_flush()
+
+    async def _drop_up_to_last_done(self) -> None:
+        """Follow the client through the fetched backlog, which has no checkpoints."""
+        stamp, self.last_done = self.last_done, None
+        position, left = self.reader.position, self._in_order - (self._count - self.waiting)
+        scanned: list[LogEntry] = []
+        while stamp is not None and len(scanned) < min(left, SCANNED_MAX):
+            batch = await self.reader.read(position, min(left - len(scanned), PAGE_MESSAGES))
+            if self.is_closed or self.transfers or not batch.entries:
+                return
+            position = batch.position
+            for entry in batch.entries:
+                scanned.append(entry)
+                if entry.stamp == stamp:
+                    self.reader.advance(scanned)
+                    self._host.router.ingress.request_flush()
+                    return
 
     def choose_storage(self) -> None:
         """Buffer new messages in memory if they will soon be acknowledged, and otherwise in the log."""
@@ -170,7 +237,7 @@ class SessionReplica:
         """Move the buffered messages from memory to the log, and log all further messages."""
         if not self.record.is_logged:
             while self._recent:
-                self._host.log.append([self.reader], self._recent.popleft())
+                self._host.log.append([self.reader], copy(self._recent.popleft()))
             self._recent_bytes, self.record.is_logged = 0, True
             self.store()
 
@@ -178,8 +245,19 @@ class SessionReplica:
         """Stop collecting, and delete the stored record and filters. The caller closes or reuses the log reader."""
         self.is_closed = True
         self._tap.close()
+        self._share({})
         self._host.store("copy", self.record.title, None)
         self._host.store("filters", self.record.title, None)
+
+    def _share(self, filters: Filters) -> None:
+        """Make the stand-in a member of exactly the shared subscriptions among these filters."""
+        member, shares = self._member, self._host.router.shares
+        shared = {each: options for each, options in filters.items() if each.startswith(PREFIX)}
+        for name, options in shared.items():
+            shares.subscribe(member, name, options)
+        for name in sorted(member.subscriptions.keys() - shared.keys()):
+            shares.unsubscribe(member, name)
+        member.subscriptions = shared
 
     def _note_loss(self) -> None:
         state, title = self.state, self.record.title

@@ -34,6 +34,8 @@ from flockmq_broker.server.migration.wire import (
 from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from flockmq_broker.server.migration.channel import MigrationChannel
     from flockmq_broker.server.migration.checkpoints import VersionVector
     from flockmq_broker.server.migration.directory import SessionDirectory
@@ -50,11 +52,16 @@ logger = get_logger(__name__)
 
 
 class ReplicaHolder:
-    """The session replicas on one device."""
+    """The session replicas on one device. `is_owned` returns whether it has the session of a lineage itself."""
 
     def __init__(
-        self, host: MigrationHost, channel: MigrationChannel, directory: SessionDirectory
+        self,
+        host: MigrationHost,
+        channel: MigrationChannel,
+        directory: SessionDirectory,
+        is_owned: Callable[[int], bool],
     ) -> None:
+        self._is_owned = is_owned
         self.replicas: dict[int, SessionReplica] = {}
         """The replicas by lineage."""
         self.fetching: set[int] = set()
@@ -104,9 +111,7 @@ class ReplicaHolder:
         replica.close()
         if not keep_reader:
             self._host.log.close(replica.reader)
-        self._directory.put(
-            DirectoryRow(replica.record.key, replica.record.line, 0, RowKind.NOTHING)
-        )
+        self._directory.remove(replica.row)
 
     def on_link_down(self, peer: str) -> None:
         """Start the expiry countdown for the sessions of a neighbour that may be dead."""
@@ -145,6 +150,8 @@ class ReplicaHolder:
         passed_vector: VersionVector,
     ) -> ReplicaStatus:
         replica = self.replicas.get(progress.line)
+        if self._is_owned(progress.line):  # until the conflict between the two is resolved
+            return ReplicaStatus.MISSING
         if replica is None or replica.record.holder != holder:
             return self._fetch_soon(holder, progress)
         state, standing = replica.state, progress.standing
@@ -155,10 +162,12 @@ class ReplicaHolder:
         state.is_exact &= not is_new
         state.standing = standing
         replica.start_expiry()
-        if progress.version != replica.version:
+        merges = 0 if state.history is None else state.history.merges
+        if (progress.version, progress.merges) != (replica.version, merges):
             state.is_whole = False
         else:
             replica.done.update(done)
+            replica.last_done = progress.last_done
         if is_new:
             replica.store()
         replica.choose_storage()
@@ -215,16 +224,14 @@ class ReplicaHolder:
 
     def _install(self, record: ReplicaRecord, fetched: FetchedSession) -> None:
         self.note_gaps()
-        rows = self._directory.rows(record.key, record.line)
-        is_here = any(d == self._host.device and row.has is RowKind.SESSION for d, row in rows)
-        if is_here or self._is_outdated(record):
+        if self._is_owned(record.line) or self._is_outdated(record):
             self._host.log.close(fetched.reader)
             return
         for old in {self.replicas.get(record.line), self._by_title.get(record.title)}:
             if old is not None:
                 self.remove(old)
         self._host.log.rename(fetched.reader, ReaderKind.COPY, record.title)
-        replica = SessionReplica(self._host, record, fetched.filters)
+        replica = SessionReplica(self._host, record, fetched.filters, in_order=fetched.in_order)
         replica.start_expiry()
         replica.checkpoint(self._host.vector())
         self._host.store("filters", record.title, fetched.filters)

@@ -1,6 +1,6 @@
 """Destination side of a session transfer: fetches a session without losing or duplicating messages.
 
-The session is fetched either for a migrating client or as a replica.
+The session is fetched for a migrating client, as a replica, or for a merge.
 
 1. Open: the source starts to record which messages the session receives. This device waits until it has caught up with
    the source's version vector.
@@ -14,15 +14,19 @@ On failure: `MigrationError`. Nothing is left on this device, and the source sti
 
 from __future__ import annotations
 
+from copy import copy
 from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX, PROPERTIES_BYTES_MAX
+from flockmq_broker.server.clients.sessions.migration_interface import is_transferable
+from flockmq_broker.server.migration.checkpoints import covers
 from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.limits import CALL_S, CATCH_UP_S, REPEATS_S, STAGED_BYTES_MAX
+from flockmq_broker.server.migration.merging.history import overlaps
 from flockmq_broker.server.migration.tap import (
     FilterTap,
     check_filters,
-    is_transferable,
+    collected_filters,
     message_hash,
 )
 from flockmq_broker.server.migration.wire import (
@@ -39,12 +43,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_broker.server.migration.channel import MigrationChannel
+    from flockmq_broker.server.migration.checkpoints import VersionVector
     from flockmq_broker.server.migration.host import MigrationHost
     from flockmq_broker.server.migration.wire import Filters, OpenRequest, SessionState
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
-__all__ = ["FetchedSession", "SessionFetch", "is_in_flight"]
+__all__ = ["FetchedSession", "SessionFetch", "check_room", "is_in_flight"]
 
 
 class FetchedSession(NamedTuple):
@@ -58,10 +63,14 @@ class FetchedSession(NamedTuple):
     """The leading messages of the backlog that were in flight, and so have packet ids."""
     withheld: int = 0
     """The number of messages that were not allowed to leave the source."""
+    vector: VersionVector = {}  # noqa: RUF012 - never changed
+    """The source's version vector at the snapshot of its backlog."""
+    in_order: int = 0
+    """The number of leading messages that came from the source, in its order."""
 
 
 class SessionFetch:
-    """One attempt to fetch a session from a source. With `needs_whole`, it fails if messages may be missing."""
+    """One attempt to fetch a session from a source."""
 
     def __init__(
         self,
@@ -69,10 +78,7 @@ class SessionFetch:
         channel: MigrationChannel,
         source: str,
         request: OpenRequest,
-        *,
-        needs_whole: bool = False,
     ) -> None:
-        self._needs_whole = needs_whole
         self._host, self._channel, self._source, self._request = host, channel, source, request
         self._staged: list[LogEntry] = []
         self._staged_bytes = 0
@@ -89,7 +95,8 @@ class SessionFetch:
         if opened is None:
             return None
         # Replicas leave half of the subscription capacity to this device's own clients.
-        check_filters(host.router, opened.filters, 0.5 if request.address is None else 1.0)
+        is_replica = request.address is None and request.merge is None
+        check_filters(host.router, opened.filters, 0.5 if is_replica else 1.0)
         on_opened(opened.filters)
         await host.catch_up_to(opened.vector, REPEATS_S)
         gaps = host.gaps()
@@ -102,20 +109,34 @@ class SessionFetch:
                 self._source, cut, CutResponse, CATCH_UP_S + CALL_S
             )
             withheld = await self._read(opened.loan, reader, snapshot.state)
-            await host.catch_up_to(snapshot.vector, REPEATS_S)
+            in_order = reader.waiting
+            is_caught_up = await host.catch_up_to(snapshot.vector, REPEATS_S)
             for entry in self._new_entries(snapshot):
-                if request.address is None and host.compared.has(entry):
+                if is_replica and host.compared.has(entry):
                     snapshot.state.unsure[entry.topic] = entry.clock, bool(entry.payload)
                 else:
-                    host.log.append([reader], entry)
+                    host.log.append([reader], copy(entry))
             self._check_capacity(reader)
         except BaseException:
             host.log.close(reader)
             raise
         finally:
             tap.close()
-        snapshot.state.is_whole &= host.gaps() == gaps
-        return FetchedSession(opened.filters, snapshot.state, reader, self._in_flight, withheld)
+        state, has_gap = snapshot.state, host.gaps() != gaps
+        holes = host.holes()
+        # The session gets what its source still misses only if this device misses it, too.
+        is_missed_here = all(any(overlaps(each, own) for own in holes) for each in state.holes)
+        state.is_whole &= not has_gap and (is_missed_here or is_replica)
+        is_seamless = (
+            is_caught_up and not (has_gap or holes) and covers(snapshot.vector, cut.vector)
+        )
+        if state.history is not None and not is_seamless and request.merge is None:
+            # Closed spans keep the session from getting the source's messages again when they arrive here.
+            state.history.collected = state.history.up_to(snapshot.vector)
+            state.history.follow(collected_filters(opened.filters), host.vector(), extends=False)
+        return FetchedSession(
+            opened.filters, state, reader, self._in_flight, withheld, snapshot.vector, in_order
+        )
 
     def _stage(self, entry: LogEntry) -> None:
         self._staged_bytes += 2 * entry.size_bytes  # doubled for Python's object overhead
@@ -123,8 +144,7 @@ class SessionFetch:
             self._staged.append(entry)
 
     def _check_capacity(self, reader: LogReader) -> None:
-        if reader.lost:
-            raise MigrationError("the delivery log has no room for the session's messages")
+        check_room(reader)
         if self._staged_bytes > STAGED_BYTES_MAX:
             raise MigrationError(
                 "new messages arrive faster than the session's backlog is transferred"
@@ -134,8 +154,6 @@ class SessionFetch:
         """Copy the source's backlog into the log. Return the number of messages that the source withheld."""
         withheld, in_flight_max = 0, self._host.router.limits.inflight_messages_max
         while True:
-            if self._needs_whole and (state.lost or not state.is_whole):
-                raise MigrationError(f"{self._source} may also lack messages of the session")
             page: BacklogPage = await self._channel.call(
                 self._source, ReadRequest(loan), BacklogPage
             )
@@ -150,6 +168,7 @@ class SessionFetch:
             self._host.router.ingress.request_flush()
             self._check_capacity(reader)
             withheld, state.lost = withheld + page.withheld, state.lost + page.lost
+            state.has_lost |= page.lost > 0
             if page.is_last:
                 return withheld
 
@@ -169,6 +188,12 @@ class SessionFetch:
             return False
         value = self._host.mesh.retained.get(entry.topic)
         return value is not None and (value.clock, value.origin) != version
+
+
+def check_room(reader: LogReader) -> None:
+    """Raise `MigrationError` if the log has dropped messages of an arriving backlog."""
+    if reader.lost:
+        raise MigrationError("the delivery log has no room for the session's messages")
 
 
 def is_in_flight(entry: LogEntry) -> bool:

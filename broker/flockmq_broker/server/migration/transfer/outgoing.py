@@ -17,11 +17,12 @@ from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry, with_expir
 from flockmq_broker.mqtt.packets import FLAG_RETAIN
 from flockmq_broker.mqtt.properties import take_block
 from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES, has_expired, left_ms
+from flockmq_broker.server.clients.sessions.migration_interface import is_transferable
 from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.limits import CATCH_UP_S, PAGE_BYTES, PAGE_MESSAGES, SEEN_MAX
-from flockmq_broker.server.migration.owned_session import new_random_id
+from flockmq_broker.server.migration.owned_session import OwnedSession, new_random_id
 from flockmq_broker.server.migration.replication.replica import SessionReplica
-from flockmq_broker.server.migration.tap import FilterTap, is_transferable, message_hash
+from flockmq_broker.server.migration.tap import FilterTap, message_hash
 from flockmq_broker.server.migration.wire import (
     BacklogPage,
     CutResponse,
@@ -29,12 +30,13 @@ from flockmq_broker.server.migration.wire import (
     SessionState,
 )
 from flockmq_broker.storage.delivery_log.entry import LogEntry
+from flockmq_broker.storage.delivery_log.losses import ReaderKind
 
 if TYPE_CHECKING:
     from flockmq_broker.server.clients.queues.message_queue import SessionMessage
     from flockmq_broker.server.migration.host import MigrationHost
-    from flockmq_broker.server.migration.owned_session import OwnedSession
     from flockmq_broker.server.migration.wire import CutRequest
+    from flockmq_broker.storage.delivery_log.entry import Stamp
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
 __all__ = ["SessionTransfer"]
@@ -46,11 +48,17 @@ class SessionTransfer:
     Args:
         host: The device's services.
         source: The session or its replica.
+        destination: The device that fetches it.
         is_migration: Whether the client is on the destination. The transfer then fails if the client reconnects here.
     """
 
     def __init__(
-        self, host: MigrationHost, source: OwnedSession | SessionReplica, *, is_migration: bool
+        self,
+        host: MigrationHost,
+        source: OwnedSession | SessionReplica,
+        destination: str,
+        *,
+        is_migration: bool,
     ) -> None:
         filters = (
             source.filters if isinstance(source, SessionReplica) else source.session.subscriptions
@@ -59,7 +67,9 @@ class SessionTransfer:
         self.used_s = time.monotonic()
         self.is_closed = False
         self._host, self._source = host, source
-        self._version = source.version
+        self._destination = destination
+        self._version, self._merges = source.version, _merges(source)
+        self._revision = 0
         self._visit = (
             None if isinstance(source, SessionReplica) or not is_migration else source.connection_id
         )
@@ -68,8 +78,8 @@ class SessionTransfer:
         self._values: dict[str, tuple[int, str]] = {}
         self._tap = FilterTap(host.router, filters, self._record_seen)
         self._is_cut = False
-        self._head: deque[tuple[int, SessionMessage]] = deque()
-        """The head of the backlog: messages in flight with their packet ids, then queued messages with id 0."""
+        self._head: deque[tuple[int, SessionMessage, Stamp | None]] = deque()
+        """The head of the backlog: messages in flight with their packet ids, then queued ones with id 0; and stamps."""
         self._reader: LogReader | None = None
         self._position = self._end = self._unread = 0
 
@@ -83,13 +93,15 @@ class SessionTransfer:
             source.transfers += 1
             source.use_log()
             source.store()
-            state, self._reader = msgspec.structs.replace(source.state), source.reader
+            state, self._reader = source.snapshot(), source.reader
         else:
             state, self._reader = self._cut_session(source), source.session.reader
         if self._reader is not None:
             self._position, self._unread = self._reader.position, self._reader.waiting
             self._end = self._reader.end
         state.is_whole &= has_all and self._host.gaps() == self._gaps
+        if (history := state.history) is not None:
+            state.holes = [each for each in self._host.holes() if history.lacks(each)]
         state.unsure = state.unsure | self._host.compared.lacking(request.compared)
         return CutResponse(state, self._host.vector(), bytes(self._seen), self._values)
 
@@ -109,6 +121,8 @@ class SessionTransfer:
         else:
             entries = []
         is_last = not self._head and (self._position >= self._end or self._unread <= 0)
+        if is_last and self._visit is not None and isinstance(self._source, OwnedSession):
+            self._source.migrated_as = self._destination, self._revision
         transferable = [each for each in entries if is_transferable(each.topic)]
         return BacklogPage(
             transferable, is_last, max(0, self._unread) * is_last, len(entries) - len(transferable)
@@ -121,8 +135,7 @@ class SessionTransfer:
             if isinstance(self._source, SessionReplica):
                 self._source.transfers -= 1
             else:
-                self._source.session.transfers -= 1
-                self._host.router.flush_session(self._source.session)
+                self._host.router.resume(self._source.session)
         self.is_closed = True
 
     def _check(self, *, is_cut: bool) -> None:
@@ -131,7 +144,8 @@ class SessionTransfer:
             is_stale = source.is_closed
         else:
             is_stale = source.session.is_removed or self._visit not in {None, source.connection_id}
-        if is_stale or self.is_closed or source.version != self._version or self._is_cut != is_cut:
+        is_changed = (source.version, _merges(source)) != (self._version, self._merges)
+        if is_stale or is_changed or self.is_closed or self._is_cut != is_cut:
             raise MigrationError("the session changed during the transfer")
 
     def _record_seen(self, entry: LogEntry) -> None:
@@ -141,33 +155,50 @@ class SessionTransfer:
                 self._values[entry.topic] = entry.clock, entry.origin
 
     def _cut_session(self, held: OwnedSession) -> SessionState:
-        session = held.session
-        session.transfers += 1
-        in_flight = session.window.unfinished()
-        self._head.extend((packet_id, each) for packet_id, each in in_flight if each is not None)
-        self._head.extend((0, each) for each in session.unsent())
+        session, tracker, name = held.session, held.tracker, held.name
+        self._host.router.pause(session)
+        self._revision = held.revision
+        in_flight, serials = session.window.unfinished(), session.window.serials
+        self._head.extend(
+            (packet_id, message, tracker.stamps.get(serials[packet_id]))
+            for packet_id, message in in_flight
+            if message is not None
+        )
+        self._head.extend(
+            (0, message, tracker.stamps.get(serial)) for serial, message in session.unsent()
+        )
         released = [packet_id for packet_id, each in in_flight if each is None]
         is_exact = (session.output is None or self._visit is not None) and not held.doubtful_ids
-        # Send the unreleased QoS 2 ids only if no client is connected. A different client that inherited them would
-        # lose its own messages with these ids.
-        incoming = list(session.replies.incoming) if session.output is None else []
         standing = held.standing
         if held.doubtful_ids:  # the client has not connected here yet
             standing.packet_id = held.doubtful_ids[0]
-        ahead_ms = 0 if self._visit is None else held.name.ahead_ms
         return SessionState(
-            held.name.epoch, standing, is_exact, released, incoming, ahead_ms=ahead_ms
+            name.epoch,
+            standing,
+            is_exact,
+            released,
+            list(session.replies.incoming) if is_exact else [],
+            ahead_ms=0 if self._visit is None else name.ahead_ms,
+            history=msgspec.structs.replace(tracker.history),
+            is_duplicate=name.is_duplicate,
+            revision=self._revision,
+            has_lost=self._host.has_lost(ReaderKind.CLIENT, session.client_id),
         )
 
     def _read_head(self) -> list[LogEntry]:
         entries: list[LogEntry] = []
         size_bytes = 0
         while self._head and len(entries) < PAGE_MESSAGES and size_bytes < PAGE_BYTES:
-            packet_id, message = self._head.popleft()
+            packet_id, message, stamp = self._head.popleft()
             if not has_expired(message[0]):
                 entries.append(_entry_of(packet_id, message))
+                entries[-1].stamp = stamp
                 size_bytes += entries[-1].size_bytes
         return entries
+
+
+def _merges(source: OwnedSession | SessionReplica) -> int:
+    return source.tracker.history.merges if isinstance(source, OwnedSession) else 0
 
 
 def _entry_of(packet_id: int, message: SessionMessage) -> LogEntry:

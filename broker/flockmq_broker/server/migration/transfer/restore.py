@@ -8,8 +8,8 @@ from flockmq_broker.mqtt.client_packets import QOS_MASK
 from flockmq_broker.mqtt.packets import string_field
 from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES, PUBLISH_FLAGS
 from flockmq_broker.server.clients.queues.routed_message import with_properties
+from flockmq_broker.server.clients.sessions.migration_interface import is_transferable
 from flockmq_broker.server.migration.limits import RELEASED_MAX
-from flockmq_broker.server.migration.tap import is_transferable
 from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from flockmq_broker.storage.store.session_journal import StoredMessage, StoredSession
 
@@ -54,6 +54,8 @@ def open_session(host: MigrationHost, name: str, fetched: FetchedSession) -> Ses
         if is_transferable(entry.topic):
             host.log.append([reader], entry)
     session = host.router.adopt(stored)
+    if state.standing.left_s is None:  # the old connection is still open
+        session.replies.inherited = frozenset(incoming)
     if not messages:
         # If the owner was killed, the client may still use the packet ids that followed the last report. Continue half
         # the id range away from them.

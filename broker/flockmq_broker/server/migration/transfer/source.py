@@ -1,9 +1,7 @@
 """Source side of session transfers: serves devices that fetch a session or its replica from this device.
 
-Decides: only migratable sessions are transferred, and only under their own name and roles. A live connection is never
-closed. If it comes from another address than the new connection, two clients share one name, and the new client gets
-nothing. If it comes from the same address, the client has probably abandoned it, and the new connection gets the
-session as well.
+Decides: only migratable sessions are transferred, and only under their own name and roles. A migrating client gets its
+session even if that still has a connection here, which it has probably abandoned (`merging/conflicts.py`).
 """
 
 from __future__ import annotations
@@ -13,7 +11,6 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mqtt.reason_codes import SESSION_TAKEN_OVER
 from flockmq_broker.server.migration.host import MigrationError, wait_until
 from flockmq_broker.server.migration.limits import (
     CALL_S,
@@ -28,6 +25,7 @@ from flockmq_broker.server.migration.wire import CutRequest
 
 if TYPE_CHECKING:
     from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.merging.conflicts import ConflictResolver
     from flockmq_broker.server.migration.owned_session import OwnedSession
     from flockmq_broker.server.migration.owner import SessionOwner
     from flockmq_broker.server.migration.replication.replica import SessionReplica
@@ -38,6 +36,7 @@ if TYPE_CHECKING:
         OpenRequest,
         OpenResponse,
         ReadRequest,
+        ReleaseRequest,
     )
 
 __all__ = ["TransferSource"]
@@ -47,9 +46,14 @@ class TransferSource:
     """The outgoing session transfers of one device."""
 
     def __init__(
-        self, host: MigrationHost, holder: SessionOwner, replica_holder: ReplicaHolder
+        self,
+        host: MigrationHost,
+        holder: SessionOwner,
+        replica_holder: ReplicaHolder,
+        conflicts: ConflictResolver,
     ) -> None:
         self._host, self._owner, self._replica_holder = host, holder, replica_holder
+        self._conflicts = conflicts
         self._transfers: dict[tuple[str, int], SessionTransfer] = {}
 
     def has(self, line: int) -> bool:
@@ -89,23 +93,23 @@ class TransferSource:
     async def open(self, destination: str, request: OpenRequest) -> OpenResponse | None:
         """Start a transfer. Return None if the session is not here, or another client is using it."""
         is_migration = request.address is not None
+        is_for_replica = not is_migration and request.merge is None
         source: OwnedSession | SessionReplica | None
         if (source := self._owner.lineages.get(request.line)) is not None:
             if (source.session.client_id, source.name.key) != (request.name, request.key):
                 return None
-            if (
-                request.address is not None
-                and source.session.output is not None
-                and not await self._may_migrate(source, request.address)
-            ):
+            if not is_for_replica:
+                await self._drain(source)
+            terms = request.merge
+            if terms is not None and not self._conflicts.allows_merge(source, destination, terms):
                 return None
         else:
-            source = await self.replica_for(request) if is_migration else None
+            source = None if is_for_replica else await self.replica_for(request)
             if source is None:
                 return None
         if len(self._transfers) >= REQUESTS_MAX or not await wait_until(self._host.settle, CALL_S):
             raise MigrationError("the device is too busy to start a session transfer")
-        transfer = SessionTransfer(self._host, source, is_migration=is_migration)
+        transfer = SessionTransfer(self._host, source, destination, is_migration=is_migration)
         self._transfers[destination, transfer.opened.loan] = transfer
         self._host.spawn(self._close_when_idle(destination, transfer))
         return transfer.opened
@@ -128,21 +132,21 @@ class TransferSource:
             self._close(destination, transfer)
         return page
 
-    async def _may_migrate(self, held: OwnedSession, address: str) -> bool:
-        """Return whether a session that still has a connection may migrate to a client at this address."""
-        session, output = held.session, held.session.output
-        assert output is not None, "the caller has checked"
-        with suppress(TimeoutError):
-            async with asyncio.timeout(DRAIN_S):
-                await output.finish()
-        if session.output is output and address == held.address:
-            held.is_requested_elsewhere = True
-            return True
-        if await held.is_alive(asyncio.get_running_loop().time()):
-            return False
-        if session.output is output:
-            output.close("its client has connected to another device", SESSION_TAKEN_OVER)
-        return not session.is_removed
+    def release(self, request: ReleaseRequest) -> bool:
+        """Drop a session or replica that was merged into another session. Return False if it has changed since."""
+        if request.holder == self._host.device and (held := self._owner.lineages.get(request.line)):
+            return self._conflicts.release(held, request.revision)
+        replica = self._replica_holder.replicas.get(request.line)
+        if replica is not None and replica.record.holder == request.holder:
+            self._replica_holder.remove(replica)
+        return True
+
+    async def _drain(self, held: OwnedSession) -> None:
+        """Handle what a client has sent before it closed its connection."""
+        if (output := held.session.output) is not None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(DRAIN_S):
+                    await output.finish()
 
     async def _close_when_idle(self, destination: str, transfer: SessionTransfer) -> None:
         """Close a transfer once the destination has sent no request for TRANSFER_IDLE_S."""

@@ -1,0 +1,154 @@
+"""Merges a fetched session into a local one: its filters, its backlog and its history.
+
+The two backlogs are interleaved by the messages' clocks into a new log reader, which replaces the session's own in the
+commit that also stores the history. So a kill during a merge leaves the backlog as it was.
+
+On failure: `MigrationError`. The session keeps the added filters, and the merge can be repeated.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from copy import copy
+from typing import TYPE_CHECKING
+
+from flockmq_broker.mesh.wire.hashes import text_hash
+from flockmq_broker.server.migration.host import MigrationError
+from flockmq_broker.server.migration.limits import CALL_S, PAGE_BYTES, PAGE_MESSAGES
+from flockmq_broker.server.migration.merging.filter_offers import add_filters
+from flockmq_broker.server.migration.merging.selection import MergeSelection
+from flockmq_broker.server.migration.tap import collected_filters
+from flockmq_broker.server.migration.transfer.fetch import check_room
+from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+
+if TYPE_CHECKING:
+    from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.merging.history import SessionHistory
+    from flockmq_broker.server.migration.owned_session import OwnedSession
+    from flockmq_broker.server.migration.transfer.fetch import FetchedSession
+    from flockmq_broker.storage.delivery_log.entry import LogEntry
+    from flockmq_broker.storage.delivery_log.reader import LogReader
+
+__all__ = ["BacklogMerge"]
+
+
+class _Cursor:
+    """Reads a backlog page by page, without consuming it."""
+
+    def __init__(self, reader: LogReader) -> None:
+        self.reader, self.position = reader, reader.position
+        self.page: deque[LogEntry] = deque()
+
+    @property
+    def has_more(self) -> bool:
+        return self.reader.waiting > 0 and self.position < self.reader.end
+
+    async def read(self) -> list[LogEntry]:
+        batch = await self.reader.read(self.position, PAGE_MESSAGES, PAGE_BYTES)
+        self.position = batch.position
+        return [copy(entry) for entry in batch.entries if not entry.has_expired]
+
+
+class BacklogMerge:
+    """One merge. Run it right after the fetch, without an `await` in between, or new filters miss messages."""
+
+    def __init__(
+        self,
+        host: MigrationHost,
+        held: OwnedSession,
+        fetched: FetchedSession,
+        other: SessionHistory,
+    ) -> None:
+        self._host, self._held, self._fetched = host, held, fetched
+        own = held.tracker.history
+        ended = frozenset(each for each in fetched.filters if text_hash(each) in own.unsubscribed)
+        filters = collected_filters(held.session.subscriptions)
+        self._selection = MergeSelection(own, other, fetched.vector, filters, ended)
+        self._other = _Cursor(fetched.reader)
+        self._values: dict[str, bytes] = {}
+        """By topic with a retained value: the payload of the last message that was taken."""
+        self.taken = 0
+        """The number of messages that were taken from the other session."""
+
+    async def run(self) -> None:
+        """Merge the fetched session, and close its log reader."""
+        host, held, state = self._host, self._held, self._fetched.state
+        host.router.pause(held.session)
+        try:
+            self._add_filters()
+            await self._select_page()
+            if self._other.page:
+                await self._rewrite_backlog()
+            self._selection.commit(has_lost=state.has_lost or self._fetched.reader.lost > 0)
+            held.on_merged()
+        finally:
+            host.router.resume(held.session)
+            host.log.close(self._fetched.reader)
+
+    def _add_filters(self) -> None:
+        try:
+            add_filters(self._host, self._held, self._fetched.filters)
+        except MigrationError:
+            self._host.lose(self._held.session.client_id, 0, LossCause.SUBSCRIPTIONS_LEFT)
+
+    async def _select_page(self) -> None:
+        """Read the other backlog up to the next messages that are taken."""
+        other, retained = self._other, self._host.mesh.retained
+        while not other.page and other.has_more:
+            entries = await other.read()
+            await self._settle()
+            vector = self._host.vector()
+            other.page.extend(each for each in entries if self._selection.takes(each, vector))
+            self.taken += len(other.page)
+            for entry in other.page:
+                # A queued message has lost its RETAIN flag.
+                if (entry.retained or not entry.origin) and retained.get(entry.topic) is not None:
+                    self._values[entry.topic] = entry.payload
+
+    async def _settle(self) -> None:
+        await self._host.catch_up_to({}, CALL_S)
+        if not self._held.is_owned:
+            raise MigrationError("the session has ended or moved during the merge")
+
+    async def _rewrite_backlog(self) -> None:
+        log, backlogs, session = self._host.log, self._host.router.backlogs, self._held.session
+        merged = log.open(ReaderKind.ARRIVING, f"merged {self._fetched.reader.name}", stored=False)
+        try:
+            await self._interleave(_Cursor(backlogs.reader_of(session)), merged)
+            self._repeat_current_values(merged)
+            check_room(merged)
+        except BaseException:
+            log.close(merged)
+            raise
+        backlogs.forget(session)
+        log.rename(merged, ReaderKind.CLIENT, session.client_id)
+        backlogs.reader_of(session)
+
+    async def _interleave(self, own: _Cursor, merged: LogReader) -> None:
+        """Append both backlogs to `merged`, the older message first. Return once no message is left in either."""
+        other, log = self._other, self._host.log
+        while other.page or other.has_more or own.page or own.has_more:
+            if not own.page and own.has_more:
+                own.page.extend(await own.read())
+                await self._settle()
+            elif not other.page and other.has_more:
+                await self._select_page()
+            else:
+                pages = [page for page in (other.page, own.page) if page]
+                log.append([merged], min(pages, key=lambda page: _clock(page[0])).popleft())
+
+    def _repeat_current_values(self, merged: LogReader) -> None:
+        """Append the retained values of the topics on which an older message was taken, so that these come last."""
+        retained = self._host.mesh.retained
+        outdated = {
+            topic: (value.clock, bool(value.payload))
+            for topic, payload in self._values.items()
+            if (value := retained.get(topic)) is not None and value.payload != payload
+        }
+        for entry in self._host.compared.entries(outdated):
+            self._host.log.append([merged], entry)
+
+
+def _clock(entry: LogEntry) -> int:
+    """Return the hybrid clock of a message; 0 if it is unknown."""
+    return entry.stamp[4] if entry.stamp is not None else entry.clock * bool(entry.origin)

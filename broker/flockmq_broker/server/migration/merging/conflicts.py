@@ -1,0 +1,171 @@
+"""Decides what happens to a session when another device has a session of the same client with a higher epoch.
+
+The session waits until the other one has absorbed it, and is removed once it has no connection. That connection is
+never closed: neither its address nor its open socket shows whether it is the client's abandoned one, or that of a
+second client with the same id. Only an MQTT packet does. A connection that sends one raises its session's epoch above
+the other. If it has to do so twice against one device, both connections are alive. Its session is then marked as a
+duplicate, gets a lineage of its own, and is never merged with another lineage.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.server.migration.merging.filter_offers import make_offer
+from flockmq_broker.server.migration.transfer.search import Source, sources_of
+from flockmq_broker.server.migration.wire import FilterOffer, RowKind
+
+if TYPE_CHECKING:
+    from flockmq_broker.server.migration.channel import MigrationChannel
+    from flockmq_broker.server.migration.directory import SessionDirectory
+    from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.merging.merger import SessionMerger
+    from flockmq_broker.server.migration.owned_session import OwnedSession
+    from flockmq_broker.server.migration.owner import SessionOwner
+    from flockmq_broker.server.migration.wire import DirectoryNotice, MergeTerms
+
+__all__ = ["ConflictResolver"]
+
+logger = get_logger(__name__)
+
+
+class ConflictResolver:
+    """Resolves the conflicts between one device's sessions and those of other devices."""
+
+    def __init__(
+        self,
+        host: MigrationHost,
+        channel: MigrationChannel,
+        directory: SessionDirectory,
+        owner: SessionOwner,
+        merger: SessionMerger,
+    ) -> None:
+        self._host, self._channel, self._directory = host, channel, directory
+        self._owner, self._merger = owner, merger
+
+    def rival(self, held: OwnedSession) -> Source | None:
+        """Return the highest claim of another device that supersedes a session; None if there is none."""
+        name, device = held.name, self._host.device
+        for source in (Source(*each) for each in self._directory.rows(name.key)):
+            if source.rank <= (name.epoch, device):
+                break
+            if source.owner != device and (
+                source.row.line == name.line
+                or (source.row.has is RowKind.SESSION and source in self._merger.others(held))
+            ):
+                return source
+        return None
+
+    def has_moved(self, held: OwnedSession) -> bool:
+        """Return whether a session is superseded within its lineage, so that the lineage's replica is another's."""
+        return (rival := self.rival(held)) is not None and rival.row.line == held.name.line
+
+    def open_conflicts(self) -> tuple[list[str], list[str]]:
+        """Return the other lineages of this device's clients: those that await a merge, and those of duplicate ids."""
+        unmerged: dict[str, None] = {}
+        duplicates: dict[str, None] = {}
+        for name, held in self._owner.sessions.items():
+            for source in sources_of(self._directory, held.name.key):
+                if source.row.line == held.name.line or source.owner == self._host.device:
+                    continue
+                if held.name.is_duplicate or source.row.is_duplicate:
+                    duplicates[f"{name} on {source.owner}"] = None
+                elif not held.is_separate and source.rank < (held.name.epoch, self._host.device):
+                    unmerged[f"{name} on {source.owner}"] = None
+        return list(unmerged), list(duplicates)
+
+    def on_notice(self, sender: str, notice: DirectoryNotice) -> None:
+        """Yield to the sessions in a notice that have a higher epoch, and absorb those that have a lower one."""
+        for source in (Source(sender, row) for row in notice.sessions):
+            if (held := self._owner.with_key(source.row.key)) is not None:
+                is_stale_replica = source.row.holder and source.row.line == held.name.line
+                if self.rival(held) is not None:
+                    if source.rank > (held.name.epoch, self._host.device):
+                        self.review(held)
+                elif not is_stale_replica and source in self._merger.others(held):
+                    self._merger.merge(held, [source])
+
+    def absorb_other_lineages(self, held: OwnedSession) -> None:
+        """Start to merge the sessions that the client has begun elsewhere, unless a session is superseded itself."""
+        if self.rival(held) is None:
+            others = self._merger.others(held)
+            self._merger.merge(held, [each for each in others if each.row.line != held.name.line])
+
+    def review(self, held: OwnedSession, *, was_half_open: bool = False) -> None:
+        """Remove a superseded session if that loses nothing, or else ask for a merge. Watch its connection."""
+        rival = self.rival(held)
+        if not held.is_owned or (rival is None and not held.is_absorbed):
+            return
+        if not (held.is_absorbed or (rival is not None and self._is_contained(held, rival))):
+            self._directory.repeat(held.row)
+        elif held.session.output is not None:
+            self._directory.remove(held.row)
+        elif not held.is_contested:
+            self._give_up(held, rival, was_half_open=was_half_open)
+        if held.session.output is not None and not held.is_contested:
+            held.is_contested = True
+            self._host.spawn(self._watch_connection(held))
+
+    def allows_merge(self, held: OwnedSession, device: str, terms: MergeTerms) -> bool:
+        """Return whether a device may absorb a session: not if its client has spoken here since it connected there."""
+        if (silent_s := held.silent_s) is None or (
+            terms.connected_s is not None and silent_s > terms.connected_s
+        ):
+            return True
+        if device not in held.defended_against:
+            self._defend(held, device)
+        return False
+
+    def release(self, held: OwnedSession, revision: int) -> bool:
+        """Record that another session has absorbed a revision of this one. Return False if it has changed since."""
+        held.absorbed_revision = revision
+        if not held.is_absorbed:
+            return False
+        self.review(held)
+        return True
+
+    def _is_contained(self, held: OwnedSession, rival: Source) -> bool:
+        """Return whether a rival of the same lineage makes a merge needless or impossible."""
+        return rival.row.line == held.name.line and (
+            rival.row.has is RowKind.END
+            or held.migrated_as == (rival.owner, held.revision)
+            or not self._directory.can_merge(rival.owner)
+        )
+
+    def _give_up(self, held: OwnedSession, rival: Source | None, *, was_half_open: bool) -> None:
+        name, session, host = held.name, held.session, self._host
+        logger.info("the session of %s has moved or ended", session.client_id)
+        if rival is None or rival.row.has is not RowKind.END:
+            host.router.wills.session_moved(session.client_id, was_half_open=was_half_open)
+            if rival is not None and name.ahead_ms and not self._directory.can_merge(rival.owner):
+                filters = dict(session.subscriptions)
+                offer = FilterOffer(session.client_id, name.key, name.line, filters, name.ahead_ms)
+                host.spawn(make_offer(host, self._channel, rival.owner, offer))
+        self._owner.give_up(held)
+
+    async def _watch_connection(self, held: OwnedSession) -> None:
+        session, shares = held.session, self._host.router.shares
+        shares.client_left(session)  # its jobs go to workers that are known to be alive
+        is_alive = await held.sends_again()
+        held.is_contested = False
+        if session.output is not None:
+            shares.client_connected(session)
+        if not (held.is_owned and is_alive):
+            self.review(held, was_half_open=True)
+        elif (rival := self.rival(held)) is not None and rival.owner in held.defended_against:
+            logger.warning(
+                "two clients have the id %r, here and on %s; give each one its own",
+                session.client_id,
+                rival.owner,
+            )
+            self._owner.separate(held)
+        else:
+            self._defend(held, "" if rival is None else rival.owner)
+
+    def _defend(self, held: OwnedSession, device: str) -> None:
+        """Raise a session's epoch above all others, since its client is here, and absorb them."""
+        held.defended_against.add(device)
+        held.absorbed_revision = held.migrated_as = None
+        self._owner.claim(held)
+        self._merger.merge(held, self._merger.others(held))

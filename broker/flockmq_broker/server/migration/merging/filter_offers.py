@@ -1,0 +1,67 @@
+"""Adds the filters of a client's other session to a local one.
+
+Release 0.4.0 merges nothing else: the device whose session is superseded offers its filters, and drops its backlog. So
+with such a device, the earlier messages of these filters are recorded as lost.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.mesh.wire.hashes import text_hash
+from flockmq_broker.mqtt.client_packets import QOS_MASK, RETAIN_HANDLING_SHIFT
+from flockmq_broker.mqtt.packets import SUBACK_REFUSED
+from flockmq_broker.server.migration.host import MigrationError
+from flockmq_broker.server.migration.tap import check_filters
+from flockmq_broker.storage.delivery_log.losses import LossCause
+
+if TYPE_CHECKING:
+    from flockmq_broker.server.migration.channel import MigrationChannel
+    from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.owned_session import OwnedSession
+    from flockmq_broker.server.migration.wire import FilterOffer, Filters
+
+__all__ = ["accept_offer", "add_filters", "make_offer"]
+
+_NO_RETAINED = 2 << RETAIN_HANDLING_SHIFT
+"""Suppresses retained messages for the added filters, since the other session has sent them."""
+
+
+def add_filters(host: MigrationHost, held: OwnedSession, filters: Filters) -> bool:
+    """Add the filters that a session lacks, except those that its client has ended. Return whether there were any.
+
+    Raises:
+        MigrationError: The filters are invalid, or exceed the subscription limits.
+    """
+    session, existing = held.session, held.session.subscriptions
+    new = {
+        each: options
+        for each, options in filters.items()
+        if (each not in existing or existing[each] & QOS_MASK < options & QOS_MASK)
+        and text_hash(each) not in held.tracker.history.unsubscribed
+    }
+    if not new:
+        return False
+    check_filters(host.router, new, 1.0)
+    codes = [host.router.subscribe(session, each, new[each] | _NO_RETAINED) for each in new]
+    if SUBACK_REFUSED in codes:
+        raise MigrationError("the session's filters exceed the subscription limits")
+    return True
+
+
+async def make_offer(
+    host: MigrationHost, channel: MigrationChannel, to: str, offer: FilterOffer
+) -> None:
+    """Offer filters to a device of release 0.4.0 on which their session continues."""
+    try:
+        await channel.call(to, offer, None)
+    except MigrationError:
+        host.lose(offer.name, 0, LossCause.SUBSCRIPTIONS_LEFT, offer.since_ms)
+
+
+def accept_offer(host: MigrationHost, held: OwnedSession | None, offer: FilterOffer) -> None:
+    """Add the filters that a device of release 0.4.0 offers, or raise `MigrationError`."""
+    if held is None or (held.session.client_id, held.name.key) != (offer.name, offer.key):
+        raise MigrationError("the session is not here")
+    if add_filters(host, held, offer.filters):
+        host.lose(offer.name, 0, LossCause.SUBSCRIBED_APART, offer.since_ms)

@@ -1,0 +1,179 @@
+"""A session's history: which messages it has collected, and which of them its client has had on other devices.
+
+Both are unions of spans, so two histories merge by concatenation. A history may leave messages out, which causes
+repeats, but it never claims one wrongly, which would cause a loss. So a history that outgrows its limits forgets.
+
+This module reads no clock and does no I/O.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING, Annotated, Final, TypeAlias
+
+from msgspec import Meta, Struct
+from msgspec.structs import replace
+
+from flockmq_broker.mesh.wire.bundle import START, Position, Stream
+from flockmq_broker.server.migration.checkpoints import VersionVector, covers
+from flockmq_broker.topics.topic_names import topic_matcher
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from flockmq_broker.storage.delivery_log.entry import Stamp
+
+__all__ = ["SessionHistory", "Span", "StreamGap", "matches_any", "overlaps"]
+
+SPANS_MAX: Final = 12
+"""Spans in each list of a history. A session gets one for each burst of subscriptions, and a few with each merge."""
+GAPS_MAX: Final = 32
+"""Gaps in one span. The value is an estimate."""
+
+StreamGap: TypeAlias = tuple[Stream, Position, Position]
+"""The bundles of a stream after the first position, up to the second."""
+
+
+@lru_cache(4096)
+def matches_any(filters: frozenset[str], topic: str) -> bool:
+    """Return whether a topic matches one of the filters."""
+    return any(topic_matcher(each)(topic) for each in filters)
+
+
+def overlaps(gap: StreamGap, other: StreamGap) -> bool:
+    """Return whether two gaps have bundles in common."""
+    return gap[0] == other[0] and max(gap[1], other[1]) < min(gap[2], other[2])
+
+
+class Span(Struct, array_like=True, frozen=True):
+    """The messages that match some filters, between two version vectors."""
+
+    filters: frozenset[str]
+    after: VersionVector
+    upto: VersionVector | None = None
+    """None while the span is open, since its session goes on collecting."""
+    gaps: Annotated[tuple[StreamGap, ...], Meta(max_length=GAPS_MAX)] = ()
+    """The messages in between that the session has missed."""
+
+    def has(self, topic: str, stamp: Stamp) -> bool:
+        """Return whether a message is in the span."""
+        stream, at = stamp[:2], stamp[2:4]
+        return (
+            (self.upto is None or at <= self.upto.get(stream, START))
+            and at > self.after.get(stream, START)
+            and not any(each == stream and after < at <= upto for each, after, upto in self.gaps)
+            and matches_any(self.filters, topic)
+        )
+
+    def encloses(self, other: Span) -> bool:
+        """Return whether the span has all bundles of another, whatever their filters are."""
+        ends_later = self.upto is None or (other.upto is not None and covers(self.upto, other.upto))
+        return ends_later and covers(other.after, self.after) and set(self.gaps) <= set(other.gaps)
+
+    def cut_at(self, vector: VersionVector) -> Span:
+        """Return the part of the span up to a version vector."""
+        if self.upto is not None:
+            vector = {
+                each: min(at, vector[each]) for each, at in self.upto.items() if each in vector
+            }
+        return replace(self, upto=vector)
+
+    def without(self, gap: StreamGap) -> Span:
+        """Return the span without the messages of a gap."""
+        gaps, after = [*self.gaps, gap], self.after
+        if gap[1] == START or len(gaps) > GAPS_MAX:
+            stream, _, upto = gaps.pop(-1 if gap[1] == START else 0)
+            after = after | {stream: max(upto, after.get(stream, START))}
+        return replace(self, after=after, gaps=tuple(gaps))
+
+
+Spans: TypeAlias = Annotated[tuple[Span, ...], Meta(max_length=SPANS_MAX)]
+
+
+class SessionHistory(Struct, array_like=True):
+    """The history of one session. It is stored, replicated and migrated with the session."""
+
+    collected: Spans = ()
+    """The messages that wait in the session, or that its client has acknowledged."""
+    acknowledged: Spans = ()
+    """Messages that the client has acknowledged on other devices. They are skipped if they still wait or arrive."""
+    unsubscribed: frozenset[int] = frozenset()
+    """The hashes of filters that the client has ended, so that a merge does not bring them back."""
+    merges: Annotated[int, Meta(ge=0, lt=1 << 62)] = 0
+    """The number of merges so far."""
+    clean_epoch: int = 0
+    """The epoch at which the client began the session with a clean start, which discards older sessions; else 0."""
+
+    def has_collected(self, topic: str, stamp: Stamp) -> bool:
+        """Return whether a message is in the session, is done, or will be collected when it arrives."""
+        return any(span.has(topic, stamp) for span in self.collected)
+
+    def has_imported(self, topic: str, stamp: Stamp) -> bool:
+        """Return whether a message that arrives now was collected on another device already."""
+        spans = self.collected  # closed spans come first, and most sessions have none
+        return bool(spans and spans[0].upto is not None) and any(
+            span.upto is not None and span.has(topic, stamp) for span in spans
+        )
+
+    def is_acknowledged(self, topic: str, stamp: Stamp) -> bool:
+        """Return whether the client has acknowledged a message on another device."""
+        spans = self.acknowledged
+        return bool(spans) and any(span.has(topic, stamp) for span in spans)
+
+    def follow(self, filters: frozenset[str], vector: VersionVector, *, extends: bool) -> None:
+        """Record that the session collects for exactly these filters, from a version vector on.
+
+        Args:
+            filters: The filters at QoS 1 and 2, without shared subscriptions.
+            vector: The device's version vector.
+            extends: Whether new filters share the newest open span, which then begins later.
+        """
+        closed = [span for span in self.collected if span.upto is not None]
+        opened = [
+            replace(span, filters=span.filters & filters)
+            for span in self.collected
+            if span.upto is None and span.filters & filters
+        ]
+        if new := filters.difference(*(span.filters for span in opened)):
+            if opened and (extends or len(opened) >= SPANS_MAX // 2):
+                new |= opened.pop().filters
+            opened.append(Span(new, vector))
+        self.collected = _limited([*closed, *opened])
+
+    def miss(self, gap: StreamGap) -> None:
+        """Record that the session's device has skipped some messages."""
+        self.collected = tuple(
+            span.without(gap) if span.upto is None else span for span in self.collected
+        )
+
+    def lacks(self, gap: StreamGap) -> bool:
+        """Return whether some of these messages are in a gap of the session."""
+        return any(overlaps(gap, each) for span in self.collected for each in span.gaps)
+
+    def up_to(self, vector: VersionVector) -> tuple[Span, ...]:
+        """Return the collected messages up to a version vector."""
+        return tuple(span.cut_at(vector) for span in self.collected)
+
+    def add_collected(self, spans: Iterable[Span]) -> None:
+        """Record that the session has taken over the messages of closed spans."""
+        self.collected = _limited([*spans, *self.collected])
+
+    def add_acknowledged(self, spans: Iterable[Span]) -> None:
+        """Record that the client has acknowledged the messages of closed spans."""
+        self.acknowledged = _limited([*self.acknowledged, *spans])
+
+
+def _limited(spans: list[Span]) -> tuple[Span, ...]:
+    """Return the last SPANS_MAX spans, without those that are empty or part of another."""
+    kept: list[Span] = []
+    for span in spans:
+        is_empty = span.upto is not None and covers(span.after, span.upto)
+        if not is_empty and not any(_is_part(span, of=each) for each in kept):
+            kept = [*(each for each in kept if not _is_part(each, of=span)), span]
+    return tuple(kept[-SPANS_MAX:])
+
+
+def _is_part(span: Span, *, of: Span) -> bool:
+    """Return whether a span adds nothing to another. An open span does not replace a closed one: see `has_imported`."""
+    is_alike = (span.upto is None) == (of.upto is None)
+    return is_alike and span.filters <= of.filters and of.encloses(span)

@@ -1,0 +1,191 @@
+"""Fetches the other sessions of a client from their devices, merges them into the local one, and releases them.
+
+Decides: when a merge is tried. That is when a session arrives here or raises its epoch, and whenever another session is
+announced, which shows that its device can be reached. If that device does not answer, its replica is used.
+
+On failure: both sessions stay as they are. A merge is retried while its source answers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import TYPE_CHECKING
+
+from flockmq_broker.base.errors import StoreFailed
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.server.migration.host import MigrationError, wait_until
+from flockmq_broker.server.migration.limits import (
+    ASK_AGAIN_S,
+    CALL_S,
+    FETCHES_MAX,
+    MERGE_PROBES,
+    PAUSE_S_MAX,
+    RETRY_S,
+)
+from flockmq_broker.server.migration.merging.backlog_merge import BacklogMerge
+from flockmq_broker.server.migration.transfer.fetch import SessionFetch
+from flockmq_broker.server.migration.transfer.restore import record_losses
+from flockmq_broker.server.migration.transfer.search import Source, sources_of
+from flockmq_broker.server.migration.wire import (
+    DirectoryRow,
+    MergeTerms,
+    OpenRequest,
+    ReleaseRequest,
+    RowKind,
+)
+from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
+
+if TYPE_CHECKING:
+    from flockmq_broker.server.migration.channel import MigrationChannel
+    from flockmq_broker.server.migration.directory import SessionDirectory
+    from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.owned_session import OwnedSession
+    from flockmq_broker.server.migration.transfer.fetch import FetchedSession
+    from flockmq_broker.server.migration.transfer.search import SourceSearch
+
+__all__ = ["SessionMerger"]
+
+logger = get_logger(__name__)
+
+
+class SessionMerger:
+    """The merges into the sessions of one device."""
+
+    def __init__(
+        self,
+        host: MigrationHost,
+        channel: MigrationChannel,
+        directory: SessionDirectory,
+        search: SourceSearch,
+    ) -> None:
+        self._host, self._channel, self._directory, self._search = host, channel, directory, search
+        self._running: dict[tuple[OwnedSession, int, str], asyncio.Task[None]] = {}
+        """By session, and the lineage and owner of the session that it absorbs."""
+        self._announced: set[tuple[OwnedSession, int, str]] = set()
+        """The running merges whose source was announced again since their last attempt began."""
+        self._slots = asyncio.Semaphore(FETCHES_MAX)
+
+    def others(self, held: OwnedSession) -> list[Source]:
+        """Return the sessions and replicas that a session may absorb, highest epoch first."""
+        name, directory = held.name, self._directory
+        return [
+            source
+            for source in sources_of(directory, name.key)
+            if directory.can_merge(source.device)
+            and (
+                source.owner != self._host.device
+                if source.row.line == name.line
+                else not held.is_separate and not source.row.is_duplicate
+            )
+        ]
+
+    def merge(self, held: OwnedSession, sources: list[Source]) -> list[asyncio.Task[None]]:
+        """Start to absorb the sessions that these `others` belong to, and return the tasks."""
+        tasks = []
+        for target in {(held, source.row.line, source.owner): None for source in sources}:
+            self._announced.add(target)
+            if target not in self._running:
+                self._running[target] = self._host.spawn(self._merge(*target))
+            tasks.append(self._running[target])
+        return tasks
+
+    def repair(self, held: OwnedSession) -> None:
+        """Start to take from a session's own replica what this device has missed in a gap of the mesh."""
+        if not held.is_in_repair:
+            held.is_in_repair = True
+            self._host.spawn(self._repair(held))
+
+    async def _repair(self, held: OwnedSession) -> None:
+        try:
+            async with self._slots, held.merge_lock:
+                if (device := self._directory.replica_holder) in self._host.linked:
+                    await self._absorb(held, device, held.name.line)
+        except MigrationError as error:
+            logger.info("the session of %s is not repaired: %s", held.session.client_id, error)
+        finally:
+            held.is_in_repair = False
+
+    async def _merge(self, held: OwnedSession, line: int, owner: str) -> None:
+        target, unanswered, pause_s = (held, line, owner), 0, RETRY_S
+        try:
+            while held.is_owned and (target in self._announced or 0 < unanswered < MERGE_PROBES):
+                self._announced.discard(target)
+                sources = [s for s in self.others(held) if (s.row.line, s.owner) == (line, owner)]
+                if not sources or self._discard_if_cleaned(held, sources[0]):
+                    return
+                source = await self._search.first(sources)
+                unanswered = unanswered + 1 if source is None else 0
+                if source is not None and not await self._try(held, source, sources):
+                    self._announced.add(target)
+                    await asyncio.sleep(pause_s)
+                    pause_s = min(2 * pause_s, ASK_AGAIN_S)
+        finally:
+            del self._running[target]
+            self._announced.discard(target)
+
+    def _discard_if_cleaned(self, held: OwnedSession, source: Source) -> bool:
+        """End a lineage that is older than the clean start of a session. Return whether it was."""
+        row, clean_epoch = source.row, held.tracker.history.clean_epoch
+        is_older = row.line != held.name.line and row.epoch < clean_epoch
+        if is_older:
+            self._directory.put(DirectoryRow(row.key, row.line, clean_epoch, RowKind.END))
+        return is_older
+
+    async def _try(self, held: OwnedSession, source: Source, holders: list[Source]) -> bool:
+        """Absorb and release a session. Return False if that must be tried again."""
+        host, name, line = self._host, held.session.client_id, source.row.line
+        held.tracker.pause(PAUSE_S_MAX)
+        try:
+            async with self._slots, held.merge_lock:
+                fetched = await self._absorb(held, source.device, line)
+        except MigrationError as error:
+            logger.info("the sessions of %s cannot be merged yet: %s", name, error)
+            return False
+        finally:
+            held.tracker.resume()
+        if fetched is None:
+            return True
+        if source.row.has is RowKind.COPY:
+            record_losses(host, name, fetched)
+        elif line == held.name.line and not fetched.state.has_lost:
+            host.log.withdraw_loss(ReaderKind.CLIENT, name, LossCause.NOT_IN_COPY)
+        return await self._release(source, holders, fetched.state.revision)
+
+    async def _absorb(self, held: OwnedSession, device: str, line: int) -> FetchedSession | None:
+        """Merge the session or replica that a device has. Return None if it has none, or another client uses it."""
+        host, name = self._host, held.session.client_id
+        if not await wait_until(lambda: not host.is_joining, CALL_S):
+            raise MigrationError("this device is still joining the fleet")
+        age_s = None if held.connected_s is None else time.monotonic() - held.connected_s
+        request = OpenRequest(name, held.name.key, line, None, MergeTerms(age_s))
+        fetched = await SessionFetch(host, self._channel, device, request).run()
+        if fetched is None:
+            return None
+        if not held.is_owned or fetched.state.history is None:
+            host.log.close(fetched.reader)
+            return None
+        merge = BacklogMerge(host, held, fetched, fetched.state.history)
+        await merge.run()
+        logger.info("the session of %s has taken %d messages from %s", name, merge.taken, device)
+        return fetched
+
+    async def _release(self, source: Source, holders: list[Source], revision: int) -> bool:
+        """Let the devices drop an absorbed session and its replicas, once the merge is durable here."""
+        request = ReleaseRequest(source.row.line, source.owner, revision)
+        try:
+            await self._host.saved()
+            if not await self._channel.call(source.device, request, bool):
+                return False
+            for each in holders:
+                if each != source and each.row.has is RowKind.COPY:
+                    self._host.spawn(self._release_replica(each.device, request))
+        except (MigrationError, StoreFailed):
+            return False
+        return True
+
+    async def _release_replica(self, device: str, request: ReleaseRequest) -> None:
+        try:
+            await self._channel.call(device, request, bool)
+        except MigrationError as error:  # it is merged when its device announces it again
+            logger.debug("a replica on %s is not released: %s", device, error)

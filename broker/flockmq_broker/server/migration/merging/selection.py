@@ -1,0 +1,94 @@
+"""Selects the messages that a session takes from another session of its client, and infers what the client has had.
+
+A message is taken unless the session has collected it, too. The client has acknowledged what the other session has
+collected and no longer has: in each stream, everything before the first message that waits.
+
+A message that was in a queue when its device restarted has no stamp. It is left out if the session has collected all
+that the other one has, as after a migration. This module reads no clock and does no I/O.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.server.migration.checkpoints import covers
+from flockmq_broker.server.migration.merging.history import matches_any
+
+if TYPE_CHECKING:
+    from flockmq_broker.server.migration.checkpoints import VersionVector
+    from flockmq_broker.server.migration.merging.history import SessionHistory
+    from flockmq_broker.storage.delivery_log.entry import LogEntry, Stamp
+
+__all__ = ["MergeSelection"]
+
+
+class MergeSelection:
+    """The decisions of one merge.
+
+    Args:
+        own: The history of the session that continues.
+        other: The history of the session that it absorbs.
+        cut: The version vector of the other session's device at the snapshot of its backlog.
+        filters: The filters of the session that continues, before the merge.
+        ended: The other session's filters that the client has unsubscribed from.
+    """
+
+    def __init__(
+        self,
+        own: SessionHistory,
+        other: SessionHistory,
+        cut: VersionVector,
+        filters: frozenset[str],
+        ended: frozenset[str],
+    ) -> None:
+        self._own, self._other, self._cut = own, other, cut
+        self._filters, self._ended = filters, ended
+        self._other_spans = other.up_to(cut)
+        self._done = dict(cut)
+        """The version vector up to which nothing waits in the other session."""
+        self._is_exact = True
+        """False once a message without a stamp was left out, since its place in `_done` is unknown."""
+        self._enclosed: dict[str, bool] = {}
+
+    def takes(self, entry: LogEntry, vector: VersionVector) -> bool:
+        """Return whether to take the next message of the other session, given this device's version vector."""
+        topic, stamp = entry.topic, entry.stamp
+        if stamp is not None:
+            is_needed = self._is_needed(topic, stamp, vector)
+        elif entry.retained and entry.payload:  # any subscriber gets a topic's current value
+            is_needed = not matches_any(self._filters, topic)
+        else:
+            is_needed = not (covers(vector, self._cut) and self._is_enclosed(topic))
+            self._is_exact &= is_needed
+        is_wanted = matches_any(self._filters, topic) or not matches_any(self._ended, topic)
+        return is_needed and is_wanted
+
+    def commit(self, *, has_lost: bool) -> None:
+        """Add the other history to the session's own. With `has_lost`, a missing message may not be acknowledged."""
+        own, other = self._own, self._other
+        own.merges += 1
+        own.add_acknowledged(other.acknowledged)
+        if self._is_exact and not has_lost:
+            own.add_collected(self._other_spans)
+            own.add_acknowledged(other.up_to(self._done))
+
+    def _is_needed(self, topic: str, stamp: Stamp, vector: VersionVector) -> bool:
+        if self._other.is_acknowledged(topic, stamp):
+            return False
+        stream, at = stamp[:2], stamp[2:4]
+        if stream in self._done:
+            self._done[stream] = min(self._done[stream], (at[0], at[1] - 1))
+        # A message that has not arrived here may never come, so it is taken unless an earlier merge has brought it.
+        if stream in vector and at <= vector[stream]:
+            return not self._own.has_collected(topic, stamp)
+        return not self._own.has_imported(topic, stamp)
+
+    def _is_enclosed(self, topic: str) -> bool:
+        """Return whether the session has collected all messages on a topic that the other one has."""
+        if topic not in self._enclosed:
+            own = [span for span in self._own.collected if matches_any(span.filters, topic)]
+            other = [span for span in self._other_spans if matches_any(span.filters, topic)]
+            self._enclosed[topic] = bool(other) and all(
+                any(span.encloses(each) for span in own) for each in other
+            )
+        return self._enclosed[topic]

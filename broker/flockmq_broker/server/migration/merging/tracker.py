@@ -1,0 +1,181 @@
+"""Follows the messages of a session that can migrate: keeps its history, and skips what its client has had elsewhere.
+
+A queued message has no identity of its own, so the tracker remembers the stamps of those in the session's queue and
+window. These are in memory only. While the client is away, messages wait in the delivery log, which stores stamps.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.wire.hashes import text_hash
+from flockmq_broker.server.clients.sessions.migration_interface import DeliveryTracker
+from flockmq_broker.server.migration.limits import ENDED_FILTERS_MAX, MEET_S, PAUSE_S_MAX
+from flockmq_broker.server.migration.tap import collected_filters
+
+if TYPE_CHECKING:
+    from flockmq_broker.server.clients.sessions.session import Session
+    from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
+    from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.merging.history import SessionHistory
+    from flockmq_broker.storage.delivery_log.entry import Stamp
+
+__all__ = ["SessionTracker"]
+
+_BURST_S: Final = 1.0
+"""Subscriptions that follow each other within this time share a span of the history."""
+_SPARE_STAMPS: Final = 256
+"""Stamps of finished messages that may pile up, so that they are dropped in batches."""
+
+
+class SessionTracker(DeliveryTracker):
+    """The history and the message stamps of one session. It is attached to the session until `close`."""
+
+    def __init__(self, host: MigrationHost, session: Session, history: SessionHistory) -> None:
+        self.history = history
+        self.stamps: dict[int, Stamp] = {}
+        """By journal serial, in order: the stamps of the messages in the session's queue and window."""
+        self.unstamped = 0
+        """The number of messages without a stamp so far, such as jobs at QoS 2. No other session collects these."""
+        self.last_done: Stamp | None = None
+        """The newest message that the client has acknowledged together with all before it."""
+        self.connected_clock = 0
+        """The hybrid clock at which the client last connected."""
+        self._host, self._session = host, session
+        self._stamps_max = _SPARE_STAMPS
+        self._subscribed_s = self._repair_began_s = self._repaired_s = -math.inf
+        self._resume_timer: asyncio.TimerHandle | None = None
+        self._resume_s = 0.0
+        self._is_store_due = False
+        session.tracker = self
+        host.router.stamp_users += 1
+        self._follow_filters()
+
+    def close(self) -> None:
+        """Detach from the session, and delete the stored history."""
+        self.resume()
+        self._session.tracker = None
+        self._host.router.stamp_users -= 1
+        self._host.store("history", self._session.client_id, None)
+
+    def store(self) -> None:
+        """Store the history."""
+        self._is_store_due = False
+        if self._session.tracker is self:
+            self._host.store("history", self._session.client_id, self.history)
+
+    def store_soon(self) -> None:
+        """Store the history, once for all changes that are made together, such as a thousand new filters."""
+        if not self._is_store_due:
+            self._is_store_due = True
+            asyncio.get_running_loop().call_soon(self.store)
+
+    # Filters.
+
+    def on_filter(self, topic_filter: str) -> None:
+        """Record that a subscription was added, changed or removed."""
+        history, ended = self.history, {text_hash(topic_filter)}
+        if topic_filter in self._session.subscriptions:
+            history.unsubscribed -= ended
+        elif len(history.unsubscribed) < ENDED_FILTERS_MAX:
+            history.unsubscribed |= ended
+        self._follow_filters()
+        self._subscribed_s = time.monotonic()
+
+    def _follow_filters(self) -> None:
+        self.history.follow(
+            collected_filters(self._session.subscriptions),
+            self._host.vector(),
+            extends=time.monotonic() < self._subscribed_s + _BURST_S,
+        )
+        self.store_soon()
+
+    # Called by the broker: see `DeliveryTracker`.
+
+    def admits(
+        self, topic: str, payload: bytes, stamp: Stamp, source: MessageSource | None
+    ) -> bool:
+        """Return whether the session gets a message from the mesh: not if it has had it on another device."""
+        history = self.history
+        if history.has_imported(topic, stamp) or history.is_acknowledged(topic, stamp):
+            return self._is_current_value(topic, payload, stamp)
+        if source is not None and source[2]:
+            self._on_late(stamp)
+        return True
+
+    def is_acknowledged(self, topic: str, payload: bytes, stamp: Stamp) -> bool:
+        """Return whether the client has had a message of its backlog on another device, so that it is skipped."""
+        is_repeat = self.history.is_acknowledged(topic, stamp)
+        return is_repeat and not self._is_current_value(topic, payload, stamp)
+
+    def _is_current_value(self, topic: str, payload: bytes, stamp: Stamp) -> bool:
+        """Return whether a message is its topic's retained value. It is repeated, in case an older one came since."""
+        value = self._host.mesh.retained.get(topic)
+        return value is not None and (value.clock, value.payload) == (stamp[4], payload)
+
+    def _on_late(self, stamp: Stamp) -> None:
+        """Pause while repair brings messages that are older than the connection.
+
+        The client may have had these on the other side of a network partition, which the merge is about to show.
+        """
+        if self._session.output is None or stamp[4] > self.connected_clock:
+            return
+        now_s = time.monotonic()
+        if now_s > self._repaired_s + PAUSE_S_MAX:
+            self._repair_began_s = now_s
+        self._repaired_s = now_s
+        if now_s + MEET_S < self._repair_began_s + PAUSE_S_MAX:
+            self.pause(MEET_S)
+
+    def on_queued(self, serial: int, stamp: Stamp | None) -> None:
+        """Record the stamp of a message that has entered the session's queue or window."""
+        if stamp is None:
+            self.unstamped += 1
+            return
+        self.stamps[serial] = stamp
+        if len(self.stamps) > self._stamps_max:
+            self.drop_finished()
+
+    def drop_finished(self) -> None:
+        """Drop the stamps of acknowledged messages, and advance `last_done`."""
+        session = self._session
+        in_flight, queue = set(session.window.serials.values()), session.queue.messages
+        first_queued, oldest = queue[0][3] if queue else math.inf, session.oldest_serial or math.inf
+        finished: list[int] = []
+        for serial, stamp in self.stamps.items():
+            if serial >= first_queued:
+                break
+            if serial < oldest:
+                self.last_done = stamp
+            if serial not in in_flight:
+                finished.append(serial)
+        for serial in finished:
+            del self.stamps[serial]
+        self._stamps_max = 2 * len(self.stamps) + _SPARE_STAMPS
+
+    # Pauses.
+
+    def pause(self, seconds: float) -> None:
+        """Hold the session's messages back for at least this long, or until `resume`."""
+        loop = asyncio.get_running_loop()
+        self._resume_s = max(self._resume_s, loop.time() + seconds)
+        if self._resume_timer is None:
+            self._host.router.pause(self._session)
+            self._resume_timer = loop.call_later(seconds, self._resume_if_due, self._resume_s)
+
+    def resume(self) -> None:
+        """End the pause, if there is one."""
+        if self._resume_timer is not None:
+            self._resume_timer.cancel()
+            self._resume_timer, self._resume_s = None, 0.0
+            self._host.router.resume(self._session)
+
+    def _resume_if_due(self, planned_s: float) -> None:
+        if self._resume_s <= planned_s:
+            self.resume()
+        else:
+            loop = asyncio.get_running_loop()
+            self._resume_timer = loop.call_at(self._resume_s, self._resume_if_due, self._resume_s)

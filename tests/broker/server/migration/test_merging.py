@@ -1,0 +1,240 @@
+"""Two sessions of one client merge when they meet: what it missed comes late, and nothing acknowledged comes again."""
+
+import asyncio
+
+import pytest
+
+from flockmq_broker.mqtt import packets
+from flockmq_broker.storage.delivery_log.losses import LossCause
+from tests.broker.server.migration.site import numbers
+
+pytestmark = pytest.mark.virtual_time
+
+
+async def second_session(site, client, qos=1, topic_filter="t"):
+    """Cut off the device that has neither a's sessions nor their replicas, and let a client subscribe again there."""
+    device = site.other_than("a", site.keeper_of("a"))
+    site.cut(device)
+    await asyncio.sleep(3)
+    assert await client.connect(device) is False
+    await client.subscribe(topic_filter, qos)
+    return device
+
+
+@pytest.mark.parametrize("qos", [1, 2])
+@pytest.mark.parametrize("departure", ["leaves", "vanishes", "its device restarts"])
+async def test_after_no_session_each_message_comes_once(site, qos, departure):
+    await site.boot("abc")
+    client = await site.subscribed("a", qos)
+    await site.publish("a", [b"before"], qos=2)
+    if departure == "vanishes":
+        client.vanish()
+    else:
+        await client.leave()
+    await site.publish("a", numbers(0, 5), qos=2)
+    device = await second_session(site, client, qos)
+    await site.publish(device, numbers(0, 5, b"here"), qos=2)
+    await site.publish("a", numbers(0, 5, b"there"), qos=2)
+    if departure == "its device restarts":
+        await site.kill("a")
+        await site.boot("a")
+    await site.heal(6)
+    for each in "abc":
+        await client.leave()
+        await site.publish("b", [each.encode()], qos=2)
+        assert await client.connect(each)
+        await asyncio.sleep(2)
+    expected = [b"before", *numbers(0, 5, b"here"), *numbers(0, 5, b"there"), *numbers(0, 5)]
+    assert client.got == [*expected, b"a", b"b", b"c"]
+    assert [site.lost(each) for each in "abc"] == [[], [], []]
+
+
+async def test_sessions_merge_while_their_client_is_away_and_one_replica_is_left(site):
+    await site.boot("abc")
+    client = await site.subscribed("a")
+    await client.leave()
+    await site.publish("a", numbers(0, 3))
+    device = await second_session(site, client)
+    await client.leave()
+    await site.publish(device, numbers(3, 6))
+    await site.heal(15)
+    assert (site.holders(), list(site.replicas().values())) == ([device], [[6]])
+    await site.kill(device)
+    assert await client.connect("a")
+    await asyncio.sleep(0.1)
+    assert client.got == numbers(0, 6)
+
+
+async def test_session_merges_with_the_replica_of_a_dead_device_and_later_with_that_device(site):
+    await site.boot("abc")
+    client = await site.subscribed("a")
+    await client.leave()
+    await site.publish("a", numbers(0, 3))
+    device = await second_session(site, client)
+    await site.kill("a")
+    await site.heal(6)
+    assert client.got == numbers(0, 3)
+    await site.boot("a", 6)
+    assert (client.got, site.holders()) == (numbers(0, 3), [device])
+
+
+async def test_old_session_is_found_although_a_power_cut_has_erased_the_directory(site):
+    await site.boot("abc")
+    client = await site.subscribed("a")
+    device = site.other_than("a", site.keeper_of("a"))
+    await client.leave()
+    await site.publish("a", numbers(0, 10))
+    await asyncio.sleep(1)
+    for each in "abc":
+        await site.kill(each)
+    await site.boot(device, 4)
+    assert await client.connect(device) is False
+    await client.subscribe("t", 1)
+    await site.boot(sorted(set("abc") - {device}), 4)
+    assert (client.got, site.holders()) == (numbers(0, 10), [device])
+
+
+async def test_new_device_takes_the_messages_that_are_history_to_it(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await client.leave()
+    await site.publish("a", numbers(0, 3))
+    site.cut("n")
+    await site.boot("n")
+    assert await client.connect("n") is False
+    await client.subscribe("t", 1)
+    await site.publish("n", [b"own"])
+    await site.heal(6)
+    assert client.got == [b"own", *numbers(0, 3)]
+
+
+@pytest.mark.parametrize("is_connected", [True, False])
+async def test_what_was_acknowledged_across_a_split_is_not_repaired_to_the_client(
+    site, is_connected
+):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    site.cut("a")
+    await asyncio.sleep(3)
+    await site.publish("a", numbers(0, 20), each_s=0.1)
+    client.vanish()
+    await site.publish("a", [b"missed"])
+    assert await client.connect("b")
+    if not is_connected:
+        await client.leave()
+    await site.heal()
+    assert await client.connect("b")
+    await asyncio.sleep(0.1)
+    assert client.got == [*numbers(0, 20), b"missed"]
+
+
+async def test_late_messages_do_not_leave_the_client_with_an_old_retained_value(site):
+    await site.boot("abc")
+    client = await site.subscribed("a")
+    await client.leave()
+    await site.publish("a", [b"old"], retained=True)
+    await site.publish("a", [b"new"], retained=True)
+    await site.publish("a", [b"event"], "u")
+    device = await second_session(site, client)
+    await site.publish(device, [b"newest"], retained=True)
+    await site.heal(6)
+    assert client.got == [b"new", b"newest", b"old", b"new", b"newest"]
+
+
+async def test_filters_of_the_old_session_bring_their_backlog(site):
+    await site.boot("abc")
+    client = await site.subscribed("a")
+    await client.leave()
+    device = await second_session(site, client, topic_filter="u")
+    await site.publish(device, [b"0"])
+    await site.publish("a", [b"1"])
+    await site.heal()
+    await site.publish("a", [b"2"])
+    assert sorted(client.got) == numbers(0, 3)
+
+
+async def test_clean_start_discards_a_session_that_turns_up_later(site):
+    await site.boot("abc")
+    client = await site.subscribed("a", expiry_s=1000)
+    device = site.other_than("a", site.keeper_of("a"))
+    await client.leave()
+    await site.publish("a", [b"0"])
+    site.cut(device)
+    await site.kill(device)
+    await site.boot(device, 4)
+    await client.connect(device, clean=True)
+    await site.heal()
+    assert (client.got, site.holders()) == ([], [device])
+    assert site[device].clients.sessions["c"].subscriptions == {}
+
+
+async def test_two_live_clients_that_meet_after_a_split_each_get_everything(site):
+    await site.boot("abc")
+    one, other = await site.subscribed("a"), site.client()
+    device = await second_session(site, other)
+    await site.publish("a", [b"0"])
+    await site.publish(device, [b"1"])
+    await site.heal(8)
+    assert sorted(one.got) == sorted(other.got) == numbers(0, 2)
+    assert site.sessions("a").duplicates == (f"c on {device}",)
+
+
+async def test_connection_that_a_load_balancer_keeps_open_is_no_second_client(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    old = client._wire
+    old._connection.is_heard_since = lambda _: True  # its TCP peer answers
+    client.vanish()
+    client.address = "192.0.2.8"
+    await site.publish("b", [b"0"])
+    assert await client.connect("b")
+    await asyncio.sleep(1)
+    old.send(packets.PINGREQ_PACKET)  # one packet that was delayed
+    await asyncio.sleep(3)
+    old.abort()
+    await site.publish("b", [b"1"])
+    await asyncio.sleep(3)
+    assert (client.got, site.holders(), site.sessions("b").duplicates) == (numbers(0, 2), ["b"], ())
+
+
+async def test_half_open_connection_does_not_touch_the_replicas_of_other_sessions(site):
+    await site.boot("ab")
+    logger, board = await site.subscribed("b", name="logger"), await site.subscribed("a")
+    await logger.leave()
+    board.vanish()
+    assert await board.connect("b")
+    await asyncio.sleep(14)
+    await site.publish("a", numbers(0, 10))
+    await site.kill("b")
+    assert await logger.connect("a")
+    await asyncio.sleep(0.1)
+    assert logger.got == numbers(0, 10)
+
+
+async def test_loss_that_a_replica_had_to_name_is_withdrawn_when_the_owner_returns(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    client.vanish()
+    await site.publish("b", [b"0"])
+    await site.kill("b")
+    site.cut("a")
+    await site.boot("b", 4)
+    assert await client.connect("b")
+    assert (client.got, site.lost("b")) == ([], [(0, LossCause.NOT_IN_COPY)])
+    await site.heal()
+    assert (client.got, site.lost("b")) == ([b"0"], [])
+
+
+async def test_resent_qos2_message_is_not_published_again_but_a_new_one_with_its_id_is(site):
+    await site.boot("ab")
+    watcher, client = await site.subscribed("b", 2, name="w"), await site.subscribed("a", 1, "u")
+    field = packets.string_field("t")
+    for packet_id in (1, 2):
+        client.send(packets.publish_frame(4, field, b"first", packet_id))
+    await asyncio.sleep(0.1)
+    client.vanish()
+    assert await client.connect("b")
+    client.send(packets.publish_frame(4 | packets.FLAG_DUP, field, b"first", 1))
+    client.send(packets.publish_frame(4, field, b"another client's", 2))
+    await asyncio.sleep(0.1)
+    assert watcher.got == [b"first", b"first", b"another client's"]

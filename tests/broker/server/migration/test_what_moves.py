@@ -1,0 +1,118 @@
+"""Everything of a session moves with it: work queues, its will, its progress, and sessions from before an upgrade."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from tests.broker.server.migration.site import HERE, numbers
+
+pytestmark = pytest.mark.virtual_time
+
+
+@pytest.mark.parametrize("where", ["replica holder", "other"])
+async def test_jobs_of_an_absent_worker_outlast_its_device(site, where):
+    await site.boot("abc")
+    worker = await site.subscribed("a", topic_filter="$share/g/t")
+    holder = site.keeper_of("a")
+    device = holder if where == "replica holder" else site.other_than("a", holder)
+    await site.publish("b", [b"done"])
+    await asyncio.sleep(2)
+    await worker.leave()
+    await site.publish("b", numbers(0, 5))
+    await site.kill("a")
+    assert await worker.connect(device)
+    await asyncio.sleep(15)
+    assert (sorted(worker.got), site.lost(device)) == ([*numbers(0, 5), b"done"], [])
+
+
+async def test_new_replica_holder_gets_the_jobs_that_wait(site):
+    await site.boot("abc")
+    worker = await site.subscribed("a", topic_filter="$share/g/t")
+    first = site.keeper_of("a")
+    await worker.leave()
+    await site.publish("a", numbers(0, 5))
+    await site.kill(first)
+    await asyncio.sleep(20)
+    await site.kill("a")
+    assert await worker.connect(site.other_than("a", first))
+    await asyncio.sleep(15)
+    assert sorted(worker.got) == numbers(0, 5)
+
+
+@pytest.mark.parametrize("fate", ["runs", "is killed", "has it half open"])
+@pytest.mark.parametrize("returns", [True, False])
+async def test_return_to_another_device_ends_the_will_delay(site, fate, returns):
+    await site.boot("ab")
+    watcher = await site.subscribed("b", name="watcher")
+    client = site.client(expiry_s=1000, will=("t", b"will", 1, False), will_delay_s=20)
+    await client.connect("a")
+    await asyncio.sleep(1)
+    old = client._wire
+    if fate == "is killed":
+        await site.kill("a")
+    elif fate == "runs":
+        client.close()
+    client.vanish()
+    await asyncio.sleep(3)
+    if returns:
+        assert await client.connect("b")
+        await client.leave()
+    old.abort()
+    await asyncio.sleep(150)
+    assert watcher.got == [b"will"] * (not returns)
+
+
+async def test_progress_in_a_backlog_that_has_moved_outlasts_a_kill(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await client.leave()
+    await site.publish("a", numbers(0, 600))
+    router = site["b"].clients.router
+    router.limits = replace(router.limits, inflight_messages_max=1)
+    client.latency_s = 0.005
+    await client.connect("b")
+    await asyncio.sleep(4)
+    await site.kill("b")
+    assert 300 < len(client.got) < 600
+    await client.connect("a")
+    await asyncio.sleep(3)
+    assert list(dict.fromkeys(client.got)) == numbers(0, 600)
+    assert len(client.got) < 600 + 50  # half a second of this client
+
+
+async def upgraded(site, device, clients):
+    """Let clients subscribe while a device knows nothing of migration, as release 0.3.0, and restart it."""
+    site[device].clients.router.migration = None
+    for client in clients:
+        await client.connect(device)
+        await client.subscribe("t", 1)
+        await client.leave()
+    await site.publish(device, numbers(0, 3))
+    await site.stop(device)
+    await site.boot(device, 2)
+
+
+async def test_session_from_before_the_upgrade_follows_its_client(site):
+    await site.boot("ab")
+    client = site.client()
+    await upgraded(site, "a", [client])
+    assert await client.connect("b")
+    await site.publish("a", [b"3"])
+    await asyncio.sleep(1)
+    assert (client.got, site.holders()) == (numbers(0, 4), ["b"])
+    await site.kill("b")
+    assert await client.connect("a")
+
+
+async def test_programs_from_before_the_upgrade_keep_their_own_sessions_under_one_id(site):
+    await site.boot("ab")
+    programs = {device: site.client(address=HERE) for device in "ab"}
+    for device, program in programs.items():
+        await upgraded(site, device, [program])
+    await asyncio.sleep(3)
+    for device, program in programs.items():
+        assert await program.connect(device)
+    await asyncio.sleep(1)
+    assert [len(each.got) for each in programs.values()] == [6, 3]
+    assert site.replicas() == {}
