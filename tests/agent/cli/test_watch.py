@@ -134,7 +134,7 @@ def test_report_says_what_a_state_is_about_and_when_a_problem_was():
             last_problem="bad frame from b", last_problem_ago_s=300,
         )
     )  # fmt: skip
-    assert "model m: version 1, and version 2 is failed, sample: it is off by 3\n" in text
+    assert "model m: version 1, and version 2 has failed, sample: it is off by 3\n" in text
     assert "last event of links or disk: bad frame from b (5 min ago)\n" in text
     assert "no links: nothing reaches other devices now\n" in text
 

@@ -6,6 +6,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.payloads.problem import NOTE
+from flockmq_agent.contract.text.model_states import state_phrase
 from flockmq_agent.core.interfaces.sensor import silent_sensors
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_broker.api.runtime import wall_ms
@@ -69,7 +70,7 @@ def fleet_problems(world: Snapshot, now_ns: int, *, without: str = "") -> Iterat
         if status.state in _MODEL_PROBLEMS and states.get(device) != "stopped":
             runs = f"it still runs {status.running}" if status.running else "it runs none"
             yield ProblemFinding(
-                "model", f"{name} version {status.version} is {status.state}, and {runs}", status.reason,
+                "model", f"{name} version {status.version} {state_phrase(status.state)}, and {runs}", status.reason,
                 "publish a corrected version, or the previous one again", NOTE, device, name,
             )  # fmt: skip
 

@@ -238,7 +238,7 @@ def _model_event(before: ModelStatus | None, now: ModelStatus) -> tuple[Level, s
     because = f" ({now.reason})" if now.reason else ""
     match now.state:
         case "failed":
-            return "bad", f"{version} could not be started{because} on"
+            return "bad", f"{version} has failed{because} on"
         case "rolled-back":
             return "bad", f"{version} was rolled back{because} on"
         case "refused":

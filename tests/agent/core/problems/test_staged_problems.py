@@ -139,7 +139,7 @@ STAGED = [
         "a: no room to retain values", "the last: home/x", "delete unused topics",
         {"retained": {"not_retained": 3, "last_not_retained": "home/x"}},
     ),
-    Staged("b: pump version 2 is failed", "it needs 4 inputs", "publish a corrected version", heard=(failed_model(),)),
+    Staged("b: pump version 2 has failed", "it needs 4 inputs", "publish a corrected version", heard=(failed_model(),)),
     Staged("b: the CPU is too hot", "it has 85 °C", "heat sink", heard=(resources("b", temperature_c=85.0),)),
     Staged(
         "a: the bridge plant is away", "refused", "check that the broker",

@@ -113,7 +113,7 @@ def test_rollout_is_told_by_version(fleet):
     fleet.send(runs("b"), runs("c"), runs("d", "failed", "1", "no memory"))
     assert fleet.update() == [
         ("good", "m version 2 runs on b and c"),
-        ("bad", "m version 2 could not be started (no memory) on d"),
+        ("bad", "m version 2 has failed (no memory) on d"),
     ]
 
 

@@ -10,6 +10,7 @@ from flockmq_agent.cli.commands.status.backlogs import render_backlogs
 from flockmq_agent.cli.output.problem_text import health_verdict, in_full
 from flockmq_agent.cli.output.tables import escaped
 from flockmq_agent.cli.output.text import count_of, duration, hour_text
+from flockmq_agent.contract.text.model_states import state_phrase
 from flockmq_agent.core.problems.report_problems import report_problems
 
 if TYPE_CHECKING:
@@ -276,7 +277,7 @@ def _render_models(report: DeviceReport, console: Console) -> None:
     for name, model in report.models.items():
         version, state = escaped(model.version or "none"), escaped(model.state)
         if model.about not in {None, model.version}:
-            state = f"and version {escaped(model.about or '')} is {state}"
+            state = f"and version {escaped(model.about or '')} {state_phrase(state)}"
         reason = f", {escaped(model.reason)}" if model.reason else ""
         console.print(f"model {escaped(name)}: version {version}, {state}{reason}")
         if model.errors:

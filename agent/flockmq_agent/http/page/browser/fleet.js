@@ -141,7 +141,7 @@ export class Fleet {
     for (const [name, state] of this.states) {
       const resources = this.resources.get(name) ?? {};
       const since = this.since.has(name) ? this.since.get(name) + this.offset : null; // by this browser's clock
-      found.set(name, { name, state, since, ...resources, models: [], senses: false, links: 0, decision: null, obstacles: 0 });
+      found.set(name, { name, state, since, ...resources, models: [], senses: Boolean(resources.sensors), links: 0, decision: null, obstacles: 0 });
     }
     const each = (section, use) => {
       for (const [key, record] of section) {

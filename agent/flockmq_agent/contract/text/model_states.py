@@ -1,0 +1,16 @@
+"""The states of a model version, as sentences have them."""
+
+from typing import Final
+
+__all__ = ["state_phrase"]
+
+_PHRASES: Final = {
+    "failed": "has failed",
+    "refused": "was refused",
+    "rolled-back": "was rolled back",
+}
+
+
+def state_phrase(state: str) -> str:
+    """Return the words that follow "version 3" for a version in this state."""
+    return _PHRASES.get(state, f"is {state}")
