@@ -55,7 +55,7 @@ NAMES: Final = (
     "walkers",
     "loop",
 )
-REPLAYS: Final = ("tracker", "floor")
+REPLAYS: Final = ("tracker", "floor", "frames")
 """The benchmarks that replay recordings, which are not part of the project."""
 
 

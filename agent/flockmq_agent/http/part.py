@@ -59,7 +59,9 @@ class HttpPart(Part):
             health.add_to,
             MetricsCollector(node, world, reports.collect, health.collect).add_to,
             self.page.add_to,
-            ImageRoutes(node, config.site, context.parts.get("pictures"), config.http.names).add_to,
+            ImageRoutes(
+                node, context.calls, config.site, context.parts.get("pictures"), config.http.names
+            ).add_to,
             SiteRoutes(sites.summaries, context.here.now_ms).add_to,
             context.parts.routes,
         ]

@@ -4,6 +4,7 @@
     GET  /pictures/{device}/{sensor}   the newest image that another device has published
     GET  /pictures/{name}.jpg          a stored image of an object
     POST /page/pictures                the list of available images, for the page
+    POST /page/camera                  the present frame of a camera's live view, of this device or of another
 
 With `pictures = "device"`, only programs on this machine get images; requests through a reverse proxy are not treated
 as local. With "fleet", every admitted client gets them.
@@ -13,23 +14,29 @@ from __future__ import annotations
 
 import ipaddress
 import time
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import msgspec
 from aiohttp import web
 
 from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.interfaces.http_routes import RouteAccess
 from flockmq_agent.http.client import client_of
-from flockmq_agent.http.page.requests import check_reader
-from flockmq_agent.sensors.images.limits import HEARD_MAX, SENT_BYTES_MAX
+from flockmq_agent.http.page.camera_settings import send_camera_settings
+from flockmq_agent.http.page.requests import check_reader, read_query
+from flockmq_agent.sensors.images.limits import HEARD_MAX, SENT_BYTES_MAX, SENT_SIDE_MAX, SIDE_MAX
+from flockmq_agent.sensors.images.live import LiveFrames, LiveRequest, fetch_frame
+from flockmq_broker.api.errors import CallError, CallFailed, Refused
 from flockmq_broker.api.topics import contract
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
+    from flockmq_agent.sensors.images.live import LiveFrame
     from flockmq_agent.sensors.images.part import ImagesPart
-    from flockmq_broker.api.node import Node
+    from flockmq_broker.api.node import Calls, Node
     from flockmq_broker.api.topics import Delivered
 
 __all__ = ["ImageRoutes"]
@@ -44,21 +51,35 @@ class _ReceivedImage(NamedTuple):
     heard_ns: int
 
 
+class _CameraQuery(LiveRequest, frozen=True, kw_only=True):
+    device: str
+    small: bool = False
+    """Whether a small frame is enough."""
+
+
 class ImageRoutes:
     """The routes that serve images on one device.
 
     Args:
         node: The device's node.
+        calls: The device's calls, which fetch the frames of other devices.
         site: The device's site.
         own: The images of the device's own cameras; None if none may be shown.
         proxy_names: Host names under which a reverse proxy serves the device.
     """
 
     def __init__(
-        self, node: Node, site: str, own: ImagesPart | None, proxy_names: Iterable[str] = ()
+        self,
+        node: Node,
+        calls: Calls,
+        site: str,
+        own: ImagesPart | None,
+        proxy_names: Iterable[str] = (),
     ) -> None:
         self._device = node.device
+        self._calls = calls
         self._site = site
+        self._fetched = LiveFrames()
         self._own = own
         self._proxy_names = {name.lower().rstrip(".") for name in proxy_names}
         self._received: dict[tuple[str, str], _ReceivedImage] = {}
@@ -71,6 +92,8 @@ class ImageRoutes:
         routes.add("GET", "/pictures/{sensor}", self._send_newest)
         routes.add("GET", "/pictures/{device}/{sensor}", self._send_received)
         routes.add("POST", "/page/pictures", self._list, access=RouteAccess.READ)
+        routes.add("POST", "/page/camera", self._send_live, access=RouteAccess.READ)
+        routes.add("POST", "/page/camera-settings", send_camera_settings, access=RouteAccess.READ)
 
     async def _send_newest(self, request: web.Request) -> web.Response:
         sensor = request.match_info["sensor"]
@@ -93,12 +116,44 @@ class ImageRoutes:
         device, sensor = request.match_info["device"], request.match_info["sensor"]
         if device == self._device:
             return await self._send_newest(request)
+        return _answer(self._received_image(device, sensor))
+
+    async def _send_live(self, request: web.Request) -> web.Response:
+        """Send a frame as JSON, with its image in Base64; no content if the client has the present one."""
+        query = read_query(request, _CameraQuery)
+        if query.device == self._device:
+            own = self._allowed(request, query.sensor)
+            frame = await own.live(query.sensor, SENT_SIDE_MAX if query.small else SIDE_MAX)
+        else:
+            check_reader(client_of(request))
+            frame = await self._fetch(query.device, query.sensor)
+        if frame is None or frame.view.frame == query.after:
+            return web.Response(status=web.HTTPNoContent.status_code)
+        return web.Response(body=msgspec.json.encode(frame), content_type="application/json")
+
+    async def _fetch(self, device: str, sensor: str) -> LiveFrame | None:
+        """Return the present frame of another device's camera.
+
+        Raises:
+            web.HTTPException: The camera publishes no images, or its device gives no frame.
+        """
+        self._received_image(device, sensor)
+        try:
+            fetch = partial(fetch_frame, self._calls, device, sensor)
+            return await self._fetched.get((device, sensor), fetch)
+        except (CallError, Refused, ValueError) as error:
+            is_earlier = isinstance(error, CallFailed) and error.kind == "no-service"
+            why = "it runs an earlier release, or keeps no pictures" if is_earlier else error
+            raise web.HTTPBadGateway(text=f"{device} sends no live view: {why}\n") from None
+
+    def _received_image(self, device: str, sensor: str) -> bytes:
+        """Return the last image that another device has published. Raises web.HTTPNotFound."""
         heard = self._received.get((device, sensor))
         if heard is None:
             raise web.HTTPNotFound(
                 text=f'{device} has published no picture of {sensor}; it does with pictures = "fleet"\n'
             )
-        return _answer(heard.jpeg)
+        return heard.jpeg
 
     async def _list(self, request: web.Request) -> web.Response:
         """List the cameras and the stored images that the client may see."""
@@ -111,7 +166,9 @@ class ImageRoutes:
         kept: list[dict[str, Any]] = []
         if own is not None:
             shown = [name for name in own.sensors if self._may_see(request, own, name)]
-            cameras += [{"device": self._device, "sensor": name, "age": 0} for name in shown]
+            cameras += [
+                {"device": self._device, "sensor": name, "age": 0, "own": True} for name in shown
+            ]
             kept = [each._asdict() for each in await own.kept() if each.sensor in shown]
         cameras.sort(key=lambda camera: (camera["device"], camera["sensor"]))
         return web.json_response({"cameras": cameras, "kept": kept})

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from flockmq_agent.http.page.rollbacks import RollbackRunner
     from flockmq_broker.api.node import Node
 
-__all__ = ["PageRequests", "check_reader"]
+__all__ = ["PageRequests", "check_reader", "read_query"]
 
 QueryT = TypeVar("QueryT")
 
@@ -173,10 +173,10 @@ class PageRequests:
         answers = self._answers if other is None else other.answers
         if not answers.is_watched:
             raise web.HTTPConflict(text="open the page first\n")
-        return answers, _read(request, kind)
+        return answers, read_query(request, kind)
 
     async def _publish(self, request: web.Request) -> web.Response:
-        client, ask = client_of(request), _read(request, _PublishRequest)
+        client, ask = client_of(request), read_query(request, _PublishRequest)
         try:
             check_topic_name(ask.topic, deletes=ask.retained and not ask.payload)
             if not client.may_publish(ask.topic):
@@ -192,7 +192,7 @@ class PageRequests:
         return web.Response(status=204)
 
     async def _roll_back(self, request: web.Request) -> web.Response:
-        client, ask = client_of(request), _read(request, _RollbackRequest)
+        client, ask = client_of(request), read_query(request, _RollbackRequest)
         check_reader(client)
         if self._rollbacks is None:
             raise web.HTTPNotFound(text="no operator's key is here; use `flockmq model rollback`\n")
@@ -202,7 +202,7 @@ class PageRequests:
         return _json(msgspec.json.encode(outcome.text))
 
     async def _drill(self, request: web.Request) -> web.Response:
-        client, ask = client_of(request), _read(request, _DrillRequest)
+        client, ask = client_of(request), read_query(request, _DrillRequest)
         if ask.drill not in self._drills:
             raise web.HTTPNotFound(text="only devices of a demo do this\n")
         self._drills[ask.drill](ask.subject)
@@ -230,7 +230,7 @@ def check_reader(client: HttpClient) -> None:
         )
 
 
-def _read(request: web.Request, kind: type[QueryT]) -> QueryT:
+def read_query(request: web.Request, kind: type[QueryT]) -> QueryT:
     """Decode the body of a request.
 
     Raises:

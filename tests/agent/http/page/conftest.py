@@ -14,13 +14,49 @@ CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
 
 
 @pytest.fixture(scope="module")
-def run():
-    """Run a story with a device and a page that is not open yet. All share one browser, whose start takes seconds."""
+def chromium():
+    """Return an event loop's runner and a browser in it. A module's tests share it, since its start takes seconds."""
     playwright = pytest.importorskip(
         "playwright.async_api", reason="Playwright is not installed: pip install playwright"
     )
     if CHROMIUM is None:
         pytest.skip("Chromium is not installed: apt install chromium")
+
+    arguments = ["--no-sandbox"] if os.geteuid() == 0 else []
+    with asyncio.Runner() as runner:
+        driver = runner.run(playwright.async_playwright().start())
+        browser = runner.run(driver.chromium.launch(executable_path=CHROMIUM, args=arguments))
+        yield runner, browser
+        runner.run(browser.close())
+        runner.run(driver.stop())
+
+
+@contextlib.asynccontextmanager
+async def new_page(browser, **options):
+    page = await browser.new_page(**options)
+    page.set_default_timeout(1_000 * DEADLINE_S)
+    try:
+        yield page
+    finally:
+        await page.context.close()
+
+
+@pytest.fixture
+def in_browser(chromium):
+    """Run a story with a page that is not open yet."""
+    runner, browser = chromium
+
+    async def whole(story):
+        async with new_page(browser) as page:
+            await story(page)
+
+    return lambda story: runner.run(whole(story))
+
+
+@pytest.fixture
+def run(chromium):
+    """Run a story with a device and a page that is not open yet."""
+    runner, browser = chromium
 
     async def tick(here):
         while True:
@@ -28,9 +64,10 @@ def run():
             await asyncio.sleep(1)
 
     async def whole(story, directory, options):
-        async with served(directory, **options) as here:
-            page = await browser.new_page(base_url=f"http://127.0.0.1:{here.server.port}")
-            page.set_default_timeout(1_000 * DEADLINE_S)
+        async with (
+            served(directory, **options) as here,
+            new_page(browser, base_url=f"http://127.0.0.1:{here.server.port}") as page,
+        ):
             ticking = asyncio.create_task(tick(here))
             try:
                 await story(here, page)
@@ -38,12 +75,5 @@ def run():
                 ticking.cancel()
                 with contextlib.suppress(asyncio.CancelledError):
                     await ticking
-                await page.context.close()
 
-    arguments = ["--no-sandbox"] if os.geteuid() == 0 else []
-    with asyncio.Runner() as runner:
-        driver = runner.run(playwright.async_playwright().start())
-        browser = runner.run(driver.chromium.launch(executable_path=CHROMIUM, args=arguments))
-        yield lambda story, directory, **options: runner.run(whole(story, directory, options))
-        runner.run(browser.close())
-        runner.run(driver.stop())
+    return lambda story, directory, **options: runner.run(whole(story, directory, options))

@@ -15,20 +15,18 @@ export function h(tag, props = {}, ...children) {
   return element;
 }
 
+/** Return an SVG element with these attributes and children. */
+export function svg(tag, attributes, ...children) {
+  const element = document.createElementNS(SVG, tag);
+  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
+  element.append(...children);
+  return element;
+}
+
 /** Return one of the SVG icons in index.html, with `words` as its label for screen readers. */
 export function sign(name, words = "") {
-  const svg = document.createElementNS(SVG, "svg");
-  const use = document.createElementNS(SVG, "use");
-  use.setAttribute("href", `#${name}`);
-  svg.setAttribute("class", `sign ${name}`);
-  if (words) {
-    svg.setAttribute("role", "img");
-    svg.setAttribute("aria-label", words);
-  } else {
-    svg.setAttribute("aria-hidden", "true");
-  }
-  svg.append(use);
-  return svg;
+  const label = words ? { role: "img", "aria-label": words } : { "aria-hidden": "true" };
+  return svg("svg", { class: `sign ${name}`, ...label }, svg("use", { href: `#${name}` }));
 }
 
 /** Set an element's text only if it has changed, to avoid needless repaints and screen reader announcements. */

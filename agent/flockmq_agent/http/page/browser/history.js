@@ -1,9 +1,8 @@
 // Charts of values over time: the mean as a line, and around it the range from minimum to maximum.
 
-import { h, moment, rounded, write, writeAll } from "./dom.js";
+import { h, moment, rounded, svg, write, writeAll } from "./dom.js";
 import { ask } from "./feed.js";
 
-const SVG = "http://www.w3.org/2000/svg";
 const SPANS = [[60, "Hour"], [1440, "Day"], [10080, "Week"], [43200, "Month"]];
 const POINTS = 240;
 const EVERY_MS = 60_000;
@@ -12,12 +11,8 @@ export const CHARTS = { minutes: 1440, points: 24 }; // range and resolution of 
 /** Return a chart of points `[minutes ago, minimum, mean, maximum]`. */
 export function draw(points, minutes) {
   const [width, height] = [reach(points, minutes), 100];
-  const svg = document.createElementNS(SVG, "svg");
-  svg.setAttribute("viewBox", `0 0 ${width} ${height}`);
-  svg.setAttribute("preserveAspectRatio", "none");
-  svg.setAttribute("role", "img");
+  const chart = svg("svg", { viewBox: `0 0 ${width} ${height}`, preserveAspectRatio: "none", role: "img", "aria-label": scale(points) || "nothing recorded yet" });
   const [low, high] = range(points);
-  svg.setAttribute("aria-label", scale(points) || "nothing recorded yet");
   const y = (one) => (high > low ? 4 + 92 * (1 - (one - low) / (high - low)) : 50).toFixed(1);
   for (const found of parts(points, width)) {
     const [first] = found;
@@ -25,11 +20,11 @@ export function draw(points, minutes) {
     const x = ([ago]) => (width - ago).toFixed(1);
     const line = (of) => part.map((point) => `${x(point)} ${y(of(point))}`);
     const band = [...line(([, least]) => least), ...line(([, , , most]) => most).reverse()];
-    add(svg, "path", { class: "band", d: `M${band.join("L")}Z` });
+    chart.append(svg("path", { class: "band", d: `M${band.join("L")}Z` }));
     const mean = line(([, , usual]) => usual);
-    add(svg, "path", { class: "line", d: `M${mean.join("L")}` });
+    chart.append(svg("path", { class: "line", d: `M${mean.join("L")}` }));
   }
-  return svg;
+  return chart;
 }
 
 /** Return a chart for a row, with its scale beside it. */
@@ -58,12 +53,6 @@ function parts(points, minutes) {
 }
 
 const range = (points) => [Math.min(...points.map(([, low]) => low)), Math.max(...points.map(([, , , high]) => high))];
-
-function add(svg, tag, attributes) {
-  const element = document.createElementNS(SVG, tag);
-  for (const [name, text] of Object.entries(attributes)) element.setAttribute(name, text);
-  svg.append(element);
-}
 
 /** A large chart of one value, with a choice of time ranges. Arrow keys and the pointer select single points. */
 export class History {

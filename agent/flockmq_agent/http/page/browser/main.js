@@ -1,6 +1,7 @@
 // Entry point of the page: connects the live feed to the panels.
 
 import { Backlogs } from "./backlogs.js";
+import { CameraDialog } from "./camera.js";
 import { Chosen } from "./chosen.js";
 import { Clients } from "./clients.js";
 import { h, moment, write } from "./dom.js";
@@ -28,7 +29,8 @@ const sheet = new Sheet(at("sheet"), fleet, {
   findReadings: (device) => readings.filter(device),
   reading: (path) => readings.known.get(path) ?? chosen.known.get(path),
 });
-const pictures = new Pictures(at("pictures"));
+const cameraDialog = new CameraDialog(at("camera"));
+const pictures = new Pictures(at("pictures"), (camera) => cameraDialog.open(camera));
 const sites = new Sites(at("sites"));
 const labels = new Labels(at("labels"));
 const clients = new Clients(at("clients"));

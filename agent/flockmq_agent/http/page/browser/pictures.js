@@ -1,34 +1,45 @@
-// Panel of camera images: the newest of each camera, and the best of each object that this device's cameras have seen.
+// Panel of camera images: each camera, and the best image of each object that this device's cameras have seen.
 
 import { count, h, moment, show, write } from "./dom.js";
 import { Polled } from "./polled.js";
+import { CameraView } from "./view.js";
 
 const EVERY_MS = 10_000; // the interval at which cameras of other devices send an image
+const TILE_MS = 500; // the interval between the frames of this device's cameras
 
 export class Pictures extends Polled {
-  constructor(section) {
+  /** `openCamera(camera)` shows one camera in its dialog. */
+  constructor(section, openCamera) {
     super(section, "pictures", EVERY_MS);
     [this.cameras, this.kept] = section.querySelectorAll("ul");
+    this.openCamera = openCamera;
+    this.onScreen = new IntersectionObserver((tiles) => {
+      for (const { target, isIntersecting } of tiles) target.view.watch(isIntersecting);
+    });
   }
 
   draw({ cameras, kept }) {
     this.section.hidden = !cameras.length && !kept.length;
     write(this.about, `${count(cameras.length, "camera")}${kept.length ? `, the newest ${count(kept.length, "object")}` : ""}`);
-    show(this.cameras, cameras, ({ device, sensor }) => `${device}/${sensor}`, ({ device, sensor }) => frame(`${sensor} of ${device}`), (item, { device, sensor, age }) => {
+    show(this.cameras, cameras, ({ device, sensor }) => `${device}/${sensor}`, (camera) => this.tile(camera), (item, { device, sensor, age, own }) => {
       const taken = Math.floor((Date.now() - age) / EVERY_MS);
-      if (item.taken === taken) return;
+      if (own || item.taken === taken) return;
       item.taken = taken;
-      const address = `pictures/${device}/${sensor}`;
-      item.firstChild.href = address;
-      item.querySelector("img").src = `${address}?${taken}`; // a new query string bypasses the browser's cache
+      item.querySelector("img").src = `pictures/${device}/${sensor}?${taken}`; // a new query string bypasses the browser's cache
     });
     show(this.kept, kept, ({ name }) => name, ({ name, kind, sensor, at_ms: at }) => {
-      const item = frame(`${kind} at ${sensor}, ${moment(at)}`);
-      item.firstChild.href = item.querySelector("img").src = `pictures/${name}`;
-      return item;
+      const address = `pictures/${name}`;
+      return h("li", {}, h("a", { href: address, target: "_blank", rel: "noopener" }, h("img", { src: address, alt: "", loading: "lazy" }), h("span", { text: `${kind} at ${sensor}, ${moment(at)}` })));
     });
   }
-}
 
-/** Return an image with a caption, which opens in a new tab. */
-const frame = (words) => h("li", {}, h("a", { target: "_blank", rel: "noopener" }, h("img", { alt: "", loading: "lazy" }), h("span", { text: words })));
+  /** Return a camera's tile. Only this device's cameras are live in it, so that an open page does not load the mesh. */
+  tile(camera) {
+    const view = camera.own && new CameraView(camera, TILE_MS, true);
+    const item = h("li", {}, h("button", { onclick: () => this.openCamera(camera) },
+      h("div", { class: "stage" }, view ? view.element : h("img", { alt: "" })), h("b", { text: `${camera.sensor} of ${camera.device}` }), h("span", { text: "Watch and draw" })));
+    item.view = view;
+    if (view) this.onScreen.observe(item);
+    return item;
+  }
+}

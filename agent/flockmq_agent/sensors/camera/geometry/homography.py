@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     Pair = tuple[float, float, float, float]
     Matrix = npt.NDArray[np.float64]
 
-__all__ = ["FloorCamera", "calibration_flaw"]
+__all__ = ["FloorCamera", "calibration_flaw", "floor_grid"]
 
 PAIRS_MAX: Final = 32
 """Maximum point pairs. More than a dozen add little."""
@@ -51,6 +51,8 @@ BORDER: Final = 0.008
 REACH: Final = 1.25
 """The camera covers the floor up to this multiple of the distance to its furthest point pair."""
 ARC_POINTS: Final = 24
+GRID_CELLS_MAX: Final = 30
+"""Maximum cells of the floor's grid along a side; more cannot be told apart in an image."""
 
 
 def calibration_flaw(pairs: Sequence[Pair]) -> str:
@@ -80,6 +82,24 @@ def calibration_flaw(pairs: Sequence[Pair]) -> str:
             f"{list(pairs[int(misfits.argmax())])}; measure them again, all on the floor itself"
         )
     return ""
+
+
+def floor_grid(pairs: Sequence[Pair]) -> list[list[list[float]]]:
+    """Return the lines of a grid on the floor around the point pairs, as points in shares of the image.
+
+    The cells are a metre wide, or a power of ten on a large floor. The pairs have no `calibration_flaw`.
+    """
+    points = np.array(pairs, np.float64)
+    low, high = points[:, 2:].min(axis=0), points[:, 2:].max(axis=0)
+    cell_m = 10.0 ** max(0, math.ceil(math.log10((high - low).max() / GRID_CELLS_MAX)))
+    first, cells = np.floor(low / cell_m) - 1, np.ceil((high - low) / cell_m).astype(int) + 3
+    xs, ys = ((first[axis] + np.arange(cells[axis])) * cell_m for axis in (0, 1))
+    corners = np.stack([*np.meshgrid(xs, ys), np.ones((len(ys), len(xs)))], axis=-1)
+    projected = corners @ _floor_to_image(points).T
+    in_front = (line[line[:, 2] > 1e-3] for line in (*projected, *projected.swapaxes(0, 1)))
+    return [
+        (line[:, :2] / line[:, 2:])[[0, -1]].round(4).tolist() for line in in_front if len(line) > 1
+    ]
 
 
 def _has_quadrilateral(points: Sequence[Point]) -> bool:
