@@ -1,7 +1,7 @@
 """`frames`: what a camera's frame costs in CPU time, and how late its event is.
 
-The folder of `--data` has `yolox.onnx` and two videos, `busy.*` and `empty.*`. A device that is started as `flockmq run`
-does reads each at five frames a second, and a bare loop (`bench/cameras/bare_loop.py`) does the same at the same time.
+The folder of `--data` has `yolox.onnx` and two videos, `busy.*` and `empty.*`. A device reads each at five frames a
+second, and a bare loop (`bench/cameras/bare_loop.py`) does the same at the same time.
 The device's figure covers all its processes, with tracking, a zone, a line and one MQTT client.
 
 For the latency, a camera sends H.264 over RTSP at five frames a second. The time runs from sending the frame in which
@@ -65,10 +65,7 @@ async def run(*, data: Path, quick: bool = False, only: list[str] | None = None)
         for scene in ("busy", "empty"):
             if only and scene not in only:
                 continue
-            video, model = next(data.glob(f"{scene}.*"), None), data / "yolox.onnx"
-            if video is None or not model.exists():
-                raise BenchFailed(f"{data} needs yolox.onnx and a video {scene}.*")
-            ours, bare = await _cpu_ms(processes, video, model, 10 if quick else FRAMES)
+            ours, bare = await _cpu_ms(processes, *_files(data, scene), 10 if quick else FRAMES)
             result.add(scene, device_cpu_ms=ours, bare_cpu_ms=bare)
             result.ratios[f"{scene}_over_bare"] = ours / bare
             await processes.clear()
@@ -79,11 +76,18 @@ async def run(*, data: Path, quick: bool = False, only: list[str] | None = None)
     return result
 
 
+def _files(data: Path, scene: str) -> tuple[Path, Path]:
+    """Return the paths of a scene's video and of the model. Raises BenchFailed."""
+    video, model = next(data.glob(f"{scene}.*"), None), data / "yolox.onnx"
+    if video is None or not model.exists():
+        raise BenchFailed(f"{data} needs yolox.onnx and a video {scene}.*")
+    return video.absolute(), model.absolute()
+
+
 async def _cpu_ms(
     processes: Processes, video: Path, model: Path, frames: int
 ) -> tuple[float, float]:
     """Return the CPU time for a frame, of a device and of the bare loop."""
-    video, model = video.absolute(), model.absolute()
     pid, port = await _start(processes, "shop", _camera(str(video), model) + _COUNTING)
     bare = await processes.start_role(
         "bare",
