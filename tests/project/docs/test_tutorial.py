@@ -73,7 +73,7 @@ def on_one_machine(machine):
     with ExitStack() as terminals:
         terminals.enter_context(running_on(machine, run_camera))
         with running_on(machine, run_detector):
-            terminals.enter_context(running_on(machine, run_robot))
+            robot_log = terminals.enter_context(running_on(machine, run_robot))
             drive = terminals.enter_context(running_on(machine, run_drive))
             wait_for_speed(drive, lambda mps: mps == 0.2)
             wait_for(machine, show_world, "camera/detector")
@@ -81,6 +81,7 @@ def on_one_machine(machine):
                 machine.shell(line)
             wait_for_speed(drive, lambda mps: mps == 1.5)
             wait_for_speed(drive, lambda mps: 0.3 < mps < 0.7)
+            assert "model speed version 1 runs" in robot_log()
             compare_with_the_topics_page(machine)
             follow_the_debugging_page(machine)
         wait_for(machine, show_status, printed("6. Break things").partition(" (")[0])

@@ -39,8 +39,9 @@ pytestmark = [
 @contextlib.contextmanager
 def running(folder, *demo):
     """Run a demo without faults, and return the address of its page."""
-    port = free_ports(2 * HTTP_PORT_OFFSET, beside=TLS_PORT_OFFSET)
-    command = [sys.executable, "-m", "flockmq_agent.cli", "demo", *demo, "--calm", f"--port={port}"]
+    command = [sys.executable, "-m", "flockmq_agent.cli", "demo", *demo, "--calm"]
+    if not os.environ.get("README_PICTURE"):  # the picture shows the README's port
+        command.append(f"--port={free_ports(2 * HTTP_PORT_OFFSET, beside=TLS_PORT_OFFSET)}")
     with started(command, env={**os.environ, "TMPDIR": str(folder)}) as process:
         addresses = (re.search(r"http://127\.0\.0\.1:(\d+)", line) for line in process.stdout)
         found = next(filter(None, addresses))

@@ -87,10 +87,14 @@ class ModelStatusReporter:
         reason: str = "",
         level: int = logging.WARNING,
     ) -> None:
-        """Publish the state of an accepted manifest, and log the reason at this level if there is one."""
+        """Publish the state of an accepted manifest, and log its reason at this level, or else that it runs."""
         manifest = accepted.manifest
         if reason:
             logger.log(level, "model %s version %s: %s", manifest.name, manifest.version, reason)
+        elif state in RUNNING:
+            logger.info(
+                "model %s version %s runs, and is %s", manifest.name, manifest.version, state
+            )
         status = self.status
         if accepted is self.resumed and status is not None and status.manifest != accepted.sha256:
             self.republish()
