@@ -15,13 +15,14 @@ DAY = dt.timedelta(days=1)
 class Authority:
     """A certificate authority that writes its own and all issued certificates to a folder, as PEM."""
 
-    def __init__(self, folder, name="plant"):
+    def __init__(self, folder, name="plant", issuer=None):
+        """With `issuer`, this is an intermediate authority."""
         self.folder = folder
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"{name} authority")])
-        self._name_of_file = name
-        basic = x509.BasicConstraints(ca=True, path_length=0)
-        self.path = self._write(f"{name}-ca", self._sign(self._name, self._key, [basic], DAY))
+        basic = x509.BasicConstraints(ca=True, path_length=None)
+        pem = (issuer or self)._sign(self._name, self._key, [basic], DAY)
+        self.path = self._write(f"{name}-ca", pem)
 
     def issue(self, name, *hosts, lasts=DAY):
         """Return the paths of a new certificate and its key; `hosts` are names and addresses."""

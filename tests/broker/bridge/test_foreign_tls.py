@@ -29,6 +29,7 @@ LISTENERS = {
     "127.0.0.1": "",
     "as-name": "",
     "strict": "require_certificate true\n",
+    "intermediate": "",
     "old": "tls_version tlsv1.2\n",
 }
 
@@ -44,6 +45,7 @@ def plant(tmp_path_factory):
     issued["elsewhere"] = authority.issue("elsewhere", "plant.example", "192.0.2.1")
     issued["127.0.0.1"] = authority.issue("127.0.0.1")
     issued["as-name"] = authority.issue("as-name", x509.DNSName("127.0.0.1"))
+    issued["intermediate"] = Authority(folder, "hall", authority).issue("intermediate", *hosts)
     ports = {name: free_port() for name in (*LISTENERS, "plain")}
     text = f"allow_anonymous true\nuser root\nlistener {ports['plain']} 127.0.0.1\n"
     for name, more in LISTENERS.items():
@@ -102,6 +104,14 @@ async def test_brokers_certificate_is_checked_for_authority_name_and_dates(plant
     assert "for another name" in await answer(ports["elsewhere"], known, "localhost")
     for other in (Authority(tmp_path, "other").path, None):
         assert "ca_file" in await answer(ports["good"], foreign_context(other, None, None))
+
+
+@needs_mosquitto
+async def test_intermediate_authority_is_trusted_without_its_root(plant):
+    authority, ports = plant
+    intermediate = foreign_context(authority.folder / "hall-ca.pem", None, None)
+    assert await answer(ports["intermediate"], intermediate) == "good"
+    assert "unknown authority" in await answer(ports["good"], intermediate)
 
 
 @needs_mosquitto

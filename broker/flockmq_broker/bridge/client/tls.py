@@ -1,8 +1,8 @@
 """TLS to third-party brokers: which certificates are accepted, and explanations for connections that fail.
 
 Decides: TLS 1.2 or later, since many brokers do not support 1.3. The authority, the dates and the name in a certificate
-are always checked. Many guides put an IP address into a field that is meant for names; this is accepted, as by
-Mosquitto's clients.
+are always checked. Each certificate in `ca_file` is trusted as it is, so an intermediate authority needs no root beside
+it. Many guides put an IP address into a field that is meant for names; this is accepted, as by Mosquitto's clients.
 
 Links between devices have their own rules (`flockmq_broker/security/identity/tls.py`). On failure: `SecretUnusable` for
 a file that cannot be used; a connection's error is explained together with what to do.
@@ -135,6 +135,7 @@ def foreign_context(
     if authority is None:
         context.load_default_certs()
     else:
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         try:
             context.load_verify_locations(cadata=read_pem(authority, CERTIFICATE).decode())
         except (InvalidCertificateError, ssl.SSLError) as error:
