@@ -9,6 +9,8 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.election.claim_topics import ClaimTopics
     from flockmq_broker.bridge.election.claims import CLAIM_MS, GatewayElection
     from flockmq_broker.bridge.hubs.hub import HubAt
+    from flockmq_broker.bridge.outbound.pace import RateLimits
+    from flockmq_broker.bridge.prefixes import TopicPrefixes
     from flockmq_broker.mesh.clock import LOGICAL_BITS, wall_ms_of
     from flockmq_broker.mesh.limits import (
         CACHED_CHARACTERS_MAX,

@@ -18,7 +18,7 @@ QoS 1 message stays on disk until its PUBACK (flockmq_broker/bridge/outbound/bac
 therefore at least
 once: a message is repeated if the connection breaks before its acknowledgement, or another gateway takes over. The
 session at the foreign broker is persistent, so messages are queued there while this device is disconnected. Retained
-values are reconciled at the start of each connection (flockmq_broker/bridge/retained/sync.py).
+values are reconciled whenever they may differ (flockmq_broker/bridge/retained/sync.py).
 
 All bridges of one name must lead to the same foreign broker. If the broker is unreachable or rejects the connection,
 the bridge logs the reason and retries with jitter. A message that the mesh cannot carry is counted, acknowledged and
@@ -43,13 +43,15 @@ from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.bridge.client.mqtt_client import reconnect_forever
 from flockmq_broker.bridge.dialler import BridgeDialler, MqttVersion, end_session
 from flockmq_broker.bridge.election.claim_topics import ClaimTopics
-from flockmq_broker.bridge.election.claims import CLAIM_MS, GatewayElection
+from flockmq_broker.bridge.election.claims import CLAIM_MS, CLAIMS_MAX, GatewayElection
 from flockmq_broker.bridge.filters import BridgeFilters, Filter
 from flockmq_broker.bridge.inbound.receiver import InwardForwarder, InwardOwner
 from flockmq_broker.bridge.outbound.backlog import Backlog
 from flockmq_broker.bridge.outbound.gaps import CALL_S, GapFiller
+from flockmq_broker.bridge.outbound.pace import NO_LIMITS, RateLimits
 from flockmq_broker.bridge.outbound.progress import GatewayProgress
 from flockmq_broker.bridge.outbound.sender import OutwardForwarder, OutwardOwner
+from flockmq_broker.bridge.prefixes import NO_PREFIXES, TopicPrefixes
 from flockmq_broker.bridge.retained.query import RetainedQuery
 from flockmq_broker.bridge.retained.sync import RetainedSync
 from flockmq_broker.bridge.state_files import pending_retained, sent_ranges
@@ -67,6 +69,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from flockmq_broker.bridge.client.mqtt_client import BrokerAddress, Client
+    from flockmq_broker.bridge.election.claims import Claim
     from flockmq_broker.mesh.events import Event
     from flockmq_broker.server.clients.broker import EmbeddedBroker
     from flockmq_broker.storage.delivery_log.reader import LogReader
@@ -98,6 +101,9 @@ class BridgeAt(NamedTuple):
     outward: tuple[Filter, ...]
     memory: Path | None = None
     """The path for the state files of `state_files.py`; None: nothing is stored."""
+    limits: RateLimits = NO_LIMITS
+    prefixes: TopicPrefixes = NO_PREFIXES
+    """The filters are written without these prefixes."""
 
 
 class BridgeStatistics(NamedTuple):
@@ -108,7 +114,7 @@ class BridgeStatistics(NamedTuple):
     state: str
     """`active`; `standby` if another device is active, or none is yet; `away` if disconnected."""
     last_failure: str
-    """Why the bridge is disconnected. Otherwise a warning about mismatched filters, or the last rejected message."""
+    """Why the bridge is disconnected. Otherwise a warning, the last rejected message, or what slows the bridge."""
     knows_bridges: bool
     """Whether the broker suppresses echoes of this device's messages, through MQTT 5 or the bridge bit."""
     waiting: int
@@ -168,7 +174,8 @@ class Bridge:
         self._counters: Counter[str] = Counter()
         # Clients of the foreign broker may publish what a program on this device may.
         may_publish = partial(client_may_publish, device=device, client=None, secured=secured)
-        filters = BridgeFilters(at.inward, at.outward, self._claim_topics.include)
+        inward, outward = (_in_mesh(each, at.prefixes) for each in (at.inward, at.outward))
+        filters = BridgeFilters(inward, outward, self._claim_topics.include, at.prefixes)
         self._filters = filters
         self._pending, self._sent = pending_retained(at.memory), sent_ranges(at.memory)
         self._progress = GatewayProgress(self._sent.value)
@@ -185,7 +192,14 @@ class Bridge:
         ]
         self._backlogs[0].follows_kept_to = _when_keep_was_removed(filters, plain, kept)
         self._outward = OutwardForwarder(
-            filters, owner, via, self._on_sent, self._counters, self._pending.value, self._backlogs
+            filters,
+            owner,
+            via,
+            self._on_sent,
+            self._counters,
+            self._pending.value,
+            self._backlogs,
+            at.limits,
         )
         self._last_positions: tuple[list[int], int] = [], 0
         """The positions of the backlogs, and when they were first seen, for detecting a stall."""
@@ -194,7 +208,7 @@ class Bridge:
         )
         self._dialler = BridgeDialler(f"flockmq-{device}-{at.name}", self._lookup, at.address)
         query_packet = partial(self._dialler.connect_packet, "-ask")
-        query = RetainedQuery(self._lookup, at.address.tls, query_packet)
+        query = RetainedQuery(self._lookup, at.address.tls, query_packet, at.prefixes)
         self._sync = RetainedSync(filters, owner, self._inward, self._outward, query)
         self._syncing: asyncio.Task[None] | None = None
         """Runs while this device is active and connected."""
@@ -204,6 +218,9 @@ class Bridge:
         """The MQTT version under which the broker accepted all subscriptions of this session; None if it has not."""
         self._was_replaced = True
         """Whether another device may have been active since this device last was."""
+        self._role_changes = 0
+        self._terms: dict[str, tuple[str, tuple[int, int] | None]] = {}
+        """The state and the term in the last claim of each other gateway."""
         self._last_failure = "not tried yet"
         owner.subscribe(self._on_claims, prefixes=(self._claim_topics.prefix,))
         owner.subscribe(self._outward.on_delivered)
@@ -256,7 +273,7 @@ class Bridge:
         counters = self._counters + self._inward.counters
         counters.update(
             out=queue.acknowledged,
-            out_dropped=sum(backlog.reader.lost for backlog in self._backlogs),
+            out_dropped=sum(backlog.dropped for backlog in self._backlogs),
             out_expired=queue.expired,
             out_refused=queue.rejected,
             claims_invalid=self._claims.invalid,
@@ -266,7 +283,10 @@ class Bridge:
             name=self._at.name,
             address=str(self._lookup),
             state=state if self._client is not None else "away",
-            last_failure=self._last_failure or self._warning or self._outward.last_rejected,
+            last_failure=self._last_failure
+            or self._warning
+            or self._outward.last_rejected
+            or self._outward.slowed_by,
             knows_bridges=self._dialler.version is not MqttVersion.MQTT311,
             waiting=self._outward.waiting,
             counters={name: count for name, count in sorted(counters.items()) if count},
@@ -374,7 +394,10 @@ class Bridge:
         """Stop exchanging messages, since the connection has closed."""
         if self._client is not None:
             self._sync.on_lost(self._client)
-        self._deactivate(by_broker=self._client is not None and self._client.closed_by_broker)
+            self._outward.close(
+                by_broker=self._client.closed_by_broker, code=self._client.disconnected_for
+            )
+        self._deactivate()
         self._client = None
         self._update_role()
 
@@ -405,6 +428,8 @@ class Bridge:
             sent=self._progress.next_report(everything=has_all),
             has_all=has_all,
             filters=self._filters.both if has_all else None,
+            prefixes=self._at.prefixes,
+            term=(self._owner.incarnation, self._role_changes),
         )
         self._publish_claim(claim)
 
@@ -413,6 +438,7 @@ class Bridge:
         now_ns = time.monotonic_ns()
         client = self._client
         has_changed = self._claims.update(now_ns, connected=client is not None)
+        self._role_changes += has_changed
         others = () if self._claims.active else self._claims.others(now_ns).values()
         active = next((claim for claim in others if claim.state == "active"), None)
         if active is None and self._syncing is None:
@@ -420,7 +446,7 @@ class Bridge:
         self._outward.update_role(active)
         if active is not None:
             self._was_replaced = True
-            self._sync.on_other_active()
+            self._sync.on_other_gateway()
             if client is not None and not self._outward.is_open:
                 self._outward.open(client)
         if not has_changed or client is None:
@@ -445,13 +471,13 @@ class Bridge:
         name = f"{self._device} bridge {self._at.name}'s retained values"
         self._syncing = start_task(self._sync.run(client), name)
 
-    def _deactivate(self, *, by_broker: bool = False) -> None:
-        """Stop exchanging messages. `by_broker` is true if the broker closed the connection."""
+    def _deactivate(self) -> None:
+        """Stop exchanging messages."""
         if self._syncing is not None:
             self._syncing.cancel()
             self._syncing = None
         self._inward.close()
-        self._outward.close(by_broker=by_broker)
+        self._outward.close()
 
     def _publish_claim(self, claim: bytes) -> None:
         try:
@@ -487,6 +513,7 @@ class Bridge:
     def _on_claim(self, device: str, payload: bytes) -> None:
         claim = self._claims.on_claim(device, payload, time.monotonic_ns())
         if claim is not None:
+            self._note_term(device, claim)
             self._progress.on_claim(device, claim.sent, self._log.entries.end)
             if claim.filters is not None:
                 differ = claim.filters != self._filters.both
@@ -494,16 +521,31 @@ class Bridge:
         self._update_role()
         self._outward.flush()
 
+    def _note_term(self, device: str, claim: Claim) -> None:
+        """Compare the retained values if a gateway may have been active unseen, in another part of a split mesh."""
+        if self._terms.get(device) != (claim.state, claim.term):
+            if len(self._terms) >= CLAIMS_MAX:
+                self._terms.clear()
+            self._terms[device] = claim.state, claim.term
+            self._sync.on_other_gateway()
+
     @property
     def _warning(self) -> str:
-        """A warning if another gateway has different filters. Both then keep claiming, so both can report it."""
+        """A warning if another gateway has other filters or prefixes. Both then keep claiming, so both report it."""
         for device, claim in self._claims.others(time.monotonic_ns()).items():
+            if claim.prefixes != self._at.prefixes:
+                return f"{device} has other prefixes for this bridge, so a takeover changes topics; make them equal"
             if claim.filters is not None and claim.filters != self._filters.both:
                 return f"{device} has other filters for this bridge, so messages may be late or lost; make them equal"
         return ""
 
     def _on_sent(self, topic: str, payload: bytes) -> None:
         self._inward.on_sent(topic, payload)
+
+
+def _in_mesh(filters: tuple[Filter, ...], prefixes: TopicPrefixes) -> tuple[Filter, ...]:
+    in_mesh = prefixes.configured_filter_in_mesh
+    return tuple(each._replace(topic_filter=in_mesh(each.topic_filter)) for each in filters)
 
 
 def _readers(

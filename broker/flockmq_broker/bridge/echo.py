@@ -7,7 +7,10 @@ Records are counted, so a payload that other clients repeat enters the mesh as o
 
 Known limits: if the broker drops an echo, the next equal message within ECHO_MS of the publish is mistaken for it. If
 another client publishes an equal message before the echo arrives, that message is dropped and the echo enters instead;
-the count is still right, and the two are indistinguishable. This module does no I/O.
+the count is still right, and the two are indistinguishable.
+
+A message that a standby gateway sends returns to the active gateway, since it comes from another connection. With MQTT
+5 it therefore has a user property by which all gateways of the bridge recognise it. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -17,8 +20,10 @@ from hashlib import blake2b
 from typing import Final
 
 from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mqtt.packets import string_field
+from flockmq_broker.mqtt.properties import USER_PROPERTY
 
-__all__ = ["EchoFilter"]
+__all__ = ["EchoFilter", "standby_mark"]
 
 ECHO_MS: Final = 10_000
 """Longest time from a publish to its echo, even from a slow broker. The value is an estimate."""
@@ -64,6 +69,11 @@ class EchoFilter:
         _, key = self._order.popleft()
         # Echoes arrive in order, so if an equal message has come back, it was this oldest entry.
         _decrement(self._returned if key in self._returned else self._counts, key)
+
+
+def standby_mark(via: int) -> bytes:
+    """Return the encoded user property of messages from a standby gateway of the bridge with this mark."""
+    return bytes((USER_PROPERTY,)) + string_field("flockmq_bridge") + string_field(f"{via:07x}")
 
 
 def _decrement(counts: dict[tuple[str, bytes], int], key: tuple[str, bytes]) -> None:

@@ -10,13 +10,17 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
+from flockmq_broker.bridge.prefixes import NO_PREFIXES
 from flockmq_broker.mesh.limits import RETAINED_ENTRIES_MAX
 from flockmq_broker.mqtt.topic_filters import overlap
 from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
+from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 from flockmq_broker.topics.topic_names import forbidden_character, topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
+
+    from flockmq_broker.bridge.prefixes import TopicPrefixes
 
 __all__ = ["BridgeFilterSets", "BridgeFilters", "Filter", "never_crosses", "without_covered"]
 
@@ -61,6 +65,7 @@ class BridgeFilters:
         inward: Filters for messages that enter the mesh.
         outward: Filters for messages that are sent to the foreign broker.
         is_internal: Returns whether the bridge itself uses a topic, which then never crosses.
+        prefixes: Translates topics. The filters are in terms of the mesh, with the local prefix.
     """
 
     def __init__(
@@ -68,7 +73,9 @@ class BridgeFilters:
         inward: tuple[Filter, ...],
         outward: tuple[Filter, ...],
         is_internal: Callable[[str], bool] = lambda _: False,
+        prefixes: TopicPrefixes = NO_PREFIXES,
     ) -> None:
+        self.prefixes = prefixes
         self.inward = inward
         self.outward = outward
         self.both: BridgeFilterSets = frozenset(inward), frozenset(outward)
@@ -116,7 +123,9 @@ class BridgeFilters:
         return self._crossing(topic).enters
 
     def _match(self, topic: str) -> _Crossing:
-        if never_crosses(topic) or self._is_internal(topic):
+        # A filter `a/#` also matches `a` and `a/`, of which nothing is left without the prefix `a/`.
+        is_prefix = len(topic) <= len(self.prefixes.local)
+        if is_prefix or never_crosses(topic) or self._is_internal(topic):
             return _Crossing(None, retain=False, enters=False)
         matching = [each for matches, each in self._leaves if matches(topic)]
         enters = any(matches(topic) for matches in self._enters)
@@ -165,5 +174,6 @@ def never_crosses(topic: str) -> bool:
     return (
         topic.startswith("$")
         or topic.partition("/")[0] in {"local", "mesh"}
+        or topic == CLIENTS_TOPIC
         or forbidden_character(topic) != ""
     )

@@ -1,4 +1,4 @@
-"""The reason codes of MQTT 5 that this broker sends, and those of MQTT 3.1.1 that they stand for. Source: table 2-6."""
+"""The reason codes of MQTT 5 that flockmq uses, and those of MQTT 3.1.1 that they stand for. Source: table 2-6."""
 
 from typing import Final
 
@@ -18,11 +18,17 @@ BAD_AUTHENTICATION_METHOD: Final = 0x8C
 KEEP_ALIVE_TIMEOUT: Final = 0x8D
 SESSION_TAKEN_OVER: Final = 0x8E
 TOPIC_NAME_INVALID: Final = 0x90
+PACKET_IDENTIFIER_IN_USE: Final = 0x91
 RECEIVE_MAXIMUM_EXCEEDED: Final = 0x93
 TOPIC_ALIAS_INVALID: Final = 0x94
 PACKET_TOO_LARGE: Final = 0x95
+MESSAGE_RATE_TOO_HIGH: Final = 0x96
 QUOTA_EXCEEDED: Final = 0x97
 ADMINISTRATIVE_ACTION: Final = 0x98
+USE_ANOTHER_SERVER: Final = 0x9C
+SERVER_MOVED: Final = 0x9D
+CONNECTION_RATE_EXCEEDED: Final = 0x9F
+MAXIMUM_CONNECT_TIME: Final = 0xA0
 
 OF_RETURN_CODE: Final = {
     0: SUCCESS,

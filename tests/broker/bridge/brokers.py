@@ -1,15 +1,18 @@
-"""Starts third-party brokers on free ports: Mosquitto, nats-server, and a simulated one that misbehaves."""
+"""Starts third-party brokers on free ports: Mosquitto, nats-server, and simulated ones that are unkind."""
 
 import asyncio
 import contextlib
 import shutil
 import socket
 import struct
+import time
+from dataclasses import dataclass
 
 import pytest
 
 from flockmq_broker.bridge.client.mqtt_client import MQTT5_START
-from flockmq_broker.mqtt import packets
+from flockmq_broker.mqtt import client_packets, packets, properties, reason_codes
+from flockmq_broker.mqtt.topic_aliases import NO_ALIASES
 from flockmq_broker.topics.topic_names import topic_matcher
 from tests.support.waiting import DEADLINE_S
 
@@ -274,3 +277,187 @@ class FaultyHub:
             self.seen.append((topic, payload))
             for passed in self.mangle(topic, payload):
                 self.publish(*passed)
+
+
+DISCARD, HANG_UP = "discard", "hang up"
+"""Answers to a message besides a reason code: none at all, and closing the connection without a word."""
+
+
+@dataclass(frozen=True)
+class Disconnect:
+    """An answer to a message: DISCONNECT with this reason code."""
+
+    code: int
+
+
+@dataclass(frozen=True)
+class Habits:
+    """The limits and peculiarities of a hosted broker."""
+
+    mqtt5: bool = True
+    """Without MQTT 5, the broker also knows no bridge bit, and returns a client's own messages."""
+    messages_s: float = float("inf")
+    over_rate: object = reason_codes.QUOTA_EXCEEDED
+    """The answer to messages beyond `messages_s`."""
+    filters_max: int = 1 << 16
+    """A SUBSCRIBE or UNSUBSCRIBE with more filters ends the connection."""
+    subscriptions_max: int = 1 << 16
+    wildcards_find_retained: bool = True
+    retained_after_s: float = 0.0
+    """How long after SUBACK the retained values come."""
+    keeps_sessions: bool = False
+
+
+AWS = Habits(
+    messages_s=100,
+    over_rate=DISCARD,
+    filters_max=8,
+    subscriptions_max=50,
+    wildcards_find_retained=False,
+    retained_after_s=0.05,
+)
+"""AWS IoT Core, by its page of quotas and its developer guide."""
+EMQX = Habits(messages_s=100, keeps_sessions=True)
+"""EMQX with `messages_rate`."""
+RABBITMQ = Habits(mqtt5=False, wildcards_find_retained=False, keeps_sessions=True)
+"""RabbitMQ before version 3.13."""
+
+
+class HostedBroker:
+    """A broker in this process, also on virtual time, that has the habits of a hosted one. It forwards at QoS 0."""
+
+    def __init__(self, habits):
+        self.habits = habits
+        self.accepted = []
+        """Topic, payload and time of each message that it has accepted."""
+        self.retained = {}
+        self.refusals = 0
+        self.answer = lambda topic, payload: None
+        """Returns an answer that overrides the habits, or None."""
+        self.sessions = {}
+        """The subscribed filters, by client id."""
+        self._connections = {}
+        self._second = self._count = 0
+
+    async def __aenter__(self):
+        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
+        self.port = self._server.sockets[0].getsockname()[1]
+        return self
+
+    async def __aexit__(self, *_):
+        self._server.close()
+        self.cut()
+        await self._server.wait_closed()
+
+    def cut(self):
+        for writer in self._connections:
+            writer.close()
+
+    def payloads(self, topic):
+        return [payload for each, payload, _ in self.accepted if each == topic]
+
+    def publish(self, topic, payload, *, retained=False, block=b"", sender=None):
+        """Retain a message if asked to, and send it to all subscribers."""
+        if retained and payload:
+            self.retained[topic] = payload
+        elif retained:
+            self.retained.pop(topic, None)
+        mqtt5 = self.habits.mqtt5
+        for writer, filters in self._connections.items():
+            options = [each for name, each in filters.items() if topic_matcher(name)(topic)]
+            if options and not (mqtt5 and writer is sender):
+                as_published = options[0] & 0x08
+                self._send(writer, topic, payload, bool(retained and as_published), block)
+
+    def _send(self, writer, topic, payload, retained, block=b""):
+        block = properties.with_length(block) if self.habits.mqtt5 else b""
+        if not writer.is_closing():
+            field = packets.string_field(topic)
+            writer.write(packets.publish_frame(retained, field, payload, 0, block))
+
+    async def _serve(self, reader, writer):
+        self._connections[writer] = {}
+        parser = packets.PacketParser(1 << 20)
+        with contextlib.suppress(ConnectionError):
+            while data := await reader.read(65536):
+                for kind, flags, body in parser.packets(data):
+                    if not writer.is_closing():
+                        self._packet(writer, kind, flags, body)
+        del self._connections[writer]
+        writer.close()
+
+    def _packet(self, writer, kind, flags, body):
+        if kind == packets.CONNECT:
+            self._on_connect(writer, client_packets.parse_connect(body))
+        elif kind == packets.PUBLISH:
+            self._on_publish(writer, flags, body)
+        elif kind == packets.SUBSCRIBE:
+            self._on_subscribe(writer, body)
+        elif kind == packets.UNSUBSCRIBE:
+            names = list(client_packets.read_unsubscribe(body, mqtt5=self.habits.mqtt5))
+            for name in names:
+                self._connections[writer].pop(name, None)
+            if len(names) > self.habits.filters_max:
+                writer.close()
+        elif kind == packets.PINGREQ:
+            writer.write(packets.PINGRESP_PACKET)
+        else:
+            writer.close()
+
+    def _on_connect(self, writer, connect):
+        mqtt5 = self.habits.mqtt5
+        if not mqtt5 and (connect.options or connect.bridge):
+            writer.write(packets.encode_connack(1))
+            writer.close()
+            return
+        is_kept = self.habits.keeps_sessions and not connect.clean
+        is_present = is_kept and connect.client_id in self.sessions
+        if not is_present:
+            self.sessions[connect.client_id] = {}
+        self._connections[writer] = self.sessions[connect.client_id]
+        values = [(properties.MAXIMUM_QOS, 1)] if mqtt5 else None
+        writer.write(packets.encode_connack(0, values, session_present=is_present))
+
+    def _on_subscribe(self, writer, body):
+        habits, subscribed, codes = self.habits, self._connections[writer], []
+        wanted = dict(client_packets.read_subscribe(body, mqtt5=habits.mqtt5))
+        if len(wanted) > habits.filters_max:
+            writer.close()
+            return
+        for name, options in wanted.items():
+            if name not in subscribed and len(subscribed) >= habits.subscriptions_max:
+                codes.append(reason_codes.QUOTA_EXCEEDED)
+                continue
+            subscribed[name] = options
+            codes.append(0)
+            loop = asyncio.get_running_loop()
+            loop.call_later(habits.retained_after_s, self._send_retained, writer, subscribed, name)
+        packet_id = packets.parse_packet_id(body[:2])
+        writer.write(packets.encode_suback(packet_id, bytes(codes), mqtt5=habits.mqtt5))
+
+    def _send_retained(self, writer, subscribed, name):
+        matches = topic_matcher(name) if self.habits.wildcards_find_retained else name.__eq__
+        for topic in filter(matches, self.retained) if name in subscribed else ():
+            self._send(writer, topic, self.retained[topic], retained=True)
+
+    def _on_publish(self, writer, flags, body):
+        resolve = NO_ALIASES.resolve if self.habits.mqtt5 else None
+        topic, payload, packet_id, block = packets.read_publish(flags, body, resolve)
+        answer = self.answer(topic, payload) or self._answer_by_rate()
+        self.refusals += answer != reason_codes.SUCCESS
+        if answer == reason_codes.SUCCESS:
+            self.accepted.append((topic, payload, time.monotonic()))
+            self.publish(topic, payload, retained=flags & 1, block=block, sender=writer)
+        if isinstance(answer, Disconnect):
+            writer.write(packets.encode_disconnect(answer.code, ""))
+        if isinstance(answer, Disconnect) or answer == HANG_UP:
+            writer.close()
+        elif packet_id and answer != DISCARD:
+            writer.write(packets.encode_ack(packets.PUBACK, packet_id, answer))
+
+    def _answer_by_rate(self):
+        if self._second != int(time.monotonic()):
+            self._second, self._count = int(time.monotonic()), 0
+        self._count += 1
+        is_over = self._count > self.habits.messages_s
+        return self.habits.over_rate if is_over else reason_codes.SUCCESS

@@ -38,7 +38,7 @@ CAUGHT_UP = Claim("active", connected=True, behind_ms=0, has_all=True)
 class Gateway:
     """The outward half of a bridge with its log. It is its own node, and its own connection to the broker."""
 
-    mqtt5, unsent_bytes, connack = False, 0, Connack()
+    mqtt5, unsent_bytes, connack, read_until_s = False, 0, Connack(), 0.0
 
     def __init__(self):
         self.log, self.progress, self.counters = DeliveryLog(), GatewayProgress({}), Counter()
@@ -158,7 +158,8 @@ async def test_late_messages_of_a_standby_gateway_replace_no_value_at_the_broker
         await gateway.work()
         assert gateway.sent == [b"value", b"reading"]
         assert gateway.retained_there == []
-        assert gateway.counters["out_dropped"] == 1
+        (loss,) = gateway.log.losses
+        assert (loss.cause, loss.messages) == (LossCause.WOULD_RETURN, 1)
 
 
 async def test_value_stays_newer_than_the_brokers_until_the_active_gateway_has_sent_it():
@@ -233,7 +234,7 @@ async def test_messages_do_not_pile_up_in_memory_behind_an_unanswered_one():
         count = 3 * backlog.TAKEN_MAX
         gateway.outward.open(gateway)
         for payload in numbers(count):
-            gateway.publish("plain/x", payload)
+            gateway.publish("plain/stuck" if payload == b"0" else "plain/x", payload)
         await gateway.work(ignored={b"0"})
         assert len(gateway.sent) == backlog.TAKEN_MAX
         gateway.outward.close()

@@ -8,6 +8,7 @@ import pytest
 
 from flockmq_broker.bridge.election.claims import Claim
 from flockmq_broker.bridge.filters import BridgeFilters, Filter
+from flockmq_broker.bridge.outbound import pace
 from flockmq_broker.bridge.outbound import sender as bridge_outward
 from flockmq_broker.bridge.outbound.send_queue import IN_FLIGHT_MAX
 from flockmq_broker.bridge.outbound.sender import RECENT_S, OutwardForwarder
@@ -27,6 +28,7 @@ class Broker:
     unsent_bytes = 0
     mqtt5 = False
     connack = Connack()
+    read_until_s = 0.0
 
     def __init__(self):
         self.parser = packets.PacketParser()
@@ -184,9 +186,14 @@ def test_standby_device_sends_the_latest_changes_when_it_takes_over(monkeypatch)
     assert broker.taken == [("new", b"1")]
 
 
-def test_rejected_qos_0_message_is_found():
+def test_rejected_qos_0_message_is_found(monkeypatch):
+    now_s = [100]
+    monkeypatch.setattr("time.monotonic", lambda: now_s[0])
+    monkeypatch.setattr("time.monotonic_ns", lambda: now_s[0] * 10**9)
+    monkeypatch.setattr(pace, "BURST_S", 1.0)  # this test does not wait for the second message
     outward = outward_of({})
     for _ in range(20):
+        now_s[0] += 1
         outward.update_role(None)
         broker = Broker()
         outward.open(broker)

@@ -237,7 +237,7 @@ def exchange(queue, rejects, *, breaks=lambda: False, connections=200):
             break
         if not len(queue):
             break
-        rejected.append(queue.on_hang_up())
+        rejected.append(queue.on_hang_up(0))
     return taken, [message.payload for message in rejected if message is not None]
 
 
@@ -304,7 +304,7 @@ def test_no_message_is_lost_when_the_broker_restarts_with_one_in_flight():
     for _ in range(REJECTED_HANG_UPS - 1):
         queue.on_connected(PublishEncoder())
         assert len(parsed(queue.next_packets(0)[1])) == 1
-        assert queue.on_hang_up() is None
+        assert queue.on_hang_up(0) is None
     assert queue.sends_singly is (REJECTED_HANG_UPS - 1 >= SUSPECT_HANG_UPS)
     queue.on_connected(PublishEncoder())
     queue.next_packets(0)

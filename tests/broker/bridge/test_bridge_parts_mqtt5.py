@@ -66,10 +66,10 @@ def test_message_over_the_brokers_packet_size_is_not_sent_and_smaller_ones_are()
     )
     assert len(messages) == len(queue) == 4
     assert queue.rejected == 2
-    queue.on_acknowledged(6)
-    assert not queue.retained_topics
     assert queue.is_rejected("t"), "that the broker has no value must not delete the mesh's"
-    queue.on_acknowledged(1)
+    for packet_id in queue.sent_ids():
+        queue.on_acknowledged(packet_id)
+    assert not queue.retained_topics
     assert not queue.is_rejected("t")
 
 
@@ -201,6 +201,7 @@ class Connection:
 
     mqtt5 = True
     connack = Connack()
+    read_until_s = 0.0
 
     def __init__(self):
         self.written = []

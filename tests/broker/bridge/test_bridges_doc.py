@@ -1,14 +1,17 @@
-"""Tests the examples in docs/bridges.md as written."""
+"""Tests the examples in docs/bridges.md and docs/ros2.md as written."""
 
 import asyncio
+import json
 import re
 import subprocess
 
 import aiomqtt
+import pytest
 
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
 from flockmq_broker.bridge.election import claims as bridge_claims
+from flockmq_broker.bridge.outbound.pace import NO_LIMITS, RateLimits
 from tests.broker.bridge.brokers import foreign, needs_mosquitto
 from tests.broker.node.fleet import Listener, established
 from tests.support.paths import ROOT
@@ -70,3 +73,34 @@ async def test_example_of_a_bridge_works(tmp_path, monkeypatch):
             assert str(status.topic) == "flock/v1/home/status/lot-1"
             assert b'"up"' in status.payload
         await device.stop()
+
+
+def test_examples_of_prefixes_and_rates_reach_the_bridge(tmp_path):
+    def bridge_of(words):
+        (tmp_path / "device.toml").write_text(toml(words) + "\n[broker]\nport = 0\n")
+        return load(tmp_path / "device.toml").bridge[0].at("home")
+
+    prefixed = bridge_of("remote_prefix")
+    assert prefixed.prefixes.to_broker("sales/today") == "shops/north/sales/today"
+    assert prefixed.limits == NO_LIMITS
+    assert bridge_of("messages_s").limits == RateLimits(bytes_s=62_500, messages_s=90)
+
+
+@pytest.mark.virtual_time
+async def test_pose_of_a_ros_robot_becomes_a_reading(tmp_path):
+    page = (ROOT / "docs" / "ros2.md").read_text()
+    (text,) = re.findall(r"```toml\n(.*?)```", page, re.DOTALL)
+    ((topic, pose),) = re.findall(r"mosquitto_pub -t (\S+) -m '(.*)'", page)
+    (tmp_path / "device.toml").write_text(text + "\n[broker]\nport = 0\n")
+    config = load(tmp_path / "device.toml")
+    reading = f"flock/v1/home/sensor/r1/{config.floor.pose}"
+    async with Device(config) as device:
+        received = Listener(device.node)
+
+        def is_read():
+            device.node.publish_nowait(topic, pose.encode())
+            return received.payloads(reading)
+
+        await until(is_read, "the reading")
+    wanted = {"x_m": 4.0, "y_m": 2.0, "heading_rad": 1.57}
+    assert json.loads(received.payloads(reading)[0]).items() >= wanted.items()

@@ -342,6 +342,8 @@ _LOSS_ADVICE: Final[dict[str, str]] = {
     LossCause.NOT_STORED: _FIX_DISK,
     LossCause.DAMAGED: "replace the disk if this happens again",
     LossCause.NO_RIGHTS: "nothing, if that was intended",
+    LossCause.REFUSED: "check the access rules and limits of the bridge's broker",
+    LossCause.WOULD_RETURN: "use a broker with MQTT 5, or different topics for in and out",
     LossCause.SOURCE_LACKS: "raise the sensor's keep, or log_mb in [store] of its device",
     LossCause.SOURCE_AWAY: "bring the sensor's device back sooner, or raise the bridge's keep",
 }

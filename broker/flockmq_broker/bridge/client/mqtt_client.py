@@ -15,6 +15,7 @@ import asyncio
 import fcntl
 import struct
 import termios
+import time
 from collections import deque
 from ssl import SSLError
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Protocol
@@ -28,11 +29,16 @@ from flockmq_broker.mqtt.limits import PACKET_BYTES_MAX, PROPERTIES_BYTES_MAX
 from flockmq_broker.mqtt.packet_connection import PacketConnection
 from flockmq_broker.mqtt.reason_codes import (
     ADMINISTRATIVE_ACTION,
+    CONNECTION_RATE_EXCEEDED,
     KEEP_ALIVE_TIMEOUT,
+    MAXIMUM_CONNECT_TIME,
     NOT_AUTHORIZED,
     SERVER_BUSY,
+    SERVER_MOVED,
     SERVER_SHUTTING_DOWN,
+    SERVER_UNAVAILABLE,
     SESSION_TAKEN_OVER,
+    USE_ANOTHER_SERVER,
     WRONG_CREDENTIALS,
 )
 from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
@@ -83,10 +89,15 @@ LOGIN_REFUSED: Final = frozenset({4, 5, WRONG_CREDENTIALS, NOT_AUTHORIZED})
 NOT_FOR_A_MESSAGE: Final = frozenset(
     {
         ADMINISTRATIVE_ACTION,
+        CONNECTION_RATE_EXCEEDED,
         KEEP_ALIVE_TIMEOUT,
+        MAXIMUM_CONNECT_TIME,
         SERVER_BUSY,
+        SERVER_MOVED,
         SERVER_SHUTTING_DOWN,
+        SERVER_UNAVAILABLE,
         SESSION_TAKEN_OVER,
+        USE_ANOTHER_SERVER,
     }
 )
 """Reason codes in DISCONNECT that are not caused by a message that the broker was sent."""
@@ -167,8 +178,10 @@ class Client(PacketConnection):
         self._ping: asyncio.TimerHandle | None = None
         self._ping_s = PING_S
         self._ping_due_s = self._last_received_s
-        self._pings: deque[asyncio.Future[None] | None] = deque()
-        """An entry for each unanswered PINGREQ, with a future if `wait_for_replies` sent it."""
+        self._pings: deque[tuple[float, asyncio.Future[None] | None]] = deque()
+        """For each unanswered PINGREQ: when it was sent, and a future if `wait_for_replies` sent it."""
+        self.read_until_s = 0.0
+        """The broker has read everything that was written before this time, on the monotonic clock."""
         self._unsent_bytes = 0
         self._paused = False
         self._accepted = False
@@ -179,7 +192,7 @@ class Client(PacketConnection):
         """Whether the broker, or something on the way, closed the connection, perhaps because of what it was sent."""
         self.connack = Connack()
         """The broker's answer to CONNECT, with its limits."""
-        self._disconnected_for: int | None = None
+        self.disconnected_for: int | None = None
         """The reason code of the broker's DISCONNECT."""
 
     @property
@@ -190,7 +203,7 @@ class Client(PacketConnection):
     @property
     def is_taken_over(self) -> bool:
         """Whether the broker disconnected because another connection uses the same client id. Needs MQTT 5."""
-        return self._disconnected_for == SESSION_TAKEN_OVER
+        return self.disconnected_for == SESSION_TAKEN_OVER
 
     def certificate(self) -> dict[str, Any] | None:
         """Return the fields of the broker's certificate; None without one."""
@@ -261,8 +274,10 @@ class Client(PacketConnection):
                 self._on_disconnect(body)
             elif kind != packets.PINGRESP:
                 self._handler.packet(kind, flags, body)
-            elif self._pings and (answer := self._pings.popleft()) is not None:
-                answer.set_result(None)
+            elif self._pings:
+                self.read_until_s, answer = self._pings.popleft()
+                if answer is not None:
+                    answer.set_result(None)
         elif kind != packets.CONNACK or len(body) < 2:
             raise MalformedPacket("another packet before CONNACK")
         else:
@@ -287,7 +302,7 @@ class Client(PacketConnection):
     def _on_disconnect(self, body: bytes) -> None:
         """Close the connection, as the broker is about to do."""
         code, reason = read_disconnect(body)
-        self._disconnected_for = code
+        self.disconnected_for = code
         self.close(f"the broker disconnects: {reason_text(code, reason)}")
 
     def fail(self, error: ConnectionError) -> None:
@@ -312,7 +327,7 @@ class Client(PacketConnection):
         self._ping = self._loop.call_later(self._ping_s, self._keep_alive)
 
     def _send_ping(self, answer: asyncio.Future[None] | None) -> None:
-        self._pings.append(answer)
+        self._pings.append((time.monotonic(), answer))
         self.write(packets.PINGREQ_PACKET)
 
     def _all_unsent_bytes(self) -> int:
@@ -335,8 +350,8 @@ class Client(PacketConnection):
         """Notify the handler, and complete the futures with the reason."""
         self.closed_by_broker = (
             not self.failure
-            if self._disconnected_for is None
-            else self._disconnected_for not in NOT_FOR_A_MESSAGE
+            if self.disconnected_for is None
+            else self.disconnected_for not in NOT_FOR_A_MESSAGE
         )
         reason = explain(exc) if exc is not None else "the broker has closed the connection"
         if not self._accepted and not isinstance(exc, SSLError):

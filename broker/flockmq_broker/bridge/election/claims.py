@@ -25,6 +25,7 @@ import msgspec
 
 from flockmq_broker.bridge.filters import BridgeFilterSets  # noqa: TC001 - msgspec reads the annotation
 from flockmq_broker.bridge.outbound.sent_clocks import ClockRanges  # noqa: TC001 - msgspec reads the annotation
+from flockmq_broker.bridge.prefixes import NO_PREFIXES, TopicPrefixes
 from flockmq_broker.mesh.limits import MS
 
 __all__ = ["Claim", "GatewayElection"]
@@ -55,6 +56,9 @@ class Claim(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether `sent` covers all streams, not only the streams that have advanced recently."""
     filters: BridgeFilterSets | None = None
     """The gateway's filters. Included only while it receives claims from another device."""
+    prefixes: TopicPrefixes = NO_PREFIXES
+    term: tuple[int, int] | None = None
+    """The gateway's incarnation, and how often its role has changed in it; None from releases up to 0.4.0."""
 
 
 _decode: Final = msgspec.json.Decoder(Claim).decode
@@ -182,10 +186,14 @@ class GatewayElection:
         sent: ClockRanges | None = None,
         has_all: bool = False,
         filters: BridgeFilterSets | None = None,
+        prefixes: TopicPrefixes = NO_PREFIXES,
+        term: tuple[int, int] | None = None,
     ) -> bytes:
         """Return this device's claim; see `Claim`."""
         state: Final = "active" if self.active else "standby"
-        return _encode(Claim(state, connected, behind_ms, sent or {}, has_all, filters))
+        return _encode(
+            Claim(state, connected, behind_ms, sent or {}, has_all, filters, prefixes, term)
+        )
 
     def resign(self, sent: ClockRanges | None = None) -> bytes:
         """Return this device's final claim, after which another device takes over at once."""

@@ -25,11 +25,13 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter, deque
+from itertools import count
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from flockmq_broker.base.errors import MalformedPacket, Refused, StoreFailed, TooLong
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.bridge.echo import EchoFilter
+from flockmq_broker.bridge.client.subscriptions import in_packets
+from flockmq_broker.bridge.echo import EchoFilter, standby_mark
 from flockmq_broker.bridge.filters import without_covered
 from flockmq_broker.bridge.inbound.duplicates import (
     OverlapDeduplicator,
@@ -154,6 +156,7 @@ class InwardForwarder:
         self._may_publish = may_publish
         self._note_old = note_old
         self._echoes = EchoFilter()
+        self._standby_mark = standby_mark(via)
         self._copies = OverlapDeduplicator()
         self._subscribing = 0
         """Number of SUBSCRIBE packets that the broker has not accepted yet."""
@@ -189,33 +192,38 @@ class InwardForwarder:
         self._publish_waiting()
 
     def _subscribe(self, client: Client) -> None:
-        """Subscribe with one packet, and with one more for each filter that needs an identifier."""
+        """Subscribe to the filters. Each filter that needs an identifier has a packet of its own."""
         widest, connack = without_covered(self._filters.inward), client.connack
-        by_identifier: dict[int, list[tuple[str, int]]] = {}
+        at_broker, packet_ids = self._filters.prefixes.filter_at_broker, count(1)
+        by_identifier: dict[int, dict[str, int]] = {}
         for entry in widest:
             name, qos, identifier = entry.topic_filter, entry.qos, 0
             if client.mqtt5 and connack.has_identifiers and not name.startswith("$"):
                 overlapping_qos = [each.qos for each in widest if overlap(name, each.topic_filter)]
                 if len(overlapping_qos) > 1:  # any copy may come first, so all need the highest QoS
                     qos, identifier = max(overlapping_qos), identifier_of(name)
-            by_identifier.setdefault(identifier, []).append((name, min(qos, connack.maximum_qos)))
-        self._subscribing = len(by_identifier)
-        for packet_id, (identifier, filters) in enumerate(by_identifier.items(), start=1):
-            client.write(
-                packets.encode_subscribe(
-                    packet_id,
-                    filters,
-                    mqtt5=client.mqtt5,
-                    no_local=True,
-                    retain_as_published=True,
-                    identifier=identifier,
+            filters = by_identifier.setdefault(identifier, {})
+            filters[at_broker(name)] = min(qos, connack.maximum_qos)
+        self._subscribing = 0
+        for identifier, filters in by_identifier.items():
+            for batch in in_packets(filters, connack.packet_bytes_max):
+                self._subscribing += 1
+                client.write(
+                    packets.encode_subscribe(
+                        next(packet_ids),
+                        [(name, filters[name]) for name in batch],
+                        mqtt5=client.mqtt5,
+                        no_local=True,
+                        retain_as_published=True,
+                        identifier=identifier,
+                    )
                 )
-            )
-        names = {entry.topic_filter for entry in widest}
-        covered = [f.topic_filter for f in self._filters.inward if f.topic_filter not in names]
-        if covered and connack.session_present:  # earlier releases subscribed to these too
-            packet_id = len(by_identifier) + 1
-            client.write(packets.encode_unsubscribe(packet_id, covered, mqtt5=client.mqtt5))
+        if connack.session_present:  # earlier releases subscribed to covered filters too
+            names = {entry.topic_filter for entry in widest}
+            covered = [f.topic_filter for f in self._filters.inward if f.topic_filter not in names]
+            for batch in in_packets(map(at_broker, covered), connack.packet_bytes_max):
+                packet_id = next(packet_ids)
+                client.write(packets.encode_unsubscribe(packet_id, batch, mqtt5=client.mqtt5))
 
     def on_subscribed(self) -> None:
         """Note that the broker has accepted all filters of a SUBSCRIBE."""
@@ -279,6 +287,7 @@ class InwardForwarder:
             topic, packet_id, is_too_long = error.topic, error.packet_id, True
         if is_too_long:
             payload = properties = b""
+        topic = self._filters.prefixes.to_mesh(topic)
         self.received += 1
         if self._received_topics is not None:
             self._received_topics.add(topic)
@@ -369,6 +378,9 @@ class InwardForwarder:
             return
         if not self._may_publish(topic):
             self.counters["in_forbidden"] += 1
+            return
+        if self._standby_mark in properties:
+            self.counters["echoes"] += 1
             return
         if not self._omits_own and not retained:
             if self._echoes.is_echo(topic, payload, time.monotonic_ns()):

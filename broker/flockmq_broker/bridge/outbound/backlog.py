@@ -48,6 +48,7 @@ UNLOGGED_BYTES_MAX: Final = 8 * 1024 * 1024
 """Limits of the buffer while the log accepts nothing: the bursts of a few seconds. Both are estimates."""
 _ENTRY: Final = attrgetter("entry")
 _POSITION: Final = attrgetter("entry.position")
+_IS_REJECTED: Final = attrgetter("is_rejected")
 _IS_RETAINED: Final = attrgetter("retained")
 
 
@@ -75,6 +76,8 @@ class Backlog:
         self.on_new: Callable[[], None] = lambda: None
         """Called during the turn when new entries have arrived, before they are stored. Must not raise."""
         self._gaps = gaps
+        self._rejected = 0
+        """How many of the reader's losses are messages that the broker has rejected."""
         self.retained: dict[str, int] = {}
         """Topics whose retained values must be resent, each with the position to wait for, in position order."""
         self._log = log
@@ -118,6 +121,11 @@ class Backlog:
     def waiting(self) -> int:
         """The number of pending messages; a gap counts as one."""
         return self.reader.waiting + (len(self._gaps.all) if self._gaps else 0)
+
+    @property
+    def dropped(self) -> int:
+        """The number of lost messages, except those that the broker has rejected."""
+        return self.reader.lost - self._rejected
 
     def behind_ms(self) -> int:
         """Return how long the oldest pending message has waited."""
@@ -165,9 +173,14 @@ class Backlog:
         age_ms = time.monotonic_ns() // MS - ticket.logged_ms
         if not 0 < keep_s * 1000 < age_ms or self._log.entries.clock.may_be_wrong:
             return False
-        at_ms = self._log.entries.clock.now_ms() - age_ms
-        self._log.lose(self.reader.kind, self.reader.name, 1, (at_ms, at_ms), LossCause.TOO_OLD)
+        self.note_lost(ticket, LossCause.TOO_OLD)
         return True
+
+    def note_lost(self, ticket: SendTicket, cause: LossCause) -> None:
+        """Record the loss of a message, so that `flockmq status` names it."""
+        age_ms = time.monotonic_ns() // MS - ticket.logged_ms
+        at_ms = self._log.entries.clock.now_ms() - age_ms
+        self._log.lose(self.reader.kind, self.reader.name, 1, (at_ms, at_ms), cause)
 
     def put_back(self) -> None:
         """Return all taken messages to the buffer, starting with the oldest that is not done."""
@@ -197,6 +210,9 @@ class Backlog:
             for ticket in done:
                 if ticket.fetch and not ticket.entry.position:
                     self._gaps.on_done(ticket.fetch, ticket.entry)
+        for ticket in filter(_IS_REJECTED, done):
+            self._rejected += 1
+            self.note_lost(ticket, LossCause.REFUSED)
         if sent := [ticket.entry for ticket in done if ticket.is_sent]:
             self._progress.on_sent(sent, is_kept=self.is_kept)
             # Only sent messages count as progress, since messages are also dropped while the broker is down.

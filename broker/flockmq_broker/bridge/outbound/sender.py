@@ -5,7 +5,7 @@ device-internal topics, or are replayed by the mesh after a restart. QoS 1 messa
 `keep`, wait in the delivery log of every gateway (`backlog.py`) until their PUBACK (`send_queue.py`). The active
 gateway sends them. A standby gateway sends only messages that the active gateway has skipped because it never received
 them; these are late, so the broker must not retain them. Other QoS 0 messages are sent by the active gateway at once,
-or dropped and counted while the broker does not read.
+or dropped and counted while the broker does not read or the rate is exceeded.
 
 Retained values are sent at QoS 1 and never given up: if a value cannot be queued now, the topic's then current value is
 sent later. A logged message whose value was replaced meanwhile is not retained at the broker. `has_newer` returns
@@ -15,8 +15,8 @@ At a broker without QoS 1, the answer to a ping replaces PUBACKs. MQTT 5 brokers
 brokers cannot expire a retained value, so the bridge deletes it there when it expires. If the device was disconnected
 or off at that time, it first checks whether the broker has a newer value.
 
-A message that the broker rejects is removed, counted and logged. The caller reconnects, and decides which device is
-active.
+A message that the broker rejects for good is removed, counted and logged. Any other refusal only slows the bridge down.
+The caller reconnects, and decides which device is active.
 """
 
 from __future__ import annotations
@@ -28,6 +28,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.bridge.echo import standby_mark
+from flockmq_broker.bridge.outbound.deferrals import Refusal
+from flockmq_broker.bridge.outbound.pace import NO_LIMITS
 from flockmq_broker.bridge.outbound.send_queue import (
     ANY_BYTES,
     IN_FLIGHT_MAX,
@@ -40,13 +43,22 @@ from flockmq_broker.mesh.limits import MS, RETAINED_ENTRIES_MAX
 from flockmq_broker.mesh.wire.expiry import expiry_ms, read_lease
 from flockmq_broker.mqtt.packet_connection import UNSENT_HIGH_BYTES
 from flockmq_broker.mqtt.reason_codes import (
+    IMPLEMENTATION_ERROR,
+    MESSAGE_RATE_TOO_HIGH,
     NOT_AUTHORIZED,
+    PACKET_IDENTIFIER_IN_USE,
     PACKET_TOO_LARGE,
+    QUOTA_EXCEEDED,
+    RECEIVE_MAXIMUM_EXCEEDED,
+    SERVER_BUSY,
+    SERVER_UNAVAILABLE,
     SUCCESS,
     TOPIC_NAME_INVALID,
+    UNSPECIFIED_ERROR,
 )
 from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
 from flockmq_broker.mqtt.user_properties.timestamp import with_time
+from flockmq_broker.storage.delivery_log.losses import LossCause
 
 if TYPE_CHECKING:
     import asyncio
@@ -57,6 +69,7 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.election.claims import Claim
     from flockmq_broker.bridge.filters import BridgeFilters
     from flockmq_broker.bridge.outbound.backlog import Backlog
+    from flockmq_broker.bridge.outbound.pace import RateLimits
     from flockmq_broker.bridge.outbound.send_queue import SendTicket
     from flockmq_broker.topics.delivered import Delivered
 
@@ -85,6 +98,19 @@ PENDING_MAX: Final = RETAINED_ENTRIES_MAX
 forgotten are removed."""
 REJECTED_LOG_S: Final = 10.0
 """Shortest time between log lines about rejections by an MQTT 5 broker, which may reject every message. An estimate."""
+OVERLOADED: Final = frozenset(
+    {
+        MESSAGE_RATE_TOO_HIGH,
+        PACKET_IDENTIFIER_IN_USE,
+        QUOTA_EXCEEDED,
+        RECEIVE_MAXIMUM_EXCEEDED,
+        SERVER_BUSY,
+        SERVER_UNAVAILABLE,
+    }
+)
+"""Reason codes in PUBACK or DISCONNECT that mean "try again later"."""
+UNEXPLAINED: Final = frozenset({IMPLEMENTATION_ERROR, UNSPECIFIED_ERROR})
+"""Reason codes in PUBACK that brokers use both for their own trouble and for an unwanted message."""
 
 
 class OutwardOwner(Protocol):
@@ -124,6 +150,7 @@ class OutwardForwarder:
         counters: Counts dropped messages.
         pending: Topics whose retained values the broker had not received when the device stopped.
         backlogs: The messages in the delivery log: first the backlog without `keep`, then the backlog with it.
+        limits: The configured rate.
     """
 
     def __init__(
@@ -135,6 +162,7 @@ class OutwardForwarder:
         counters: Counter[str],
         pending: Iterable[str] = (),
         backlogs: Sequence[Backlog] = (),
+        limits: RateLimits = NO_LIMITS,
     ) -> None:
         self._filters = filters
         self._owner = owner
@@ -161,8 +189,6 @@ class OutwardForwarder:
         """By topic: the time of each recent retained change that the active gateway is expected to send."""
         self._acknowledged: set[str] | None = None
         """Topics whose retained values were acknowledged since `remember_acknowledged`; None: disabled."""
-        self.given: set[str] | None = None
-        """Topics whose values the broker has acknowledged since it lost its data; None once all are reconciled."""
         self._hang_up_s = -UPGRADE_S
         """When the broker last disconnected."""
         self._upgrade_until_s = 0.0
@@ -170,7 +196,9 @@ class OutwardForwarder:
         """Whether QoS 0 messages are sent at QoS 1."""
         self.conflicts: dict[str, None] = {}
         """Topics on which an inbound and an outbound value crossed, so that each side may now have the other's."""
-        self.queue = SendQueue()
+        self.queue = SendQueue(limits)
+        self._last_deferral = ""
+        """Why the broker last refused a message for the time being."""
         self.last_rejected = ""
         """Describes the last message that the broker rejected."""
         for backlog in backlogs:
@@ -189,6 +217,12 @@ class OutwardForwarder:
         logged = sum(backlog.waiting for backlog in self._backlogs)
         return logged + self.queue.count_without_ticket()
 
+    @property
+    def slowed_by(self) -> str:
+        """Describes the broker's refusal for as long as it slows the bridge down; otherwise empty."""
+        is_slowed = self.queue.pace.is_slowed(time.monotonic()) or self.queue.has_deferred
+        return f"slowed down by the broker: {self._last_deferral}" if is_slowed else ""
+
     def behind_ms(self) -> int:
         """Return how long the oldest message of the log has waited."""
         return max((backlog.behind_ms() for backlog in self._backlogs), default=0)
@@ -197,28 +231,41 @@ class OutwardForwarder:
         """Start sending: the broker has answered."""
         self._client = client
         self._pinging = None
-        self._encoder = PublishEncoder(client.mqtt5, client.connack)
+        self._encoder = PublishEncoder(client.mqtt5, client.connack, self._filters.prefixes)
         if client.mqtt5:
             self._expiring.clear()
         self.queue.on_connected(self._encoder)
         self.flush()
 
-    def close(self, *, by_broker: bool = False) -> None:
+    def close(self, *, by_broker: bool = False, code: int | None = None) -> None:
         """Stop sending: the connection has closed, or another device is active.
 
         Args:
             by_broker: Whether the broker closed the connection, perhaps because it rejects a message.
+            code: The reason code of the broker's DISCONNECT, if it sent one.
         """
-        if self._client is not None and by_broker:
-            now_s = time.monotonic()
-            if now_s - self._hang_up_s < UPGRADE_S:
-                self._upgrade_until_s = now_s + UPGRADE_S
-            self._hang_up_s = now_s
-            rejected = self.queue.on_hang_up()
-            if rejected is not None:
-                self._log_rejected(rejected)
+        if self._client is not None and code is not None and code in OVERLOADED:
+            self._last_deferral = reason_text(code)
+            self.queue.pace.slow_down(time.monotonic())
+            for packet_id in self.queue.sent_ids()[:1]:  # the broker has answered all before it
+                self._defer(packet_id, Refusal.OVERLOADED, reason_text(code))
+        elif self._client is not None and by_broker:
+            self._on_hang_up()
         self._client = None
         self._acknowledged = None
+
+    def _on_hang_up(self) -> None:
+        """Handle a disconnection whose cause may be a message, or the rate."""
+        now_s = time.monotonic()
+        if now_s - self._hang_up_s < UPGRADE_S:
+            self._upgrade_until_s = now_s + UPGRADE_S
+            if self.queue.sent_ids():
+                self._last_deferral = "it disconnects repeatedly"
+                self.queue.pace.slow_down(now_s)
+        self._hang_up_s = now_s
+        rejected = self.queue.on_hang_up(_now_ms())
+        if rejected is not None:
+            self._log_rejected(rejected)
 
     def update_role(self, active: Claim | None) -> None:
         """Send messages, or leave them to the gateway with the claim `active`. Called ten times a second."""
@@ -245,6 +292,9 @@ class OutwardForwarder:
             self._recent_s = recent_s
         if self._expiring:
             self._delete_expired()
+        if self._client is not None:
+            for packet_id in self.queue.overdue_ids(int(self._client.read_until_s * 1000)):
+                self._defer(packet_id, Refusal.OVERLOADED, "it does not acknowledge some messages")
 
     def on_delivered(self, batch: list[Delivered]) -> None:
         """Send or queue the messages that match the filters, except those that come through the delivery log."""
@@ -296,11 +346,7 @@ class OutwardForwarder:
             queue.add(outgoing)
         elif message.retained:
             # At QoS 0 it could be lost with the connection, and the broker would keep the old value.
-            if (
-                client is not None
-                and len(queue) < IN_FLIGHT_MAX
-                and not self._is_held(message.topic)
-            ):
+            if client is not None and queue.free_slots and not self._is_held(message.topic):
                 queue.add(outgoing)
             else:
                 self.send_retained(message.topic)
@@ -326,17 +372,26 @@ class OutwardForwarder:
 
     def on_acknowledged(self, packet_id: int, code: int = SUCCESS) -> None:
         """Handle a PUBACK, with the reason code of MQTT 5. Call `send` after the last one."""
-        if code >= FAILURE:
+        if code < FAILURE:
+            self.queue.pace.on_accepted(time.monotonic())
+            message = self.queue.on_acknowledged(packet_id)
+            if message is not None and message.retained and self._acknowledged is not None:
+                self._acknowledged.add(message.topic)
+        elif code in OVERLOADED:
+            self._defer(packet_id, Refusal.OVERLOADED, reason_text(code))
+        elif code in UNEXPLAINED:
+            self._defer(packet_id, Refusal.UNEXPLAINED, reason_text(code))
+        else:
             for_topic = code in (NOT_AUTHORIZED, TOPIC_NAME_INVALID)
             rejected = self.queue.on_rejected(packet_id, for_topic=for_topic)
             if rejected is not None:
-                self._log_reason(rejected, code)
-            return
-        message = self.queue.on_acknowledged(packet_id)
-        if message is not None and message.retained:
-            for topics in (self._acknowledged, self.given):
-                if topics is not None:
-                    topics.add(message.topic)
+                self._log_reason(rejected, reason_text(code))
+
+    def _defer(self, packet_id: int, refusal: Refusal, reason: str) -> None:
+        self._counters["out_deferred"] += 1
+        self._last_deferral = reason
+        for given_up in self.queue.on_deferred(packet_id, refusal, _now_ms()):
+            self._log_reason(given_up, reason)
 
     def flush(self) -> None:
         """Send waiting messages, and advance the log positions past all done messages."""
@@ -372,7 +427,7 @@ class OutwardForwarder:
         """Send as many queued messages as the in-flight window allows."""
         sent, data, too_long = self.queue.next_packets(_now_ms())
         for message in too_long:
-            self._log_reason(message, PACKET_TOO_LARGE)
+            self._log_reason(message, reason_text(PACKET_TOO_LARGE))
         for message in sent:
             self._on_sent(message.topic, message.payload)
         if data:
@@ -382,7 +437,7 @@ class OutwardForwarder:
 
     def _add_pending(self) -> None:
         """Queue retained values, as many as can be sent now."""
-        while self._pending and len(self.queue) < IN_FLIGHT_MAX:
+        while self._pending and self.queue.free_slots:
             topic = next(iter(self._pending))
             del self._pending[topic]
             for _, payload, _ in self._owner.retained_entries(topic):
@@ -396,7 +451,7 @@ class OutwardForwarder:
             has_advanced = False
             ready = [backlog for backlog in self._backlogs if backlog.head]
             for backlog in ready:
-                window = IN_FLIGHT_MAX - len(self.queue) if may_send else 0
+                window = self.queue.free_slots if may_send else 0
                 if self._add_from(backlog, min(window, 1) if len(ready) > 1 else window):
                     has_advanced = True
         for backlog in self._backlogs:
@@ -442,6 +497,8 @@ class OutwardForwarder:
                 backlog.hold_retained(topic)  # so that subscribers end up with the current value
         if backlog.is_kept:
             properties = with_time(properties, wall_ms_of(entry.clock))
+        if self._other_active and self._filters.is_two_way(topic):
+            properties += standby_mark(self._via)
         self.queue.add(
             self._outgoing(
                 topic, entry.payload, properties, ticket.read_ms, retained=is_current, ticket=ticket
@@ -473,9 +530,11 @@ class OutwardForwarder:
         if active.behind_ms is None and not was_kept:
             return True
         if self._filters.is_two_way(entry.topic):
-            # The message would re-enter at the active gateway, which gets retained values anyway.
-            self._counters["out_dropped"] += not entry.retained
-            return True
+            if entry.retained:
+                return True  # the active gateway gets retained values anyway
+            if self._client is not None and not self._client.mqtt5:  # so it cannot be marked
+                backlog.note_lost(ticket, LossCause.WOULD_RETURN)
+                return True
         # A superseded value must not arrive last. Values from anti-entropy reach the active gateway in the same way.
         is_compared = not entry.incarnation
         return entry.retained and (
@@ -618,12 +677,15 @@ class OutwardForwarder:
     def _send_now(self, client: Client, message: OutgoingMessage) -> None:
         """Send a message at QoS 0."""
         packet = self._encoder.encode(message, _now_ms())
+        others_wait = len(self.queue) > 0
         if packet is None:
             self.queue.note_rejected(message.topic, ANY_BYTES)
-            self._log_reason(message, PACKET_TOO_LARGE)
-        else:
+            self._log_reason(message, reason_text(PACKET_TOO_LARGE))
+        elif self.queue.pace.admit_fresh(len(packet), time.monotonic(), others_wait=others_wait):
             self._on_sent(message.topic, message.payload)
             client.write(packet)
+        else:
+            self._counters["out_fresh_dropped"] += 1
 
     def _log_rejected(self, message: OutgoingMessage) -> None:
         self.last_rejected = f"rejects {len(message.payload)} bytes on {message.topic!r}"
@@ -634,9 +696,9 @@ class OutwardForwarder:
             message.topic,
         )
 
-    def _log_reason(self, message: OutgoingMessage, code: int) -> None:
+    def _log_reason(self, message: OutgoingMessage, reason: str) -> None:
         """Log a message that an MQTT 5 broker rejects without disconnecting."""
-        size_bytes, reason = len(message.payload), reason_text(code)
+        size_bytes = len(message.payload)
         self.last_rejected = f"rejects {size_bytes} bytes on {message.topic!r}: {reason}"
         now_s = time.monotonic()
         if now_s - self._rejected_log_s >= REJECTED_LOG_S:

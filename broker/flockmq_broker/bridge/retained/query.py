@@ -4,41 +4,52 @@ The only way to query in MQTT is to subscribe. On the bridge's own connection, t
 from live messages, and Mosquitto sends only the first thousand at QoS 1. So the query uses another client id and QoS 0.
 The answer to a ping after the SUBSCRIBE shows that all values have arrived.
 
+Some brokers limit the subscriptions of a connection. So once a query with many filters has failed, queries subscribe to
+a few filters at a time, and unsubscribe before the next.
+
 Some brokers replace the client id, for example by the user name. The query then takes over the bridge's session, and
 the bridge loses its connection. So with MQTT 5 a query does not start a clean session, and if it finds an existing
 session, it waits long enough for the bridge to notice before it subscribes.
 
-The broker must answer in order, or at most QUIET_S late. If a query raises `OSError`, the bridge continues without its
-result.
+The broker must answer in order, or at most QUIET_S or QUIET_ROUND_TRIPS late. If a query raises `OSError`, the bridge
+continues without its result.
 """
 
 from __future__ import annotations
 
 import asyncio
+from itertools import count
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.bridge.client.mqtt_client import connect
+from flockmq_broker.bridge.client.subscriptions import in_packets
+from flockmq_broker.bridge.prefixes import NO_PREFIXES
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.broker_packets import read_suback
 from flockmq_broker.mqtt.reason_texts import FAILURE
 from flockmq_broker.mqtt.topic_aliases import NO_ALIASES
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Sequence
     from ssl import SSLContext
 
     from flockmq_broker.base.runtime.host_lookup import HostLookup
+    from flockmq_broker.bridge.client.mqtt_client import Client
+    from flockmq_broker.bridge.prefixes import TopicPrefixes
 
 __all__ = ["RetainedQuery"]
 
 QUIET_S: Final = 0.1
 """The query ends when no value has arrived for this time after the answer to the last ping. An estimate."""
+QUIET_ROUND_TRIPS: Final = 3
+"""A distant broker gets this many round trips instead, since it may look values up after it has answered the ping."""
 ANSWER_S_MAX: Final = 30.0
-"""Time for the values of one SUBSCRIBE: 32 MiB at 10 Mbit/s."""
+"""Time for the values of one round of subscriptions: 32 MiB at 10 Mbit/s."""
 FILTERS_MAX: Final = 200
-"""Topic filters in one SUBSCRIBE, so that the values fit in Mosquitto's queue of 1,000 messages per client."""
-HEAD_BYTES: Final = 8
-"""The maximum length of a SUBSCRIBE without its filters."""
+"""Topic filters in one round, so that the values fit in Mosquitto's queue of 1,000 messages per client."""
+FEW_FILTERS: Final = 40
+"""Topic filters in one round if the broker limits subscriptions. AWS IoT Core allows 50 on a connection."""
+PACKET_IDS: Final = 65_535
 BYTES_MAX: Final = 32 * 1024 * 1024
 """Maximum size of the topics and payloads in one result: as much as the mesh retains."""
 
@@ -51,14 +62,23 @@ class RetainedQuery:
         tls: What its certificate must satisfy; None for plain MQTT.
         connect_packet: Returns the CONNECT packet of MQTT 3.1.1 or 5. It must not set the bridge bit, so that live
             messages arrive without RETAIN.
+        prefixes: Translates topics. Filters and results are in terms of the mesh.
     """
 
     def __init__(
-        self, lookup: HostLookup, tls: SSLContext | None, connect_packet: Callable[[], bytes]
+        self,
+        lookup: HostLookup,
+        tls: SSLContext | None,
+        connect_packet: Callable[[], bytes],
+        prefixes: TopicPrefixes = NO_PREFIXES,
     ) -> None:
         self._lookup = lookup
         self._tls = tls
         self._connect_packet = connect_packet
+        self._prefixes = prefixes
+        self._packet_ids = count()
+        self._limits_subscriptions = False
+        """Whether the broker may be limiting the subscriptions of a connection."""
         self.properties: dict[str, bytes] = {}
         """The MQTT 5 properties of the values that `run` returned last, by topic, if they have any."""
         self.too_long: set[str] = set()
@@ -85,21 +105,47 @@ class RetainedQuery:
         try:
             if client.session_present:
                 await asyncio.sleep(QUIET_S)
-            for batch in _divide(filters, client.connack.packet_bytes_max):
-                client.write(
-                    packets.encode_subscribe(1, [(name, 0) for name in batch], mqtt5=client.mqtt5)
-                )
-                async with asyncio.timeout(ANSWER_S_MAX):
-                    await client.wait_for_replies()
-            count = -1
-            while count != len(self._values):
-                count = len(self._values)
-                await asyncio.sleep(QUIET_S)
+            await self._read(client, [self._prefixes.filter_at_broker(each) for each in filters])
+        except OSError:
+            self._limits_subscriptions |= len(filters) > FEW_FILTERS
+            raise
         finally:
             client.disconnect()
-        if self._rejected:
-            raise PermissionError("it rejects a subscription; see its access rules")
         return self._values
+
+    async def _read(self, client: Client, filters: list[str]) -> None:
+        """Subscribe to the filters, round by round, and return when their values have arrived."""
+        round_trip_s = await _wait_for_replies(client)
+        quiet_s = max(QUIET_S, QUIET_ROUND_TRIPS * round_trip_s)
+        step = FEW_FILTERS if self._limits_subscriptions else FILTERS_MAX
+        for start in range(0, len(filters), step):
+            batches = list(
+                in_packets(filters[start : start + step], client.connack.packet_bytes_max)
+            )
+            for batch in batches:
+                pairs = [(name, 0) for name in batch]
+                client.write(packets.encode_subscribe(self._next_id(), pairs, mqtt5=client.mqtt5))
+            await _wait_for_replies(client)
+            if self._limits_subscriptions or start + step >= len(filters):
+                await self._until_quiet(quiet_s)
+            if self._rejected:
+                raise PermissionError("it rejects a subscription; see its access rules")
+            if self._limits_subscriptions:
+                for batch in batches:
+                    packet_id = self._next_id()
+                    client.write(packets.encode_unsubscribe(packet_id, batch, mqtt5=client.mqtt5))
+                await _wait_for_replies(client)
+        if client.closed.done():  # values may be missing
+            raise ConnectionError(client.failure)
+
+    async def _until_quiet(self, quiet_s: float) -> None:
+        known = -1
+        while known != len(self._values):
+            known = len(self._values)
+            await asyncio.sleep(quiet_s)
+
+    def _next_id(self) -> int:
+        return next(self._packet_ids) % PACKET_IDS + 1
 
     # Called by the connection (`Handler`).
 
@@ -114,9 +160,10 @@ class RetainedQuery:
                 resolve = NO_ALIASES.resolve if self._mqtt5 and kind == packets.PUBLISH else None
                 topic, payload, _, properties = packets.read_publish(flags, body, resolve)
             except packets.OversizedPublishError as error:
-                if not error.topic:
-                    return  # the mesh cannot carry this topic
                 kind, topic, payload = packets.OVERSIZED, error.topic, b""
+            topic = self._prefixes.to_mesh(topic)
+            if not topic:
+                return  # the mesh cannot carry this topic
             if kind == packets.OVERSIZED:
                 self.too_long.add(topic)
             free_bytes = BYTES_MAX - self._bytes - len(topic)
@@ -135,16 +182,10 @@ class RetainedQuery:
         """Do nothing: `run` notices that the connection has closed."""
 
 
-def _divide(filters: Sequence[str], packet_bytes_max: int) -> Iterator[list[str]]:
-    """Divide filters among SUBSCRIBE packets that are not too long for the broker."""
-    batch: list[str] = []
-    size_bytes = HEAD_BYTES
-    for name in filters:
-        name_bytes = len(name.encode()) + 3  # with its length and its options
-        if batch and (len(batch) >= FILTERS_MAX or size_bytes + name_bytes > packet_bytes_max):
-            yield batch
-            batch, size_bytes = [], HEAD_BYTES
-        batch.append(name)
-        size_bytes += name_bytes
-    if batch:
-        yield batch
+async def _wait_for_replies(client: Client) -> float:
+    """Wait until the broker has handled everything that was sent, and return how many seconds that took."""
+    loop = asyncio.get_running_loop()
+    started_s = loop.time()
+    async with asyncio.timeout(ANSWER_S_MAX):
+        await client.wait_for_replies()
+    return loop.time() - started_s

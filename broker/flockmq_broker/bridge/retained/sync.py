@@ -1,20 +1,24 @@
-"""Reconciles the retained values of the mesh and a foreign broker, at the start of each connection.
+"""Reconciles the retained values of the mesh and a foreign broker.
+
+The invariant: whenever the broker's values may have changed unseen, the active gateway compares all values again. That
+is so after each connection, since a broker may lose data or drop queued messages, and after another gateway has
+changed its role or restarted, since it may have been active in another part of a split mesh. Such a gateway may also
+never return, so a bridge with several gateways compares every AUDIT_S as well.
 
 First the bridge receives the messages that the broker has queued for this device, in order. Then it queries the
 broker's retained values (`query.py`). `inbound/receiver.py` decides which value wins: the mesh's if the broker has not
-received it yet, otherwise the broker's. If the broker has no value for an outbound topic, it gets the mesh's. The
-exception is a two-way topic when the broker has kept this device's session, and thus its data, since it got the value:
-the value must then have been deleted at the broker.
+received it yet, otherwise the broker's. If the broker has no value for an outbound topic, it gets the mesh's. On a
+two-way topic this waits for LATE_S if the broker has kept the session, since a deletion may still be on its way.
 
-While this device stays active and its session survives, the broker has everything that was sent. Then only inbound
-topics are queried, since the broker queues no QoS 0 messages for an absent client, and only a limited number of others.
-
-Only the active gateway reconciles. A broker that cannot be queried is sent all values.
+The broker lacks a value only if a query for the exact topic finds none, because AWS IoT Core and RabbitMQ return no
+retained values for wildcards. A broker that cannot be queried is sent all values, unless it has kept this device's
+session and no other gateway has been active.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -44,7 +48,11 @@ QUEUED_S_MAX: Final = 10.0
 TOPICS_S: Final = 5.0
 """Interval at which individual topics are reconciled. The value is an estimate."""
 ALL_S: Final = 30.0
-"""Shortest time between queries of all inbound topics, however often the connection breaks. An estimate."""
+"""Shortest time between comparisons of all values, however often the connection breaks. An estimate."""
+AUDIT_S: Final = 600.0
+"""Interval between comparisons if the bridge has other gateways. Each reads all values that cross. An estimate."""
+LATE_S: Final = 40.0
+"""How late a queued message may come: nats-server repeats after 30 s what it has sent into a lost connection."""
 SLICE: Final = 500
 """Values compared in one turn of the event loop: about a millisecond."""
 ATTEMPTS: Final = 3
@@ -93,19 +101,25 @@ class RetainedSync:
         self._inward = inward
         self._outward = outward
         self._query = query
-        self._broker_has_all = False
-        """Whether the broker has received all values of the mesh, except those that `outward` has yet to send."""
+        self._doubts = 1
+        """How often the broker has lost this device's session, or another gateway may have written to it."""
+        self._settled_doubts = 0
+        """`_doubts` at the start of the last complete comparison."""
+        self._has_other_gateways = False
+        self._was_answered = True
+        """Whether the broker has answered the last query."""
         self.may_query = True
         """Whether the broker allows a second connection."""
         self._is_querying = False
         self._disconnections = 0
         """How often in a row the connection has ended during a query."""
-        self._last_query_s = -ALL_S
-        """When all inbound topics were last queried."""
+        self._compared_s = -ALL_S
+        """When all values were last compared."""
 
-    def on_other_active(self) -> None:
-        """Compare all values next time: the broker may have missed changes while another device was active."""
-        self._broker_has_all = False
+    def on_other_gateway(self) -> None:
+        """Compare all values soon, because another gateway may have written to the broker."""
+        self._has_other_gateways = True
+        self._doubts += 1
 
     def on_lost(self, client: Client) -> None:
         """Detect whether a query has displaced the bridge's connection. Without MQTT 5, this takes two occurrences."""
@@ -120,7 +134,7 @@ class RetainedSync:
     async def run(self, client: Client) -> None:
         """Exchange messages over a connection and compare retained values, until cancelled or disconnected."""
         if not client.session_present:
-            self._broker_has_all, self._outward.given = False, set()
+            self._doubts += 1
         with suppress(ConnectionError):  # the bridge is notified by `Handler.lost`
             await self._run(client)
 
@@ -135,11 +149,17 @@ class RetainedSync:
         if not client.connack.retain_available:
             self._outward.remember_acknowledged(enabled=False)
             return  # the broker has no values to compare
-        is_due = True
+        due_s = self._compared_s + ALL_S
+        late_until_s = loop.time() + LATE_S if client.session_present else 0.0
         while True:
-            if is_due and (not self._broker_has_all or loop.time() >= self._last_query_s + ALL_S):
-                await self._compare_all(client)
-                is_due, self._last_query_s = False, loop.time()
+            if self._doubts != self._settled_doubts or loop.time() >= due_s:
+                is_complete = await self._compare_all(
+                    client, may_restore=loop.time() >= late_until_s
+                )
+                self._compared_s = loop.time()
+                due_s = math.inf if is_complete else late_until_s
+            if self._has_other_gateways and self._was_answered:
+                due_s = min(due_s, self._compared_s + AUDIT_S)
             if self._inward.to_query or self._outward.conflicts:
                 await self._compare_topics()
             self._outward.remember_acknowledged(enabled=False)
@@ -155,34 +175,51 @@ class RetainedSync:
             await client.wait_for_replies()
             await asyncio.sleep(QUIET_S)
 
-    async def _compare_all(self, client: Client) -> None:
-        """Adopt all values that are newer at the broker, and send the broker the values that it may lack."""
+    async def _compare_all(self, client: Client, *, may_restore: bool) -> bool:
+        """Adopt all values that are newer at the broker, and send the broker the values that it may lack.
+
+        Two-way values that the broker lacks are sent only if `may_restore`. Return whether none was left out.
+        """
+        doubts, filters = self._doubts, self._filters
         # As a member of a shared subscription, the query would take messages from the others.
-        entering = [matched_filter(entry.topic_filter) for entry in self._filters.inward]
-        values = await self._adopt_newer(entering)
-        if self._broker_has_all:
-            return
-        sent = self._filters.outward_qos
-        entries = [self._owner.retained_entries(f.topic_filter) for f in self._filters.outward]
-        topics = [
+        entering = [matched_filter(entry.topic_filter) for entry in filters.inward]
+        found = await self._adopt_newer(entering) or {}
+        unseen = [t async for t in self._topics(entering) if t not in found and filters.enters(t)]
+        found_exactly = await self._adopt_newer(unseen)
+        leaving = [
             topic
-            async for topic in _in_slices([topic for each in entries for topic, *_ in each])
-            if sent(topic) is not None
-            and topic not in values
-            and not self._was_deleted_there(topic)
+            async for topic in self._topics([entry.topic_filter for entry in filters.outward])
+            if filters.outward_qos(topic) is not None
         ]
-        answers = await self._run_query(topics) or {}
+        in_doubt = doubts != self._settled_doubts
+        missing: list[str] = []
+        if found_exactly is not None or in_doubt:
+            lacking = set(unseen).difference(found_exactly or ())
+            missing = [t for t in leaving if t in lacking and self._owner.retained_value(t)]
+        if may_restore:
+            await self._send_differing(client, missing, {})
+        # These topics have a query of their own, since access rules often forbid reading them.
+        outward_only = [topic for topic in leaving if not filters.enters(topic)]
+        answers = await self._run_query(outward_only)
+        if answers is not None or in_doubt:
+            await self._send_differing(client, outward_only, answers or {})
+        self._settled_doubts = doubts
+        return may_restore or not missing
+
+    def _topics(self, filters: Sequence[str]) -> AsyncIterator[str]:
+        """Yield the topics of the mesh's values and deletions that match one of the filters, each once."""
+        entries = (entry for each in filters for entry in self._owner.retained_entries(each))
+        return _in_slices(list(dict.fromkeys(topic for topic, _, _ in entries)))
+
+    async def _send_differing(
+        self, client: Client, topics: Sequence[str], answers: dict[str, bytes | None]
+    ) -> None:
+        """Send the mesh's values of these topics where the broker's answers differ."""
         async for topic in _in_slices(topics):
             # Skip topics whose newer value is already queued, or was sent meanwhile.
             if not self._outward.has_newer(topic) and self._differs(client, topic, answers):
                 self._outward.send_retained(topic)
         self._outward.flush()
-        self._broker_has_all, self._outward.given = True, None
-
-    def _was_deleted_there(self, topic: str) -> bool:
-        """Return whether a value that the broker lacks was deleted there, and not lost with its data."""
-        given = self._outward.given
-        return self._filters.is_two_way(topic) and (given is None or topic in given)
 
     def _differs(self, client: Client, topic: str, answers: dict[str, bytes | None]) -> bool:
         """Return whether the broker's answer to the last query is not the mesh's value."""
@@ -209,9 +246,11 @@ class RetainedSync:
         for topic in topics:
             self._adopt(topic, answers.get(topic, b""))
 
-    async def _adopt_newer(self, filters: Sequence[str]) -> dict[str, bytes | None]:
-        """Adopt the broker's values where they are newer, and return the whole query result."""
-        values = await self._run_query(filters) or {}
+    async def _adopt_newer(self, filters: Sequence[str]) -> dict[str, bytes | None] | None:
+        """Adopt the broker's values where they are newer. Return the whole query result; None if the query failed."""
+        values = await self._run_query(filters)
+        if values is None:
+            return None
         async for topic in _in_slices(list(values)):
             if not self._outward.queue.is_rejected(topic):
                 self._adopt(topic, values[topic])
@@ -242,12 +281,13 @@ class RetainedSync:
             except OSError as error:
                 problem = error_text(error)
             else:
-                self._disconnections = 0
+                self._disconnections, self._was_answered = 0, True
                 return answers
             finally:
                 self._is_querying = False
             if left:
                 await asyncio.sleep(RETRY_S)
+        self._was_answered = False
         logger.info("cannot query the retained values of the foreign broker: %s", problem)
         return None
 

@@ -38,6 +38,8 @@ class LossCause(StrEnum):
     DAMAGED = "a file of the log is damaged or missing"
     SOURCE_LACKS = "it was cut off from their sensor, whose device no longer had them"
     SOURCE_AWAY = "it was cut off from their sensor, whose device did not answer in time"
+    REFUSED = "its broker refused them"
+    WOULD_RETURN = "the active gateway had missed them, and without MQTT 5 they would come back"
     MEMORY_FULL = "all queues together were full, and its own was the longest"
     TOO_MANY_SESSIONS = "there were too many sessions, and its own was the least used"
     TOO_MANY_FILTERS = "there were too many subscriptions, and it had not returned to its own"

@@ -79,6 +79,10 @@ def test_hub_without_a_key_needs_explicit_consent(tmp_path):
         ('in = [{ filter = "a#" }]', "use it as a whole level"),
         ('in = [{ filter = "a", qos = 2 }]', "qos"),
         ('in = [{ topic = "a" }]', "unknown key"),
+        ('in = [{ filter = "a" }]\nremote_prefix = "north"', 'write "north/"'),
+        ('in = [{ filter = "a" }]\nremote_prefix = "+/"', "invalid remote_prefix"),
+        ('in = [{ filter = "a" }]\nlocal_prefix = "local/"', "never cross"),
+        ('sites = true\nremote_prefix = "a/"', "only for in and out"),
         ('out = [{ filter = "a" }]\npassword_file = "p"', "no username"),
         (
             'out = [{ filter = "a" }]\n[[bridge]]\nname = "x"\nhost = "h"\nin=[{filter="a"}]',

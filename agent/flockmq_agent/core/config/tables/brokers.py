@@ -7,6 +7,7 @@ to such brokers are imported only then, since most devices have none.
 
 from __future__ import annotations
 
+import math
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final, Literal, NamedTuple, TypeAlias
 
@@ -22,7 +23,7 @@ from flockmq_broker.api.runtime import (
     read_secret,
 )
 from flockmq_broker.api.security import RESERVED_SITE_NAMES
-from flockmq_broker.api.topics import check_topic_filter
+from flockmq_broker.api.topics import check_topic_filter, check_topic_name
 
 if TYPE_CHECKING:
     from flockmq_broker.api.mqtt import BrokerAddress
@@ -36,6 +37,9 @@ KEY_BYTES_MIN: Final = 16
 CROSSINGS_MAX: Final = 64
 """Maximum filters per direction; each new topic is matched once against all of them. The value is an estimate, not
 measured."""
+BACKBONE_MBIT_S: Final = 1.0
+"""Default rate at which a site sends to other sites."""
+BYTES_PER_MBIT: Final = 1e6 / 8
 
 
 class ForeignBrokerConfig(ConfigTable, frozen=True, kw_only=True):
@@ -149,8 +153,14 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
     """File with the password; mode 0600."""
     sites: bool = False
     """Whether this broker is the backbone that joins sites. If so, `in` and `out` need a separate bridge."""
-    mbit_s: Annotated[float, Meta(ge=0.01, le=1_000)] = 1.0
-    """With `sites`: the maximum rate at which this site sends to others. Above it, older readings are skipped."""
+    mbit_s: Annotated[float, Meta(ge=0.01, le=1_000)] | None = None
+    """The maximum rate at which the device sends to this broker; by default unlimited, but 1 with `sites`."""
+    messages_s: Annotated[float, Meta(ge=0.1, le=1_000_000)] | None = None
+    """The maximum number of messages a second that the device sends to this broker; by default unlimited."""
+    local_prefix: str = ""
+    """Precedes the topics of `in` and `out` in the mesh, such as "plant/"."""
+    remote_prefix: str = ""
+    """Precedes the topics of `in` and `out` at the broker, such as "shops/north/"."""
 
     def __post_init__(self) -> None:
         """Set the default port, except for a backbone, whose port also depends on the device's identity."""
@@ -177,14 +187,16 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
         Raises:
             SecretUnusable: A file cannot be used.
         """
-        from flockmq_broker.api.node import BridgeAt, Filter
+        from flockmq_broker.api.node import BridgeAt, Filter, RateLimits, TopicPrefixes
 
         inward, outward = (
             tuple(Filter(entry.filter, entry.qos, entry.retain, entry.keep_s) for entry in entries)
             for entries in (self.inward, self.outward)
         )
         memory = None if state is None else state / f"bridge-{self.name}.json"
-        return BridgeAt(self.name, site, _address(self), inward, outward, memory)
+        limits = RateLimits((self.mbit_s or math.inf) * BYTES_PER_MBIT, self.messages_s or math.inf)
+        prefixes = TopicPrefixes(self.local_prefix, self.remote_prefix)
+        return BridgeAt(self.name, site, _address(self), inward, outward, memory, limits, prefixes)
 
     def backbone(self, trust: Trust | None) -> BackboneSettings:
         """Return the settings for a backbone, with the secrets read from their files.
@@ -201,7 +213,8 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
         by_certificate = self.uses_identity(secured=secured)
         if trust is not None and by_certificate:
             address = address._replace(tls=trust.client_for_brokers())
-        return BackboneSettings(self.name, address, self.mbit_s * 1e6 / 8, by_certificate)
+        bytes_s_max = (self.mbit_s or BACKBONE_MBIT_S) * BYTES_PER_MBIT
+        return BackboneSettings(self.name, address, bytes_s_max, by_certificate)
 
 
 def _set_default_port(broker: HubConfig | BridgeConfig) -> None:
@@ -256,6 +269,8 @@ def _bridge_problem(bridges: tuple[BridgeConfig, ...]) -> str:
         where = f"[[bridge]] {bridge.name}"
         if bridge.sites and (bridge.inward or bridge.outward):
             return f"{where} has sites = true, and in or out; use another [[bridge]] for those"
+        if bridge.sites and (bridge.local_prefix or bridge.remote_prefix or bridge.messages_s):
+            return f"{where} has sites = true; local_prefix, remote_prefix and messages_s are only for in and out"
         if not (bridge.sites or bridge.inward or bridge.outward):
             return f'{where} has neither in nor out; add one, such as in = [{{ filter = "machines/#" }}]'
         if any(entry.retain for entry in bridge.inward):
@@ -269,13 +284,29 @@ def _bridge_problem(bridges: tuple[BridgeConfig, ...]) -> str:
                     return f"{where}, filter {entry.filter!r}: keep needs QoS 1; remove qos = 0"
             except ValueError as error:
                 return f"{where}, filter {entry.filter!r}: {error}"
-        if problem := _broker_problem(bridge):
+        if problem := _prefix_problem(bridge) or _broker_problem(bridge):
             return f"{where} {problem}"
     if sum(bridge.sites for bridge in bridges) > 1:
         return "several [[bridge]] have sites = true; keep one"
     names = [bridge.name for bridge in bridges]
     twice = [name for name in names if names.count(name) > 1]
     return f"[[bridge]] {twice[0]} is configured twice; remove one" if twice else ""
+
+
+def _prefix_problem(bridge: BridgeConfig) -> str:
+    prefixes = {"local_prefix": bridge.local_prefix, "remote_prefix": bridge.remote_prefix}
+    for key, prefix in prefixes.items():
+        if not prefix:
+            continue
+        if not prefix.endswith("/"):
+            return f'has a {key} that does not end with a slash; write "{prefix}/"'
+        try:
+            check_topic_name(prefix)
+        except ValueError as error:
+            return f"has an invalid {key}: {error}"
+    if bridge.local_prefix.startswith(("$", "local/", "mesh/")):
+        return f"has the local_prefix {bridge.local_prefix!r}, whose topics never cross; choose another"
+    return ""
 
 
 def _hub_problem(hubs: tuple[HubConfig, ...]) -> str:
