@@ -91,6 +91,9 @@ MEET_S: Final = 1.5
 the directory, and a round trip."""
 PAUSE_S_MAX: Final = 10.0
 """How long a client's messages are held back for a merge. After that it may get repeats instead. An estimate."""
+PROOFS_MIN: Final = 2
+"""Packets that each of two connections must send in turn to count as two clients. One may be a delayed packet of an
+abandoned connection."""
 MERGE_PROBES: Final = 3
 """Unanswered probes after which a merge waits until the other session is announced again."""
 SCANNED_MAX: Final = 20_000

@@ -14,6 +14,7 @@ from flockmq_broker.server.migration.checkpoints import Checkpoint, Checkpoints
 from flockmq_broker.server.migration.keys import unclaimed_key
 from flockmq_broker.server.migration.limits import TICK_S
 from flockmq_broker.server.migration.merging.tracker import SessionTracker
+from flockmq_broker.server.migration.packet_ids import distant_id
 from flockmq_broker.server.migration.tap import filters_hash
 from flockmq_broker.server.migration.wire import (
     NUMBER_MAX,
@@ -64,8 +65,10 @@ class OwnedSession:
         self.connection_id = new_random_id()
         self.connected_s: float | None = None
         """Monotonic time at which the client last connected here."""
-        self.defended_against: set[str] = set()
-        """The devices against whose higher epochs this connection has kept the session."""
+        self.proofs = 0
+        """See `DirectoryRow.proofs`."""
+        self.refused_merges: set[str] = set()
+        """The devices that were not allowed to absorb the session during this connection."""
         self.migrated_as: tuple[str, int] | None = None
         """The device that has fetched the session for its client, and the revision that it has got."""
         self.absorbed_revision: int | None = None
@@ -93,7 +96,7 @@ class OwnedSession:
         """The last `done` vector that the replica holder has received."""
         self._host, self._router = host, host.router
         self._version: int | None = None
-        self._last_id = session.window.last_id
+        session.window.last_id = self._last_id = distant_id(session.window.last_id)
         self._was_busy = False
         self._in_log, self._in_queue = Checkpoints(), Checkpoints()
         """Checkpoints, numbered by log position and by journal serial respectively."""
@@ -103,7 +106,9 @@ class OwnedSession:
     def row(self) -> DirectoryRow:
         """The session's row in the directory."""
         name = self.name
-        return DirectoryRow(name.key, name.line, name.epoch, RowKind.SESSION, "", name.is_duplicate)
+        return DirectoryRow(
+            name.key, name.line, name.epoch, RowKind.SESSION, "", name.is_duplicate, self.proofs
+        )
 
     @property
     def version(self) -> int:
@@ -173,7 +178,8 @@ class OwnedSession:
         """Record that the client has connected."""
         self.connection_id, self.connected_s = new_random_id(), time.monotonic()
         self.tracker.connected_clock = self._router.ingress.clock()
-        self.is_changed, self.wants_exact, self.defended_against = True, False, set()
+        self.is_changed, self.wants_exact = True, False
+        self.refused_merges = set()
 
     def store(self) -> None:
         """Store the session's identity."""

@@ -169,6 +169,7 @@ class SessionOwner:
             history.clean_epoch = epoch * clean
             held = self.hold(session, SessionIdentity(key, new_random_id(), epoch), history)
         else:
+            held.proofs = 0
             self.claim(held)
         held.on_connected()
         for packet_id in held.doubtful_ids:

@@ -54,6 +54,8 @@ class DirectoryRow(Struct, array_like=True, frozen=True):
     """In the row of a replica: the session's owner."""
     is_duplicate: bool = False
     """Whether another live client has the same id, so that this lineage is never merged with another."""
+    proofs: Number = 0
+    """How often the session's connection has kept it against a higher epoch by sending a packet."""
 
 
 class DirectoryNotice(Struct):

@@ -238,3 +238,30 @@ async def test_resent_qos2_message_is_not_published_again_but_a_new_one_with_its
     client.send(packets.publish_frame(4, field, b"another client's", 2))
     await asyncio.sleep(0.1)
     assert watcher.got == [b"first", b"first", b"another client's"]
+
+
+async def test_late_connect_of_an_abandoned_connection_is_no_second_client(site):
+    await site.boot("ab")
+    client, abandoned = await site.subscribed("a"), site.client()
+    for _ in range(3):
+        await abandoned.connect("b")
+        abandoned.vanish()
+        await asyncio.sleep(2)
+    await site.publish("b", [b"0"])
+    assert (client.got, site.sessions("a").duplicates) == ([b"0"], ())
+
+
+async def test_packet_ids_of_the_other_side_of_a_split_swallow_no_message(site):
+    await site.boot("ab")
+    client = await site.subscribed("a", 2)
+    await client.leave()
+    site.cut("a")
+    await asyncio.sleep(3)
+    assert await client.connect("b")
+    client.ignores = {packets.PUBREL}
+    await site.publish("b", numbers(0, 3), qos=2)
+    client.ignores = set()
+    assert await client.connect("a")
+    await site.publish("a", numbers(3, 6), qos=2)
+    await site.heal()
+    assert (client.got, client.unreleased) == (numbers(0, 6), set())

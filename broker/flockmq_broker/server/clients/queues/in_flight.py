@@ -176,6 +176,15 @@ class InFlightWindow:
         for packet_id in taken:
             self.acknowledge(PUBACK, packet_id)
 
+    def hold_released(self, packet_id: int) -> bool:
+        """Keep a free packet id in use until its PUBCOMP, in a persistent session. Return whether it was free."""
+        if packet_id in self._frames or self._journal is None:
+            return False
+        serial = self.serials[packet_id] = self._journal.next_serial()
+        self._frames[packet_id] = None
+        self._journal.record("queue", self._client_id, serial, packet_id, serial, 0, b"", b"")
+        return True
+
     def restore(self, message: StoredMessage) -> None:
         """Restore a message that was in flight before a restart."""
         packet_id = self.last_id = message.packet_id

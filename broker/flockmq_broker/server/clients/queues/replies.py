@@ -9,6 +9,7 @@ turns that could not be stored. The node stores these turns as soon as it can, a
 """
 
 from collections import deque
+from collections.abc import Iterable
 
 from flockmq_broker.mqtt.packets import PUBCOMP, PUBREC, encode_ack
 from flockmq_broker.storage.store.session_journal import SessionJournal
@@ -21,7 +22,7 @@ class ReplyQueue:
         self._client_id = client_id
         self._journal = journal
         self.incoming: set[int] = set()  # QoS 2 packet ids that the client has not released
-        self.inherited: frozenset[int] = frozenset()  # see `free_if_inherited`
+        self._inherited: frozenset[int] = frozenset()  # see `free_if_inherited`
         self.ready: list[bytes] = []  # for the next write
         self.is_waiting = False  # whether any of the following queues has entries
         self._uncommitted_acks: list[bytes] = []  # PUBACK and PUBREC
@@ -69,13 +70,18 @@ class ReplyQueue:
         self._forget(packet_id)
         self.reply_when_durable(encode_ack(PUBCOMP, packet_id))
 
-    def free_if_inherited(self, packet_id: int, *, is_resent: bool) -> None:
-        """Free a QoS 2 packet id that is `inherited`, unless its PUBLISH is resent.
+    def inherit(self, packet_ids: Iterable[int]) -> None:
+        """Add the unreleased QoS 2 ids of another session of the client. All ids may then be outdated."""
+        for packet_id in set(packet_ids) - self.incoming:
+            self.incoming.add(packet_id)
+            if self._journal is not None:
+                self._journal.record("take", self._client_id, packet_id)
+        self._inherited = frozenset(self.incoming)
 
-        These ids came from a connection to another device that is still open, so they may be another client's.
-        """
-        if packet_id in self.inherited:
-            self.inherited -= {packet_id}
+    def free_if_inherited(self, packet_id: int, *, is_resent: bool) -> None:
+        """Free a QoS 2 packet id that may be outdated or another client's, unless its PUBLISH is resent."""
+        if packet_id in self._inherited:
+            self._inherited -= {packet_id}
             if not is_resent:
                 self._forget(packet_id)
 

@@ -3,7 +3,7 @@
 The session waits until the other one has absorbed it, and is removed once it has no connection. That connection is
 never closed: neither its address nor its open socket shows whether it is the client's abandoned one, or that of a
 second client with the same id. Only an MQTT packet does. A connection that sends one raises its session's epoch above
-the other. If it has to do so twice against one device, both connections are alive. Its session is then marked as a
+the other. When both connections have done so twice, both are alive. One session is then marked as a
 duplicate, gets a lineage of its own, and is never merged with another lineage.
 """
 
@@ -12,6 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_broker.base.logs import get_logger
+from flockmq_broker.server.migration.limits import PROOFS_MIN
 from flockmq_broker.server.migration.merging.filter_offers import make_offer
 from flockmq_broker.server.migration.transfer.search import Source, sources_of
 from flockmq_broker.server.migration.wire import FilterOffer, RowKind
@@ -113,8 +114,9 @@ class ConflictResolver:
             terms.connected_s is not None and silent_s > terms.connected_s
         ):
             return True
-        if device not in held.defended_against:
-            self._defend(held, device)
+        if device not in held.refused_merges:
+            held.refused_merges.add(device)
+            self._defend(held)
         return False
 
     def release(self, held: OwnedSession, revision: int) -> bool:
@@ -153,7 +155,10 @@ class ConflictResolver:
             shares.client_connected(session)
         if not (held.is_owned and is_alive):
             self.review(held, was_half_open=True)
-        elif (rival := self.rival(held)) is not None and rival.owner in held.defended_against:
+            return
+        held.proofs += 1
+        rival = self.rival(held)
+        if rival is not None and min(held.proofs, rival.row.proofs) >= PROOFS_MIN:
             logger.warning(
                 "two clients have the id %r, here and on %s; give each one its own",
                 session.client_id,
@@ -161,11 +166,10 @@ class ConflictResolver:
             )
             self._owner.separate(held)
         else:
-            self._defend(held, "" if rival is None else rival.owner)
+            self._defend(held)
 
-    def _defend(self, held: OwnedSession, device: str) -> None:
+    def _defend(self, held: OwnedSession) -> None:
         """Raise a session's epoch above all others, since its client is here, and absorb them."""
-        held.defended_against.add(device)
         held.absorbed_revision = held.migrated_as = None
         self._owner.claim(held)
         self._merger.merge(held, self._merger.others(held))

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.base.logs import get_logger
+from flockmq_broker.mqtt.packets import PUBREL, encode_ack
 from flockmq_broker.server.migration.host import MigrationError, wait_until
 from flockmq_broker.server.migration.limits import (
     ASK_AGAIN_S,
@@ -24,6 +25,7 @@ from flockmq_broker.server.migration.limits import (
     RETRY_S,
 )
 from flockmq_broker.server.migration.merging.backlog_merge import BacklogMerge
+from flockmq_broker.server.migration.packet_ids import doubtful_ids, ids_in_use
 from flockmq_broker.server.migration.transfer.fetch import SessionFetch
 from flockmq_broker.server.migration.transfer.restore import record_losses
 from flockmq_broker.server.migration.transfer.search import Source, sources_of
@@ -146,6 +148,8 @@ class SessionMerger:
             held.tracker.resume()
         if fetched is None:
             return True
+        if held.is_owned:
+            self._take_packet_ids(held, source, fetched)
         if source.row.has is RowKind.COPY:
             record_losses(host, name, fetched)
         elif line == held.name.line and not fetched.state.has_lost:
@@ -169,6 +173,17 @@ class SessionMerger:
         await merge.run()
         logger.info("the session of %s has taken %d messages from %s", name, merge.taken, device)
         return fetched
+
+    def _take_packet_ids(self, held: OwnedSession, source: Source, fetched: FetchedSession) -> None:
+        """Finish the QoS 2 exchanges that the client has begun with an absorbed session."""
+        session, is_newer = held.session, source.rank > (held.name.epoch, self._host.device)
+        is_guess = is_newer and source.row.has is RowKind.COPY
+        for packet_id in ids_in_use(fetched) + (doubtful_ids(fetched) if is_guess else []):
+            if session.window.hold_released(packet_id) and session.output is not None:
+                session.replies.reply(encode_ack(PUBREL, packet_id))
+        if is_newer:  # the client may resend what it has published there
+            session.replies.inherit(fetched.state.incoming)
+        self._host.router.flush_session(session)
 
     async def _release(self, source: Source, holders: list[Source], revision: int) -> bool:
         """Let the devices drop an absorbed session and its replicas, once the merge is durable here."""

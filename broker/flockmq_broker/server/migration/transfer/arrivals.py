@@ -19,13 +19,13 @@ from flockmq_broker.server.migration.limits import CONNECT_S
 from flockmq_broker.server.migration.merging.history import SessionHistory
 from flockmq_broker.server.migration.merging.tracker import SessionTracker
 from flockmq_broker.server.migration.owned_session import SessionIdentity
+from flockmq_broker.server.migration.packet_ids import doubtful_ids
 from flockmq_broker.server.migration.transfer.fetch import (
     FetchedSession,
     SessionFetch,
     is_in_flight,
 )
 from flockmq_broker.server.migration.transfer.restore import (
-    doubtful_ids,
     open_session,
     record_losses,
 )

@@ -177,7 +177,7 @@ class SessionTransfer:
             standing,
             is_exact,
             released,
-            list(session.replies.incoming) if is_exact else [],
+            list(session.replies.incoming),
             ahead_ms=0 if self._visit is None else name.ahead_ms,
             history=msgspec.structs.replace(tracker.history),
             is_duplicate=name.is_duplicate,

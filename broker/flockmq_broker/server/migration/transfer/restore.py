@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from flockmq_broker.mqtt.client_packets import QOS_MASK
 from flockmq_broker.mqtt.packets import string_field
 from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES, PUBLISH_FLAGS
 from flockmq_broker.server.clients.queues.routed_message import with_properties
 from flockmq_broker.server.clients.sessions.migration_interface import is_transferable
-from flockmq_broker.server.migration.limits import RELEASED_MAX
 from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from flockmq_broker.storage.store.session_journal import StoredMessage, StoredSession
 
@@ -18,11 +16,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.host import MigrationHost
     from flockmq_broker.server.migration.transfer.fetch import FetchedSession
 
-__all__ = ["doubtful_ids", "open_session", "record_losses"]
-
-_IDS: Final = 65_535
-_SPARE_IDS: Final = 64
-"""Extra packet ids to release, for messages that a replica lacks, such as retained ones. The value is an estimate."""
+__all__ = ["open_session", "record_losses"]
 
 
 def open_session(host: MigrationHost, name: str, fetched: FetchedSession) -> Session:
@@ -55,25 +49,9 @@ def open_session(host: MigrationHost, name: str, fetched: FetchedSession) -> Ses
             host.log.append([reader], entry)
     session = host.router.adopt(stored)
     if state.standing.left_s is None:  # the old connection is still open
-        session.replies.inherited = frozenset(incoming)
-    if not messages:
-        # If the owner was killed, the client may still use the packet ids that followed the last report. Continue half
-        # the id range away from them.
-        id_offset = 0 if state.is_exact else _IDS // 2
-        session.window.last_id = (state.standing.packet_id - 1 + id_offset) % _IDS
+        session.replies.inherit(incoming)
+    session.window.last_id = state.standing.packet_id - 1
     return session
-
-
-def doubtful_ids(fetched: FetchedSession) -> list[int]:
-    """Return the QoS 2 packet ids that a killed owner may have left unreleased.
-
-    A client that still holds such an id would treat a later message with that id as a duplicate, and drop it.
-    """
-    state = fetched.state
-    if state.is_exact or all(options & QOS_MASK < 2 for options in fetched.filters.values()):
-        return []
-    count = min(fetched.reader.waiting + len(state.released) + _SPARE_IDS, RELEASED_MAX)
-    return [(state.standing.packet_id - 1 + n) % _IDS + 1 for n in range(count)]
 
 
 def record_losses(host: MigrationHost, name: str, fetched: FetchedSession) -> None:
