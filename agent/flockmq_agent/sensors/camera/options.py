@@ -50,7 +50,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
         "rtdetr-yolo",
         "dfine",
     ] = "ssd"
-    """The input and output layout of `model`. `ssd` is for TFLite files, and all others are for ONNX files."""
+    """The input and output layout of `model`. An `ssd` is TFLite, a YOLO is TFLite or ONNX, and the others are ONNX."""
     size: tuple[Side, Side] | None = None
     """Width and height of the model's input images, if its file leaves them open."""
     detector: Annotated[str, Meta(pattern=ID_PATTERN)] | None = None

@@ -314,7 +314,7 @@ async def test_camera_gives_a_late_model_more_time(monkeypatch):
 
 @pytest.mark.parametrize(
     ("model", "reason"),
-    [("dense", "TFLite_Detection_PostProcess"), ("unknown_operator", "does not load")],
+    [("dense", "TFLite_Detection_PostProcess"), ("integers", "an SSD takes")],
 )
 async def test_model_that_is_not_a_detector_is_explained(model, reason):
     sensor = CameraSensor(options(model=str(MODELS / f"{model}.tflite")), Scripted().open)

@@ -301,11 +301,11 @@ async def test_model_of_another_format_is_explained(camera_model, format_, data,
     assert "model.onnx" in str(error.value)
 
 
-def test_onnx_file_without_a_format_and_tflite_file_with_one_are_explained(camera_model, tmp_path):
+def test_file_of_a_kind_that_its_format_does_not_have_is_explained(camera_model, tmp_path):
     with pytest.raises(SensorError, match=r"set format in .* one of yolo, yolo5"):
         camera_model(yolo(), "ssd")
-    with pytest.raises(SensorError, match='"yolo" is for ONNX files'):
-        camera_model(DETECTOR.read_bytes(), "yolo")
+    with pytest.raises(SensorError, match=r"is a TFLite file; .* one of ssd, yolo, "):
+        camera_model(DETECTOR.read_bytes(), "detr")
 
 
 async def test_weights_beside_the_file_are_found(camera_model, tmp_path):

@@ -20,6 +20,7 @@ from flockmq_agent.sensors.camera.detection.model_files import (
     as_detector,
     has_image_input,
     labels_in,
+    suits,
     with_image_size,
 )
 
@@ -59,11 +60,12 @@ def prepare_detector(
     format_ = Format(options.format)
     prepared = []
     for name, data in files:
-        if (kind_of(data) is Kind.ONNX) == (format_ is Format.SSD):
+        kind = kind_of(data)
+        if not suits(format_, kind):
             kinds = "TFLite" if format_ is Format.SSD else "ONNX"
             raise ModelUnusable(f"--format {format_} is for {kinds} files, and {name} is not one")
         try:
-            fixed = data if format_ is Format.SSD else as_detector(data, format_, options.size)
+            fixed = as_detector(data, format_, options.size) if kind is Kind.ONNX else data
         except ImageSizeError as error:
             raise _size_error(name, error) from None
         prepared.append((name, fixed))

@@ -28,6 +28,7 @@ class Pixels(NamedTuple):
     """Normalisation of pixel values from 0 to 255: (pixel - mean) / deviation.
 
     Each field is a scalar, or has one value per channel of an image of shape (1, channels, height, width).
+    Values that differ by channel need a model that is not quantised.
     """
 
     mean: float | Sequence[float]
@@ -71,9 +72,11 @@ class PixelConverter:
 
 
 def _broadcast(of_colours: float | Sequence[float]) -> float | FloatArray:
-    """Return a scalar, or an array that broadcasts over channels-first images."""
+    """Return a scalar, or if the channels differ an array that broadcasts over channels-first images."""
     if isinstance(of_colours, int | float):
         return of_colours
+    if len(set(of_colours)) == 1:
+        return of_colours[0]
     return np.array(of_colours, np.float32).reshape(-1, 1, 1)
 
 

@@ -73,6 +73,11 @@ class Format(StrEnum):
     DFINE = "dfine"
     """D-FINE with its own exporter."""
 
+    @property
+    def is_yolo(self) -> bool:
+        """Whether this is a YOLO, whose file may be ONNX or TFLite. An SSD is TFLite, and all others are ONNX."""
+        return self in {Format.YOLO, Format.YOLO5, Format.YOLO_END2END, Format.YOLOX}
+
 
 class ImageFit(Enum):
     """How an image is fitted into a model's input, which has another aspect ratio."""

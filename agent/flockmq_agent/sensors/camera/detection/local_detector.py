@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.tensors.image_input import Pixels
 from flockmq_agent.sensors.camera.detection.formats import Format
 from flockmq_agent.sensors.camera.detection.model import ClassSelection, DetectionModel
@@ -69,6 +70,7 @@ class LocalDetector(Detector):
 
     def __init__(self, options: Options) -> None:
         self._file = options.model
+        self._size = None if options.format == Format.SSD else options.size
         self.model = DetectionModel(
             Format(options.format),
             read_own_labels(options),
@@ -107,10 +109,20 @@ class LocalDetector(Detector):
 
     def _fit(self, info: ModelInfo) -> tuple[int, int]:
         """Return the height and width of the model's input. Raises SensorError."""
+        if info.input.dtype == "int16":
+            raise SensorError(
+                f"the model {self._file} takes 16-bit integers; export it with an input of float32 or 8 bits"
+            )
         try:
-            return self.model.fit(info.input.shape, shapes_of(info))
+            height, width = self.model.fit(info.input.shape, shapes_of(info))
         except ValueError as error:
             raise SensorError(f"the model {self._file} {error}") from None
+        if info.kind is Kind.TFLITE and self._size not in {None, (width, height)}:
+            raise SensorError(
+                f"the model {self._file} takes pictures of {[width, height]}; remove size in [sensor], or export the "
+                "model with that size"
+            )
+        return height, width
 
 
 def shapes_of(info: ModelInfo) -> dict[str, tuple[int, ...]]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import difflib
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 
@@ -35,6 +35,10 @@ if TYPE_CHECKING:
 __all__ = ["ClassSelection", "DetectionModel"]
 
 logger = get_logger(__name__)
+
+NORMALISED_MAX: Final = 3
+"""If no coordinate of any detection exceeds this, a YOLO gives fractions of its input instead of pixels, as most TFLite
+exports do to suit 8-bit outputs. In pixels, all objects would lie within the top left three."""
 
 
 class ClassSelection(NamedTuple):
@@ -135,10 +139,10 @@ class DetectionModel:
     def fill(self, picture: Picture, into: InputArray) -> None:
         """Write an RGB image into the model's input, as raw pixel values."""
         target = into[0]
-        if self._traits is not None:
+        if not _has_colours_last(into.shape):
             target = target.transpose(1, 2, 0)
-            if self._traits.is_bgr:
-                target = target[..., ::-1]
+        if self._traits is not None and self._traits.is_bgr:
+            target = target[..., ::-1]
         place(picture, self.placing, target)
 
     def read(
@@ -159,17 +163,28 @@ class DetectionModel:
         if self._traits is None:
             ((rows,),) = outputs.values()
         else:
-            target = (takes[2], takes[3])
+            target = _image_size(takes)
             rows = self._traits.decode(self._split(outputs), target, score_min)
-            is_tiny = 0 < rows[:, BOX].max(initial=0) <= 1 / min(target)
-            if self.format is Format.YOLO_END2END and is_tiny:
-                self._warn_once(
-                    "the model finds objects that are smaller than a pixel, so it is probably an RT-DETR; set format = "
-                    '"rtdetr"'
-                )
+            if self.format.is_yolo:
+                self._undo_normalisation(rows, takes)
             height, width = frame.picture.shape[:2]
             unpad_boxes(rows, (height, width), frame.aspect, self.placing, target)
         return detections_of(rows[None], self._names, self.kinds, score_min)
+
+    def _undo_normalisation(self, rows: FloatArray, takes: tuple[int, ...]) -> None:
+        """Correct the boxes of a YOLO in place, if they were decoded as pixels but are fractions."""
+        size = _image_size(takes)
+        as_given = rows[:, BOX] * np.array((*size, *size), np.float32)
+        if not 0 < as_given.max(initial=0) <= NORMALISED_MAX:
+            return
+        if self.format is Format.YOLO_END2END and not _has_colours_last(takes):
+            # These exports give pixels. An RT-DETR has the same shape, and gives fractions of another meaning.
+            self._warn_once(
+                "the model finds objects that are smaller than a pixel, so it is probably an RT-DETR; set format = "
+                '"rtdetr"'
+            )
+        else:
+            rows[:, BOX] = as_given
 
     def _split(self, outputs: Mapping[str, FloatArray]) -> Mapping[str, FloatArray]:
         """Return the outputs under their own names, without the scores of a "no object" class."""
@@ -193,6 +208,16 @@ class DetectionModel:
             logger.warning("%s", problem)
 
 
+def _has_colours_last(takes: tuple[int, ...]) -> bool:
+    """Return whether a model's input is one image of shape (1, height, width, 3), as is usual for TFLite."""
+    return len(takes) == 4 and takes[0] == 1 and takes[3] == 3
+
+
+def _image_size(takes: tuple[int, ...]) -> tuple[int, int]:
+    """Return the height and width of a model's input."""
+    return (takes[1], takes[2]) if _has_colours_last(takes) else (takes[2], takes[3])
+
+
 def _fit_shapes(
     format_: Format, takes: tuple[int, ...], outputs: Shapes
 ) -> tuple[tuple[int, int], int | None]:
@@ -210,11 +235,12 @@ def _fit_shapes(
     traits = FORMATS.get(format_)
     if traits is None:
         return _fit_ssd(takes, outputs), None
-    if len(takes) != 4 or takes[:2] != (1, 3):
+    has_colours_first = len(takes) == 4 and takes[:2] == (1, 3)
+    if not (has_colours_first or (format_.is_yolo and _has_colours_last(takes))):
         raise ValueError(
             f"takes {takes}, but {format_} takes (1, 3, height, width); export it for one picture, with colours first"
         )
-    size = (takes[2], takes[3])
+    size = _image_size(takes)
     try:
         return size, traits.classes_of(outputs, size)
     except FormatMismatchError as problem:
@@ -233,12 +259,13 @@ def _fit_labels(labels: Labels, classes: int | None, traits: FormatTraits) -> di
 def _fit_ssd(takes: tuple[int, ...], outputs: Shapes) -> tuple[int, int]:
     """Return the height and width of an SSD model's input. Raises ValueError."""
     output_shape = next(iter(outputs.values()), ())
-    takes_pictures = len(takes) == 4 and takes[0] == 1 and takes[3] == 3
-    if takes_pictures and len(output_shape) == 3 and output_shape[2] == COLUMNS:
-        return takes[1], takes[2]
+    if _has_colours_last(takes) and len(output_shape) == 3 and output_shape[2] == COLUMNS:
+        return _image_size(takes)
+    others = _matching_formats(outputs, _image_size(takes)) if len(takes) == 4 else ""
+    advice = f"; for a YOLO set format = {others}" if others else ""
     raise ValueError(
-        f"takes {takes} and returns {output_shape}; a detection model takes (1, height, width, 3) and ends with "
-        "TFLite_Detection_PostProcess"
+        f"takes {takes} and returns {output_shape}; an SSD takes (1, height, width, 3) and ends with "
+        f"TFLite_Detection_PostProcess{advice}"
     )
 
 

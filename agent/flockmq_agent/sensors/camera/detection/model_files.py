@@ -13,7 +13,6 @@ import numpy as np
 
 from flockmq_agent.contract.errors import AgentError, ModelMissing, SensorError
 from flockmq_agent.inference.engine.model_kinds import Kind
-from flockmq_agent.inference.engine.runtimes.tflite import FILE_IDENTIFIER, FILE_IDENTIFIER_AT
 from flockmq_agent.inference.engine.versions import ModelFile
 from flockmq_agent.inference.models.content import read_model, sha256_of
 from flockmq_agent.inference.models.limits import LOCAL_MODEL_BYTES_MAX
@@ -23,6 +22,7 @@ from flockmq_agent.inference.models.packages.onnx_metadata import (
     with_joined_outputs,
     with_only_output,
 )
+from flockmq_agent.inference.models.packing.builder import kind_of
 from flockmq_agent.inference.models.packing.onnx_weights import embed_weights
 from flockmq_agent.sensors.camera.detection.detections import read_label_file
 from flockmq_agent.sensors.camera.detection.formats import (
@@ -33,6 +33,7 @@ from flockmq_agent.sensors.camera.detection.formats import (
     main_output,
 )
 from flockmq_agent.sensors.camera.detection.label_notations import Labels, labels_of
+from flockmq_agent.sensors.camera.detection.tflite_metadata import class_names_in
 
 if TYPE_CHECKING:
     import numpy.typing as npt
@@ -47,6 +48,7 @@ __all__ = [
     "labels_in",
     "read_files",
     "read_own_labels",
+    "suits",
     "with_image_size",
 ]
 
@@ -84,24 +86,34 @@ def read_files(options: Options) -> dict[Kind, ModelFile]:
         SensorError: A file cannot be read, or its type does not match `format`.
     """
     data = _read(options.model)
-    if data[FILE_IDENTIFIER_AT] != FILE_IDENTIFIER and not facts_of(data).outputs:
+    kind = kind_of(data)
+    if kind is Kind.ONNX and not facts_of(data).outputs:
         raise SensorError(
             f"the model {options.model} in [sensor] is no ONNX or TFLite file, or damaged; export one of "
             "PyTorch (.pt) to ONNX first"
         )
-    if options.format != "ssd":
-        data = _as_onnx(options, data)
-        return {Kind.ONNX: ModelFile(data, sha256_of(data))}
-    if facts_of(data).inputs:
+    if kind is Kind.EDGETPU:
         raise SensorError(
-            f"the model {options.model} is an ONNX file; set format in [sensor] to what it was exported from, "
-            f"one of {', '.join(each for each in Format if each != Format.SSD)}"
+            f"the model {options.model} in [sensor] does not load on a CPU, because it was compiled for an Edge TPU; "
+            "name it in edge_tpu_model, and the TFLite file that it was made from in model"
         )
-    files = {Kind.TFLITE: ModelFile(data, sha256_of(data))}
+    if not suits(Format(options.format), kind):
+        raise SensorError(
+            f"the model {options.model} is {'an ONNX' if kind is Kind.ONNX else 'a TFLite'} file; set format in "
+            f"[sensor] to what it was exported from, one of {', '.join(each for each in Format if suits(each, kind))}"
+        )
+    if kind is Kind.ONNX:
+        data = _as_onnx(options, data)
+    files = {kind: ModelFile(data, sha256_of(data))}
     if options.edge_tpu_model:
         compiled = _read(options.edge_tpu_model)
         files[Kind.EDGETPU] = ModelFile(compiled, sha256_of(compiled))
     return files
+
+
+def suits(format_: Format, kind: Kind) -> bool:
+    """Return whether a detector of a format may be a file of this kind."""
+    return format_.is_yolo or (format_ is Format.SSD) != (kind is Kind.ONNX)
 
 
 def read_own_labels(options: Options) -> Labels | None:
@@ -119,7 +131,8 @@ def read_own_labels(options: Options) -> Labels | None:
 
 def labels_in(data: bytes) -> Labels | None:
     """Return the names of the classes in a model file; None if it has none."""
-    text = facts_of(data).metadata.get(NAMES, "")
+    is_onnx = kind_of(data) is Kind.ONNX
+    text = facts_of(data).metadata.get(NAMES, "") if is_onnx else class_names_in(data)
     try:
         return labels_of(text) if text else None
     except ValueError:
@@ -138,11 +151,6 @@ def _read(path: str) -> bytes:
 
 def _as_onnx(options: Options, data: bytes) -> bytes:
     """Return an ONNX file with its weights, one input and one output. Raises SensorError."""
-    if data[FILE_IDENTIFIER_AT] == FILE_IDENTIFIER:
-        raise SensorError(
-            f'format in [sensor]: "{options.format}" is for ONNX files, but {options.model} is a TFLite file; '
-            "remove format, or export the model to ONNX"
-        )
     try:
         data, _ = embed_weights(Path(options.model), data, LOCAL_MODEL_BYTES_MAX)
         return as_detector(data, Format(options.format), options.size)
