@@ -162,7 +162,8 @@ class EdgeTpuRunner:
         else:
             self._set_reason(reason)
             self._retry_in(min(RETRY_S * 2 ** min(self._failures_in_row, 16), BACKOFF_MAX_S))
-            self._failures_in_row += 1
+            if self.accelerator is not None:  # the wait for one to be plugged in does not grow
+                self._failures_in_row += 1
         self._changed.set()
 
     async def give_up(self, reason: str) -> None:

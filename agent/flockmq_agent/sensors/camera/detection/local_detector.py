@@ -70,7 +70,7 @@ class LocalDetector(Detector):
 
     def __init__(self, options: Options) -> None:
         self._file = options.model
-        self._size = None if options.format == Format.SSD else options.size
+        self._size = None if options.format == "ssd" else options.size
         self.model = DetectionModel(
             Format(options.format),
             read_own_labels(options),

@@ -104,7 +104,7 @@ def read_files(options: Options) -> dict[Kind, ModelFile]:
         )
     if kind is Kind.ONNX:
         data = _as_onnx(options, data)
-    files = {kind: ModelFile(data, sha256_of(data))}
+    files: dict[Kind, ModelFile] = {kind: ModelFile(data, sha256_of(data))}
     if options.edge_tpu_model:
         compiled = _read(options.edge_tpu_model)
         files[Kind.EDGETPU] = ModelFile(compiled, sha256_of(compiled))
