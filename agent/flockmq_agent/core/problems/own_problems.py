@@ -87,7 +87,7 @@ def _sessions(report: DeviceReport) -> Iterator[ProblemFinding]:
     sessions = report.delivery_log.movable
     if sessions.unmerged:
         yield ProblemFinding(
-            "sessions_unmerged", "clients lack the messages that wait in their earlier sessions",
+            "sessions_unmerged", "clients may lack messages that wait on another device",
             ", ".join(sessions.unmerged),
             "bring that device back, and the clients get these messages late", NOTE, after_s=ALONE_S,
         )  # fmt: skip

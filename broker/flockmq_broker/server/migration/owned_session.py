@@ -98,9 +98,13 @@ class OwnedSession:
         self._version: int | None = None
         session.window.last_id = self._last_id = distant_id(session.window.last_id)
         self._was_busy = False
+        self._unlogged: VersionVector | None = None
+        """The vector up to which no message waits in the log."""
         self._in_log, self._in_queue = Checkpoints(), Checkpoints()
         """Checkpoints, numbered by log position and by journal serial respectively."""
         session.uses_log |= session.output is None  # the log stores the messages' stamps
+        self.store()
+        self.tracker.store()
 
     @property
     def row(self) -> DirectoryRow:
@@ -213,7 +217,7 @@ class OwnedSession:
     def _restart_progress(self) -> None:
         """Discard the checkpoints, since the backlog has got messages out of their streams' order."""
         self._in_log, self._in_queue = Checkpoints(), Checkpoints()
-        self.done, self.reported, self.is_changed = {}, {}, True
+        self.done, self.reported, self._unlogged, self.is_changed = {}, {}, None, True
 
     def advance_done(self, vector: VersionVector) -> None:
         """Advance the `done` watermark, given that all messages up to `vector` have been routed to the session."""
@@ -232,6 +236,7 @@ class OwnedSession:
         else:
             self._in_log.all.clear()
             queued = Checkpoint(0, vector, 0.0)
+        self._unlogged = self._unlogged if queued is None else queued.vector
         if queued is not None and oldest is not None:
             self._in_queue.add(queued._replace(number=self._router.journal.next_serial()))
         if oldest is None and queued is not None:
@@ -239,3 +244,5 @@ class OwnedSession:
             self.done = queued.vector
         elif done := self._in_queue.take_upto(oldest or self._router.journal.next_serial()):
             self.done = done.vector
+        if self._unlogged is not None and (exact := self.tracker.done_within(self._unlogged)):
+            self.done = exact

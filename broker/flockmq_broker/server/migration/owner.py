@@ -88,16 +88,12 @@ class SessionOwner:
         """Return the session with a key."""
         return self._by_key.get(key)
 
-    def hold(
-        self, session: Session, name: SessionIdentity, history: SessionHistory
-    ) -> OwnedSession:
-        """Register a session as migratable."""
+    def hold(self, held: OwnedSession) -> None:
+        """List a session as migratable."""
         self._mark_sorted()
-        name.others = self._directory.others(name)
-        held = OwnedSession(self._host, session, name, history)
+        held.name.others = self._directory.others(held.name)
         self._add(held)
         held.store()
-        return held
 
     def claim(self, held: OwnedSession) -> None:
         """Raise a session's epoch above that of all other sessions of its client."""
@@ -167,7 +163,8 @@ class SessionOwner:
         if held is None:
             epoch = self.epoch_for(key)
             history.clean_epoch = epoch * clean
-            held = self.hold(session, SessionIdentity(key, new_random_id(), epoch), history)
+            identity = SessionIdentity(key, new_random_id(), epoch)
+            self.hold(held := OwnedSession(self._host, session, identity, history))
         else:
             held.proofs = 0
             self.claim(held)
@@ -214,7 +211,7 @@ class SessionOwner:
             is_special = any(part in name for part in _NEVER_MOVES)
             if name not in self.sessions and _may_move(session) and not is_special:
                 identity = SessionIdentity(unclaimed_key(name), new_random_id(), 1)
-                self.hold(session, identity, SessionHistory())
+                self.hold(OwnedSession(self._host, session, identity, SessionHistory()))
         self._mark_sorted()
 
     def _mark_sorted(self) -> None:

@@ -1,6 +1,7 @@
 """A session goes on from its copy, since its device was killed, stopped or cut off."""
 
 import asyncio
+import shutil
 import time
 from dataclasses import replace
 
@@ -320,7 +321,10 @@ async def test_copy_that_was_killed_with_messages_in_memory_says_that_some_may_b
     await site.kill("a")
     await site.boot("b")
     assert await client.connect("b")
-    assert site.lost("b") == [(0, LossCause.NOT_IN_COPY)]
+    assert (site.lost("b"), site.sessions("b").unmerged) == ([], ("c on a",))
+    shutil.rmtree(site.folder / "a")
+    await site.boot("a", 3)
+    assert (site.lost("b"), site.sessions("b").unmerged) == ([(0, LossCause.NOT_IN_COPY)], ())
 
 
 @pytest.mark.virtual_time
@@ -353,3 +357,31 @@ async def test_devices_that_know_nothing_of_moving_pass_it_on_and_keep_no_copy(s
     await site.publish("a", [b"1"])
     assert client.got == numbers(0, 2)
     assert await client.connect("o") is False
+
+
+@pytest.mark.virtual_time
+async def test_device_that_is_killed_before_it_claims_a_session_drops_it_when_it_returns(site):
+    await site.boot("abc")
+    client, device = await site.subscribed("a"), target(site, "other")
+    await client.leave()
+    site[device]._moving._host.saved = asyncio.Event().wait
+    with pytest.raises(Refusal, match="3"):
+        await client.connect(device)
+    await site.kill(device)
+    await site.boot(device, 3)
+    assert site.holders() == ["a"]
+
+
+@pytest.mark.virtual_time
+async def test_kill_repeats_nothing_that_a_slow_client_acknowledged_a_second_before(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    client.ignores = {packets.PUBLISH}
+    await site.publish("b", numbers(0, 4), each_s=0.01)
+    for packet in client.packets[:2]:
+        client.send(packets.encode_ack(packets.PUBACK, packet[3]))
+    await asyncio.sleep(1)
+    await site.kill("a")
+    assert await client.connect("b")
+    await asyncio.sleep(0.1)
+    assert client.got[4:] == numbers(2, 4)

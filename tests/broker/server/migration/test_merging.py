@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from flockmq_broker.mqtt import packets
-from flockmq_broker.storage.delivery_log.losses import LossCause
 from tests.broker.server.migration.site import numbers
 
 pytestmark = pytest.mark.virtual_time
@@ -211,7 +210,7 @@ async def test_half_open_connection_does_not_touch_the_replicas_of_other_session
     assert logger.got == numbers(0, 10)
 
 
-async def test_loss_that_a_replica_had_to_name_is_withdrawn_when_the_owner_returns(site):
+async def test_what_a_replica_lacks_is_awaited_and_comes_when_the_owner_returns(site):
     await site.boot("ab")
     client = await site.subscribed("a")
     client.vanish()
@@ -220,9 +219,9 @@ async def test_loss_that_a_replica_had_to_name_is_withdrawn_when_the_owner_retur
     site.cut("a")
     await site.boot("b", 4)
     assert await client.connect("b")
-    assert (client.got, site.lost("b")) == ([], [(0, LossCause.NOT_IN_COPY)])
+    assert (client.got, site.lost("b"), site.sessions("b").unmerged) == ([], [], ("c on a",))
     await site.heal()
-    assert (client.got, site.lost("b")) == ([b"0"], [])
+    assert (client.got, site.lost("b"), site.sessions("b").unmerged) == ([b"0"], [], ())
 
 
 async def test_resent_qos2_message_is_not_published_again_but_a_new_one_with_its_id_is(site):

@@ -12,10 +12,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.server.migration.limits import PROOFS_MIN
+from flockmq_broker.server.migration.limits import NOTICE_ROWS_MAX, PROOFS_MIN
 from flockmq_broker.server.migration.merging.filter_offers import make_offer
 from flockmq_broker.server.migration.transfer.search import Source, sources_of
 from flockmq_broker.server.migration.wire import FilterOffer, RowKind
+from flockmq_broker.storage.delivery_log.losses import LossCause
 
 if TYPE_CHECKING:
     from flockmq_broker.server.migration.channel import MigrationChannel
@@ -63,10 +64,11 @@ class ConflictResolver:
         return (rival := self.rival(held)) is not None and rival.row.line == held.name.line
 
     def open_conflicts(self) -> tuple[list[str], list[str]]:
-        """Return the other lineages of this device's clients: those that await a merge, and those of duplicate ids."""
+        """Return the other sessions of this device's clients: those that await a merge, and those of duplicate ids."""
         unmerged: dict[str, None] = {}
         duplicates: dict[str, None] = {}
         for name, held in self._owner.sessions.items():
+            unmerged |= {f"{name} on {each}": None for each in sorted(held.tracker.history.awaited)}
             for source in sources_of(self._directory, held.name.key):
                 if source.row.line == held.name.line or source.owner == self._host.device:
                     continue
@@ -78,6 +80,10 @@ class ConflictResolver:
 
     def on_notice(self, sender: str, notice: DirectoryNotice) -> None:
         """Yield to the sessions in a notice that have a higher epoch, and absorb those that have a lower one."""
+        if notice.whole and len(notice.sessions) < NOTICE_ROWS_MAX:
+            self._stop_awaiting(
+                sender, {row.key for row in notice.sessions if row.has is RowKind.SESSION}
+            )
         for source in (Source(sender, row) for row in notice.sessions):
             if (held := self._owner.with_key(source.row.key)) is not None:
                 is_stale_replica = source.row.holder and source.row.line == held.name.line
@@ -126,6 +132,15 @@ class ConflictResolver:
             return False
         self.review(held)
         return True
+
+    def _stop_awaiting(self, device: str, keys: set[int]) -> None:
+        """Name what sessions may lack as lost if the device that they await is back without a session for them."""
+        for name, held in self._owner.sessions.items():
+            history = held.tracker.history
+            if device in history.awaited and held.name.key not in keys:
+                history.awaited -= {device}
+                held.tracker.store()
+                self._host.lose(name, 0, LossCause.NOT_IN_COPY)
 
     def _is_contained(self, held: OwnedSession, rival: Source) -> bool:
         """Return whether a rival of the same lineage makes a merge needless or impossible."""

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from flockmq_broker.storage.delivery_log.entry import Stamp
 
-__all__ = ["SessionHistory", "Span", "StreamGap", "matches_any", "overlaps"]
+__all__ = ["SessionHistory", "Span", "StreamGap", "exclude", "matches_any", "overlaps"]
 
 SPANS_MAX: Final = 12
 """Spans in each list of a history. A session gets one for each burst of subscriptions, and a few with each merge."""
@@ -38,6 +38,12 @@ StreamGap: TypeAlias = tuple[Stream, Position, Position]
 def matches_any(filters: frozenset[str], topic: str) -> bool:
     """Return whether a topic matches one of the filters."""
     return any(topic_matcher(each)(topic) for each in filters)
+
+
+def exclude(vector: VersionVector, stamp: Stamp) -> None:
+    """Lower a version vector so that it ends before a message's bundle."""
+    if (stream := stamp[:2]) in vector:
+        vector[stream] = min(vector[stream], (stamp[2], stamp[3] - 1))
 
 
 def overlaps(gap: StreamGap, other: StreamGap) -> bool:
@@ -103,6 +109,8 @@ class SessionHistory(Struct, array_like=True):
     """The number of merges so far."""
     clean_epoch: int = 0
     """The epoch at which the client began the session with a clean start, which discards older sessions; else 0."""
+    awaited: frozenset[str] = frozenset()
+    """The devices whose sessions may have messages that this one lacks, since it came from their incomplete replica."""
 
     def has_collected(self, topic: str, stamp: Stamp) -> bool:
         """Return whether a message is in the session, is done, or will be collected when it arrives."""

@@ -146,14 +146,16 @@ class SessionMerger:
             return False
         finally:
             held.tracker.resume()
-        if fetched is None:
+        if fetched is None or not held.is_owned:
             return True
-        if held.is_owned:
-            self._take_packet_ids(held, source, fetched)
+        self._take_packet_ids(held, source, fetched)
         if source.row.has is RowKind.COPY:
-            record_losses(host, name, fetched)
-        elif line == held.name.line and not fetched.state.has_lost:
-            host.log.withdraw_loss(ReaderKind.CLIENT, name, LossCause.NOT_IN_COPY)
+            record_losses(host, held, fetched, source)
+        elif not fetched.state.has_lost:
+            held.tracker.history.awaited -= {source.owner}
+            held.tracker.store()
+            if line == held.name.line:
+                host.log.withdraw_loss(ReaderKind.CLIENT, name, LossCause.NOT_IN_COPY)
         return await self._release(source, holders, fetched.state.revision)
 
     async def _absorb(self, held: OwnedSession, device: str, line: int) -> FetchedSession | None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_broker.server.migration.checkpoints import covers
-from flockmq_broker.server.migration.merging.history import matches_any
+from flockmq_broker.server.migration.merging.history import exclude, matches_any
 
 if TYPE_CHECKING:
     from flockmq_broker.server.migration.checkpoints import VersionVector
@@ -75,9 +75,8 @@ class MergeSelection:
     def _is_needed(self, topic: str, stamp: Stamp, vector: VersionVector) -> bool:
         if self._other.is_acknowledged(topic, stamp):
             return False
+        exclude(self._done, stamp)
         stream, at = stamp[:2], stamp[2:4]
-        if stream in self._done:
-            self._done[stream] = min(self._done[stream], (at[0], at[1] - 1))
         # A message that has not arrived here may never come, so it is taken unless an earlier merge has brought it.
         if stream in vector and at <= vector[stream]:
             return not self._own.has_collected(topic, stamp)

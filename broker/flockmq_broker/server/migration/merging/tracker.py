@@ -13,12 +13,19 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.server.clients.sessions.migration_interface import DeliveryTracker
-from flockmq_broker.server.migration.limits import ENDED_FILTERS_MAX, MEET_S, PAUSE_S_MAX
+from flockmq_broker.server.migration.limits import (
+    ENDED_FILTERS_MAX,
+    EXACT_MESSAGES_MAX,
+    MEET_S,
+    PAUSE_S_MAX,
+)
+from flockmq_broker.server.migration.merging.history import exclude
 from flockmq_broker.server.migration.tap import collected_filters
 
 if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
+    from flockmq_broker.server.migration.checkpoints import VersionVector
     from flockmq_broker.server.migration.host import MigrationHost
     from flockmq_broker.server.migration.merging.history import SessionHistory
     from flockmq_broker.storage.delivery_log.entry import Stamp
@@ -155,6 +162,19 @@ class SessionTracker(DeliveryTracker):
         for serial in finished:
             del self.stamps[serial]
         self._stamps_max = 2 * len(self.stamps) + _SPARE_STAMPS
+
+    def done_within(self, vector: VersionVector) -> VersionVector | None:
+        """Return the part of a vector before the first unfinished message of each stream, after `drop_finished`.
+
+        Returns None if nothing waits, too much does, or a message has no stamp.
+        """
+        unfinished = len(self._session.window.serials) + len(self._session.queue.messages)
+        if not 0 < len(self.stamps) == unfinished <= EXACT_MESSAGES_MAX:
+            return None
+        done = dict(vector)
+        for stamp in self.stamps.values():
+            exclude(done, stamp)
+        return done
 
     # Pauses.
 

@@ -17,8 +17,7 @@ from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.keys import unclaimed_key
 from flockmq_broker.server.migration.limits import CONNECT_S
 from flockmq_broker.server.migration.merging.history import SessionHistory
-from flockmq_broker.server.migration.merging.tracker import SessionTracker
-from flockmq_broker.server.migration.owned_session import SessionIdentity
+from flockmq_broker.server.migration.owned_session import OwnedSession, SessionIdentity
 from flockmq_broker.server.migration.packet_ids import doubtful_ids
 from flockmq_broker.server.migration.transfer.fetch import (
     FetchedSession,
@@ -140,31 +139,37 @@ class Arrivals:
             return
         doubtful = doubtful_ids(fetched)
         session = open_session(host, name, fetched)
-        history = state.history or SessionHistory()
-        tracker = SessionTracker(host, session, history)  # for what arrives during the sync
-        try:
-            if source.device != host.device:
-                await host.saved()
-        except BaseException:
-            if not session.is_removed and session.output is None:
-                host.router.remove_session(session)
-            raise
-        finally:
-            tracker.close()
-        if session.is_removed or session.output is not None:
-            return
-        if (replica := self._replica_holder.replicas.get(request.line)) is not None:
-            self._replica_holder.remove(replica)
-        epoch = self._owner.epoch_for(request.key, state.epoch)
-        others = frozenset({source.owner})
+        # Until it is claimed, the session has a lower epoch than its source. A kill then leaves a superseded session.
+        epoch, others = max(0, state.epoch - 1), frozenset({source.owner})
         identity = SessionIdentity(
             request.key, request.line, epoch, state.ahead_ms, others, state.is_duplicate
         )
-        self._owner.hold(session, identity, history).doubtful_ids = doubtful
+        held = OwnedSession(host, session, identity, state.history or SessionHistory())
+        held.doubtful_ids = doubtful
+        is_ready = False
+        try:
+            if source.device != host.device:
+                await host.saved()
+            is_ready = not session.is_removed and session.output is None
+        finally:
+            if not is_ready:
+                self._discard(held)
+        if not is_ready:
+            return
+        if (replica := self._replica_holder.replicas.get(request.line)) is not None:
+            self._replica_holder.remove(replica)
+        identity.epoch = self._owner.epoch_for(request.key, state.epoch)
+        self._owner.hold(held)
         if source.row.has is RowKind.COPY:
             host.router.wills.announce_resumed(source.owner, name)
             # A replica of release 0.4.0 keeps no jobs of shared subscriptions.
             has_jobs = any(each.startswith(PREFIX) for each in fetched.filters)
             state.is_whole &= self._directory.can_merge(source.device) or not has_jobs
-        record_losses(host, name, fetched)
+        record_losses(host, held, fetched, source)
         logger.info("the session of %s has moved here, with %d messages", name, session.waiting)
+
+    def _discard(self, held: OwnedSession) -> None:
+        """Remove a session that has not been claimed, unless a local program has taken it."""
+        held.close()
+        if not held.session.is_removed and held.session.output is None:
+            self._host.router.remove_session(held.session)

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from flockmq_broker.mqtt.client_packets import QOS_MASK
 from flockmq_broker.mqtt.packets import string_field
 from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES, PUBLISH_FLAGS
 from flockmq_broker.server.clients.queues.routed_message import with_properties
 from flockmq_broker.server.clients.sessions.migration_interface import is_transferable
+from flockmq_broker.server.migration.wire import RowKind
 from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from flockmq_broker.storage.store.session_journal import StoredMessage, StoredSession
 
 if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.owned_session import OwnedSession
     from flockmq_broker.server.migration.transfer.fetch import FetchedSession
+    from flockmq_broker.server.migration.transfer.search import Source
 
 __all__ = ["open_session", "record_losses"]
 
@@ -54,10 +58,20 @@ def open_session(host: MigrationHost, name: str, fetched: FetchedSession) -> Ses
     return session
 
 
-def record_losses(host: MigrationHost, name: str, fetched: FetchedSession) -> None:
-    """Record the messages that were lost or withheld during a migration as losses of the client."""
-    state, since_ms = fetched.state, fetched.reader.since_ms
-    if state.lost or not state.is_whole:
+def record_losses(
+    host: MigrationHost, held: OwnedSession, fetched: FetchedSession, source: Source
+) -> None:
+    """Record the messages that a fetched session lacks as losses of its client.
+
+    What a replica may lack is no loss yet, since its owner may return with it.
+    """
+    name, state, since_ms = held.session.client_id, fetched.state, fetched.reader.since_ms
+    may_lack = not state.is_whole and any(each & QOS_MASK for each in fetched.filters.values())
+    if may_lack and source.row.has is RowKind.COPY:
+        held.tracker.history.awaited |= {source.owner}
+        held.tracker.store()
+        may_lack = False
+    if state.lost or may_lack:
         from_ms, to_ms = state.lost_ms
         to_ms = to_ms if state.is_whole else 0  # incomplete: later messages may be missing, too
         host.lose(name, state.lost, LossCause.NOT_IN_COPY, from_ms or since_ms, to_ms)
