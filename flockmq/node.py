@@ -330,6 +330,7 @@ class Node(_Base, Startable):
 
         Raises:
             ValueError: The topic filter or the session name is invalid, or a session is given without a work queue.
+                Filters below `$past/` are refused: only MQTT clients get past messages.
             Refused: There are too many subscriptions.
         """
         return self._streams.messages(topic_filter, session)

@@ -186,6 +186,13 @@ async def test_messages_at_qos_0_wait_for_a_busy_program():
         assert [await next_payload(stream) for _ in range(5)] == [b"0", b"1", b"2", b"3", b"4"]
 
 
+@pytest.mark.parametrize("past", ["$past/1h/jobs", "$share/robots/$past/1h/jobs"])
+async def test_past_messages_are_refused_with_the_remedy(past):
+    async with flockmq.Node("kitchen", port=0) as node:
+        with pytest.raises(ValueError, match="only MQTT clients get; subscribe to it at"):
+            node.messages(past)
+
+
 @pytest.mark.parametrize("wrong", ["$share/jobs", "$share//jobs", "$share/a+/jobs"])
 async def test_invalid_work_queue_is_rejected(wrong):
     async with flockmq.Node("kitchen", port=0) as node:

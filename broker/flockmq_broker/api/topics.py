@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from flockmq_broker.topics.topic_names import (
         Id,
         TopicError,
+        asks_for_past,
         call_topic,
         certificate_topic,
         check_topic_filter,

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from flockmq_broker.bridge.prefixes import NO_PREFIXES
 from flockmq_broker.mesh.limits import RETAINED_ENTRIES_MAX
-from flockmq_broker.mqtt.topic_filters import overlap
+from flockmq_broker.mqtt.topic_filters import covers, overlap
 from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 from flockmq_broker.topics.topic_names import forbidden_character, topic_matcher
@@ -143,30 +143,16 @@ def without_covered(filters: Iterable[Filter]) -> list[Filter]:
     widest: list[Filter] = []
     for candidate in sorted(filters, key=lambda each: each.topic_filter.count("/")):
         for at, other in enumerate(widest):
-            if _covers(other.topic_filter, candidate.topic_filter):
+            if covers(other.topic_filter, candidate.topic_filter):
                 widest[at] = other._replace(qos=max(candidate.qos, other.qos))
                 break
         else:
             covered = [
-                other for other in widest if _covers(candidate.topic_filter, other.topic_filter)
+                other for other in widest if covers(candidate.topic_filter, other.topic_filter)
             ]
             widest = [other for other in widest if other not in covered]
             widest.append(candidate._replace(qos=max(each.qos for each in (candidate, *covered))))
     return widest
-
-
-def _covers(wide: str, narrow: str) -> bool:
-    """Return whether each topic that matches the second filter also matches the first."""
-    if wide.startswith("$") or narrow.startswith("$"):
-        return wide == narrow  # a shared subscription gets messages of its own
-    left = iter(narrow.split("/"))
-    for level in wide.split("/"):
-        if level == "#":
-            return True
-        other = next(left, "#")
-        if other == "#" or level not in {"+", other}:
-            return False
-    return next(left, None) is None
 
 
 def never_crosses(topic: str) -> bool:

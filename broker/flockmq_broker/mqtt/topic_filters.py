@@ -33,6 +33,20 @@ def is_valid_filter(topic_filter: str) -> bool:
     )
 
 
+def covers(wide: str, narrow: str) -> bool:
+    """Return whether each topic that matches the second filter also matches the first."""
+    if wide.startswith("$") or narrow.startswith("$"):
+        return wide == narrow  # a shared subscription gets messages of its own
+    left = iter(narrow.split("/"))
+    for level in wide.split("/"):
+        if level == "#":
+            return True
+        other = next(left, "#")
+        if other == "#" or level not in {"+", other}:
+            return False
+    return next(left, None) is None
+
+
 def overlap(one: str, other: str) -> bool:
     """Return whether a topic can match both filters."""
     return levels_overlap(one.split("/"), other.split("/"))

@@ -507,7 +507,7 @@ class Node:
 
     def retained_entry(self, topic: str) -> RetainedEntry | None:
         """Return a retained value with its version, including device-local values; None if there never was one."""
-        return self._mesh.retained.get(topic) or self._mesh.retained_local.get(topic)
+        return self._publisher.retained_entry(topic)
 
     def retained_value(self, topic: str) -> bytes | None:
         """Return the retained payload that all devices share, empty if it was deleted, None if there never was one."""

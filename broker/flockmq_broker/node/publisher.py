@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from flockmq_broker.mesh.events import DeliveryEvent
+    from flockmq_broker.mesh.retained.retained_map import RetainedEntry
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.mesh.wire.tags import Authenticator
     from flockmq_broker.node.problems import NodeProblems
@@ -271,9 +272,13 @@ class Publisher:
                 return values.current_properties(topic, time.monotonic_ns())
         return b""
 
+    def retained_entry(self, topic: str) -> RetainedEntry | None:
+        """Return a topic's retained value or its tombstone, also if it stays on this device."""
+        return self._mesh.retained.get(topic) or self._mesh.retained_local.get(topic)
+
     def retained_count(self) -> int:
         """Return how many values are retained, including those that stay on this device."""
-        return len(self._mesh.retained) + len(self._mesh.retained_local)
+        return self._mesh.retained.live + self._mesh.retained_local.live
 
     @property
     def known_wills(self) -> KnownWills:

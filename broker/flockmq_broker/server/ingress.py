@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol
 
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry
 from flockmq_broker.server.links.padding import ConstantRatePacer
 
 
@@ -113,6 +114,9 @@ class Ingress(Protocol):
     @property
     def known_wills(self) -> KnownWills:
         """The mesh's knowledge of published wills."""
+
+    def retained_entry(self, topic: str) -> RetainedEntry | None:
+        """Return a topic's retained value or its tombstone; None if there is neither."""
 
     def retained_count(self) -> int:
         """Return the number of retained messages."""

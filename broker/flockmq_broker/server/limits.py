@@ -140,8 +140,12 @@ class Limits:
     # The oldest are dropped.
     qos0_queue_bytes_max: int = 4 * MIB
     # QoS 1 and 2 messages of one session that were sent and not acknowledged: wide enough for one read of 64 KiB of
-    # small messages (about 500). In MQTT 3.1.1 a client cannot ask for fewer.
+    # small messages (about 500).
     inflight_messages_max: int = 1024
+    # Unless a client names a Receive Maximum, its window is what it acknowledges in this time, which is well below any
+    # keep-alive. The window begins at, and never falls below, Mosquitto's size (`clients/queues/in_flight.py`).
+    inflight_s: float = 1.0
+    inflight_messages_min: int = 20
     inflight_bytes_max: int = MIB
     # QoS 1 and 2 messages that wait for that window in the session's own queue; later ones wait in the delivery log.
     # This is twice the lag threshold below, so that a burst from a local publisher stays off the disk.

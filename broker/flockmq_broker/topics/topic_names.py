@@ -15,6 +15,7 @@ __all__ = [
     "TopicError",
     "alert_topic",
     "announcement_topic",
+    "asks_for_past",
     "bridge_topic",
     "call_topic",
     "certificate_topic",
@@ -101,6 +102,11 @@ def check_topic_filter(topic_filter: str) -> None:
             raise TopicError("topic filter has a wildcard inside a level; use it as a whole level")
     if "#" in levels[:-1]:
         raise TopicError("topic filter has # before its end; let # be the last level")
+
+
+def asks_for_past(topic_filter: str) -> bool:
+    """Return whether a filter is meant as a `$past/` filter, even if it is malformed."""
+    return topic_filter.partition("/")[0].lower() == "$past"
 
 
 def forbidden_character(text: str) -> str:

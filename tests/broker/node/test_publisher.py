@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from flockmq.testing import LocalFleet
 from flockmq_broker.mesh.events import DeliveryEvent
 from flockmq_broker.mesh.wire.bundle import Message
 from flockmq_broker.mqtt import packets
@@ -121,6 +122,7 @@ async def test_messages_arrive_once_and_in_order_among_retained_ones(tmp_path, q
     node = await start("a", tmp_path)
     async with session(node, clean=True, present=False) as sub:
         await sub.subscribe("t", qos)
+        node.clients.sessions["s"].window.client_connected(receive_maximum=300)
         for number in range(300):
             node.publish_nowait("t", b"%d" % number, qos=qos, retained=number % 7 == 3)
             if number % 5 == 0:
@@ -129,3 +131,14 @@ async def test_messages_arrive_once_and_in_order_among_retained_ones(tmp_path, q
         assert seen == list(range(300))
         assert await sub.rest() == []
     await node.stop()
+
+
+@pytest.mark.virtual_time
+async def test_deleted_values_are_not_counted_as_retained():
+    async with LocalFleet("a") as fleet:
+        node = fleet["a"]
+        await node.publish("kept", "on", retain=True)
+        count = node._node.retained_count()
+        for payload in ("on", ""):
+            await node.publish("deleted", payload, retain=True)
+        assert node._node.retained_count() == count

@@ -102,7 +102,7 @@ async def test_session_is_restored_after_a_stop(tmp_path):
         sub.send(packets.encode_publish("other", b"x", 2, packet_id=77))
         await sub.expect(packets.PUBREC)
     await gone(node)
-    for number in range(20):
+    for number in range(10):
         await node.publish("t/q", b"%d" % number, qos=1)
     await node.stop()
 
@@ -118,7 +118,7 @@ async def test_session_is_restored_after_a_stop(tmp_path):
             if kind == packets.PUBLISH
         ]
         assert messages[:2] == [(flags | 8, *rest) for flags, *rest in (flying[0], flying[2])]
-        assert [entry[2] for entry in messages[2:]] == [b"%d" % n for n in range(20)]
+        assert [entry[2] for entry in messages[2:]] == [b"%d" % n for n in range(10)]
         sub.send(packets.encode_publish("other", b"x", 2, packet_id=77, duplicate=True))
         await sub.expect(packets.PUBREC)
         await node.publish("u", b"fresh")

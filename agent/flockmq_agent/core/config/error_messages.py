@@ -44,6 +44,8 @@ _COMMA: Final = re.compile(r"=\s*[+-]?\d+[, ']\d")
 """A number with a decimal comma or thousands separator, such as 30,5 or 10,000."""
 _NUMBER: Final = re.compile(r"(?<=[=\[,])\s*([+-]?(?:\.\d+|\d+\.|0\d+(?:\.\d*)?))\s*(?=[,\]}#]|$)")
 """A number without a digit before or after its point, or with leading zeros."""
+_WITH_UNIT: Final = re.compile(r"=\s*(\d[\d.]* ?[a-zA-Z]+(?: ?\d+ ?[a-zA-Z]+)*)\s*(?=[,\]}#]|$)")
+"""An unquoted number with a unit, such as 24h."""
 _BARE_NAME: Final = re.compile(r"(?<![\w-])[\w-]*[^\x00-\x7f][\w-]*(?=\s*=)")
 """An unquoted key with non-ASCII letters, such as umlauts."""
 
@@ -76,6 +78,8 @@ def explain_syntax(text: str, error: str) -> str:
             f"line {place[1]} has the number {number[1]}; "
             f'write {normalised_number(number[1])}, or "{number[1]}" for text'
         )
+    if bare := _WITH_UNIT.search(line):
+        return f'line {place[1]} has {bare[1]} without quotes; write "{bare[1]}" if the key takes a duration'
     if name := _BARE_NAME.search(line):
         return f'line {place[1]} has a name with letters that need quotes; write "{name[0]}"'
     if error.startswith("Invalid value"):

@@ -12,7 +12,7 @@ from flockmq_agent.core.program_api.arguments import check_text
 from flockmq_agent.core.program_api.messages import Message, MessageStream
 from flockmq_agent.core.program_api.work_stream import WorkStream, call_soon
 from flockmq_broker.api.node import matched_filter, read_lease
-from flockmq_broker.api.topics import check_topic_filter, is_id
+from flockmq_broker.api.topics import asks_for_past, check_topic_filter, is_id
 
 if TYPE_CHECKING:
     from flockmq_agent.core.program_api.messages import QoS
@@ -46,6 +46,11 @@ class MessageStreams:
                 f"{topic_filter!r} is not a valid work queue; write $share/NAME/FILTER"
             )
         check_topic_filter(matched)
+        if asks_for_past(matched):
+            raise ValueError(
+                f"{topic_filter!r} asks for past messages, which only MQTT clients get; "
+                "subscribe to it at the device's port, for example with aiomqtt"
+            )
         if session and (matched == topic_filter or not is_id(session)):
             raise ValueError(
                 f"session={session!r} is invalid: a session needs a work queue ($share/NAME/FILTER), "

@@ -17,7 +17,7 @@ class ReasonKind(StrEnum):
     AWAY = "away"
     EXPIRED = "expired"
     FULL = "full"
-    """A queue, the table of retained values, or the disk is full."""
+    """A client has lost messages, or the table of retained values or the disk is full."""
     SLOW = "slow"
     """A client was disconnected since it read too slowly, or a neighbour is far behind."""
     SAME_ID = "same-id"

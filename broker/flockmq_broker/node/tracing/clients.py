@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mqtt.client_packets import NO_LOCAL
@@ -15,6 +16,7 @@ from flockmq_broker.server.clients.sessions.migration_interface import MessageTa
 from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
 from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
 from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
+from flockmq_broker.storage.delivery_log.losses import Loss, ReaderKind
 from flockmq_broker.storage.delivery_log.reader import LogReader
 from flockmq_broker.topics.contract import classify
 from flockmq_broker.topics.topic_names import is_of_other_site
@@ -30,6 +32,8 @@ __all__ = ["trace_clients"]
 
 NEAR_MAX: Final = 5
 """Maximum near misses that one device reports. If there are more, they are not typing errors, and none is reported."""
+NEAR_S: Final = 1.0
+"""How long a device looks for near misses. `flockmq trace` waits three seconds, and these are only hints."""
 FILTERS_AT_ONCE: Final = 100
 """Filters that are compared before yielding to the event loop: a millisecond (measured)."""
 
@@ -82,7 +86,7 @@ async def trace_clients(
         if options and all(each & NO_LOCAL for each in options):
             text = "gets only what others publish, since it subscribes with No Local"
             reasons.append(TraceReason(ReasonKind.NO_LOCAL, text, _name(target)))
-    reasons += _losses(broker.counters, broker.sessions, reached)
+    reasons += _losses(broker.counters, broker.log.losses, broker.sessions, reached)
     reasons += await _near_misses(broker.sessions.values(), reached, topic)
     return gets, reasons
 
@@ -134,9 +138,12 @@ async def _refusal(session: Session, topic: str) -> TraceReason | None:
 
 
 def _losses(
-    counters: Counters, sessions: Mapping[str, Session], reached: Container[object]
+    counters: Counters,
+    losses: list[Loss],
+    sessions: Mapping[str, Session],
+    reached: Container[object],
 ) -> Iterator[TraceReason]:
-    """Yield reasons from the broker's most recent loss counters.
+    """Yield reasons from the broker's counters and its most recent losses.
 
     A client whose session has ended may be reported too, since its subscriptions are no longer known.
     """
@@ -146,10 +153,10 @@ def _losses(
         yield TraceReason(
             ReasonKind.SLOW, f"was disconnected, since it reads too slowly: {why}", client
         )
-    client = counters.last_dropped_offline
-    if sessions.get(client) in reached:
-        text = "has lost its oldest queued messages, since its queue was full"
-        yield TraceReason(ReasonKind.FULL, text, client)
+    for loss in losses:
+        if loss.kind == ReaderKind.CLIENT and sessions.get(loss.name) in reached:
+            text = f"has lost {loss.messages or 'some'} of its messages, as {loss.cause}"
+            yield TraceReason(ReasonKind.FULL, text, loss.name)
     client = counters.last_shared_id
     session = sessions.get(client)
     if client and (session is None or session in reached):
@@ -162,13 +169,17 @@ async def _near_misses(
 ) -> list[TraceReason]:
     """Return a reason for each filter of a non-receiving client that nearly matches the topic."""
     misses: list[TraceReason] = []
-    compared = 0
+    compared, until_s = 0, time.monotonic() + NEAR_S
     for session in [each for each in sessions if each not in reached]:
         for topic_filter in list(session.subscriptions):
             compared += 1
             if not compared % FILTERS_AT_ONCE:
                 await asyncio.sleep(0)
+                if time.monotonic() > until_s:
+                    return misses
             if miss := near_miss(matched_filter(topic_filter), topic):
                 text = f"asks for {topic_filter}, which nearly matches: {miss}"
                 misses.append(TraceReason(ReasonKind.NEAR, text, _name(session)))
-    return misses if len(misses) <= NEAR_MAX else []
+            if len(misses) > NEAR_MAX:
+                return []
+    return misses

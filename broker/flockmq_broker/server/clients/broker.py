@@ -27,6 +27,7 @@ from flockmq_broker.server.admission.authentication import ClientAuthenticator
 from flockmq_broker.server.admission.external_servers import Admission
 from flockmq_broker.server.admission.password_logins import PasswordLogins
 from flockmq_broker.server.clients.connection import Connection
+from flockmq_broker.server.clients.sessions.kept_past import KeptPast
 from flockmq_broker.server.clients.sessions.rights import SessionRights
 from flockmq_broker.server.clients.sessions.router import Router
 from flockmq_broker.server.clients.wills.replicas import WillReplicator
@@ -197,8 +198,9 @@ class EmbeddedBroker:
 
     def keep_past(self, filters: Iterable[str], keep_s: float) -> None:
         """Log the messages that match valid filters for `$past/` subscriptions. Call before `start`."""
-        kept = self._router.backlogs.kept = list(filters)
-        self._router.log_reader(ReaderKind.PAST, "", kept, keep_s)
+        kept = list(filters)
+        reader = self._router.log_reader(ReaderKind.PAST, "", kept, keep_s)
+        self._router.backlogs.kept = KeptPast(self.log, reader, kept)
 
     def watch_subscriptions(self, callback: Callable[[str], None]) -> None:
         """Call back with each filter to which a client subscribes."""

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
+from flockmq_broker.mesh.wire.expiry import expiry_ms, with_expiry
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
@@ -29,6 +31,8 @@ __all__ = [
 
 OVERHEAD_BYTES: Final = 48
 """The size of an encoded entry without topic, payload and properties, for a device name of typical length."""
+_EXPIRED: Final = with_expiry(1)
+"""The properties of a placeholder, by which release 0.4.0 finds that it has expired."""
 
 Stamp = tuple[str, int, int, int, int]
 """A message's place in the mesh, which is the same on all devices: origin, lane, the incarnation and sequence number of
@@ -56,7 +60,7 @@ class LogEntry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     properties: bytes = b""
     """The encoded MQTT 5 properties. When the entry is read, its waiting time is subtracted from the expiry."""
     has_expired: bool = False
-    """Set when the entry is read."""
+    """Set when the entry is read, and stored once a full log has dropped its payload."""
     incarnation: int = 0
     """The origin's incarnation. Set only on gateways, and for reliable readings at their source."""
     run: int = 0
@@ -70,6 +74,18 @@ class LogEntry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     def size_bytes(self) -> int:
         """The approximate encoded size before compression."""
         return len(self.topic) + len(self.payload) + len(self.properties) + OVERHEAD_BYTES
+
+    @property
+    def lifetime_ms(self) -> int:
+        """How long after `at_ms` a stored entry's payload may be dropped; 0 if never, or if it was dropped.
+
+        An entry without an origin may have been in flight when its session migrated, and then does not expire.
+        """
+        return expiry_ms(self.properties) if self.origin and not self.has_expired else 0
+
+    def drop_payload(self) -> None:
+        """Reduce an expired entry to a placeholder, which keeps the counts of its readers right."""
+        self.payload, self.properties, self.has_expired = b"", _EXPIRED, True
 
 
 encode_entries: Final[Callable[[list[LogEntry]], bytes]] = msgspec.msgpack.Encoder().encode

@@ -6,6 +6,8 @@ with the sessions. `retention.py` reclaims space. No method raises: messages tha
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from collections import defaultdict
 from itertools import chain, count, product
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -186,6 +188,7 @@ class DeliveryLog:
         self.on_lost(kind, name, messages)
         if (reader := self.readers.get((kind, name))) is not None:
             reader.lost += messages
+            reader.on_lost(times_ms[1], cause)
         (from_ms, to_ms), now_ms = times_ms, self.entries.clock.now_ms()
         for index, earlier in enumerate(self.losses):
             is_same = (earlier.kind, earlier.name, earlier.cause) == (kind, name, cause)
@@ -210,6 +213,19 @@ class DeliveryLog:
         ]:
             self.losses.remove(loss)
             self._has_lost = self.entries.is_changed = True
+
+    def on_freed(self, freed: list[tuple[int, bytes, int]]) -> None:
+        """Shorten the backlogs that have entries whose payloads were dropped; see `SegmentFiles.drop_expired`."""
+        by_slots: defaultdict[bytes, list[tuple[int, int]]] = defaultdict(list)
+        for position, slots, size_bytes in freed:
+            by_slots[slots].append((position, size_bytes))
+        by_slot = {reader.slot: reader for reader in self.readers.values()}
+        for slots, sizes in by_slots.items():
+            all_bytes = sum(size for _, size in sizes)
+            for reader in filter(None, map(by_slot.get, slots_of(slots))):
+                passed = sizes[: bisect_left(sizes, (reader.position, 0))]
+                freed_bytes = all_bytes - sum(size for _, size in passed)
+                reader.waiting_bytes = max(0, reader.waiting_bytes - freed_bytes)
 
     def _may_warn(self, now_ms: int) -> bool:
         """Return whether the rate limit allows another loss warning. Expired sessions do not count."""

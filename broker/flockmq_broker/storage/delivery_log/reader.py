@@ -92,6 +92,8 @@ class LogReader:
         call `advance`; `end` does not include the new entries yet."""
         self.offer_unlogged: Callable[[LogEntry], bool] = lambda _: False
         """Is offered a message that cannot be logged, and returns True if it buffers the message itself."""
+        self.on_lost: Callable[[int, LossCause], None] = lambda *_: None
+        """Called when messages are lost, with the time of the last of them and the cause."""
         self.notes = b""
         """The encoded data that the owner has stored with this reader."""
         self._entries = entries
@@ -253,7 +255,8 @@ class LogReader:
     def _move(self, position: int, messages: int, size_bytes: int, at_ms: int) -> None:
         self.position = position
         self.waiting -= messages
-        self.waiting_bytes -= size_bytes
+        # An entry may have lost its payload since it was read, and then counts twice.
+        self.waiting_bytes = max(0, self.waiting_bytes - size_bytes) if self.waiting else 0
         self.since_ms = max(self.since_ms, at_ms)
         self._entries.on_passed(self.slot, position)
         self.store()

@@ -1,8 +1,8 @@
 """Retention and compaction of the delivery log: drops what was read, what is too old, and what does not fit.
 
-When the log is full, the reader with the largest backlog loses its oldest messages, until an eighth of the log is free.
-So a session for `#` that never returns does not harm a reader that needs little: their shared segments are rewritten
-with only the entries that are still needed.
+When the log is full, expired messages lose their payloads. Then the reader with the largest backlog loses its oldest
+messages, until an eighth of the log is free. So a session for `#` that never returns does not harm a reader that needs
+little: their shared segments are rewritten with only the entries that are still needed.
 
 A file is changed only after the reader positions that allow the change are synced. Otherwise a power cut could move a
 reader back before entries that are gone. On a full disk no positions can be stored, but files that no reader needs are
@@ -42,6 +42,8 @@ SMALL_BYTES: Final = 16 * 1000 * 1000
 """Space that the log may always use, however full the disk is."""
 FULL_PART: Final = 7 / 8
 """The fraction of its limit that a full log is reduced to. With more, segments would be rewritten for little gain."""
+EXPIRED_PART_MIN: Final = 1 / 16
+"""The fraction of a segment that must have expired for it to be rewritten. The value is an estimate."""
 AGE_SLACK: Final = 1 / 16
 """Entries may exceed their retention time by this fraction, so that many are dropped at once."""
 
@@ -92,6 +94,7 @@ class LogCompactor:
             log.bytes_max = self._find_bytes_max()
             is_full = self._segments.size_bytes > log.bytes_max
             if is_full:
+                await self._drop_expired()
                 await self._drop_from_largest()
             await self._reclaim_space(rewrites=is_full)
         if log.entries.is_changed:
@@ -121,8 +124,30 @@ class LogCompactor:
         self._held_bytes = 0 if spare_bytes > 0 else self._held_bytes or size_bytes
         return min(configured, max(SMALL_BYTES, self._held_bytes or size_bytes + spare_bytes))
 
+    def _needs_room(self) -> bool:
+        return sum(use.needed_bytes for use in self._uses()) > self._log.bytes_max * FULL_PART
+
+    async def _drop_expired(self) -> None:
+        """Drop the payloads of expired messages, the oldest first, until there is room."""
+        clock = self._log.entries.clock
+        for segment in () if clock.may_be_wrong else self._segments.all:
+            now_ms = clock.now_ms()
+            shift_ms = clock.corrected(segment.contents.end - 1, 0)
+            if segment.contents.expired_part(now_ms - shift_ms) < EXPIRED_PART_MIN:
+                continue
+            if not self._needs_room():
+                return
+            try:
+                freed = await in_thread(
+                    partial(self._segments.drop_expired, segment, now_ms, clock)
+                )
+            except (OSError, StoreFailed) as error:  # the store reports disk failures itself
+                logger.debug("no space can be freed in the delivery log: %s", error)
+                return
+            self._log.on_freed(freed)
+
     async def _drop_from_largest(self) -> None:
-        while sum(use.needed_bytes for use in self._uses()) > self._log.bytes_max * FULL_PART:
+        while self._needs_room():
             ends = [segment.contents.end for segment in self._segments.all]
             behind = (each for each in self._log.readers.values() if each.position < ends[-1])
             largest = max(behind, key=lambda each: each.waiting_bytes)

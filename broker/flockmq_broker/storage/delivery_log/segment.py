@@ -51,7 +51,7 @@ _split_entries: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _decode_entry: Final = msgspec.msgpack.Decoder(LogEntry).decode
 
 
-class SegmentIndex(msgspec.Struct, array_like=True):
+class SegmentIndex(msgspec.Struct, array_like=True, omit_defaults=True):
     """The index of a segment: its blocks, and the totals for each set of readers."""
 
     first: int = 0
@@ -64,6 +64,8 @@ class SegmentIndex(msgspec.Struct, array_like=True):
     """For each block, where its frame begins."""
     amounts: dict[bytes, tuple[int, int]] = {}
     """By `LogEntry.slots`: how many entries there are, and their bytes before compression."""
+    expiring: dict[int, tuple[int, int]] = {}
+    """By the bit length of `LogEntry.lifetime_ms`: when the last such entry expires, and their payloads' bytes."""
 
     @property
     def end(self) -> int:
@@ -79,11 +81,27 @@ class SegmentIndex(msgspec.Struct, array_like=True):
         for entry in block:
             messages, size_bytes = amounts.get(entry.slots, (0, 0))
             amounts[entry.slots] = messages + 1, size_bytes + entry.size_bytes
+            if entry.properties and (lifetime_ms := entry.lifetime_ms):
+                until_ms, size_bytes = self.expiring.get(lifetime_ms.bit_length(), (0, 0))
+                self.expiring[lifetime_ms.bit_length()] = (
+                    max(until_ms, entry.at_ms + lifetime_ms),
+                    size_bytes + len(entry.payload),
+                )
+
+    def expired_part(self, now_ms: int) -> float:
+        """Return the fraction of the segment's bytes that are payloads which have certainly expired."""
+        expired = sum(size for until_ms, size in self.expiring.values() if until_ms <= now_ms)
+        return expired / sum(size for _, size in self.amounts.values())
 
     def copy(self) -> SegmentIndex:
         """Return a copy, to which blocks can be added while other threads read the original."""
         return SegmentIndex(
-            self.first, self.last_ms, self.ends[:], self.offsets[:], dict(self.amounts)
+            self.first,
+            self.last_ms,
+            self.ends[:],
+            self.offsets[:],
+            dict(self.amounts),
+            dict(self.expiring),
         )
 
 

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
     from pathlib import Path
 
+    from flockmq_broker.storage.delivery_log.clock import LogClock
     from flockmq_broker.storage.delivery_log.entry import LogEntry, LogQuery
 
 __all__ = ["LOG_BYTES_MAX", "Segment", "SegmentFiles"]
@@ -244,17 +245,46 @@ class SegmentFiles:
         Raises:
             OSError: The segment is unchanged.
         """
+
+        def needed() -> Iterator[LogEntry]:
+            for entry in self.entries_of(segment):
+                if int.from_bytes(entry.slots, "little") & slots:
+                    yield entry
+
+        is_needed = any(int.from_bytes(each, "little") & slots for each in segment.contents.amounts)
+        self._replace(segment, needed() if is_needed else None)
+
+    def drop_expired(
+        self, segment: Segment, now_ms: int, clock: LogClock
+    ) -> list[tuple[int, bytes, int]]:
+        """Compact a segment by dropping the payloads of expired entries. Blocks.
+
+        Returns the position, the slots and the freed bytes of each such entry.
+
+        Raises:
+            OSError: The segment is unchanged.
+        """
+        freed: list[tuple[int, bytes, int]] = []
+
+        def reduced() -> Iterator[LogEntry]:
+            for entry in self.entries_of(segment):
+                if 0 < entry.lifetime_ms <= now_ms - clock.corrected(entry.position, entry.at_ms):
+                    size_bytes = entry.size_bytes
+                    entry.drop_payload()
+                    freed.append((entry.position, entry.slots, size_bytes - entry.size_bytes))
+                yield entry
+
+        self._replace(segment, reduced())
+        return freed
+
+    def _replace(self, segment: Segment, entries: Iterator[LogEntry] | None) -> None:
+        """Rewrite a segment with these entries, or delete it, unless it has been replaced meanwhile."""
         with self._writing:
             index = next((at for at, each in enumerate(self.all) if each is segment), None)
             if index is None or self._is_closed:
                 return
             start, rest = index, []
-            if any(int.from_bytes(each, "little") & slots for each in segment.contents.amounts):
-                entries: Iterable[LogEntry] = (
-                    entry
-                    for entry in self.entries_of(segment)
-                    if int.from_bytes(entry.slots, "little") & slots
-                )
+            if entries is not None:
                 # Merge with a small predecessor, so that the remains of many segments share one file.
                 if index and self.all[index - 1].size_bytes < self._segment_bytes // 8:
                     start -= 1

@@ -363,6 +363,7 @@ def test_file_saved_on_windows_is_read(tmp_path, encoding):
         ("device = \N{LEFT DOUBLE QUOTATION MARK}a\N{RIGHT DOUBLE QUOTATION MARK}", 'write " inst'),
         ('device = "a"\n\N{NO-BREAK SPACE}site = "b"', "line 2 .* only looks like a space"),
         ("device = lot-1", 'write text in "quotes"'),
+        ("[store]\nkeep = 24h  # a day", 'line 2 has 24h without quotes; write "24h"'),
         ("[ask]\ndeadline_ms = 10,000", "line 2 has a number with a comma"),
         ("[ask]\ndeadline_ms = 10 000", "line 2 has a number with a comma or space"),
         ("[ask]\nx = .5", r'line 2 has the number .5; write 0.5, or "\.5" for text$'),

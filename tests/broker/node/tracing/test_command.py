@@ -77,7 +77,7 @@ async def test_every_device_is_asked_or_explained(tmp_path):
         r"b +[\d.]+ ms  panel gets it",
         "c +was stopped",
         "off +is lost: .*refused",
-        "old +relays messages, but does not support trace",
+        "old +relays messages, but does not answer",
     ):
         assert re.search(line, text, re.IGNORECASE), text
 

@@ -241,7 +241,7 @@ REASONS = [
         "panel is away, and nothing is queued for it, since it subscribes at QoS 0",
     ),
     (expired_while_away, LAMP, "panel is away, and 1 of 1 messages have expired since"),
-    (queue_was_full, LAMP, "panel has lost its oldest .* queue was full"),
+    (queue_was_full, LAMP, "panel has lost 1 of its messages, as all queues together were full"),
     (read_too_slowly, LAMP, "panel was disconnected, since it reads too slowly: 9 messages wait"),
     (reads_slowly, LAMP, "panel reads slowly: 2 messages wait for it"),
     (same_client_id, LAMP, "panel has the same client id as another client"),

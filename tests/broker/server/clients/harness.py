@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from flockmq_broker.base.errors import Refused
+from flockmq_broker.mesh.retained.retained_map import RetainedEntry
 from flockmq_broker.mqtt import packets
 from flockmq_broker.security.trust import TlsAt
 from flockmq_broker.security.users.users_file import UsersAt
@@ -18,6 +19,9 @@ from flockmq_broker.server.ingress import Pipe, TurnResult
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.topics.topic_names import topic_matcher
 from tests.support.waiting import DEADLINE_S
+
+WIDE = Limits(inflight_messages_min=Limits().inflight_messages_max)
+"""For clients that read many messages without acknowledging them."""
 
 
 class NoWills:
@@ -77,6 +81,11 @@ class FakeNode:
 
     def is_leased(self, topic) -> bool:
         return False
+
+    def retained_entry(self, topic) -> RetainedEntry | None:
+        return (
+            RetainedEntry(0, 0, "self", *self.retained[topic]) if topic in self.retained else None
+        )
 
     def retained_count(self) -> int:
         return len(self.retained)

@@ -5,6 +5,7 @@ import pytest
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt import properties as p
 from flockmq_broker.mqtt.client_packets import NO_LOCAL, RETAIN_AS_PUBLISHED
+from flockmq_broker.server.clients.queues.queued_message import EXPIRES_SHIFT
 from flockmq_broker.server.clients.sessions import session_expiry
 from flockmq_broker.server.clients.sessions.backlogs import MESSAGES_AT_ONCE, PASTS_MAX
 from flockmq_broker.server.limits import Limits
@@ -231,9 +232,12 @@ async def test_past_is_refused_where_nothing_is_kept(caplog, was_kept):
         ("1h", b""),
     ],
 )
-async def test_suback_says_why_a_past_is_refused_or_shortened(since, said):
+async def test_suback_says_why_a_past_is_refused_or_shortened(since, said, monkeypatch):
     async with running() as node, client5(node) as late:
         node.broker.keep_past(["#"], 5400)
+        later_ns, later_ms = clock.time.time_ns() + 10**13, clock._running_ms() + 10**7
+        monkeypatch.setattr(clock, "_running_ms", lambda: later_ms)
+        monkeypatch.setattr(clock.time, "time_ns", lambda: later_ns)
         late.send(subscribe5((f"$past/{since}/t", 0)), subscribe5(("u", 0)))
         first, second = await late.expect(packets.SUBACK), await late.expect(packets.SUBACK)
         assert said in first
@@ -268,3 +272,14 @@ async def test_session_that_has_to_go_also_loses_what_is_in_flight():
         await node.until(lambda: node.broker.statistics().connections == 0)
         await leave(node, ("t", 1))
         assert lost(node) == [("first", 1, LossCause.TOO_MANY_SESSIONS)]
+
+
+async def test_expired_messages_make_room_when_all_queues_are_full():
+    async with running(limits=Limits(queued_bytes_max=64_000)) as node:
+        await leave(node, ("t", 1))
+        session = node.broker.sessions["c"]
+        node.broker.route("t", b"command", 1)
+        for _ in range(7):
+            session.deliver_qos12(2 | 1 << EXPIRES_SHIFT, b"\0\1t", bytes(10_000))
+        node.broker.route("t", bytes(2_000), 1)
+        assert (session.waiting, lost(node)) == (2, [])

@@ -9,7 +9,7 @@ import pytest
 from flockmq_broker.mqtt import packets, properties
 from flockmq_broker.server.limits import Limits
 from tests.broker.server.clients.client5 import client5
-from tests.broker.server.clients.harness import client, connect_packet, running, socket_to
+from tests.broker.server.clients.harness import WIDE, client, connect_packet, running, socket_to
 from tests.support.waiting import until
 
 publish = packets.encode_publish
@@ -27,7 +27,7 @@ async def test_publish_is_acknowledged_after_the_commit() -> None:
 
 
 async def test_qos2_acknowledgements_keep_their_order() -> None:
-    async with running() as node, client(node) as pub, client(node) as sub:
+    async with running(limits=WIDE) as node, client(node) as pub, client(node) as sub:
         await sub.subscribe("t", 2)
         for number in range(1, 51):
             pub.send(publish("t", b"", 2, packet_id=number))

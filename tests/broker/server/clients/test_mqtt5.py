@@ -296,7 +296,7 @@ async def test_client_that_should_connect_again_gets_no_disconnect():
 
 
 async def test_client_that_does_not_read_is_dropped_at_once():
-    limits = Limits(unsent_bytes_max=100_000, inflight_bytes_max=1 << 30)
+    limits = Limits(unsent_bytes_max=100_000, inflight_bytes_max=1 << 30, inflight_messages_min=200)
     async with running(limits=limits) as node, client5(node) as five:
         await five.subscribe(("t", 1))
         for _ in range(200):

@@ -23,6 +23,7 @@ from tests.broker.server.clients.client5 import client5, publish5
 from tests.broker.server.clients.clients import by_tls
 from tests.broker.server.clients.example_plugins import Secrets, Unreliable
 from tests.broker.server.clients.harness import (
+    WIDE,
     FakeNode,
     Nowhere,
     client,
@@ -156,7 +157,7 @@ async def test_custom_plugin_gets_its_options_and_can_publish() -> None:
 @pytest.mark.parametrize("clean", [True, False])
 async def test_client_gets_only_permitted_messages_in_order(qos, clean) -> None:
     """This covers retained, live and queued messages."""
-    async with running(plugins={HERE + "Secrets": {}}) as node:
+    async with running(plugins={HERE + "Secrets": {}}, limits=WIDE) as node:
         for number in range(100):
             node.retained[f"r/{number}"] = (b"r", qos)
             node.retained[f"r/{number}/secret"] = (b"r", qos)

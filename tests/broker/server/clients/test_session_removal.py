@@ -6,7 +6,7 @@ from flockmq_broker.server.clients.sessions.router import Router
 from flockmq_broker.server.ingress import TurnResult
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.transport.time_slices import TimeSlices
-from tests.broker.server.clients.harness import Nowhere
+from tests.broker.server.clients.harness import WIDE, Nowhere
 from tests.support.waiting import DEADLINE_S
 
 FILTERS = 900
@@ -30,7 +30,7 @@ class Output(Nowhere):
 
 
 async def test_many_filters_are_removed_in_slices_without_further_deliveries() -> None:
-    router = Router(Node(), "self", Limits())
+    router = Router(Node(), "self", WIDE)
     router.slices = TimeSlices(1e-9)  # used up at the second check in a turn
     gone, stays = Output(), Output()
     leaving, _ = router.open_session("gone", gone, clean=True)

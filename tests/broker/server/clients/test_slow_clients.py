@@ -15,6 +15,7 @@ from flockmq_broker.mqtt import packets
 from flockmq_broker.server.clients.broker import EmbeddedBroker
 from flockmq_broker.server.limits import Limits
 from tests.broker.server.clients.harness import (
+    WIDE,
     FakeNode,
     client,
     connect_packet,
@@ -84,7 +85,7 @@ async def test_only_persistent_sessions_wait_for_the_flush(kind: str) -> None:
 
 
 async def test_many_subscribers_get_each_message_once_and_in_order_over_several_turns() -> None:
-    async with running() as node, AsyncExitStack() as stack:
+    async with running(limits=WIDE) as node, AsyncExitStack() as stack:
         readers = [await stack.enter_async_context(client(node)) for _ in range(12)]
         for reader in readers:
             await reader.subscribe("#", 1)

@@ -1,8 +1,12 @@
 """The window of messages in flight, without a socket."""
 
+from collections import deque
+from types import SimpleNamespace
+
 import pytest
 
 from flockmq_broker.mqtt import packets
+from flockmq_broker.server.clients.queues import in_flight
 from flockmq_broker.server.clients.queues.in_flight import InFlightWindow
 from flockmq_broker.server.limits import Limits
 
@@ -35,4 +39,57 @@ def test_each_kind_of_acknowledgement_makes_room() -> None:
     window.acknowledge(packets.PUBREC, two)
     assert not window.has_room  # its identifier is in use until PUBCOMP
     window.acknowledge(packets.PUBCOMP, two)
+    assert window.has_room
+
+
+def run_client(window, monkeypatch, seconds_each, messages=3_000):
+    """Let a client with a backlog acknowledge messages in order. Return how many are in flight at the end."""
+    now = SimpleNamespace(s=0.0)
+    monkeypatch.setattr(in_flight, "time", SimpleNamespace(monotonic=lambda: now.s))
+    sent = deque(each for each, _ in window.unfinished())
+    for _ in range(messages):
+        while window.has_room:
+            sent.append(packet_id(window.send(2, b"\0\1t", b"")))
+        now.s += seconds_each
+        window.acknowledge(packets.PUBACK, sent.popleft())
+    return len(sent) + 1
+
+
+@pytest.mark.parametrize(
+    ("seconds_each", "least", "most"), [(0.5, 20, 20), (0.01, 90, 110), (0.0001, 1024, 1024)]
+)
+def test_window_holds_what_its_client_handles_in_a_second(monkeypatch, seconds_each, least, most):
+    window = InFlightWindow(Limits())
+    window.client_connected(None)
+    assert least <= run_client(window, monkeypatch, seconds_each) <= most
+
+
+def test_window_shrinks_when_its_client_slows_down(monkeypatch):
+    window = InFlightWindow(Limits())
+    window.client_connected(None)
+    assert run_client(window, monkeypatch, 0.0) == 1024
+    assert run_client(window, monkeypatch, 0.1) == 20
+
+
+def test_window_does_not_grow_while_it_is_not_used():
+    window = InFlightWindow(Limits())
+    window.client_connected(None)
+    for _ in range(100):
+        window.acknowledge(packets.PUBACK, packet_id(window.send(2, b"\0\1t", b"")))
+    for _ in range(20):
+        window.send(2, b"\0\1t", b"")
+    assert not window.has_room
+
+
+def test_receive_maximum_sets_the_window_whatever_the_pace(monkeypatch):
+    window = InFlightWindow(Limits())
+    window.client_connected(500)
+    assert run_client(window, monkeypatch, 1.0, 1_000) == 500
+
+
+def test_unfinished_jobs_leave_room_for_other_messages():
+    window = InFlightWindow(Limits())
+    window.client_connected(None)
+    for _ in range(Limits().shared_in_flight_max):
+        window.send_shared(2, b"\0\1t", b"", lambda: None)
     assert window.has_room

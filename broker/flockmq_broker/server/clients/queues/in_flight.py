@@ -1,12 +1,18 @@
 """The in-flight window: a session's QoS 1 and 2 messages that were sent and are not yet acknowledged.
 
+The answer to a client's PINGREQ arrives behind all messages in flight, and a client that waits too long for it
+reconnects. So unless the client names a Receive Maximum, the window is sized by its pace: it begins narrow, and each
+time it fills, the time until that last message is acknowledged sets it to what the client handles in `inflight_s`.
+
 Assumes: `limits` keeps the window far below 65,535 messages, so that a free packet id is found quickly. On failure: an
 acknowledgement that matches no message is ignored.
 
 Why not amqtt's: its table is emptied when the connection drops, so nothing is sent again.
 """
 
+import time
 from collections.abc import Callable, Iterator
+from typing import Final
 
 from flockmq_broker.mqtt.packets import (
     FLAG_DUP,
@@ -28,6 +34,9 @@ from flockmq_broker.server.clients.queues.queued_message import (
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.storage.store.session_journal import Change, SessionJournal, StoredMessage
 
+GROWTH_MAX: Final = 4
+"""The factor by which the window may grow at once. A quick client has the widest after three round trips."""
+
 
 class InFlightWindow:
     """Messages in flight, in the order in which they were first sent. A journal records each step."""
@@ -35,8 +44,12 @@ class InFlightWindow:
     __slots__ = (
         "_client_id",
         "_frames",
+        "_is_paced",
         "_journal",
         "_limits",
+        "_paced_max",
+        "_timed_id",
+        "_timed_s",
         "last_id",
         "messages_max",
         "mqtt5",
@@ -51,6 +64,13 @@ class InFlightWindow:
     ) -> None:
         self._limits = limits
         self.messages_max = limits.inflight_messages_max  # or fewer, if the client asks for it
+        # The limit by the client's pace. Shared messages do not count: they have their own, and may take minutes.
+        self._paced_max = self.messages_max
+        self._is_paced = False
+        self._timed_id = (
+            0  # the packet id of the message that filled the window; 0: none is being timed
+        )
+        self._timed_s = 0.0  # the monotonic time at which it was sent
         self.mqtt5 = False  # the MQTT version in which the frames are encoded
         # By packet id: the acknowledgement callbacks of messages from shared subscriptions.
         self.shared: dict[int, Callable[[], None]] = {}
@@ -72,8 +92,26 @@ class InFlightWindow:
         """Whether another message may be sent. An empty window has room for a message of any size."""
         return (
             len(self._frames) < self.messages_max
+            and len(self._frames) - len(self.shared) < self._paced_max
             and self.size_bytes < self._limits.inflight_bytes_max
         )
+
+    def client_connected(self, receive_maximum: int | None) -> None:
+        """Size the window for a new connection, whose client may have named a Receive Maximum."""
+        limits = self._limits
+        self.messages_max = min(
+            receive_maximum or limits.inflight_messages_max, limits.inflight_messages_max
+        )
+        self._is_paced = receive_maximum is None
+        self._paced_max = limits.inflight_messages_min if self._is_paced else self.messages_max
+        self._timed_id = 0
+
+    def _follow_pace(self) -> None:
+        """Resize the window, whose timed message has been acknowledged."""
+        limits, taken_s = self._limits, time.monotonic() - self._timed_s
+        factor = limits.inflight_s / max(taken_s, limits.inflight_s / GROWTH_MAX)
+        paced = min(int(self._paced_max * factor), self.messages_max)
+        self._paced_max, self._timed_id = max(paced, limits.inflight_messages_min), 0
 
     @property
     def is_empty(self) -> bool:
@@ -132,6 +170,9 @@ class InFlightWindow:
             frame = publish_frame(flags, topic_field, payload, packet_id)
         self._frames[packet_id] = frame
         self.size_bytes += len(frame)
+        is_full = len(self._frames) - len(self.shared) >= self._paced_max
+        if is_full and recorded and self._is_paced and not self._timed_id:
+            self._timed_id, self._timed_s = packet_id, time.monotonic()
         if (journal := self._journal) is not None and recorded:
             sent = journal.next_serial()
             if serial:
@@ -156,6 +197,8 @@ class InFlightWindow:
                 self._journal.record("received", self._client_id, self.serials[packet_id])
         elif (packet_type == PUBACK and qos == 1) or (packet_type == PUBCOMP and frame is None):
             del self._frames[packet_id]
+            if packet_id == self._timed_id:
+                self._follow_pace()
             self.size_bytes -= 0 if frame is None else len(frame)
             if self._journal is not None and (serial := self.serials.pop(packet_id, 0)):
                 self._journal.record("done", self._client_id, serial)
@@ -233,7 +276,8 @@ class InFlightWindow:
 
     def resend(self) -> Iterator[bytes]:
         """Yield PUBLISH packets to send again, as many at once as the client accepts."""
-        while self.to_resend and len(self._frames) - len(self.to_resend) < self.messages_max:
+        messages_max = min(self.messages_max, self._paced_max)
+        while self.to_resend and len(self._frames) - len(self.to_resend) < messages_max:
             frame = self._frames.get(self.to_resend.pop())
             if frame is not None:
                 yield bytes((frame[0] | FLAG_DUP,)) + frame[1:]

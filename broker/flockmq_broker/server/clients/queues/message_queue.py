@@ -13,6 +13,7 @@ from operator import itemgetter
 
 from flockmq_broker.server.clients.queues.queued_message import (
     EXPIRES_SHIFT,
+    has_expired,
     restored_flags,
     stored_flags,
 )
@@ -134,6 +135,12 @@ class MessageQueue:
             len(self.messages) <= self._limits.queue_messages_max // REFILL_DIVISOR
             and self.size_bytes <= self._limits.queue_bytes_max // REFILL_DIVISOR
         )
+
+    def drop_expired(self) -> bool:
+        """Drop the messages that have expired, and return whether there were any."""
+        before = len(self.messages)
+        self.keep(lambda message: not has_expired(message[0]))
+        return len(self.messages) < before
 
     def drop_older_half(self) -> int:
         """Drop the older half of the queue, and return the number of dropped messages."""

@@ -14,8 +14,10 @@ from flockmq_broker.mqtt.properties import take_block, with_length
 
 PUBLISH_FLAGS: Final = 0x0F
 HAS_PROPERTIES: Final = 0x10
+WAS_RETAINED: Final = 0x20
+"""Marks a message that was published as retained. Every PUBLISH has this bit, so earlier releases ignore it."""
 EXPIRES_SHIFT: Final = 8
-_KIND: Final = PUBLISH_FLAGS | HAS_PROPERTIES
+_KIND: Final = PUBLISH_FLAGS | HAS_PROPERTIES | WAS_RETAINED
 
 
 def now_ms() -> int:

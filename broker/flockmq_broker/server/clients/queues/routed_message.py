@@ -19,6 +19,7 @@ from flockmq_broker.mqtt.packets import FLAG_RETAIN, publish_frame
 from flockmq_broker.server.clients.queues.queued_message import (
     EXPIRES_SHIFT,
     HAS_PROPERTIES,
+    WAS_RETAINED,
     expires_flags,
 )
 
@@ -118,6 +119,7 @@ class RoutedMessage:
         if not session.takes(kind, self._topic_field, content):
             return
         if qos:
+            kind |= WAS_RETAINED * self._retained
             session.deliver_qos12(kind | self._expires, self._topic_field, content, stamp)
         else:
             frame = self._frame(flags, content, mqtt5=session.mqtt5)

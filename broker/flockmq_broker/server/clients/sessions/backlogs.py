@@ -6,6 +6,9 @@ turn that also stores the reader's new position, so a restart neither loses nor 
 Decides: the QoS, subscription options and maximum packet size that apply are those at the time a message is read from
 the log. If the session has unsubscribed meanwhile, it gets its logged messages at QoS 1, unless plugins check its
 subscriptions: it may then have lost the subscription with its rights (`rights.py`).
+
+A retained value at QoS 0 does not wait in a backlog, so an older value of its topic may follow it. Once the backlog is
+sent, the client gets the current value of each such topic again.
 """
 
 from __future__ import annotations
@@ -14,11 +17,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.base.values.durations import duration_text
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mqtt.client_packets import QOS_MASK
 from flockmq_broker.mqtt.packets import string_field
-from flockmq_broker.mqtt.topic_filters import overlap
 from flockmq_broker.mqtt.user_properties.timestamp import with_time
 from flockmq_broker.server.clients.queues.queued_message import expires_flags
 from flockmq_broker.server.clients.queues.routed_message import RoutedMessage, with_properties
@@ -42,9 +43,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from flockmq_broker.server.clients.queues.message_queue import SessionMessage
+    from flockmq_broker.server.clients.sessions.kept_past import KeptPast
     from flockmq_broker.server.clients.sessions.migration_interface import MigrationHooks
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.sessions.trie import Targets
+    from flockmq_broker.server.ingress import Ingress
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.log import DeliveryLog
     from flockmq_broker.storage.delivery_log.reader import LogReader
@@ -65,6 +68,7 @@ class Backlogs:
 
     Args:
         log: The delivery log.
+        ingress: The node, which has the retained values.
         match: Returns the subscribers of a topic (`Trie.match`).
         flush: Includes a session in the next flush, which writes its messages and requests more.
     """
@@ -72,12 +76,14 @@ class Backlogs:
     def __init__(
         self,
         log: DeliveryLog,
+        ingress: Ingress,
         match: Callable[[str, int], tuple[Targets[object], bytes]],
         flush: Callable[[Session], None],
     ) -> None:
-        self.kept: list[str] = []
-        """The filters whose past messages are kept."""
+        self.kept: KeptPast | None = None
+        """The past messages; None if none are kept."""
         self._log = log
+        self._ingress = ingress
         self._match = match
         self._flush = flush
         self._filling: dict[Session, asyncio.Task[None]] = {}
@@ -116,19 +122,17 @@ class Backlogs:
             ValueError: The filter is invalid, none of its topics is kept, or the session has too many replays.
         """
         seconds, inner = past_seconds(topic_filter), live_filter(topic_filter)
-        if not self.kept:
+        if self.kept is None:
             raise ValueError("this device keeps no past messages; set `keep` in [store]")
-        if not any(overlap(inner, each) for each in self.kept):
+        if not self.kept.has_some_of(inner):
             raise ValueError("`keep_topics` in [store] has none of these topics")
         if len(session.pasts) >= PASTS_MAX:
             raise ValueError(f"{PASTS_MAX} filters of this client still get past messages")
         self._log.follow_clock()
-        entries, keep_s = self._log.entries, self._log.readers[ReaderKind.PAST, ""].keep_s
-        since_ms = entries.clock.now_ms() - int(min(seconds, keep_s) * 1000)
-        past = PastReplay(inner, options, since_ms, entries.end)
-        if seconds > keep_s:
-            past.shortened = f"this device keeps only the last {duration_text(keep_s)}"
-        return past
+        entries = self._log.entries
+        since_ms = entries.clock.now_ms() - int(min(seconds, self.kept.reader.keep_s) * 1000)
+        gaps = self.kept.describe_gaps(inner, seconds)
+        return PastReplay(inner, options, since_ms, entries.end, gaps)
 
     def is_subscribed(self, session: Session, topic: str) -> bool:
         """Return whether a topic matches a subscription of a session, which may be a shared one."""
@@ -144,6 +148,8 @@ class Backlogs:
 
     def fill(self, session: Session) -> None:
         """Record whether a session's client is consuming, and start to refill its queue if it `wants_more`."""
+        if session.late_topics and session.output is not None and not session.waiting:
+            self._send_newest_values(session)
         if session.reader is not None and session.output is not None:
             queued = len(session.queue.messages)
             # At the first check the client is assumed to be consuming, since it may not have had time yet.
@@ -153,6 +159,20 @@ class Backlogs:
         if session.wants_more and session not in self._filling:
             task = self._filling[session] = start_task(self._fill(session), "reading the log")
             task.add_done_callback(partial(self._on_filled, session))
+
+    def _send_newest_values(self, session: Session) -> None:
+        """Send the retained values at QoS 0 that a session's backlog may have overwritten at its client."""
+        fields, session.late_topics = session.late_topics, set()
+        if session.skips_own:  # a value may be its own, which a bridge would send back
+            return
+        for topic in sorted(each[2:].decode() for each in fields):
+            entry = self._ingress.retained_entry(topic)
+            if entry is not None and not entry.qos and self.is_subscribed(session, topic):
+                field, granted, options = self._subscription(session, topic)
+                properties = self._ingress.retained_properties(topic)
+                value = RoutedMessage(field, entry.payload, 0, retained=True, passed_on=properties)
+                value.deliver(session, granted, options, is_own=False)
+                self._flush(session)
 
     def close(self) -> None:
         """Stop reading from the log."""

@@ -9,14 +9,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from flockmq_broker.base.values.durations import parse_duration
-from flockmq_broker.mqtt.topic_filters import first_level
 
 _PREFIX: Final = "$past/"
-
-
-def asks_for_past(topic_filter: str) -> bool:
-    """Return whether a filter is meant as a `$past/` filter, even if it is malformed."""
-    return first_level(topic_filter).lower() == "$past"
 
 
 def live_filter(topic_filter: str) -> str:
@@ -48,7 +42,7 @@ class PastReplay:
     since_ms: int
     end: int
     """The log position at which the replay ends and live delivery begins."""
-    shortened: str = ""
-    """The reason why the replay begins later than requested; empty if it does not."""
+    gaps: str
+    """Why the replay lacks messages that were asked for; empty if it does not."""
     position: int | None = None
     """The next log position to read; None until the start position has been looked up."""

@@ -35,7 +35,11 @@ from flockmq_broker.mqtt.properties import MESSAGE_EXPIRY, encode_variable
 from flockmq_broker.mqtt.topic_filters import first_level, is_valid_filter
 from flockmq_broker.security.identity.member import Holder
 from flockmq_broker.server.clients.queues.message_queue import OVERHEAD_BYTES, SessionMessage
-from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES, expires_flags
+from flockmq_broker.server.clients.queues.queued_message import (
+    HAS_PROPERTIES,
+    WAS_RETAINED,
+    expires_flags,
+)
 from flockmq_broker.server.clients.queues.routed_message import RoutedMessage, with_properties
 from flockmq_broker.server.clients.sessions.backlogs import Backlogs
 from flockmq_broker.server.clients.sessions.client_publisher import ClientPublisher
@@ -49,7 +53,6 @@ from flockmq_broker.server.clients.sessions.migration_interface import (
 from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.server.clients.sessions.past_subscriptions import (
     PastReplay,
-    asks_for_past,
     live_filter,
 )
 from flockmq_broker.server.clients.sessions.records import SessionRecords
@@ -88,7 +91,7 @@ from flockmq_broker.topics.clients_topic import (
     MIGRATION_RPC_PREFIX,
 )
 from flockmq_broker.topics.contract import Route, classify
-from flockmq_broker.topics.topic_names import forbidden_character
+from flockmq_broker.topics.topic_names import asks_for_past, forbidden_character
 
 logger = get_logger(__name__)
 
@@ -156,7 +159,7 @@ class Router:
         self.log = DeliveryLog(log)
         self.log.on_lost, self.log.device = self._count_lost, device
         self.records = SessionRecords(self.log.entries)
-        self.backlogs = Backlogs(self.log, self.trie.match, self.flush_session)
+        self.backlogs = Backlogs(self.log, ingress, self.trie.match, self.flush_session)
         self.writes.fill, self.writes.slowed_topics = self.backlogs.fill, self.log.pace.topics
         self.log.pace.on_ended = self.writes.release_slowed
         self.reader_filters = 0  # trie entries of log readers and taps, which are not subscriptions
@@ -243,7 +246,7 @@ class Router:
                 is_own = session.skips_own and self.publisher.is_own(session, source)
                 message.deliver(session, granted, options, is_own=is_own, stamp=stamp)
             elif qos and granted:
-                flags = min(qos, granted) << 1 | expires
+                flags = min(qos, granted) << 1 | expires | WAS_RETAINED * retained
                 if session.mqtt5:
                     content = block + payload if properties else payload
                     session.deliver_qos12(flags | flags5, field, content, stamp)
@@ -378,6 +381,8 @@ class Router:
                 session.uses_log = True
         while self._queued_bytes() > bytes_max:
             longest = max(self.sessions.values(), key=lambda session: session.queued_bytes)
+            if longest.queue.drop_expired():
+                continue
             if longest.output is not None:
                 longest.cut_off("all queues together are full, and its queue is the longest")
             if longest.client_id not in self.sessions:
@@ -627,8 +632,8 @@ class Router:
                 self.counters.subscriptions_refused += 1
                 self._remark(session, f"{topic_filter[:80]!r} is refused: {error}")
                 return SUBACK_REFUSED
-            if past.shortened:
-                self._remark(session, f"{topic_filter[:80]!r} begins later: {past.shortened}")
+            if past.gaps:
+                self._remark(session, f"{topic_filter[:80]!r} is incomplete: {past.gaps}")
             topic_filter = past.topic_filter
         matched = matched_filter(topic_filter)
         if (

@@ -53,6 +53,7 @@ from flockmq_broker.server.clients.queues.qos0_queue import Qos0Queue
 from flockmq_broker.server.clients.queues.queued_message import (
     HAS_PROPERTIES,
     PUBLISH_FLAGS,
+    WAS_RETAINED,
     encode_queued,
     has_expired,
 )
@@ -104,6 +105,8 @@ class Session:
         self.pauses = 0  # while above 0, the backlog in the log is not read: see `Router.pause`
         self.tracker: DeliveryTracker | None = None  # only if the session can migrate
         self.pasts: list[PastReplay] = []  # running `$past/` replays
+        # Topics on which a retained message was sent from the queue, and so may have followed a newer value.
+        self.late_topics: set[bytes] = set()
         self.remark = ""  # for the next SUBACK: why a filter is refused or shortened
         self.subscriptions: dict[str, int] = {}
         self.filter_levels = 0  # total levels of all its filters
@@ -141,7 +144,8 @@ class Session:
         self._aliases = None
         if aliases_max:
             self._aliases = OutgoingAliases(aliases_max, options.packet_bytes_max)
-        self.window.messages_max = min(options.receive_maximum, self._limits.inflight_messages_max)
+        is_named = options.receive_maximum < ConnectOptions().receive_maximum
+        self.window.client_connected(options.receive_maximum if is_named else None)
         self.window.use_version(mqtt5=self.mqtt5)
         self._congested = False
         # Discard the output of packets that were handled after the last connection was dropped.
@@ -150,7 +154,7 @@ class Session:
         self._ready_bytes = 0
         self.replies.ready += self.window.restart(options.packet_bytes_max)
         self._ready += self.window.resend()
-        self._blocked = False
+        self._blocked = bool(self.window.to_resend)
         self.queue.client_connected()
 
     def restrict(self, access: TopicAccess | None) -> None:
@@ -343,6 +347,7 @@ class Session:
         self.window.acknowledge(packet_type, packet_id)
         if self.window.to_resend:
             self._ready += self.window.resend()
+            return True
         return bool(self._waiting or self._replay or self._ready)
 
     # Writing.
@@ -427,7 +432,7 @@ class Session:
             return False
         if self._ready:
             return True
-        if self.access is not None and self.access.is_asking:
+        if self.window.to_resend or (self.access is not None and self.access.is_asking):
             return False
         if self._replay:
             needs_window = self._replay[0][0] & 0x06
@@ -440,6 +445,8 @@ class Session:
 
     def _fill_next_write(self) -> None:
         """Move queued messages to the next write, as far as window and socket allow."""
+        if self.window.to_resend:  # no newer value may overtake these messages
+            return
         limits, access = self._limits, self.access
         while self._replay and self._ready_bytes < limits.unsent_bytes_high:
             flags, topic_field, payload = self._replay[0]
@@ -475,6 +482,8 @@ class Session:
                 queue.remove(payload, serial)
                 continue
             queue.remove(payload)
+            if flags & WAS_RETAINED and len(self.late_topics) < limits.replay_messages_max:
+                self.late_topics.add(topic_field)
             self._ready.append(self.window.send(flags, topic_field, payload, serial))
         queue.note_length()
         if self._is_lagging and self.queue.backlog() < 3 / 4:

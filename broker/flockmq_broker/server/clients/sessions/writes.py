@@ -104,7 +104,7 @@ class WriteScheduler:
                 self._held_back.append(session)
             if session.replies.awaits_sync:
                 self._awaiting_sync[session] = None
-            if session.uses_log or session.pasts:
+            if session.uses_log or session.pasts or session.late_topics:
                 self.fill(session)
             if session.can_write_more:
                 if messages:

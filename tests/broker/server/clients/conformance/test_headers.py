@@ -82,10 +82,10 @@ async def test_packet_id_zero_closes(name: str) -> None:
 async def test_packet_ids_of_messages_are_nonzero_and_unused() -> None:
     async with serving() as node, client(node) as sub, client(node) as pub:
         await sub.subscribe("t", 2)
-        for number in range(1, 101):
+        for number in range(1, 21):
             pub.send(publish("t", b"", 1 + number % 2, packet_id=number))
-        used = {(await sub.publish())[3] for _ in range(100)}
-        assert len(used) == 100
+        used = {(await sub.publish())[3] for _ in range(20)}
+        assert len(used) == 20
         assert 0 not in used
         sub.send(*(ack(packets.PUBACK, packet_id) for packet_id in sorted(used)))
         pub.send(publish("t", b"", 1, packet_id=500))

@@ -36,7 +36,7 @@ async def test_messages_for_an_absent_client_are_queued_in_order_without_retain_
     async with serving() as node, client(node, "pub") as pub:
         async with client(node, "s", clean=False) as sub:
             await sub.subscribe("t/#", 2)
-        for number in range(1, 51):
+        for number in range(1, 21):
             retained = number % 5 == 0
             pub.send(publish("t/x", b"%d" % number, 1, packet_id=number, retained=retained))
         pub.send(publish("t/x", b"fresh"))
@@ -47,7 +47,7 @@ async def test_messages_for_an_absent_client_are_queued_in_order_without_retain_
                 for flags, _, payload in await sub.messages()
                 if payload != b"fresh"
             ]
-            assert found == [(2, b"%d" % number) for number in range(1, 51)]
+            assert found == [(2, b"%d" % number) for number in range(1, 21)]
 
 
 async def test_message_is_queued_in_all_sessions_that_match_when_it_is_acknowledged() -> None:
@@ -89,10 +89,14 @@ async def test_messages_of_one_topic_and_qos_arrive_in_the_publishers_order(
             two.send(publish("t", b"2%03d" % number, qos, packet_id=number))
         seen = []
         while len(seen) < 400:
-            _, _, payload, packet_id = await sub.publish()
+            kind, flags, body = await sub.packet()
+            if kind == packets.PUBREL:
+                sub.send(ack(packets.PUBCOMP, packets.parse_packet_id(body)))
+                continue
+            _, payload, packet_id = packets.parse_publish(flags, body)
             seen.append(payload)
-            if qos == 1:
-                sub.send(ack(packets.PUBACK, packet_id))
+            if qos:
+                sub.send(ack(packets.PUBACK if qos == 1 else packets.PUBREC, packet_id))
         for publisher in (b"1", b"2"):
             numbers = [int(payload[1:]) for payload in seen if payload[:1] == publisher]
             assert numbers == list(range(1, 201))

@@ -89,7 +89,9 @@ async def test_subscribing_again_does_not_interrupt_delivery() -> None:
         while len(seen) < 200:
             kind, flags, body = await sub.packet()
             if kind == packets.PUBLISH:
-                seen.append(int(packets.parse_publish(flags, body)[1]))
+                _, payload, packet_id = packets.parse_publish(flags, body)
+                seen.append(int(payload))
+                sub.send(packets.encode_ack(packets.PUBACK, packet_id))
         assert seen == list(range(200))
 
 

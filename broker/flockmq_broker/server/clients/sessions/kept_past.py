@@ -1,0 +1,120 @@
+"""Knows from when on the delivery log has every message that `[store] keep` asks for.
+
+The past begins later than a client asks if `keep` is shorter, if `keep` or a filter of `keep_topics` is new, or if the
+log has lost messages. These times are stored as the notes of the log's reader, so they survive a restart.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.values.durations import duration_text
+from flockmq_broker.mqtt.topic_filters import covers, overlap
+from flockmq_broker.storage.delivery_log.losses import ReaderKind
+from flockmq_broker.topics.topic_names import asks_for_past
+
+if TYPE_CHECKING:
+    from flockmq_broker.storage.delivery_log.log import DeliveryLog
+    from flockmq_broker.storage.delivery_log.losses import LossCause
+    from flockmq_broker.storage.delivery_log.reader import LogReader
+
+__all__ = ["KeptPast"]
+
+logger = get_logger(__name__)
+
+
+class _Notes(msgspec.Struct, array_like=True):
+    """The stored times, in ms since 1970."""
+
+    since_ms: dict[str, int]
+    """By filter: since when its messages have been kept."""
+    keep_s: float
+    lost_ms: int = 0
+    """When the newest lost message was logged; 0 if none is lost."""
+    cause: str = ""
+
+
+class KeptPast:
+    """The past messages of one device.
+
+    Args:
+        log: The delivery log.
+        reader: The open reader of these messages.
+        filters: The valid filters whose messages are kept.
+    """
+
+    def __init__(self, log: DeliveryLog, reader: LogReader, filters: list[str]) -> None:
+        _warn_of_mistakes(filters)
+        self.reader = reader
+        self._clock = log.entries.clock
+        now_ms = self._clock.now_ms()
+        before = reader.read_notes(_Notes) or _first_notes(log, reader, filters)
+        # If `keep` was shorter until this start, older messages are gone.
+        oldest_ms = now_ms - int(before.keep_s * 1000) if before.keep_s < reader.keep_s else 0
+        since_ms = {
+            each: max(oldest_ms, min([now_ms, *_times_for(each, before.since_ms)]))
+            for each in filters
+        }
+        self._notes = _Notes(since_ms, reader.keep_s, min(before.lost_ms, now_ms), before.cause)
+        reader.store_notes(self._notes)
+        reader.on_lost = self._on_lost
+
+    def has_some_of(self, topic_filter: str) -> bool:
+        """Return whether the messages of any topic that matches a filter are kept."""
+        return any(overlap(topic_filter, each) for each in self._notes.since_ms)
+
+    def describe_gaps(self, topic_filter: str, seconds: float) -> str:
+        """Say why the last `seconds` of a filter's past are incomplete; return an empty text if they are complete."""
+        notes, now_ms, gaps = self._notes, self._clock.now_ms(), []
+        from_ms = now_ms - int(min(seconds, notes.keep_s) * 1000)
+        since_ms = min(_times_for(topic_filter, notes.since_ms), default=None)
+        if since_ms is None:
+            gaps.append("`keep_topics` in [store] has only some of these topics")
+        if since_ms is not None and since_ms > max(from_ms, notes.lost_ms):
+            gaps.append(f"this device began to keep them {_rounded(now_ms - since_ms)} ago")
+        elif notes.lost_ms >= from_ms:
+            age = _rounded(now_ms - notes.lost_ms)
+            gaps.append(f"messages from {age} ago and before may be missing, as {notes.cause}")
+        elif seconds > notes.keep_s:
+            gaps.append(f"this device keeps only the last {duration_text(notes.keep_s)}")
+        return "; ".join(gaps)
+
+    def _on_lost(self, to_ms: int, cause: LossCause) -> None:
+        if to_ms > self._notes.lost_ms:
+            self._notes.lost_ms, self._notes.cause = to_ms, cause.value
+            self.reader.store_notes(self._notes)
+
+
+def _warn_of_mistakes(filters: list[str]) -> None:
+    """Warn of valid filters that hardly match what they were meant for."""
+    for each in filters:
+        if "*" in each:
+            advice = "* is no wildcard; write + for one level, or # for all below"
+            logger.warning("keep_topics in [store] has %r, but %s", each, advice)
+        elif asks_for_past(each):
+            logger.warning(
+                "keep_topics in [store] has %r; name the topics alone, as in home/#", each
+            )
+
+
+def _first_notes(log: DeliveryLog, reader: LogReader, filters: list[str]) -> _Notes:
+    """Return the notes of a new reader, or of one from release 0.4.0, whose past begins with its oldest message."""
+    notes = _Notes(dict.fromkeys(filters, reader.since_ms) if reader.waiting else {}, reader.keep_s)
+    for loss in log.losses:
+        if (loss.kind, loss.name) == (ReaderKind.PAST, reader.name):
+            notes.lost_ms, notes.cause = loss.to_ms, loss.cause
+    return notes
+
+
+def _times_for(topic_filter: str, since_ms: dict[str, int]) -> list[int]:
+    """Return the times of the kept filters that have all topics of a filter."""
+    return [at_ms for each, at_ms in since_ms.items() if covers(each, topic_filter)]
+
+
+def _rounded(age_ms: int) -> str:
+    """Write an age in whole seconds, minutes or hours, with at least two digits for the latter."""
+    unit_s = 3600 if age_ms >= 36_000_000 else 60 if age_ms >= 600_000 else 1
+    return duration_text(max(1, age_ms // 1000 // unit_s) * unit_s)

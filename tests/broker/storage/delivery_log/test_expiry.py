@@ -1,0 +1,69 @@
+"""Expired messages make room in a full log before any message is lost."""
+
+import pytest
+
+from flockmq_broker.mesh.wire.expiry import with_expiry
+from flockmq_broker.storage.delivery_log import clock
+from flockmq_broker.storage.delivery_log.entry import LogEntry
+from tests.broker.storage.delivery_log.logs import Stored, numbered
+
+BYTES_MAX = 1_000_000
+
+
+@pytest.fixture
+def a_minute_later(monkeypatch):
+    def jump():
+        later_ns, later_ms = clock.time.time_ns() + 60 * 10**9, clock._running_ms() + 60_000
+        monkeypatch.setattr(clock, "_running_ms", lambda: later_ms)
+        monkeypatch.setattr(clock.time, "time_ns", lambda: later_ns)
+
+    return jump
+
+
+def overfill(stored, reader, origin="a"):
+    """Log ten commands, each followed by a lasting message and by pictures that expire within a minute."""
+    for number in range(10):
+        stored.add([number], reader)
+        pictures = [(30, numbered(10 * number + each, 20_000)) for each in range(6)]
+        for seconds, payload in [(3600, numbered(number)), *pictures]:
+            lasts = with_expiry(seconds)
+            entry = LogEntry(0, 0, b"", "t", payload, 1, origin, number, properties=lasts)
+            stored.log.append([reader], entry)
+    stored.checkpoint()
+    assert stored.segments.size_bytes > BYTES_MAX
+
+
+async def read_valid(reader):
+    payloads = []
+    while entries := (await reader.read(reader.position)).entries:
+        reader.advance(entries)
+        payloads += [each.payload for each in entries if not each.has_expired]
+    assert (reader.waiting, reader.waiting_bytes) == (0, 0)
+    return payloads
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_expired_pictures_make_room_for_commands(tmp_path, a_minute_later, restarts):
+    expected = [numbered(number) for number in range(10) for _ in range(2)]
+    with Stored(tmp_path, log_bytes_max=BYTES_MAX) as stored:
+        overfill(stored, stored.reader())
+        a_minute_later()
+        await stored.upkeep.enforce_limits()
+        assert stored.segments.size_bytes < BYTES_MAX
+        assert stored.reader().waiting_bytes < BYTES_MAX
+        if not restarts:
+            assert (await read_valid(stored.reader()), stored.log.losses) == (expected, [])
+            return
+        stored.log.store_counts()
+        stored.commit()
+    with Stored(tmp_path, log_bytes_max=BYTES_MAX) as stored:
+        assert (await read_valid(stored.reader()), stored.log.losses) == (expected, [])
+
+
+async def test_messages_from_a_migrated_window_keep_their_payloads(tmp_path, a_minute_later):
+    with Stored(tmp_path, log_bytes_max=BYTES_MAX) as stored:
+        reader = stored.reader()
+        overfill(stored, reader, origin="")
+        a_minute_later()
+        await stored.upkeep.enforce_limits()
+        assert all(each.payload for each in (await reader.read(reader.position)).entries)
