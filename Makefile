@@ -21,7 +21,7 @@ BENCHMARKS := loop walkers reading rules chain fleet overhead heal slow idle mem
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install develop demo bench fuzz test test-slow test-all test-long coverage arm64 sweep check lock compiled wheels clean
+.PHONY: help install develop demo bench fuzz test test-slow test-all test-long coverage arm64 sweep sweep-meshes sweep-devices check lock compiled wheels clean
 
 help:
 	@echo "make demo      three robots and two cameras on this machine; Ctrl-C ends them"
@@ -33,7 +33,7 @@ help:
 	@echo "make test-long the remaining seeds, rounds and cases, and others' tools; before a release"
 	@echo "make coverage  which lines the quick tests run, into .coverage-report; a report, not a gate"
 	@echo "make arm64     a device on an emulated arm64 Debian; 90 seconds"
-	@echo "make sweep     simulated fleets under faults, seed after seed, until Ctrl-C or SWEEP_SECONDS"
+	@echo "make sweep     simulated meshes and devices under faults, seed after seed, until Ctrl-C or SWEEP_SECONDS"
 	@echo "make check     lint and types only"
 	@echo "make lock      write constraints.txt again after a change of dependencies; OPTIONS=--upgrade raises all versions"
 	@echo "make compiled  broker and mesh as machine code, into .compiled, for make bench; takes minutes"
@@ -151,7 +151,10 @@ wheels: develop
 	[ "$$built" ] || { echo "no wheel was built"; exit 1; }
 
 sweep: develop
-	$(BIN)/python -m sim --sweep $(SWEEP_SECONDS) --seed $$(date +%s)
+	$(MAKE) --jobs 2 --keep-going sweep-meshes sweep-devices
+
+sweep-meshes sweep-devices:
+	$(BIN)/python -m sim $(if $(findstring devices,$@),--devices) --sweep $(SWEEP_SECONDS) --seed $$(date +%s)
 
 clean:
 	rm -rf $(VENV) .venv-tflite .venv-triton .venv-upgrade

@@ -59,7 +59,8 @@ class Judge:
     """Has a method for each check, which yields its findings."""
 
     def __init__(self, site: Site, clients: Mapping[str, Client]) -> None:
-        self._site, self._clients, self._ledger = site, clients, site.ledger
+        self._site, self._ledger = site, site.ledger
+        self._clients = {name: each for name, each in clients.items() if each.role.is_judged}
 
     # Messages.
 
@@ -281,7 +282,7 @@ class Judge:
         for each in sorted(own, key=lambda each: each.from_s):
             if each.kind in {"disk", "pause"} and each.from_s <= stored_s + LAST_S:
                 stored_s = max(stored_s, each.to_s + UNSYNCED_S * (each.kind == "disk"))
-        margins_s = {"kill": LAST_S, "power": UNSYNCED_S, "stop": 0.0}
+        margins_s = {"kill": LAST_S, "power": UNSYNCED_S, "stop": 0.0, "upgrade": 0.0}
         return any(each.from_s <= stored_s + margins_s.get(each.kind, -inf) for each in own)
 
     def _visits_between(self, first: Receipt, again: Receipt) -> list[Visit]:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, cast
 from flockmq_broker.mqtt import packets, properties
 from sim.devices.ledger import Message, Receipt, Visit
 from sim.devices.machines import Machine, Process
+from sim.devices.releases import PRESENT
 from sim.devices.roles import ROLES
 from sim.devices.site import HUB
 from sim.randomness import stream
@@ -28,7 +29,6 @@ CONNECT_S: Final = 2.0
 CONNACK_S: Final = 10.0
 ACKNOWLEDGE_S: Final = 6.0
 """How long a publisher waits for an acknowledgement before it tries another device."""
-SESSION_EXPIRY_S: Final = 86_400
 RECEIVE_MAXIMUM: Final = 5
 """Small, so that a slow client of MQTT 5 has a backlog at its device."""
 UNACKNOWLEDGED_MAX: Final = 20
@@ -110,14 +110,30 @@ class Client:
         role, moves = self.role, self._moves
         home = HUB if role.is_at_hub else moves.choice(self._site.names)
         while True:
-            device = home if role.stay_s is None else moves.choice(self._site.names)
+            device = home if role.stay_s is None else self._next_device()
             stay_s = moves.uniform(*role.stay_s) if role.stay_s else inf
             away_s, says_goodbye = moves.uniform(*role.away_s), moves.random() < 0.6
             if await self._connect(device):
                 await self._stay(stay_s, says_goodbye=says_goodbye)
-                await asyncio.sleep(min(away_s, max(0.1, self._roams_s[1] - self._loop.time())))
+                await asyncio.sleep(
+                    min(
+                        away_s,
+                        max(0.1, self._roams_s[1] - self._loop.time()) if role.is_judged else inf,
+                    )
+                )
             else:
                 await asyncio.sleep(0.3)
+
+    def _next_device(self) -> str:
+        """Return where to connect. Earlier releases move sessions not at all, or not under overlapping faults."""
+        devices, visits = self._site.devices, self._ledger.visits[self.name]
+        wanted = self._moves.choice(self._site.names)
+        if not visits or not self.role.is_persistent:
+            return wanted
+        for code in (devices[visits[-1].device].release, devices[wanted].release):
+            if code.name != PRESENT and (self._ledger.has_had_faults or not code.has_log):
+                return visits[-1].device
+        return wanted
 
     async def _connect(self, device: str) -> bool:
         self._attempts += 1
@@ -155,9 +171,10 @@ class Client:
 
     def _connect_packet(self, will: bytes) -> bytes:
         role, field = self.role, packets.string_field
-        flags, rest = 0 if role.is_persistent else 2, field(self.name)
+        is_clean = not role.is_persistent or self._attempts % role.clean_every == 0
+        flags, rest = 2 * is_clean, field(role.shared_id or self.name)
         if role.mqtt5:
-            expiry = properties.SESSION_EXPIRY, SESSION_EXPIRY_S * role.is_persistent
+            expiry = properties.SESSION_EXPIRY, role.expiry_s * role.is_persistent
             window = properties.RECEIVE_MAXIMUM, RECEIVE_MAXIMUM
             rest = properties.encode_properties([expiry, window]) + rest
         if role.will_delay_s is not None:
@@ -351,7 +368,7 @@ class _Connection(asyncio.Protocol):
             return
         earlier = ledger.visits[client.name]
         text = "with its session" if has_session else "with a new session"
-        if earlier and client.role.is_persistent:
+        if earlier and client.role.is_persistent and client.role.is_judged:
             ledger.counts["moved"] += has_session and earlier[-1].device != self._device
             ledger.counts["no session"] += not has_session
             text = text if has_session else "and is told that it has NO SESSION"

@@ -15,16 +15,18 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 from unittest.mock import patch
 
-from flockmq_broker.base.files import journal, secret_file
+from flockmq_broker.base.files import secret_file
 from flockmq_broker.storage.delivery_log import segments
 from flockmq_broker.storage.store.database import Database
 from flockmq_broker.storage.store.state_store import Store
 from sim.devices.machines import current
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping
     from pathlib import Path
     from random import Random
+
+    from sim.devices.releases import Release
 
 __all__ = ["Disk", "simulated_disks"]
 
@@ -69,7 +71,7 @@ def _database_full() -> Exception:
 
 
 @contextmanager
-def simulated_disks(disks: Mapping[str, Disk]) -> Iterator[None]:
+def simulated_disks(disks: Mapping[str, Disk], releases: Iterable[Release]) -> Iterator[None]:
     """Send the writes of each machine through its disk, which `disks` has by the machine's name."""
 
     def disk() -> Disk:
@@ -103,9 +105,7 @@ def simulated_disks(disks: Mapping[str, Disk]) -> Iterator[None]:
 
         return load_copy
 
-    replacements = [
-        (journal, "_write", unless_full(write, _no_space)),
-        (journal, "_sync", sync),
+    replacements: list[tuple[object, str, object]] = [
         (segments, "_for_writing", unless_full(segments._for_writing, _no_space)),
         (segments, "_sync", lambda _: None),
         (secret_file, "_write_temporary", unless_full(secret_file._write_temporary, _no_space)),
@@ -114,6 +114,13 @@ def simulated_disks(disks: Mapping[str, Disk]) -> Iterator[None]:
         (os, "fsync", lambda _: None),
         (os, "statvfs", statvfs),
     ]
+    for code in releases:
+        replacements += [
+            (code.journal, "_write", unless_full(write, _no_space)),
+            (code.journal, "_sync", sync),
+        ]
+        if code.sync:
+            replacements.append((code.sync.BackgroundSync, "_start_in_kernel", lambda _: False))
     with ExitStack() as stack:
         for owner, name, replacement in replacements:
             stack.enter_context(patch.object(owner, name, replacement))

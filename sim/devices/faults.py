@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sim.devices.ledger import Trouble
 from sim.devices.machines import THREAD_S
+from sim.devices.releases import EARLIER, PRESENT, release
 from sim.devices.site import GATEWAYS, HUB, device_names
 from sim.randomness import stream
 
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from sim.devices.client import Client
     from sim.devices.site import Device, Site
 
-__all__ = ["KINDS", "Fault", "FaultRunner", "draw_faults", "draw_kinds"]
+__all__ = ["KINDS", "Fault", "FaultRunner", "draw_faults", "draw_kinds", "earlier_releases"]
 
 KINDS: Final = {
     "kill": "{0} is killed",
@@ -38,11 +39,12 @@ KINDS: Final = {
     "clock": "the clock of {0} is wrong",
     "hub": "the hub is killed",
     "hubcut": "{0} cannot reach the hub",
+    "upgrade": "{0} is stopped for its upgrade",
 }
 """The kinds of faults, with their descriptions."""
 KIND_SHARE: Final = 0.35
 """The share of seeds that have a kind."""
-EVERY_S: Final = 20.0
+EVERY_S: Final = 12.0
 """The mean time between two faults of a kind."""
 LENGTHS_S: Final = (0.05, 1), (1, 8), (1, 8), (8, 25)
 """The ranges of a fault's length. The longest outlasts the timeouts of links, replicas and gaps."""
@@ -89,11 +91,21 @@ def draw_faults(seed: int, wanted: Iterable[str], size: int, seconds: float) -> 
     return sorted(faults, key=lambda fault: fault.at_s)
 
 
+def earlier_releases(faults: list[Fault]) -> dict[str, str]:
+    """Return the devices that begin with an earlier release, with that release."""
+    upgrades = [fault for fault in reversed(faults) if fault.kind == "upgrade"]
+    return {
+        each.machines[0]: Random(each.seed + 1).choice([*EARLIER, EARLIER[-1]]) for each in upgrades
+    }
+
+
 def _draw_machines(kind: str, random: Random, devices: list[str]) -> tuple[str, ...]:
     if kind == "hub":
         return (HUB,)
     if kind == "hubcut":
         return (random.choice(devices[:GATEWAYS]),)
+    if kind == "upgrade":  # the first device can always bridge
+        return (random.choice(devices[1:]),)
     number = random.randint(1, len(devices) - 1) if kind in {"split", "oneway"} else 1
     return tuple(sorted(random.sample(devices, number)))
 
@@ -112,10 +124,14 @@ class FaultRunner:
         if fault.kind.startswith("hub") and HUB not in site.devices:
             return
         await asyncio.sleep(fault.at_s)
+        device = site.devices[fault.machines[0]]
+        if fault.kind == "disk" and device.release.name != PRESENT:
+            return  # only the present code is given a full disk
         began_s, text = ledger.now(), KINDS[fault.kind]
         ledger.tell(f"{fault.name}: {text.format(*fault.machines, all='+'.join(fault.machines))}")
         ledger.counts[fault.kind] += 1
-        await self._apply(fault, site.devices[fault.machines[0]])
+        ledger.has_had_faults = True
+        await self._apply(fault, device)
         if ledger.now() > began_s:
             ledger.tell(f"{fault.name} ends")
         ledger.troubles.append(Trouble(fault.kind, fault.machines, began_s, ledger.now()))
@@ -123,7 +139,7 @@ class FaultRunner:
     async def _apply(self, fault: Fault, device: Device) -> None:
         others = [name for name in self._site.names if name not in fault.machines]
         match fault.kind:
-            case "kill" | "power" | "stop" | "hub":
+            case "kill" | "power" | "stop" | "upgrade" | "hub":
                 await self._take_down(fault, device)
             case "pause":
                 await _pause(device, fault.length_s)
@@ -152,13 +168,15 @@ class FaultRunner:
 
     async def _take_down(self, fault: Fault, device: Device) -> None:
         self._outages[device.name] += 1
-        if fault.kind == "stop" and self._outages[device.name] == 1:
+        if fault.kind in {"stop", "upgrade"} and self._outages[device.name] == 1:
             device.stop()
             until_s = self._ledger.now() + STOP_S
             while device.node is not None and self._ledger.now() < until_s:  # noqa: ASYNC110 - a kill ends it, too
                 await asyncio.sleep(0.05)
         device.kill(cuts_power=fault.kind == "power")
         await asyncio.sleep(fault.length_s)
+        if fault.kind == "upgrade":
+            device.release = release(PRESENT)
         self._outages[device.name] -= 1
         if not self._outages[device.name]:
             device.start()

@@ -83,6 +83,8 @@ class Ledger:
         self.wills: dict[bytes, float] = {}
         """By payload: when a device first delivered the will."""
         self.troubles: list[Trouble] = []
+        """The faults that have ended."""
+        self.has_had_faults = False
         self.exceptions: list[tuple[float, str, str]] = []
         """Time, machine and description."""
         self.story: list[tuple[float, str, str]] = []

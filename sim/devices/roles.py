@@ -9,6 +9,7 @@ from sim.randomness import stream
 
 __all__ = ["ROLES", "Role", "draw_roles"]
 
+DAY_S: Final = 86_400
 DATA: Final = "data/#"
 STATE: Final = "state/#"
 JOBS: Final = "$share/workers/jobs/#"
@@ -41,6 +42,16 @@ class Role:
     """None: it has no will."""
     dies: bool = False
     """Whether it loses power for good in the midst of the faults."""
+    expiry_s: int = DAY_S
+    clean_every: int = 1 << 30
+    """It asks for a clean start at each so many attempts to connect."""
+    shared_id: str = ""
+    """A client id that another client has, too."""
+
+    @property
+    def is_judged(self) -> bool:
+        """Whether the invariants hold for it. The others make trouble with their sessions, which must affect nobody."""
+        return self.expiry_s == DAY_S and not self.shared_id
 
 
 _STATES: Final = tuple(f"state/{number}" for number in range(4))
@@ -63,6 +74,11 @@ ROLES: Final = {
     "worker1": Role(filters=(JOBS,), work_s=0.2),
     "worker2": Role(mqtt5=True, filters=(JOBS,), work_s=0.2, away_s=(0.02, 8)),
     "archive": Role(filters=(DATA, STATE), stay_s=None, is_at_hub=True),
+    "tourist": Role(
+        mqtt5=True, filters=(DATA,), stay_s=(1, 4), away_s=(0.1, 5), expiry_s=2, clean_every=3
+    ),
+    "twin1": Role(filters=(DATA,), away_s=(0.5, 3), shared_id="twin"),
+    "twin2": Role(filters=(DATA,), away_s=(0.5, 3), shared_id="twin", is_behind_balancer=True),
 }
 _GROUPS: Final = (
     (0.5, "p2"),
@@ -73,6 +89,8 @@ _GROUPS: Final = (
     (0.5, "roamer1"),
     (0.5, "roamer2"),
     *((0.3, name) for name in ("balanced1", "balanced2", "slow", "absent", "fixed", "mortal")),
+    (0.2, "tourist"),
+    (0.15, "twin1 twin2"),
 )
 """The clients that come together, with the share of seeds that have them."""
 
@@ -81,6 +99,6 @@ def draw_roles(seed: int) -> list[str]:
     """Return the names of a seed's clients."""
     random = stream(seed, "roles")
     drawn = [name for share, names in _GROUPS if random.random() < share for name in names.split()]
-    if not any(DATA in ROLES[name].filters for name in drawn):
+    if not any(DATA in ROLES[name].filters and ROLES[name].is_judged for name in drawn):
         drawn.append("roamer1")
     return ["p1", *drawn]

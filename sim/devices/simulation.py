@@ -6,20 +6,22 @@ import asyncio
 import logging
 import tempfile
 from contextlib import ExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from sim.checkers.checker import Violation
 from sim.devices.checks import CHECKS, Judge
 from sim.devices.client import Client
-from sim.devices.faults import KINDS, FaultRunner, draw_faults, draw_kinds
+from sim.devices.faults import KINDS, FaultRunner, draw_faults, draw_kinds, earlier_releases
 from sim.devices.ledger import Ledger
 from sim.devices.machines import running
 from sim.devices.plants import PLANTS
+from sim.devices.releases import PRESENT, release
 from sim.devices.roles import ROLES, draw_roles
 from sim.devices.site import Site
 from sim.faults.plants import planted
+from sim.randomness import stream
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -28,10 +30,13 @@ if TYPE_CHECKING:
 
 __all__ = ["Options", "Result", "simulate"]
 
-START_S: Final = 2.0
+NODES: Final = 2, 3, 3, 3, 3, 3, 4, 4, 4, 5
+SECONDS: Final = 12, 12, 16, 16, 40
+"""Most runs are small and short, since these find as much in less time. The long ones outlast all timeouts."""
+START_S: Final = 1.0
 """The time for the devices to link, and again for the clients to subscribe."""
-POLL_S: Final = 2.0
-QUIET_S: Final = 6.0
+POLL_S: Final = 1.0
+QUIET_S: Final = 4.0
 """How long all must have been well at the end of a run, so that late repeats show."""
 SETTLE_S: Final = 70.0
 """The time after the last fault by which all must be well. The longest timeout of a device is a minute."""
@@ -45,8 +50,10 @@ class Options:
     """The options of a run. The same options give the same run. Lists are separated by commas."""
 
     seed: int
-    nodes: int = 4
-    seconds: float = 30.0
+    nodes: int = 0
+    """0: the seed draws it from NODES."""
+    seconds: float = 0.0
+    """How long faults last; 0: the seed draws it from SECONDS."""
     faults: str = "swarm"
     """`swarm` for kinds that the seed draws, `none`, or a list of kinds and single faults."""
     clients: str = "swarm"
@@ -71,6 +78,11 @@ class Result:
     story: list[tuple[float, str, str]] = field(default_factory=list)
     counts: dict[str, int] = field(default_factory=dict)
 
+    @property
+    def releases(self) -> dict[str, str]:
+        """The devices that begin with an earlier release, with that release."""
+        return earlier_releases(self.faults)
+
 
 def simulate(options: Options) -> Result:
     """Run a seed.
@@ -78,7 +90,9 @@ def simulate(options: Options) -> Result:
     Raises:
         ValueError: An option names something that does not exist.
     """
-    seed = options.seed
+    seed, random = options.seed, stream(options.seed, "size")
+    nodes, seconds = random.choice(NODES), random.choice(SECONDS)
+    options = replace(options, nodes=options.nodes or nodes, seconds=options.seconds or seconds)
     if options.nodes < 2:
         raise ValueError("a site needs at least two devices")
     kinds = (
@@ -92,6 +106,8 @@ def simulate(options: Options) -> Result:
     checks = list(CHECKS) if options.checks == "all" else _chosen(options.checks, CHECKS, "check")
     _chosen(options.plant or "none", PLANTS, "bug")
     result = Result(options, draw_faults(seed, kinds, options.nodes, options.seconds), roles)
+    for name in (PRESENT, *result.releases.values()):
+        release(name)  # before the clocks are replaced, of which a module may keep a reference
     with ExitStack() as stack:
         memory = _MEMORY if _MEMORY.is_dir() else None
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="flockmq-sim-", dir=memory))
@@ -115,7 +131,7 @@ def _chosen(text: str, known: Collection[str], what: str) -> list[str]:
 async def _run(result: Result, checks: list[str], folder: Path, stack: ExitStack) -> None:
     options, ledger = result.options, Ledger()
     has_hub = any(ROLES[name].is_at_hub for name in result.clients)
-    site = Site(ledger, folder, options.seed, options.nodes, has_hub=has_hub)
+    site = Site(ledger, folder, options.seed, options.nodes, result.releases, has_hub=has_hub)
     stack.enter_context(site.installed(logging.INFO if options.log else logging.WARNING))
     stack.callback(site.close)
     clients = {name: Client(name, site, options.seed) for name in result.clients}

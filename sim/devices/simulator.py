@@ -33,8 +33,8 @@ def _smaller(result: Result) -> Iterator[Options]:
         yield replace(options, clients=_listed(rest))
     for rest in _without_some(names):
         yield replace(options, faults=_listed(rest))
-    if options.seconds > 10:
-        yield replace(options, seconds=options.seconds - 5)
+    if options.seconds > 16:
+        yield replace(options, seconds=options.seconds - 8)
     if options.nodes > 3:
         yield replace(options, nodes=options.nodes - 1)
 

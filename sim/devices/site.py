@@ -9,28 +9,23 @@ import asyncio
 import logging
 import traceback
 from contextlib import ExitStack, contextmanager
+from functools import cache
 from itertools import combinations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from unittest.mock import patch
 
-from flockmq_broker.base.runtime import host_lookup, wall_clock
-from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
-from flockmq_broker.bridge.connection import BridgeAt
-from flockmq_broker.bridge.filters import Filter
-from flockmq_broker.node.node import Node
-from flockmq_broker.server.clients.sessions.session import Session
-from flockmq_broker.server.links.link import Neighbour
-from flockmq_broker.server.transport.byte_stream import ByteStream
-from flockmq_broker.storage.store.state_store import Store
 from sim.devices.disk import Disk, simulated_disks
 from sim.devices.machines import Machine, Process, current, hashed_by_serial
+from sim.devices.releases import PRESENT, release
 from sim.devices.tcp import PORT, Network
 from sim.randomness import stream
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Mapping
 
+    from flockmq_broker.node.node import Node
+    from flockmq_broker.storage.store.state_store import Store
     from flockmq_broker.topics.delivered import Delivered
     from sim.devices.ledger import Ledger
 
@@ -40,8 +35,7 @@ HUB: Final = "hub"
 GATEWAYS: Final = 2
 RING_SHARE: Final = 0.3
 """The share of seeds in which each device links with two others, instead of all."""
-OUTWARD: Final = Filter("data/#", 1, keep_s=86_400), Filter("state/#", 1)
-INWARD: Final = (Filter("orders/#", 1),)
+KEEP_S: Final = 86_400
 
 
 def device_names(number: int) -> list[str]:
@@ -56,8 +50,10 @@ class Device:
 
     def __init__(self, site: Site, machine: Machine, folder: Path) -> None:
         self.name, self.machine, self.disk = machine.name, machine, Disk(folder)
-        self.neighbours: list[Neighbour] = []
-        self.hub: BrokerAddress | None = None
+        self.release = release(PRESENT)
+        """What the next process runs."""
+        self.neighbours: list[Machine] = []
+        self.hub: Machine | None = None
         self.node: Node | None = None
         """None while no process runs."""
         self._site = site
@@ -87,27 +83,37 @@ class Device:
             self.disk.leave(self.machine.random if cuts_power else None)
 
     async def _run(self) -> None:
-        folder = self.disk.folder
-        store = Store(folder)
+        code = self.release
+        store = code.store.Store(self.disk.folder)
         self._site.stores.append(store)
-        bridges = []
-        if self.hub is not None:
-            bridges = [BridgeAt(HUB, "home", self.hub, INWARD, OUTWARD, folder / "bridge.json")]
-        node = Node(
+        store.close = cache(
+            store.close
+        )  # the node closes it if it stops in order, and the site in any case
+        node = code.node.Node(
             self.name,
             store,
             host=self.name,
             port=PORT,
-            neighbours=self.neighbours,
-            bridges=bridges,
+            neighbours=[
+                code.link.Neighbour(each.name, each.address, PORT) for each in self.neighbours
+            ],
+            bridges=[self._bridge(self.hub)] if self.hub is not None and code.has_log else [],
             seed=self.machine.random.getrandbits(32),
         )
-        node.subscribe(self._on_delivered, prefixes=("data/", "orders/", "wills/"))
+        node.subscribe(self._on_delivered)
         await node.start()
         self.node = node
 
+    def _bridge(self, hub: Machine) -> object:
+        code, memory = self.release, self.disk.folder / "bridge.json"
+        address, topics = (
+            code.bridge_client.BrokerAddress(hub.address, PORT),
+            code.bridge_filters.Filter,
+        )
+        outward = topics("data/#", 1, keep_s=KEEP_S), topics("state/#", 1)
+        return code.bridge.BridgeAt(HUB, "home", address, (topics("orders/#", 1),), outward, memory)
+
     async def _shut_down(self, node: Node) -> None:
-        self._site.stores.remove(node._commits._store)
         await node.stop()
         await asyncio.sleep(0)  # the transports report their ends
         self.kill()
@@ -117,21 +123,30 @@ class Device:
         for each in batch:
             if each.topic.startswith("wills/"):
                 ledger.wills.setdefault(each.payload, ledger.now())
-            else:
+            elif each.topic.startswith(("data/", "orders/")):
                 name = each.payload.partition(b" ")[0].decode()
                 ledger.messages[name].arrived_s.setdefault(self.name, ledger.now())
 
 
 class Site(logging.Handler):
-    """The devices and their network. As a handler, it records the exceptions that the devices log."""
+    """The devices and their network. As a handler, it records the exceptions that the devices log.
+
+    `releases` has the devices that begin with an earlier release.
+    """
 
     def __init__(
-        self, ledger: Ledger, folder: Path, seed: int, size: int, *, has_hub: bool
+        self,
+        ledger: Ledger,
+        folder: Path,
+        seed: int,
+        size: int,
+        releases: Mapping[str, str],
+        *,
+        has_hub: bool,
     ) -> None:
         super().__init__()
         self.ledger, self.network = ledger, Network(seed)
         self.stores: list[Store] = []
-        """The stores that no node has closed."""
         self.names = names = device_names(size)
         """The devices of the mesh, without the hub."""
         self.devices = {
@@ -142,10 +157,11 @@ class Site(logging.Handler):
         ring = zip(names, names[1:] + names[:1], strict=True)
         for pair in ring if self.is_ring else combinations(names, 2):
             for one, other in (pair, pair[::-1]):
-                address = self.devices[other].machine.address
-                self.devices[one].neighbours.append(Neighbour(other, address, PORT))
+                self.devices[one].neighbours.append(self.devices[other].machine)
         for name in names[:GATEWAYS] if has_hub else ():
-            self.devices[name].hub = BrokerAddress(self.devices[HUB].machine.address, PORT)
+            self.devices[name].hub = self.devices[HUB].machine
+        for name, earlier in releases.items():
+            self.devices[name].release = release(earlier)
 
     def nodes(self) -> dict[str, Node]:
         """Return the nodes that run, by name."""
@@ -154,20 +170,26 @@ class Site(logging.Handler):
     @contextmanager
     def installed(self, log_level: int) -> Iterator[None]:
         """Give the nodes this site's network and disks, and tell their log from a level on in the story."""
-        loop, logger = self.network.loop, logging.getLogger("flockmq")
+        loop = self.network.loop
         loop.set_exception_handler(self._on_loop_error)
+        releases = {release(PRESENT), *(each.release for each in self.devices.values())}
+        classes = [
+            kind for code in releases for kind in (code.stream.ByteStream, code.session.Session)
+        ]
         with ExitStack() as stack:
-            for each in (
-                patch.object(loop, "create_server", self.network.listen),
-                patch.object(host_lookup, "_open", self._open),
-                patch.object(wall_clock, "is_synchronised", lambda: True),
-                patch.multiple(logger, handlers=[self], propagate=False),
-                simulated_disks({name: each.disk for name, each in self.devices.items()}),
-                hashed_by_serial([ByteStream, Session]),
-            ):
-                stack.enter_context(each)
-            stack.callback(logger.setLevel, logger.level)
-            logger.setLevel(log_level)
+            enter = stack.enter_context
+            enter(patch.object(loop, "create_server", self.network.listen))
+            enter(
+                simulated_disks({name: each.disk for name, each in self.devices.items()}, releases)
+            )
+            enter(hashed_by_serial(classes))
+            for code in releases:
+                enter(patch.object(code.host_lookup, "_open", self._open))
+                enter(patch.object(code.wall_clock, "is_synchronised", lambda: True))
+                logger = logging.getLogger(code.logger)
+                enter(patch.multiple(logger, handlers=[self], propagate=False))
+                stack.callback(logger.setLevel, logger.level)
+                logger.setLevel(log_level)
             yield
 
     def close(self) -> None:

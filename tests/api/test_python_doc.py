@@ -6,8 +6,8 @@ import subprocess
 import pytest
 
 import flockmq
+from sim.devices.releases import COMMITS
 from tests.support.paths import ROOT
-from tests.support.releases import COMMITS
 
 PAGE = (ROOT / "docs" / "python.md").read_text()
 EXAMPLE = r"```python\n([^`]*)```\n\n```text\n(.*?)```"

@@ -8,8 +8,9 @@ import pytest
 
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.links.padding import ConstantRatePacer
+from sim.devices.releases import COMMITS
 from tests.broker.node.fleet import Listener, established, start
-from tests.support.releases import COMMITS, environment, old_broker
+from tests.support.releases import environment, old_broker
 from tests.support.waiting import DEADLINE_S, until
 
 LARGE = os.urandom(600_000) + bytes(448_576)

@@ -8,10 +8,9 @@ import sys
 import pytest
 
 from bench.common.archives import unpack
+from sim.devices.releases import COMMITS
 from tests.support.paths import ROOT
 from tests.support.program import started
-
-COMMITS = {"0.1.0": "072a2fe", "0.2.0": "b13fdecb", "0.3.0": "04adbcca", "0.4.0": "29c0f1a6"}
 
 NAMES = "deploy/earlier_names"
 """With this folder, release 0.3.0 has the names of the earlier ones."""

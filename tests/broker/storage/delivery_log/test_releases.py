@@ -3,10 +3,11 @@
 import pytest
 
 from flockmq_broker.server.limits import Limits
+from sim.devices.releases import COMMITS
 from tests.broker.node import faithful
 from tests.broker.node.faithful import Faithful
 from tests.support.program import broker
-from tests.support.releases import COMMITS, environment, old_broker
+from tests.support.releases import environment, old_broker
 from tests.support.waiting import until
 
 FULL = Limits().queue_messages_max

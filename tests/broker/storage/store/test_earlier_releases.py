@@ -14,7 +14,8 @@ from flockmq_broker.storage.delivery_log import entry as log_entry
 from flockmq_broker.storage.delivery_log.store_interface import LogChanges
 from flockmq_broker.storage.store.session_journal import SessionChanges
 from flockmq_broker.storage.store.state_store import Store
-from tests.support.releases import COMMITS, environment
+from sim.devices.releases import COMMITS
+from tests.support.releases import environment
 
 READ = """
 import json, pathlib, sys

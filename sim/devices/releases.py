@@ -1,0 +1,95 @@
+"""The code that a simulated device runs: the present one, or an earlier release from the repository's history.
+
+An earlier release is unpacked below `build/releases`, and imported beside the present code under a name of its own,
+such as `flockmq_0_4_0`. Only its imports are changed for that.
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+import tempfile
+from contextlib import suppress
+from functools import cache
+from importlib import import_module
+from pathlib import Path
+from typing import Any, Final
+
+from bench.common.archives import unpack
+
+__all__ = ["COMMITS", "EARLIER", "PRESENT", "Release", "release"]
+
+COMMITS: Final = {"0.1.0": "072a2fe", "0.2.0": "b13fdecb", "0.3.0": "04adbcca", "0.4.0": "29c0f1a6"}
+EARLIER: Final = "0.2.0", "0.3.0", "0.4.0"
+"""The releases that can be simulated. Release 0.1.0 has amqtt's broker open its sockets."""
+PRESENT: Final = "present"
+
+_ROOT: Final = Path(__file__).parents[2]
+_FOLDER: Final = _ROOT / "build" / "releases"
+
+
+class Release:
+    """The modules of one release that the simulation uses."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self._package = "flockmq_broker" if name == PRESENT else f"{_unpacked(name)}.broker"
+        self.node = self._module("node.node", "node")
+        self.store = self._module("storage.store.state_store", "store.store")
+        self.journal = self._module("base.files.journal", "store.journal")
+        self.link = self._module("server.links.link", "links.link")
+        self.host_lookup = self._module("base.runtime.host_lookup", "runtime.host_lookup")
+        self.wall_clock = self._module("base.runtime.wall_clock", "runtime.wall_clock")
+        self.bridge = self._module("bridge.connection", "bridge.bridge")
+        self.bridge_filters = self._module("bridge.filters", "bridge.filters")
+        self.bridge_client = self._module("bridge.client.mqtt_client", "mqtt.client.client")
+        self.session = self._module("server.clients.sessions.session", "embedded.sessions.session")
+        self.stream = self._module("server.transport.byte_stream", "embedded.streams.byte_stream")
+        self.sync = name != "0.2.0" and self._module(
+            "storage.store.background_sync", "store.background_sync"
+        )
+        self.logger = "flockmq" if name == PRESENT else self._package
+        self.has_log = name not in {"0.2.0", "0.3.0"}
+        """Whether it has a delivery log, with which sessions move and bridges keep their backlogs."""
+
+    def _module(self, present: str, earlier: str) -> Any:
+        return import_module(f"{self._package}.{present if self.name == PRESENT else earlier}")
+
+
+@cache
+def release(name: str) -> Release:
+    """Return a release.
+
+    Raises:
+        ValueError: The repository's history is not there.
+    """
+    return Release(name)
+
+
+def _unpacked(name: str) -> str:
+    """Make a release importable, and return the name of its package."""
+    package = f"flockmq_{name.replace('.', '_')}"
+    if not (_FOLDER / package).is_dir():
+        paths = ["broker"] + ["flockmq/earlier_names.py", "flockmq/version.py"] * (name != "0.2.0")
+        command = ["git", "archive", COMMITS[name], *paths]
+        packed = subprocess.run(command, cwd=_ROOT, capture_output=True, check=False)  # noqa: S603 - constants
+        if packed.returncode:
+            raise ValueError(f"the fault `upgrade` needs release {name} from the git history")
+        _FOLDER.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=_FOLDER) as temporary:
+            folder = Path(temporary, package)
+            unpack(packed.stdout, folder)
+            for path in folder.glob("flockmq/*.py"):
+                path.rename(folder / path.name)
+            (folder / "broker/__init__.py").write_text(
+                ""
+            )  # it would register earlier names of modules
+            for path in folder.rglob("*.py"):
+                imports = r"(?m)^(\s*from )(?:flockmq\.|(?=broker\b))"
+                path.write_text(re.sub(imports, rf"\1{package}.", path.read_text()))
+            with suppress(OSError):  # another process was faster
+                folder.rename(_FOLDER / package)
+    if str(_FOLDER) not in sys.path:
+        sys.path.append(str(_FOLDER))
+    return package
