@@ -2,9 +2,9 @@
 
 Each device announces itself as a service of type SERVICE_TYPE, with its site, id, protocol and incarnation beside the
 address, and listens for other announcements. It uses only the interfaces that its broker listens on, and IPv4 only: a
-broker on loopback is announced on loopback. Other sites and this device itself are skipped, and malformed announcements
-are counted. The address book limits how many devices are kept. `client_names.py` announces the device to MQTT clients,
-over the same sockets.
+broker on loopback is announced on loopback. Each interface gets only its own addresses. Other sites and this device
+itself are skipped, and malformed announcements are counted. The address book limits how many devices are kept.
+`client_names.py` announces the device to MQTT clients, over the same sockets.
 
 Without multicast (in many containers, behind some access points) nothing is announced or found; `problem` has the
 reason, and another attempt follows every AGAIN_S. Announcements are not authenticated: the broker's listener checks who
@@ -36,6 +36,7 @@ from flockmq_broker.mesh.wire.frame import PROTOCOL
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.transport.sockets import is_any_ipv6
 from flockmq_broker.services.discovery.client_names import ClientEndpoints, ClientNames
+from flockmq_broker.services.discovery.interface_zeroconf import InterfaceZeroconf
 from flockmq_broker.topics.topic_names import is_id
 
 if TYPE_CHECKING:
@@ -127,7 +128,7 @@ class Mdns:
         """Announce and listen until this machine's addresses change."""
         self._former |= self._names
         self._names = {}
-        zeroconf = AsyncZeroconf(interfaces=self._addresses, ip_version=IPVersion.V4Only)
+        zeroconf = AsyncZeroconf(zc=InterfaceZeroconf(self._addresses))
         try:
             own = await self._announce(zeroconf)
             browser = AsyncServiceBrowser(

@@ -148,11 +148,11 @@ async def test_missing_multicast_is_reported_and_retried(monkeypatch):
     tried = []
 
     class Broken:
-        def __init__(self, **options):
-            tried.append(options)
+        def __init__(self, addresses):
+            tried.append(addresses)
             raise OSError(19, "No such device")
 
-    monkeypatch.setattr(discovery, "AsyncZeroconf", Broken)
+    monkeypatch.setattr(discovery, "InterfaceZeroconf", Broken)
     monkeypatch.setattr(discovery, "AGAIN_S", 0.001)
 
     async def scenario():
@@ -164,7 +164,7 @@ async def test_missing_multicast_is_reported_and_retried(monkeypatch):
         return mdns.problem
 
     assert "No such device; name seeds instead" in await scenario()
-    assert tried[0]["interfaces"] == ["127.0.0.1"]
+    assert tried[0] == ["127.0.0.1"]
 
 
 @pytest.mark.virtual_time
@@ -221,6 +221,7 @@ async def test_device_that_left_while_the_addresses_changed_is_lost(monkeypatch)
     async def own_addresses(host):
         return addresses[-1]
 
+    monkeypatch.setattr(discovery, "InterfaceZeroconf", list)
     monkeypatch.setattr(discovery, "AsyncZeroconf", Zeroconf)
     monkeypatch.setattr(discovery, "AsyncServiceBrowser", Browser)
     monkeypatch.setattr(discovery, "own_addresses", own_addresses)
