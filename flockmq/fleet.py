@@ -54,7 +54,7 @@ def connect(
     Args:
         address: The device's host or `host:port`.
         identity: Folder with this program's own certificate, from `flockmq fleet enroll` or `flockmq fleet issue`.
-            Required in fleets with identities.
+            Its role must be `device`. Required in fleets with identities.
         name: The program's id in the mesh. The default is the certificate's name, or else a random id.
         plain_listen: Allow an unencrypted link to another machine. For closed networks only.
         timeout: Seconds to wait for the device.
@@ -80,7 +80,8 @@ class Fleet:
     """A blocking connection to the fleet, for scripts and notebooks. `connect` returns it.
 
     Use it as `with`, or call `close`. It is also closed when the program exits. Its methods may be called from any
-    thread, and block until they are done.
+    thread, and block until they are done. In a forked child they raise `ConfigError`, so each process calls `connect`
+    itself.
 
     Args:
         thread: The thread that runs the node.
@@ -190,8 +191,10 @@ class BlockingStream(Generic[T_co]):
     def __next__(self) -> T_co:
         try:
             item = self._thread.run(self._next())
-        except ConfigError:  # the fleet is closed
-            item = None
+        except ConfigError:
+            if self._thread.is_inherited:
+                raise
+            item = None  # the fleet is closed
         if item is None:
             self.close()
             raise StopIteration
@@ -210,6 +213,8 @@ class BlockingStream(Generic[T_co]):
 
 
 def _close(thread: LoopThread, member: FleetClient) -> None:
+    if thread.is_inherited:
+        return
     if (
         thread.is_current
         # The fleet was garbage-collected in the loop's own thread, which cannot join itself.

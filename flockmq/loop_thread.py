@@ -1,8 +1,13 @@
-"""An event loop in a thread of its own, for code without asyncio."""
+"""An event loop in a thread of its own, for code without asyncio.
+
+A forked child has a copy of the loop but not its thread, and shares the loop's sockets with its parent. So the child
+must neither use the loop nor close it.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import os
 from concurrent.futures import CancelledError
 from threading import RLock, Thread, current_thread
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -17,6 +22,10 @@ __all__ = ["LoopThread"]
 
 T = TypeVar("T")
 _CLOSED: Final = "this connection is closed; call flockmq.connect again"
+_FORKED: Final = (
+    "this connection belongs to the process that made it, and this one was forked from it; call flockmq.connect in "
+    "each process, for example in the initializer of a pool"
+)
 
 
 class LoopThread:
@@ -31,7 +40,13 @@ class LoopThread:
         self._thread = Thread(target=self._loop.run_forever, name=name, daemon=True)
         self._lock = RLock()
         self._is_closed = False
+        self._process = os.getpid()
         self._thread.start()
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether the caller is running in a forked child of the process that has the thread."""
+        return os.getpid() != self._process
 
     @property
     def is_current(self) -> bool:
@@ -42,8 +57,11 @@ class LoopThread:
         """Run a coroutine in the loop's thread, and block until it returns. Ctrl-C cancels the coroutine.
 
         Raises:
-            ConfigError: The thread was closed before or during the call.
+            ConfigError: The thread was closed before or during the call, or belongs to another process.
         """
+        if self.is_inherited:
+            coroutine.close()
+            raise ConfigError(_FORKED)
         with self._lock:
             if self._is_closed:
                 coroutine.close()
@@ -57,7 +75,9 @@ class LoopThread:
             future.cancel()
 
     def call_soon(self, callback: Callable[[], None]) -> None:
-        """Schedule a callback in the loop's thread, unless the thread has been closed."""
+        """Schedule a callback in the loop's thread, unless the thread has been closed or belongs to another process."""
+        if self.is_inherited:
+            return
         with self._lock:
             if not self._is_closed:
                 self._loop.call_soon_threadsafe(callback)

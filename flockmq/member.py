@@ -26,7 +26,7 @@ from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.world.changes import WorldChanges
 from flockmq_agent.world.reducer import World
 from flockmq_broker.api.node import COMMANDS_PREFIX, Calls, Neighbour
-from flockmq_broker.api.security import Trust, system_moment
+from flockmq_broker.api.security import Trust, check_device_identity, system_moment
 from flockmq_broker.api.topics import Delivered, resources_topic, sensor_topic, topic_names
 
 if TYPE_CHECKING:
@@ -166,6 +166,8 @@ async def join(
     except AddressError as error:
         raise ConfigError(f"{error}; for example, write 192.0.2.7") from None
     own = name or (f"program-{os.urandom(4).hex()}" if trust is None else trust.identity.name)
+    if trust is not None:
+        check_device_identity(own, expanded(str(identity)), trust)
     deadline_s = time.monotonic() + timeout_s
     report = await _fetch_world_report(host, port, trust, deadline_s)
     site, neighbour = report["site"], Neighbour(report["device"], host, port)

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import shutil
 import tempfile
 from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar, Final, cast
+from weakref import finalize
 
 import orjson
 
@@ -151,7 +154,7 @@ class Node(_Base, Startable):
         tls = None
         if identity is not None:
             tls = load_device_identity(name, Path(identity).expanduser(), tls_host, tls_port)
-        self._temporary = _temporary_folder() if state is None else None
+        self._temporary = _TemporaryFolder() if state is None else None
         folder = Path(self._temporary.name if self._temporary else state or "").expanduser()
         store = Store(folder)
         try:
@@ -367,13 +370,23 @@ def _checked_will(will: Will) -> mqtt.Will:
     return mqtt.Will(will.topic, payload, will.qos, will.retained)
 
 
-def _temporary_folder() -> tempfile.TemporaryDirectory[str]:
-    try:
-        return tempfile.TemporaryDirectory(prefix="flockmq-")
-    except OSError as error:
-        raise StoreFailed(
-            f"no temporary folder can be created: {error.strerror}; free some space, or pass another folder as state"
-        ) from None
+class _TemporaryFolder:
+    """A folder that is deleted by `cleanup` or at exit, but never by a forked child of its process."""
+
+    def __init__(self) -> None:
+        try:
+            self.name = tempfile.mkdtemp(prefix="flockmq-")
+        except OSError as error:
+            raise StoreFailed(
+                f"no temporary folder can be created: {error.strerror}; free some space, or pass another folder as "
+                "state"
+            ) from None
+        self.cleanup = finalize(self, _delete_folder, self.name, os.getpid())
+
+
+def _delete_folder(name: str, process: int) -> None:
+    if os.getpid() == process:
+        shutil.rmtree(name, ignore_errors=True)
 
 
 def _checked_neighbours(neighbours: object, device: str) -> list[Neighbour]:

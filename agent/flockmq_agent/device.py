@@ -228,6 +228,13 @@ class Device(Startable):
         finally:
             await self.node.stop()
 
+    def reload(self) -> None:
+        """Read the users file and the device's certificate again, as SIGHUP does. Problems are logged."""
+        self.node.reload()
+        credentials = self._parts.get("network").credentials
+        if credentials is not None:
+            credentials.reload()
+
     def stop_sensors(self) -> None:
         """Stop the sensors only."""
         self._parts.cancel("sensors")

@@ -1,4 +1,4 @@
-"""Features for models that take a photo, such as classifiers of ImageNet. They need OpenCV: `flockmq[camera]`.
+"""Features for models that take a photo, such as classifiers of ImageNet. They need OpenCV.
 
     [model]
     name = "photos"

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import re
 import subprocess
 import sys
@@ -17,6 +18,7 @@ from flockmq import member
 from flockmq.loop_thread import LoopThread
 from flockmq_agent.core.config.tables.offload import ShareConfig
 from flockmq_agent.core.config.tables.sensors import SensorConfig
+from flockmq_broker.security.identity.member import Role
 from flockmq_broker.topics.topic_names import model_topic
 from tests.agent.inference.models.follow import SITE, good, payload
 from tests.agent.inference.offload.fleet import MODEL, devices
@@ -68,6 +70,46 @@ def kitchen(loop):
 
 def connect(node, **arguments):
     return flockmq.connect(f"127.0.0.1:{node.port}", **{"timeout": DEADLINE_S} | arguments)
+
+
+FORKING = """
+import flockmq, glob, multiprocessing, os, sys, tempfile
+address = sys.argv[1]
+fleet = flockmq.connect(address, timeout=60)
+messages = fleet.messages("from/#")
+
+def use_inherited(action):
+    try:
+        fleet.publish("from/child", "x") if action == "publish" else next(messages)
+    except flockmq.ConfigError as error:
+        return "call flockmq.connect in each process" in str(error)
+
+if not os.fork():
+    with flockmq.connect(address, timeout=60) as own:
+        own.publish("from/child", "x", qos=1)
+    sys.exit(0)
+assert os.wait()[1] == 0
+with multiprocessing.get_context("fork").Pool(1) as pool:
+    assert pool.map(use_inherited, ["publish", "read"]) == [True, True]
+assert next(messages).topic == "from/child"
+assert len(glob.glob(f"{tempfile.gettempdir()}/flockmq-*")) == 1, "the parent's state is still there"
+"""
+
+
+@pytest.mark.slow
+def test_forked_child_connects_itself_and_leaves_the_link_of_its_parent_alone(kitchen, tmp_path):
+    done = subprocess.run(
+        [sys.executable, "-W", "ignore::DeprecationWarning", "-c", FORKING, f"127.0.0.1:{kitchen.port}"],
+        env=os.environ | {"TMPDIR": str(tmp_path)}, capture_output=True, text=True, timeout=DEADLINE_S, check=False,
+    )  # fmt: skip
+    assert (done.returncode, done.stderr) == (0, "")
+    assert not list(tmp_path.glob("flockmq-*"))
+
+
+def test_identity_of_a_viewer_is_refused_for_its_role(tmp_path):
+    folder = FleetIdentities(tmp_path).join("desk", Role.VIEWER)
+    with pytest.raises(flockmq.FlockmqError, match=r"viewer desk .* only the role device can link"):
+        flockmq.connect("127.0.0.1:1", identity=folder)
 
 
 def test_script_publishes_and_reads(kitchen):

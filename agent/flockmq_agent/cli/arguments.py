@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -25,6 +26,7 @@ __all__ = [
     "UserName",
     "address_of",
     "host_of",
+    "is_default",
     "number_option",
     "path_option",
 ]
@@ -109,8 +111,18 @@ LegacyDeviceOption = Annotated[str | None, typer.Option("--device", hidden=True)
 """
 
 
+def is_default(option: str, value: object) -> bool:
+    """Return whether a connection option has its value from the environment or the defaults file."""
+    default = os.environ.get(f"FLOCKMQ_{option.upper()}")
+    if default is None:
+        return False
+    return value == expanded(default) if isinstance(value, Path) else str(value) == default
+
+
 def address_of(host: str, port: int | None, identity: Path | None) -> Address:
     """Return the address to connect to; the default port depends on whether TLS is used.
+
+    If both options name a port, the one that was typed counts before a default.
 
     Raises:
         ConfigError: The host is invalid, or contains a different port.
@@ -119,7 +131,9 @@ def address_of(host: str, port: int | None, identity: Path | None) -> Address:
         address = parse_address(host, tls=identity is not None, port_behind_ipv6=False)
     except AddressError as error:
         raise ConfigError(f"--host: {error}; for example, write 192.0.2.7") from None
-    if port and address.port not in {0, port}:
+    if address.port and is_default("port", port):
+        port = address.port
+    if port and address.port not in {0, port} and not is_default("host", host):
         raise ConfigError(
             f"--host contains port {address.port}, but --port is {port}; leave one of them out"
         )

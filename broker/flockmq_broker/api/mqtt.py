@@ -15,7 +15,12 @@ if TYPE_CHECKING:
     )
     from flockmq_broker.bridge.client.tls import explain, foreign_context
     from flockmq_broker.mqtt import client_packets, packets, properties
-    from flockmq_broker.mqtt.broker_packets import read_connack, read_disconnect, read_puback
+    from flockmq_broker.mqtt.broker_packets import (
+        read_connack,
+        read_disconnect,
+        read_puback,
+        read_suback,
+    )
     from flockmq_broker.mqtt.client_packets import REFUSED_UNAVAILABLE
     from flockmq_broker.mqtt.limits import (
         CLIENT_ID_BYTES_MAX,

@@ -54,7 +54,11 @@ if TYPE_CHECKING:
     from flockmq_broker.security.identity.pem import read_authority, read_pem
     from flockmq_broker.security.identity.revocations import split_lists
     from flockmq_broker.security.identity.revoked import RevokedSerials
-    from flockmq_broker.security.identity.tls import UNFINISHED_HANDSHAKES, explain
+    from flockmq_broker.security.identity.tls import (
+        UNFINISHED_HANDSHAKES,
+        WITHOUT_CERTIFICATE,
+        explain,
+    )
     from flockmq_broker.security.signing.bundle_tags import BundleAuthenticator
     from flockmq_broker.security.signing.model_envelope import (
         ENVELOPE_BYTES_MAX,
@@ -91,6 +95,6 @@ if TYPE_CHECKING:
         pem_payload,
         system_moment,
     )
-    from flockmq_broker.services.device_identity import load_device_identity
+    from flockmq_broker.services.device_identity import check_device_identity, load_device_identity
 else:
     __getattr__ = lazy_exports(__file__)

@@ -10,4 +10,15 @@ def get_logger(module: str) -> logging.Logger:
 
     Programs configure all of flockmq's logging through `logging.getLogger("flockmq")`.
     """
-    return logging.getLogger(module.replace("flockmq_", "flockmq.", 1))
+    logger = logging.getLogger(module.replace("flockmq_", "flockmq.", 1))
+    logger.addFilter(_escape)
+    return logger
+
+
+def _escape(record: logging.LogRecord) -> bool:
+    """Escape what is not printable, since clients could otherwise forge lines by their ids and topics."""
+    message = record.getMessage()
+    if not message.isprintable():
+        record.msg = "".join(each if each.isprintable() else ascii(each)[1:-1] for each in message)
+        record.args = ()
+    return True

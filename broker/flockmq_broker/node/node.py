@@ -162,6 +162,10 @@ class Node:
         """If a set is assigned, bridges add the clocks of retained values that they found at their foreign broker,
         which may be arbitrarily old. Whoever assigns the set must also empty it."""
 
+    def reload(self) -> None:
+        """Read the users file again, and apply it at once."""
+        self._broker.reload_users()
+
     # Start and stop.
 
     async def start(self) -> None:

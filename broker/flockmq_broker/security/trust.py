@@ -362,6 +362,10 @@ class Trust:
         der = ssl.PEM_cert_to_DER_cert(first_block(pem_blocks(pem, CERTIFICATE)).decode())
         return verify_member(der, read_authority(self._directory / AUTHORITY_FILE))[0]
 
+    def stored_pem(self) -> bytes:
+        """Return the certificate in the identity folder, which may have been replaced. Fails as `read_pem` does."""
+        return read_pem(self._directory / CERTIFICATE_FILE, CERTIFICATE)
+
     def adopt_certificate(self, pem: bytes) -> bool:
         """Use a renewed certificate from now on; return False if it is not newer than the one in use.
 

@@ -166,6 +166,18 @@ class CredentialUpdater:
                     await self._republish_needed.wait()
                     await asyncio.sleep(self._republish_delay_s)
 
+    def reload(self) -> None:
+        """Use the certificate in the identity folder if it is a newer one for the same key."""
+        try:
+            if self._adopt_certificate(self._trust.stored_pem()):
+                logger.info("%s: applied a renewed certificate from its folder", self._node.device)
+        except (InvalidCertificateError, IdentityUnusable, SecretUnusable, OSError) as error:
+            logger.warning(
+                "%s: keeps its certificate, and tries the one in its folder at the next start: %s",
+                self._node.device,
+                error,
+            )
+
     def is_signed(self, topic: str, payload: bytes) -> bool:
         """Return whether a message on a topic that `needs_signature` is signed by an operator."""
         rank = place(topic, payload, 1, True).rank  # noqa: FBT003 - as `place` is called everywhere

@@ -14,7 +14,7 @@ from flockmq_broker.services.credentials import system_moment
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["load_device_identity"]
+__all__ = ["check_device_identity", "load_device_identity"]
 
 
 def load_device_identity(
@@ -42,12 +42,27 @@ def load_device_identity(
         IdentityUnusable: The certificate or the key cannot be used, or belongs to another device.
     """
     trust = Trust(folder, system_moment)
-    fleet, name, role = trust.identity
-    if name != device or role is not Role.DEVICE:
-        raise IdentityUnusable(
-            f"the certificate in {folder} belongs to {role} {name} of fleet {fleet}, but this is device {device}; "
-            "correct the identity folder in device.toml, or create a new identity with `flockmq fleet enroll`"
-        )
+    check_device_identity(device, folder, trust)
     if tls_1_2:
         serve_tls_1_2(trust.server)
     return TlsAt(trust, host, port, trust.seals(strength), steady_kbit_s)
+
+
+def check_device_identity(device: str, folder: Path, trust: Trust) -> None:
+    """Check that the certificate from a folder lets a device with this id link to the mesh.
+
+    Raises:
+        IdentityUnusable: The certificate has another role or another name.
+    """
+    fleet, name, role = trust.identity
+    if role is not Role.DEVICE:
+        raise IdentityUnusable(
+            f"the certificate in {folder} belongs to {role} {name} of fleet {fleet}, but only the role device can link "
+            "to the mesh; create such an identity with `flockmq fleet enroll` or `flockmq fleet issue NAME`, or use "
+            "this one with an MQTT client"
+        )
+    if name != device:
+        raise IdentityUnusable(
+            f"the certificate in {folder} belongs to {role} {name} of fleet {fleet}, but this is device {device}; "
+            "correct the name or the identity folder, or create a new identity with `flockmq fleet enroll`"
+        )

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import pty
 import re
 import shutil
 import signal
@@ -32,6 +33,7 @@ from tests.support.program import (
     running,
     started,
 )
+from tests.support.users import STORED, written
 
 
 @pytest.fixture(scope="module")
@@ -51,17 +53,34 @@ def publish(port, topic, payload, *arguments):
 @pytest.mark.slow
 def test_broker_deletes_its_temporary_folder_when_the_terminal_closes(tmp_path):
     environment = os.environ | {"TMPDIR": str(tmp_path)}
-
-    def restore_signal():  # `nohup make test` ignores it
-        signal.signal(signal.SIGHUP, signal.SIG_DFL)
-
-    with running("broker", "--port", "0", env=environment, preexec_fn=restore_signal) as process:
+    window, terminal = pty.openpty()
+    with running("broker", "--port", "0", env=environment, stdin=terminal) as process:
+        os.close(terminal)
         assert "serves MQTT" in process.stdout.readline()
         assert list(tmp_path.iterdir())
-        process.send_signal(signal.SIGHUP)
+        os.close(window)
+        process.send_signal(signal.SIGHUP)  # as the shell does
         process.communicate(timeout=DEADLINE_S)
         assert process.returncode == 0
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.slow
+def test_sighup_reloads_the_users_and_keeps_the_device_running(tmp_path):
+    written(tmp_path / "users", f"anna viewer {STORED}")
+    with device(device_toml(tmp_path, '[users]\nanonymous = "viewer"')) as (process, port, _):
+        process.send_signal(signal.SIGHUP)
+        assert any("1 users may log in" in line for line in process.stderr)
+        assert "lot-1" in output_of("status", "--port", port)
+
+
+@pytest.mark.slow
+def test_sub_ends_when_its_reader_does(kitchen):
+    output_of("pub", "--port", kitchen, "--retain", "pipe/door", "open")
+    with running("sub", "--port", kitchen, "pipe/door") as process:
+        assert "open" in process.stdout.readline()
+        process.stdout.close()
+        assert process.wait(DEADLINE_S) == 0
 
 
 def test_full_disk_is_a_one_line_error(monkeypatch):

@@ -1,16 +1,20 @@
 """Which commands `flockmq help` shows, and where they get the device to connect to from."""
 
+import io
 import os
 import sys
 
 import pytest
 import typer.main
 
+from flockmq_agent.cli.arguments import address_of
+from flockmq_agent.cli.connection.connect import target_of
 from flockmq_agent.cli.connection.defaults import use_defaults
 from flockmq_agent.cli.program import program
 from flockmq_agent.cli.start import main
 from flockmq_agent.contract.errors import ConfigError
 from tests.support.program import output_of
+from tests.support.users import written
 
 SHOWN = """
 run broker doctor demo sub pub trace status messages fleet model setting user
@@ -18,7 +22,7 @@ messages: record replay
 fleet: init invite enroll issue list renew revoke remove keep
 model: pack publish status rollback history detect teach labels
 setting: set show history
-user: add remove list
+user: add import remove list
 """
 
 
@@ -72,6 +76,22 @@ def test_device_to_connect_to_comes_from_a_file_unless_the_environment_names_one
     path.write_text('hots = "x"\n')
     with pytest.raises(ConfigError, match='"hots"; did you mean "host"'):
         use_defaults(path)
+
+
+def test_typed_options_count_before_defaults_and_paths_start_at_the_file(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "environ", {})
+    path, password = tmp_path / "flockmq.toml", written(tmp_path / "pw", "secret")
+    path.write_text('host = "here:1884"\nport = 1885\nuser = "anna"\npassword_file = "pw"')
+    use_defaults(path)
+    assert os.environ["FLOCKMQ_PASSWORD_FILE"] == str(password)
+    assert address_of("there:1886", 1885, None) == ("there", 1886)
+    assert address_of("here:1884", 1887, None) == ("here", 1887)
+    assert address_of("there", 1885, None) == ("there", 1885)
+    with pytest.raises(ConfigError, match="leave one of them out"):
+        address_of("there:1886", 1887, None)
+    monkeypatch.setattr(sys, "stdin", io.StringIO("typed"))
+    assert target_of("there", None, None, "anna", password).login.passwords == (b"secret",)
+    assert target_of("there", None, None, "bob", password).login.passwords == (b"typed",)
 
 
 def test_status_shows_one_thing_at_a_time(monkeypatch, capsys):

@@ -4,7 +4,7 @@ import pytest
 
 from bench.common.targets import TARGETS
 
-pytest.importorskip("grpc", reason="needs grpcio, from flockmq[grpc]")
+pytest.importorskip("grpc", reason="no gRPC here; pip install -e '.[grpc]'")
 
 from bench.benchmarks import together
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from flockmq_agent.cli.arguments import TLS_PORT, address_of
+from flockmq_agent.cli.arguments import TLS_PORT, address_of, is_default
 from flockmq_agent.cli.connection.device_client import HUNG_UP, ConnectionEndedError, DeviceClient
 from flockmq_agent.cli.connection.session import CLEAN_SESSION, NEVER_S, CommandSession
 from flockmq_agent.cli.output.progress import progress, waiting
@@ -36,7 +36,16 @@ if TYPE_CHECKING:
     from flockmq_agent.cli.connection.password import Login
     from flockmq_broker.api.security import Trust
 
-__all__ = ["WAIT_S", "Target", "connect", "decoded", "first_payload", "listen", "target_of"]
+__all__ = [
+    "LIMITED_HINT",
+    "WAIT_S",
+    "Target",
+    "connect",
+    "decoded",
+    "first_payload",
+    "listen",
+    "target_of",
+]
 
 
 class _Client(Protocol):
@@ -58,6 +67,8 @@ WAIT_S: Final = 10.0
 """Timeout for a device's answer. Unless very busy, it answers immediately and publishes its report every second."""
 UNIDENTIFIED_WAIT_S: Final = 3.0
 """Timeout for the report if the broker has not identified itself. Release 0.1.0 sends its report immediately."""
+LIMITED_HINT: Final = "; if an ACL or a plugin hides the device's topics, connect as an operator"
+"""Ends the message about a broker that sends nothing: a client cannot tell that from missing rights."""
 _UNSUPPORTED_VERSION: Final = 132
 _WRONG_PASSWORD: Final = 134
 _NOT_AUTHORIZED: Final = 135
@@ -132,6 +143,9 @@ def target_of(
         tls = FleetTls(_trust_of(identity), device)
     elif device is not None:
         raise ConfigError("--expect is checked by TLS; add --identity with your identity folder")
+    is_other_user = "FLOCKMQ_USER" in os.environ and not is_default("user", user)
+    if is_other_user and is_default("password_file", password_file):
+        password_file = None  # it has the default user's password
     login = None
     if user is not None or password_file is not None:
         from flockmq_agent.cli.connection.password import read_login
@@ -296,7 +310,7 @@ async def first_payload(target: Target, topics: Sequence[str], wait_s: float) ->
         return None
     raise NoDevice(
         f"the broker on {target} is {name or 'no device'}, so it is not flockmq's; "
-        "set the address of the device with --host and --port"
+        f"set the address of the device with --host and --port{'' if name else LIMITED_HINT}"
     )
 
 

@@ -5,7 +5,7 @@
     identity = "~/identity-anna"
 
 Each key is a command's option. The command line takes precedence, then the environment (`FLOCKMQ_HOST`), then this
-file.
+file. Paths are relative to the file.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 __all__ = ["use_defaults"]
 
 FILE: Final = "flockmq.toml"
+_PATHS: Final = frozenset({"identity", "password_file"})
 
 
 class _Defaults(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -53,4 +54,5 @@ def use_defaults(path: Path | None = None) -> None:
             f"{path}: {ValidationExplainer({'': _Defaults}, {}).explain(str(error))}"
         ) from None
     for name, value in msgspec.to_builtins(defaults).items():
-        os.environ.setdefault(f"FLOCKMQ_{name.upper()}", str(value))
+        text = str(path.parent / expanded(value) if name in _PATHS else value)
+        os.environ.setdefault(f"FLOCKMQ_{name.upper()}", text)

@@ -16,7 +16,7 @@ from collections import deque
 from itertools import cycle
 from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeVar
 
-from flockmq_agent.contract.errors import NoDevice
+from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
 from flockmq_broker.api.errors import MalformedPacket
 from flockmq_broker.api.mqtt import (
     FAILURE,
@@ -27,6 +27,7 @@ from flockmq_broker.api.mqtt import (
     read_connack,
     read_disconnect,
     read_puback,
+    read_suback,
     reason_text,
     take_block,
 )
@@ -213,10 +214,20 @@ class DeviceClient(PacketConnection):
         await self.send(topic, payload, 1, retained=retained, timeout_s=timeout_s)
 
     async def subscribe(self, *topic_filters: str) -> None:
-        """Subscribe at QoS 1; retained values arrive first. Raises the same errors as `send`."""
+        """Subscribe at QoS 1; retained values arrive first.
+
+        Raises:
+            NotAcceptedError: The broker refuses all filters.
+            ConnectionEndedError: The connection has closed.
+            NoDevice: The broker does not answer.
+        """
         packet_id, filters = self._free_id(), [(each, 1) for each in topic_filters]
         self.write(packets.encode_subscribe(packet_id, filters, mqtt5=self._mqtt5))
-        await self._answer(packet_id, ACKNOWLEDGED_S)
+        if await self._answer(packet_id, ACKNOWLEDGED_S) >= FAILURE:
+            raise NotAcceptedError(
+                f"the broker refuses to subscribe to {topic_filters[0]}, which this command needs; if a plugin or an "
+                "ACL limits this client's topics, use an operator's --identity"
+            )
 
     @property
     def messages(self) -> Self:
@@ -297,7 +308,8 @@ class DeviceClient(PacketConnection):
             else:
                 self._on_answer(packet_id, code)
         elif kind == packets.SUBACK:
-            self._on_answer(packets.parse_packet_id(body[:2]), SUCCESS)
+            best_code = min(read_suback(body, mqtt5=self._mqtt5), default=SUCCESS)
+            self._on_answer(packets.parse_packet_id(body[:2]), best_code)
         elif kind == packets.DISCONNECT:
             self._code, self.closing_reason = read_disconnect(body)
             self.abort()

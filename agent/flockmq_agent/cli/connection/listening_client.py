@@ -6,8 +6,9 @@ These commands run for a long time, so the import of aiomqtt does not matter. Th
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import aiomqtt
 from paho.mqtt.packettypes import PacketTypes
@@ -18,12 +19,14 @@ from flockmq_agent.cli.connection.device_client import HUNG_UP, ConnectionEndedE
 from flockmq_broker.api.mqtt import FAILURE, reason_text
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 
     from paho.mqtt.client import MQTTMessage
     from paho.mqtt.reasoncodes import ReasonCode
 
 __all__ = ["ListeningClient", "listening"]
+
+T = TypeVar("T")
 
 
 @asynccontextmanager
@@ -132,6 +135,18 @@ class ListeningClient(aiomqtt.Client):
         Messages of other sessions are acknowledged automatically on arrival.
         """
         self._client.ack(message.mid, message.qos)
+
+    async def _wait_for(self, fut: Awaitable[T], timeout: float | None) -> T:
+        """Wait for the broker's answer.
+
+        aiomqtt uses `asyncio.wait_for`, which on Python 3.11 swallows a cancellation that coincides with the answer.
+        The command would then run on after Ctrl-C.
+        """
+        try:
+            async with asyncio.timeout(timeout or self.timeout):
+                return await fut
+        except TimeoutError:
+            raise aiomqtt.MqttError("Operation timed out") from None
 
     def _on_message(self, client: Any, userdata: Any, message: MQTTMessage) -> None:
         if self.message_filter is None or self.message_filter(message):

@@ -13,7 +13,7 @@ from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.interfaces.sensor import BLIND, WORKING_STATES
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_broker.api.node import LossCause, ReaderKind
-from flockmq_broker.api.security import UNFINISHED_HANDSHAKES
+from flockmq_broker.api.security import UNFINISHED_HANDSHAKES, WITHOUT_CERTIFICATE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -391,22 +391,29 @@ def _events(report: DeviceReport) -> Iterator[ProblemFinding]:
             yield ProblemFinding(
                 kind, what, _format_counts(counted, last), do, NOTE, times=sum(counted.values())
             )
-    identity = report.identity
-    counted = (
-        {why: times for why, times in identity.refused.items() if why not in UNFINISHED_HANDSHAKES}
-        if identity
-        else {}
-    )
-    if identity is not None and counted:
-        last = (
-            ""
-            if any(why in identity.last_refused for why in UNFINISHED_HANDSHAKES)
-            else identity.last_refused
-        )
-        yield ProblemFinding(
-            "refused_certificates", "certificates refused", _format_counts(counted, last),
-            "enrol that device again, or remove it", NOTE, times=sum(counted.values()),
-        )  # fmt: skip
+    if report.identity is not None:
+        yield from _refused_connections(report.identity.refused, report.identity.last_refused)
+
+
+def _refused_connections(refused: Mapping[str, int], last_refused: str) -> Iterator[ProblemFinding]:
+    """Yield a note about refused certificates, and another about clients that came without one."""
+    missing = {why: times for why, times in refused.items() if why.startswith(WITHOUT_CERTIFICATE)}
+    invalid = {
+        why: times
+        for why, times in refused.items()
+        if why not in missing and why not in UNFINISHED_HANDSHAKES
+    }
+    for kind, what, counted, do in (
+        ("refused_certificates", "certificates refused", invalid, "enrol that device again, or remove it"),
+        (
+            "missing_certificates", "clients came without TLS or a certificate", missing,
+            "give such a client --cafile, --cert and --key from an identity folder; a browser needs https://",
+        ),
+    ):  # fmt: skip
+        if counted:
+            last = last_refused if any(why in last_refused for why in counted) else ""
+            times = sum(counted.values())
+            yield ProblemFinding(kind, what, _format_counts(counted, last), do, NOTE, times=times)
 
 
 def _format_counts(counted: Mapping[str, int], last: str) -> str:

@@ -1,4 +1,4 @@
-"""gRPC server for the Open Inference Protocol. Needs grpcio, from `flockmq[grpc]`.
+"""gRPC server for the Open Inference Protocol. Needs the packages grpcio and protobuf.
 
 Access is checked on every call (`grpc_access.py`). Triton's non-standard calls end with UNIMPLEMENTED.
 """

@@ -78,7 +78,7 @@ def _grpc_server(context: PartContext, service: OpenInference) -> GrpcServer | N
         from flockmq_agent.http.kserve.grpc_server import GrpcServer  # noqa: PLC0415 - as above
     except ImportError as error:
         raise ConfigError(
-            f"grpc_port in [http] needs gRPC, which is not installed ({error}); pip install 'flockmq[grpc]'"
+            f"grpc_port in [http] needs gRPC, which is not installed ({error}); pip install grpcio protobuf"
         ) from None
     if is_loopback(http.host):
         return GrpcServer(service, http.host, http.grpc_port, ProgramAccess(context.node))

@@ -16,6 +16,7 @@ __all__ = [
     "NOT_ADMITTED_HINT",
     "PORTS_MIXED_UP_HINT",
     "UNFINISHED_HANDSHAKES",
+    "WITHOUT_CERTIFICATE",
     "explain",
     "handshake_in_memory",
     "is_for_links",
@@ -34,6 +35,10 @@ _TIMED_OUT: Final = "the TLS handshake timed out"
 _DISCONNECTED: Final = "it disconnected during the TLS handshake"
 UNFINISHED_HANDSHAKES: Final = frozenset({_TIMED_OUT, _DISCONNECTED})
 """Explanations of handshakes that ended before a certificate was refused, as when a device restarts."""
+_NO_TLS: Final = "it does not use TLS"
+_NONE_SENT: Final = "it sent no certificate"
+WITHOUT_CERTIFICATE: Final = (_NO_TLS, _NONE_SENT)
+"""Beginnings of the explanations for clients that showed no certificate at all, as when an option was forgotten."""
 _NO_CHECK_TIME: Final = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which Python has no name."""
 _CIPHERS_1_2: Final = "ECDHE+ECDSA+AESGCM:ECDHE+ECDSA+CHACHA20"
@@ -43,12 +48,12 @@ _ROUNDS_MAX: Final = 10
 """Rounds of a handshake in memory; TLS 1.3 needs three."""
 _REASONS: Final = {
     "CERTIFICATE_REQUIRED": "it requires a certificate, and this device sent none",
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it sent no certificate",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": _NONE_SENT,
     "UNKNOWN_CA": "it does not trust the authority of this device's certificate; does it belong to another fleet?",
     "CERTIFICATE_VERIFY_FAILED": "its certificate is not signed by this fleet's authority",
-    "WRONG_VERSION_NUMBER": f"it does not use TLS; {PORTS_MIXED_UP_HINT}",
-    "HTTP_REQUEST": "it does not use TLS",
-    "RECORD_LAYER_FAILURE": f"it does not use TLS; {PORTS_MIXED_UP_HINT}",
+    "WRONG_VERSION_NUMBER": f"{_NO_TLS}; {PORTS_MIXED_UP_HINT}",
+    "HTTP_REQUEST": _NO_TLS,
+    "RECORD_LAYER_FAILURE": f"{_NO_TLS}; {PORTS_MIXED_UP_HINT}",
     "UNSUPPORTED_PROTOCOL": "it does not support TLS 1.3; for microcontrollers set tls_1_2 = true in [tls]",
     "PROTOCOL_VERSION": "it does not support TLS 1.3",
     "NO_SHARED_CIPHER": "it supports no cipher suite of this device",

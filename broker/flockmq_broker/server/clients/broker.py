@@ -22,7 +22,8 @@ from flockmq_broker.base.errors import CannotListen, NotStarted, PortInUse, Refu
 from flockmq_broker.base.eviction import describe_common_prefix
 from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.security.users.users_file import Anonymous, UsersAt
+from flockmq_broker.mqtt.reason_codes import ADMINISTRATIVE_ACTION
+from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
 from flockmq_broker.server.admission.authentication import ClientAuthenticator
 from flockmq_broker.server.admission.external_servers import Admission
 from flockmq_broker.server.admission.password_logins import PasswordLogins
@@ -146,6 +147,7 @@ class EmbeddedBroker:
         self._trust = tls.trust if tls is not None else None
         self._seals = tls.seals if tls is not None else None
         self._users = users.users if users is not None else None
+        self._users_version = 0  # the version that was applied to the sessions
         self._rights = SessionRights(self._router, self._users, self._trust)
         self._logins = None if users is None else PasswordLogins(users.users, limits, counters)
         self._plugins = self._load_plugins(plugins, limits) if plugins else None
@@ -267,20 +269,29 @@ class EmbeddedBroker:
         """Watch the users file until cancelled, and apply its changes to the sessions."""
         if self._users is None:
             return
-        version, problem = self._users.version, ""
         while True:
             await asyncio.sleep(_USERS_CHECK_S)
             self._users.refresh()
-            if self._users.version == version:
-                continue
-            version = self._users.version
-            if self._users.problem:
-                if self._users.problem != problem:
-                    logger.error("no user can log in by password: %s", self._users.problem)
-            else:
-                logger.info("%d users may log in by password", len(self._users))
-                self.recheck_rights()
-            problem = self._users.problem
+            if self._users.version != self._users_version:
+                self._apply_users(self._users)
+
+    def reload_users(self) -> None:
+        """Read the users file even if it seems unchanged, and apply it to the sessions."""
+        if self._users is not None:
+            self._users.refresh(force=True)
+            self._apply_users(self._users)
+
+    def _apply_users(self, users: Users) -> None:
+        self._users_version = users.version
+        if users.problem:
+            logger.error("no user can log in by password: %s", users.problem)
+            return
+        logger.info("%d users may log in by password", len(users))
+        self.recheck_rights()
+        for session in list(self.sessions.values()):
+            # A client that was admitted without an ACL gets its rules when it connects again.
+            if session.output is not None and not self._authenticator.is_current(session.client):
+                session.output.drop("an ACL applies to it now", ADMINISTRATIVE_ACTION)
 
     def judge_again(self) -> None:
         """Recheck all certificates: disconnect invalid ones, and end the sessions and wills of revoked members."""

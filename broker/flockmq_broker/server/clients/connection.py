@@ -273,6 +273,9 @@ class Connection(ByteStream):
             except PluginFailedError:
                 self._refuse(REFUSED_UNAVAILABLE)
                 return
+        if not self._authenticator.is_current(client):  # the users file has changed meanwhile
+            self._refuse(REFUSED_UNAVAILABLE)
+            return
         if client.holder is not None and not is_link:
             limit = self._limits.connections_per_member_max
             others = self._router.connections_of(client.holder) - self._router.is_connected(name)

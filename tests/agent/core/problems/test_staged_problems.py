@@ -121,7 +121,11 @@ STAGED = [
         {"identity": {"expiring": ["the certificate of device b expires in 5 days: run `flockmq fleet renew b`"]}},
     ),
     Staged(
-        "a: certificates refused", "it sent no certificate 2, the last: 127.0.0.1", "enrol that device again",
+        "a: certificates refused", "revoked 1, the last: 127.0.0.1", "enrol that device again",
+        {"identity": {"refused": {"revoked": 1}, "last_refused": "127.0.0.1: revoked"}},
+    ),
+    Staged(
+        "a: clients came without TLS or a certificate", "it sent no certificate 2, the last: 127.0.0.1", "--cafile",
         {"identity": {
             "refused": {"it sent no certificate": 2, "the TLS handshake timed out": 1},
             "last_refused": "127.0.0.1: it sent no certificate",

@@ -17,7 +17,7 @@ from tests.support.program import device_toml, running
 from tests.support.users import written
 from tests.support.waiting import DEADLINE_S, until
 
-grpc = pytest.importorskip("grpc", reason="needs grpcio, from flockmq[grpc]")
+grpc = pytest.importorskip("grpc", reason="no gRPC here; pip install -e '.[grpc]'")
 
 from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError  # noqa: E402 - needs grpcio
 from flockmq_agent.http.kserve.grpc_access import MemberAccess, ProgramAccess  # noqa: E402 - as above

@@ -194,7 +194,7 @@ def test_quantised_tensor_is_no_place_to_cut():
 
 def test_cutting_an_onnx_file_needs_the_package(monkeypatch):
     monkeypatch.setitem(importlib.import_module("sys").modules, "onnx", None)
-    with pytest.raises(ModelUnusable, match=r"install flockmq\[cut\], or cut a TFLite file"):
+    with pytest.raises(ModelUnusable, match=r"pip install onnx, or cut a TFLite file"):
         OnnxFile(b"", "m.onnx")
 
 

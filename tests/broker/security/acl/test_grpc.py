@@ -13,7 +13,7 @@ from tests.agent.http.servers import login
 from tests.broker.security.acl.entry_points import PASSWORD, WAYS, Doors
 from tests.broker.security.identity.fleet import T_MS, FleetIdentities
 
-pytest.importorskip("grpc", reason="needs grpcio, from flockmq[grpc]")
+pytest.importorskip("grpc", reason="no gRPC here; pip install -e '.[grpc]'")
 
 from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
 from flockmq_agent.http.kserve.grpc_access import MemberAccess, ProgramAccess

@@ -139,6 +139,36 @@ async def test_plain_link_needs_a_rule_since_it_carries_all_topics(tmp_path, acl
         assert ("mesh/v1/#" in node.broker.counters.last_login_refused) == bool(code)
 
 
+async def test_reload_changes_the_rights_of_connected_clients(tmp_path):
+    async with (
+        flockmq(tmp_path, ACL) as node,
+        client(node, "admin", **login("admin")) as admin,
+        client(node, "one", **login("anna")) as anna,
+    ):
+        await anna.subscribe("home/#")
+        assert await passed(admin, anna, [HOME, ALARM]) == {HOME}
+        await admin.subscribe("home")
+        assert await passed(anna, admin, [HOME]) == {HOME}
+        written(tmp_path / "users", *USERS, "[acl]", ADMIN, "user anna", f"topic read {ALARM}")
+        node.broker.reload_users()
+        assert await passed(admin, anna, [HOME, ALARM]) == {ALARM}
+        assert await passed(anna, admin, [HOME]) == set()
+
+
+async def test_first_acl_disconnects_the_clients_that_it_limits(tmp_path):
+    path = written(tmp_path / "users", *USERS, f"olga operator {MOSQUITTO_7}")
+    async with (
+        running(users=UsersAt(Users(path), Anonymous.DEVICE)) as node,
+        client(node, "one", **login("anna")) as anna,
+        client(node, "two") as nobody,
+        client(node, "three", **login("olga")) as olga,
+    ):
+        written(path, path.read_text(), "[acl]", ACL)
+        node.broker.reload_users()
+        assert await anna.closed() == await nobody.closed() == []
+        await olga.quiet()
+
+
 async def test_damaged_file_gives_clients_without_a_name_no_further_topics(tmp_path):
     async with flockmq(tmp_path, ACL) as node, client(node, "admin", **login("admin")) as admin:
         written(tmp_path / "users", "damaged")

@@ -18,6 +18,7 @@ from flockmq_agent.cli.output.tables import console_for_tables, escaped
 from flockmq_agent.cli.output.text import count_of, print_json, print_line
 from flockmq_agent.contract.errors import NoDevice, NotTaught
 from flockmq_agent.contract.local_topics import LABELS_TOPIC, TAUGHT_TOPIC, TEACH_TOPIC
+from flockmq_broker.api.mqtt import FAILURE
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -125,6 +126,13 @@ async def _ask(target: Target, request: dict[str, Any]) -> dict[str, Any]:
                     if answer["problem"]:
                         raise NotTaught(answer["problem"])
                     return answer
+        # Only an acknowledgement tells a refused request from a missing device. This request has no effect.
+        with suppress(NoDevice):
+            if await client.send(TEACH_TOPIC, b"{}", 1, retained=False, timeout_s=1.0) >= FAILURE:
+                raise NotTaught(
+                    f"the device on {target} lets only operators and its own programs use its labels; use an "
+                    "operator's --user or --identity"
+                )
     raise NoDevice(
         f"the broker on {target} does not answer; choose a device started by `flockmq run` with --host and --port"
     )

@@ -14,8 +14,9 @@ import msgspec
 from flockmq_agent.cli.connection.connect import connect
 from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import count_of, print_json, print_line
-from flockmq_agent.contract.errors import ConfigError, NoDevice
+from flockmq_agent.contract.errors import ConfigError, NoDevice, NotAcceptedError
 from flockmq_agent.contract.local_topics import REMOVE_TOPIC, REMOVED_TOPIC
+from flockmq_broker.api.mqtt import FAILURE
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
@@ -42,6 +43,7 @@ async def remove(target: Target, name: str, *, as_json: bool = False) -> None:
     Raises:
         ConfigError: `name` is not a valid id.
         NoDevice: No device answers.
+        NotAcceptedError: The device does not allow this client to remove devices.
     """
     if not is_id(name):
         raise ConfigError(f"{name!r} is not a valid device id; use 1 to 32 of a-z, 0-9 and -")
@@ -59,7 +61,11 @@ async def remove(target: Target, name: str, *, as_json: bool = False) -> None:
 async def _request_removal(target: Target, name: str) -> RemovalAnswer:
     async with connect(target) as client:
         await client.subscribe(REMOVED_TOPIC)
-        await client.publish(REMOVE_TOPIC, name.encode())
+        if await client.send(REMOVE_TOPIC, name.encode(), 1, retained=False) >= FAILURE:
+            raise NotAcceptedError(
+                f"the device on {target} lets only operators and its own programs remove a device; use an operator's "
+                "--user or --identity"
+            )
         with suppress(TimeoutError, ValueError), waiting(f"waiting for {target}"):
             async with asyncio.timeout(WAIT_S):
                 async for message in client.messages:

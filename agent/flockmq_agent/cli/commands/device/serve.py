@@ -1,8 +1,11 @@
 """`flockmq run` and `flockmq broker`: run a device or a broker until a signal stops it.
 
-SIGINT, SIGTERM and SIGHUP (the terminal was closed) stop a device cleanly. A second signal has no effect, since
-stopping takes a bounded time. While stored state is loaded, which takes seconds for some 100,000 messages, a signal
-ends the process at once, as a kill would. systemd is notified of each step (`systemd.py`).
+SIGINT and SIGTERM stop a device cleanly. A second signal has no effect, since stopping takes a bounded time. While
+stored state is loaded, which takes seconds for some 100,000 messages, a signal ends the process at once, as a kill
+would. systemd is notified of each step (`systemd.py`).
+
+SIGHUP makes a device read its users and its certificate again, as Mosquitto does. It stops the device only if it means
+that the device's terminal was closed.
 
 The log goes to standard error: flockmq's own records from INFO, those of libraries from WARNING, at a limited rate
 (`log_rate.py`).
@@ -45,11 +48,7 @@ PASSWORDS_IN_CLEAR: Final = (
     "%s accepts passwords on %s, and they travel unencrypted: anyone on that network can read them; let remote clients "
     "connect with [tls]"
 )
-SIGNALS: Final = tuple(
-    number
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-    if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN  # `nohup` ignores it
-)
+STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 CLOSE_S: Final = 2.0
 """Grace period for remaining tasks and threads after the server has stopped."""
 REPORT_S: Final = 1.0
@@ -65,16 +64,20 @@ class Server(Protocol):
     async def stop(self) -> None:
         """Stop serving."""
 
+    def reload(self) -> None:
+        """Read the users and the certificate again."""
+
 
 def exit_on_signals() -> None:
-    """Make signals end the process immediately, until `serve` installs its own handlers.
+    """Make the stop signals end the process immediately, until `serve` installs its own handlers.
 
     This is their default action, except for PID 1 in a container. SIGABRT, which systemd sends to a hung process, ends
     the process at any time and prints a traceback.
     """
     faulthandler.enable(2)  # the file descriptor, since `sys.stderr` may be replaced
-    for number in SIGNALS:
+    for number in STOP_SIGNALS:
         signal.signal(number, lambda *_: sys.exit(0))
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # the files are about to be read anyway
 
 
 def set_up_logging() -> None:
@@ -97,11 +100,20 @@ async def serve(
         make: Creates the server.
         after_start: Runs concurrently with the server once it has started.
     """
+    terminals = [descriptor for descriptor in (0, 1, 2) if os.isatty(descriptor)]
     server = make()
     stopped = asyncio.Event()
+
+    def on_hangup() -> None:
+        if not all(map(os.isatty, terminals)):  # a closed terminal is none any more
+            stopped.set()
+        elif not stopped.is_set():
+            server.reload()
+
     loop = asyncio.get_running_loop()
-    for number in SIGNALS:
+    for number in STOP_SIGNALS:
         loop.add_signal_handler(number, stopped.set)
+    loop.add_signal_handler(signal.SIGHUP, on_hangup)
     await server.start()
     tune_gc()
     supervisor = SystemdNotifier()

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from flockmq_agent.cli.commands.messages.printer import OutputForm, printer
 from flockmq_agent.cli.connection.connect import connect, listen
 from flockmq_agent.cli.connection.session import CLEAN_SESSION, CommandSession
+from flockmq_agent.cli.output.pipe import until_output_closes
 from flockmq_agent.contract.errors import NotAcceptedError
 from flockmq_broker.api.mqtt import FAILURE, reason_text
 from flockmq_broker.api.topics import topic_matcher
@@ -107,9 +108,9 @@ async def sub(
         if client.suback_reason:
             sys.stderr.write(f"flockmq: the broker on {target} says {client.suback_reason!r}\n")
         with suppress(TimeoutError):
-            async with asyncio.timeout(selection.seconds):
+            async with asyncio.timeout(selection.seconds), until_output_closes():
                 await _print_messages(client, selection, printer(form), deletes)
-                return True
+            return True
     return selection.messages_max is None
 
 

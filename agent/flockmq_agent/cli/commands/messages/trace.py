@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_agent.cli.commands.messages.trace_text import DeviceTraceResult, TraceState, lines_of
-from flockmq_agent.cli.connection.connect import connect
+from flockmq_agent.cli.connection.connect import LIMITED_HINT, connect
 from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import print_json, print_line
 from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
@@ -61,6 +61,7 @@ async def trace(target: Target, topic: str, *, as_json: bool) -> None:
             if not await tracer.introduce():
                 raise NoDevice(
                     f"the broker on {target} is no device; choose one started by `flockmq run` with --host and --port"
+                    f"{LIMITED_HINT}"
                 )
             results = await tracer.ask_all()
     if as_json:
@@ -172,7 +173,8 @@ class _Tracer:
             )
             if code >= FAILURE:
                 raise NotAcceptedError(
-                    f"{self._device} lets only operators and its own programs trace messages; add --user or --identity"
+                    f"{self._device} lets only operators and its own programs trace messages, and no client whose "
+                    "topics a plugin or an ACL limits; use an operator's --identity"
                 )
 
     def _explain_silence(self) -> None:

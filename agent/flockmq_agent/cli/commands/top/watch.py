@@ -102,6 +102,8 @@ class LiveView:
             try:
                 await follow(self._target, self._show, quiet=self._overview is not None)
             except NoDevice as error:
+                if self._status is not None:  # a failed disconnect has replaced the cancellation
+                    return
                 if self._overview is None:
                     raise
                 self._problem = str(error)

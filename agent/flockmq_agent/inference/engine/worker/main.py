@@ -8,8 +8,8 @@ model is loaded and run once on zeros before it replaces the old model; if that 
 are imported, since a device and its worker have 150 MB between them.
 
 The worker exits when its socket closes, so it never outlives the device. It cannot notice that during a call into the
-runtime, so SIGALRM kills it slightly after the device's own time-out. SIGINT and SIGTERM, which reach the whole process
-group, are left to the device.
+runtime, so SIGALRM kills it slightly after the device's own time-out. SIGINT, SIGTERM and SIGHUP, which reach the whole
+process group, are left to the device.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Cuts ONNX files, with the package `onnx`, which operators install with `flockmq[cut]`.
+"""Cuts ONNX files, with the package `onnx`, which only operators need to install.
 
 A stage has only the weights and nodes that it uses. The subgraphs of If and Loop are never cut; they may read tensors
 that are not among the node's inputs. Named dimensions count as 1, as on devices.
@@ -49,8 +49,8 @@ class OnnxFile(CuttableFile):
             inference = importlib.import_module("onnx.shape_inference")
         except ImportError as problem:
             raise ModelUnusable(
-                f"{what} is an ONNX file, which can only be cut with the package onnx: {problem}; install "
-                "flockmq[cut], or cut a TFLite file"
+                f"{what} is an ONNX file, which can only be cut with the package onnx: {problem}; "
+                "pip install onnx, or cut a TFLite file"
             ) from None
         self._model = self._onnx.load_model_from_string(data)
         graph = self._model.graph

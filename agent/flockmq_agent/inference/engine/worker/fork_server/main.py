@@ -137,6 +137,7 @@ def serve(device: socket.socket) -> None:
     """Import what workers need, and serve requests until the device closes the socket."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     # If memory runs out, the kernel should kill the workers and the fork server, which are restarted, and not the
     # broker.
