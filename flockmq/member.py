@@ -25,6 +25,7 @@ from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.world.changes import WorldChanges
 from flockmq_agent.world.reducer import World
+from flockmq_broker.api.mqtt import NOT_AUTHORIZED
 from flockmq_broker.api.node import COMMANDS_PREFIX, Calls, Neighbour
 from flockmq_broker.api.security import Trust, check_device_identity, system_moment
 from flockmq_broker.api.topics import Delivered, resources_topic, sensor_topic, topic_names
@@ -235,6 +236,11 @@ async def _fetch_world_report(
                 report: dict[str, Any] = orjson.loads((await anext(client)).payload)
                 return report
         except (ConnectionEndedError, TimeoutError) as error:
+            if isinstance(error, ConnectionEndedError) and error.code == NOT_AUTHORIZED:
+                raise NoDevice(
+                    f"the device on {host}:{port} refuses this program; pass identity= with a valid certificate, or "
+                    'set anonymous = "device" if the device has [users] and no [tls]'
+                ) from None
             if time.monotonic() + RETRY_S > deadline_s:
                 why = str(error) or "the program that listens there is not a flockmq device"
                 raise NoDevice(f"no device answers on {host}:{port}: {why}") from None

@@ -26,6 +26,7 @@ from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.paths import ROOT
 from tests.support.ports import closed_port, free_ports
 from tests.support.program import device_toml
+from tests.support.users import written
 from tests.support.waiting import DEADLINE_S, until
 
 PAGE = ROOT / "docs" / "python.md"
@@ -104,6 +105,20 @@ def test_forked_child_connects_itself_and_leaves_the_link_of_its_parent_alone(ki
     )  # fmt: skip
     assert (done.returncode, done.stderr) == (0, "")
     assert not list(tmp_path.glob("flockmq-*"))
+
+
+def test_device_that_requires_a_login_is_named_as_refusing(loop, tmp_path):
+    async def create():
+        written(tmp_path / "users")
+        return flockmq.Device(device_toml(tmp_path, "[users]"))
+
+    device = loop.run(create())
+    loop.run(device.start())
+    try:
+        with pytest.raises(flockmq.NoDevice, match="refuses this program; pass identity="):
+            connect(device)
+    finally:
+        loop.run(device.stop())
 
 
 def test_identity_of_a_viewer_is_refused_for_its_role(tmp_path):

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     )
     from flockmq_broker.mqtt.packets import OversizedPublishError, decode_topic, string_field
     from flockmq_broker.mqtt.properties import take_block
-    from flockmq_broker.mqtt.reason_codes import SUCCESS
+    from flockmq_broker.mqtt.reason_codes import NOT_AUTHORIZED, SUCCESS
     from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
     from flockmq_broker.mqtt.topic_filters import first_level, levels_overlap
     from flockmq_broker.mqtt.user_properties.alert import AlertMark, read_mark

@@ -308,9 +308,11 @@ async def first_payload(target: Target, topics: Sequence[str], wait_s: float) ->
                     limit.reschedule(asyncio.get_running_loop().time() + wait_s)
     if name.startswith("flockmq "):
         return None
+    address_hint = "set the address of the device with --host and --port"
+    if name:
+        raise NoDevice(f"the broker on {target} is {name}, so it is not flockmq's; {address_hint}")
     raise NoDevice(
-        f"the broker on {target} is {name or 'no device'}, so it is not flockmq's; "
-        f"set the address of the device with --host and --port{'' if name else LIMITED_HINT}"
+        f"the broker on {target} sends no report of a device; {address_hint}{LIMITED_HINT}"
     )
 
 

@@ -259,11 +259,10 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
 
     def _refuse_proxy(self) -> None:
         assert self._transport is not None, "data has arrived"
-        self._connections.count_refused(
-            f"a connection from {peer_address(self._transport)}: it sent a PROXY header, but is not "
-            "among `proxies` in [broker]"
+        self.name = peer_address(self._transport)
+        self._close_malformed(
+            MalformedPacket("a PROXY header, but is not among `proxies` in [broker]")
         )
-        self.close("a PROXY header")
 
     def _acknowledge_unless_written(self) -> None:
         """Send the TCP acknowledgement after this turn's flush, unless a reply carried it.

@@ -11,11 +11,11 @@ Assumes: one event loop. On failure: a connection with an invalid or late header
 import asyncio
 import socket
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from ipaddress import ip_network
 from typing import Any, cast
 
 from flockmq_broker.base.errors import MalformedPacket
+from flockmq_broker.base.logs import get_logger
 from flockmq_broker.server.transport.byte_stream import ByteStream, ConnectionTable
 from flockmq_broker.server.transport.deadlines import Deadline
 from flockmq_broker.server.transport.proxy_header import (
@@ -24,9 +24,10 @@ from flockmq_broker.server.transport.proxy_header import (
     parse_address,
     parse_header,
 )
-from flockmq_broker.server.transport.sockets import peer_address
 
 __all__ = ["Peer", "Proxies", "with_peer"]
+
+logger = get_logger(__name__)
 
 Peer = tuple[str, int]
 """A client's address and port."""
@@ -61,7 +62,7 @@ class Proxies:
 
     Args:
         networks: The proxies' addresses, or networks in CIDR notation.
-        connections: Has the limits, and counts refusals.
+        connections: Has the limits and the counters.
     """
 
     def __init__(self, networks: Sequence[str], connections: ConnectionTable) -> None:
@@ -71,9 +72,7 @@ class Proxies:
 
     def includes(self, address: str) -> bool:
         """Return whether an address is a proxy's."""
-        with suppress(ValueError):  # the peer has disconnected, and has no address
-            return any(parse_address(address) in network for network in self._networks)
-        return False
+        return any(parse_address(address) in network for network in self._networks)
 
     def before(self, protocol: asyncio.Protocol | ByteStream) -> asyncio.BaseProtocol:
         """Return the protocol for a new connection, which reads a proxy's header and then hands over to `protocol`."""
@@ -143,7 +142,8 @@ class _PendingHeader:
         try:
             header = parse_header(self.received)
         except MalformedPacket as error:
-            self._proxies.connections.count_refused(f"a connection from {self._address}: {error}")
+            self._proxies.connections.counters.malformed += 1
+            logger.warning("%s sent %s", self._address, error)
             self.abort()
             return None
         if header is None:
@@ -172,7 +172,7 @@ class _HeaderProtocol(asyncio.Protocol):
     """The first protocol of a connection that may come from a proxy."""
 
     _transport: asyncio.Transport
-    _pending: _PendingHeader
+    _pending: _PendingHeader | None = None
 
     def __init__(self, proxies: Proxies, protocol: asyncio.Protocol | ByteStream) -> None:
         self._proxies = proxies
@@ -180,24 +180,26 @@ class _HeaderProtocol(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         transport = self._transport = cast("asyncio.Transport", transport)
-        address = peer_address(transport)
-        if self._proxies.includes(address):
-            own_address = transport.get_extra_info("sockname")[0]
-            self._pending = _PendingHeader(self._proxies, address, own_address, transport.abort)
+        peer, own = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
+        if peer is None:  # already reset, as by HAProxy's health checks
+            transport.abort()
+        elif self._proxies.includes(peer[0]):
+            self._pending = _PendingHeader(self._proxies, peer[0], own[0], transport.abort)
         else:
             self._hand_over(None)
 
     def data_received(self, data: bytes) -> None:
-        header = self._pending.feed(data)
-        if header is None:
+        pending = self._pending
+        if pending is None or (header := pending.feed(data)) is None:
             return
         self._hand_over(header.client)
-        rest = self._pending.received[header.size_bytes :]
+        rest = pending.received[header.size_bytes :]
         if rest and not self._transport.is_closing():
             self._protocol.data_received(rest)
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - asyncio's name
-        self._pending.forget()
+        if self._pending is not None:
+            self._pending.forget()
 
     def _hand_over(self, peer: Peer | None) -> None:
         self._transport.set_protocol(self._protocol)

@@ -244,6 +244,10 @@ def test_key_that_others_can_read_is_refused(tmp_path):
         ('device = "a"\n[broker]\nhost = "0.0.0.0"', "not encrypted.*plain_listen = true"),
         ('device = "a"\n[broker]\nhost = "lot.local"', "plain_listen"),
         (
+            'device = "a"\n[broker]\nproxies = ["haproxy"]',
+            "'haproxy'; write an address or a network",
+        ),
+        (
             'device = "a"\n[[neighbour]]\nname = "b"\nhost = "192.0.2.7"',
             "b is on another machine, .*flockmq fleet enroll.*or write plain_listen = true",
         ),

@@ -303,3 +303,21 @@ async def test_neighbours_clocks_count_only_if_the_own_is_behind_the_newest_cert
 
     later_ms = T_MS + 20 * DAY_MS
     assert await story() == [later_ms, later_ms, signed_ms, T_MS + DAY_MS]
+
+
+async def test_reload_takes_a_renewed_certificate_from_the_folder_and_no_other(tmp_path, caplog):
+    fleet = FleetIdentities(tmp_path)
+    member, path = Member(fleet, "a", tmp_path), tmp_path / "a" / "own.pem"
+    await member.start()
+    try:
+        first = member.trust.certificate
+        for content in (b"half a file", (fleet.join("b") / "own.pem").read_bytes()):
+            path.write_bytes(content)
+            member.credentials.reload()
+            assert member.trust.certificate == first
+        assert caplog.text.count("keeps its certificate") == 2
+        path.write_bytes(fleet.renew("a", T_MS + DAY_MS))
+        member.credentials.reload()
+        assert member.trust.certificate.not_after_ms > first.not_after_ms
+    finally:
+        await member.stop()

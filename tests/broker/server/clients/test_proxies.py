@@ -173,17 +173,29 @@ async def test_programs_on_the_device_need_no_header(proxies):
 @pytest.mark.parametrize(
     ("proxies", "header", "reason"),
     [
-        ((), v1(), "it sent a PROXY header, but is not among `proxies` in [broker]"),
-        (("192.0.2.1",), v2(), "it sent a PROXY header, but is not among `proxies` in [broker]"),
+        ((), v1(), "a PROXY header, but is not among `proxies` in [broker]"),
+        (("192.0.2.1",), v2(), "a PROXY header, but is not among `proxies` in [broker]"),
         (HERE, v1("board"), "an invalid PROXY header"),
     ],
 )
-async def test_refused_header_is_explained(proxies, header, reason):
+async def test_refused_header_is_explained(proxies, header, reason, caplog):
     async with running(proxies=proxies) as node, socket_to(node) as raw:
         raw.send(header + connect_packet("one"))
         assert await raw.closed() == []
-        refused = node.broker.counters.last_connection_refused
-        assert refused == f"a connection from 127.0.0.1: {reason}"
+        assert node.broker.counters.malformed == 1
+    assert caplog.messages == [f"127.0.0.1 sent {reason}"]
+
+
+@pytest.mark.parametrize("listener", ["plain", "websocket", "tls"])
+async def test_health_check_that_resets_its_connection_is_no_problem(tmp_path, listener, caplog):
+    fleet = FleetIdentities(tmp_path)
+    async with running(websocket=True, tls=fleet.tls("self"), proxies=("127.0.0.0/8",)) as node:
+        with socket.create_connection(("127.0.0.1", port_of(node, listener))) as check:
+            check.sendall(v2(command=0x20))
+            check.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        async with connected(node, listener, fleet, port_of(node, listener), v2()):
+            assert not node.broker.counters.malformed
+    assert not [record for record in caplog.records if record.levelname != "INFO"]
 
 
 async def test_each_client_of_a_proxy_has_its_own_rate():

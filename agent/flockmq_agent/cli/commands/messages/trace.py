@@ -60,8 +60,8 @@ async def trace(target: Target, topic: str, *, as_json: bool) -> None:
         with waiting(f"asking the devices about {topic}"):
             if not await tracer.introduce():
                 raise NoDevice(
-                    f"the broker on {target} is no device; choose one started by `flockmq run` with --host and --port"
-                    f"{LIMITED_HINT}"
+                    f"the broker on {target} does not answer as a device; choose one started by `flockmq run` with "
+                    f"--host and --port{LIMITED_HINT}"
                 )
             results = await tracer.ask_all()
     if as_json:

@@ -1,0 +1,34 @@
+"""The files that docs/from-mosquitto.md prints are valid."""
+
+import re
+import shutil
+import subprocess
+import tomllib
+
+import pytest
+
+from flockmq_agent.core.config.device_config import load
+from flockmq_broker.security.users.users_file import parse_users
+from tests.support.paths import ROOT
+
+PAGE = (ROOT / "docs" / "from-mosquitto.md").read_text()
+BLOCKS = re.findall(r"^```(\w*)\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+
+
+def block(start):
+    (text,) = (text for _, text in BLOCKS if text.startswith(start))
+    return text
+
+
+def test_configurations_and_acl_are_read():
+    tables = [tomllib.loads(text) for language, text in BLOCKS if language == "toml"]
+    first, behind_proxy = (load({"device": "house", **each}) for each in tables)
+    assert first.users is not None
+    assert behind_proxy.broker.proxies
+    assert parse_users(block("[acl]"), "the page").acl.users == [None, "homeassistant", "anna"]
+
+
+@pytest.mark.skipif(shutil.which("haproxy") is None, reason="haproxy is not installed")
+def test_haproxy_accepts_its_configuration(tmp_path):
+    (tmp_path / "haproxy.cfg").write_text(block("defaults"))
+    subprocess.run(["haproxy", "-c", "-q", "-f", tmp_path / "haproxy.cfg"], check=True)
