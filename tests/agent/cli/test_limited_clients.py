@@ -36,9 +36,10 @@ async def test_viewer_is_told_that_it_may_not_change_anything(tmp_path, monkeypa
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:The 'acl' option is deprecated")  # amqtt has no other yet
 async def test_plugin_is_named_as_the_cause(tmp_path, monkeypatch):
     monkeypatch.setattr(trace, "ANSWER_S", 1.0)
-    plugins = {PLUGIN: {"subscribe_acl": {"anna": ["home/#"], "boss": ["#"]}}}
+    plugins = {PLUGIN: {"acl": {"anna": ["home/#"], "boss": ["#"]}}}
     async with device(tmp_path, broker={"plugins": plugins}) as running:
         for name in ("anna", "boss"):
             with pytest.raises(flockmq.FlockmqError, match="a plugin or an ACL limits"):

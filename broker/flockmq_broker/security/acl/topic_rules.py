@@ -43,6 +43,9 @@ class _Rule(NamedTuple):
     levels: tuple[str, ...]
 
 
+_LINK_RULE: Final = _Rule(Access.READWRITE, ("mesh", "v1", "#"))
+
+
 class TopicRules(NamedTuple):
     """The rules for one client. The first rule that allows or denies an access decides."""
 
@@ -72,6 +75,11 @@ class TopicRules(NamedTuple):
             if granted is Access.READWRITE:
                 return True
         return False
+
+    @property
+    def allow_links(self) -> bool:
+        """Whether the client may be a link, which carries all topics. A wildcard with exceptions does not suffice."""
+        return self.allow_everything or _LINK_RULE in self.rules
 
 
 class Acl:

@@ -9,7 +9,7 @@ rules refuse such a file, so they never grant more than it allows.
 Only the owner can read the file. While the file cannot be used, no user can log in, and the reason is reported, never
 with a hash.
 
-The file must be replaced as a whole, as `flockmq user` does.
+`flockmq user` replaces the file as a whole, so that a running device never reads half of it.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ Decides, in this order:
 3. If the fleet has identities, links must use TLS. Otherwise a link is accepted only where an anonymous client may act
    as a program of the device.
 4. The ACL in the users file limits the topics of users, and of plain clients without a name. A plain link carries all
-   topics, so the ACL must allow it the link's own.
+   topics, so the ACL must allow links explicitly.
 5. amqtt's authentication plugins are asked last, and only about plain clients.
 
 Assumes: the client's session has not been touched yet. On failure: `ClientRefusedError` with the CONNACK's return code.
@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.errors import NotAdmitted
 from flockmq_broker.mqtt.client_packets import REFUSED_NOT_AUTHORIZED, REFUSED_UNAVAILABLE, Connect
-from flockmq_broker.security.acl.topic_rules import Access, TopicRules
 from flockmq_broker.security.identity.tls import is_for_links
 from flockmq_broker.security.users.users_file import ANYBODY, Anonymous, User
 from flockmq_broker.server.admission.admitted_client import AdmittedClient
@@ -35,6 +34,7 @@ from flockmq_broker.server.transport.sockets import peer_address
 if TYPE_CHECKING:
     import asyncio
 
+    from flockmq_broker.security.acl.topic_rules import TopicRules
     from flockmq_broker.security.identity.member import Holder
     from flockmq_broker.security.trust import Trust
     from flockmq_broker.server.admission.plugins import Plugins
@@ -114,10 +114,8 @@ class ClientAuthenticator:
         if self._logins is None or (client.holder is not None and client.user is None):
             return None
         rules = self._logins.users.rules_for(client.user, client.client_id)
-        peer = claimed_device(client.client_id)
-        if rules is not None and peer is not None and rules.allow(Access.WRITE, f"mesh/v1/{peer}"):
-            return None
-        return rules
+        is_link = claimed_device(client.client_id) is not None
+        return None if rules is not None and is_link and rules.allow_links else rules
 
     def _holder(self, client_id: str, transport: asyncio.Transport, address: str) -> Holder | None:
         """Return the identity in a client's certificate; None for an allowed client without TLS.

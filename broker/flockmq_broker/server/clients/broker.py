@@ -63,7 +63,10 @@ logger = get_logger(__name__)
 _TCP: Final = "TCP"
 _WEBSOCKET: Final = "WebSocket"
 _TLS: Final = "TLS"
-_USERS_CHECK_S: Final = 1.0  # a removed user stays connected for at most this long
+_USERS_CHECK_S: Final = 1.0  # a removed user stays connected for about this long
+_USERS_SETTLE_S: Final = 0.05
+"""Time for a program that rewrites the users file in place, as `mosquitto_passwd` does. Users who are missing from a
+half-written file would lose their sessions. An estimate."""
 
 
 class _Listener(Protocol):
@@ -273,6 +276,8 @@ class EmbeddedBroker:
             await asyncio.sleep(_USERS_CHECK_S)
             self._users.refresh()
             if self._users.version != self._users_version:
+                await asyncio.sleep(_USERS_SETTLE_S)
+                self._users.refresh()
                 self._apply_users(self._users)
 
     def reload_users(self) -> None:

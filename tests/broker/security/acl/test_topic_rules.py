@@ -131,7 +131,10 @@ async def test_operator_is_exempt_and_a_viewer_still_writes_nothing(tmp_path):
         assert await rights(node, "vera", "one", TOPICS) == ({OWN}, set())
 
 
-@pytest.mark.parametrize(("acl", "code"), [(ACL, 5), ("topic mesh/v1/#", 0)])
+@pytest.mark.parametrize(
+    ("acl", "code"),
+    [(ACL, 5), ("topic write #", 5), ("topic #\ntopic deny a", 5), ("topic mesh/v1/#", 0)],
+)
 async def test_plain_link_needs_a_rule_since_it_carries_all_topics(tmp_path, acl, code):
     async with flockmq(tmp_path, acl) as node, socket_to(node) as raw:
         raw.send(connect_packet("mesh-other"))
