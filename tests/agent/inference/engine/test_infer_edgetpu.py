@@ -287,6 +287,20 @@ async def test_edge_tpu_that_another_program_has_taken_is_left_alone(tpu):
         await until_on_tpu(client)
 
 
+async def test_failure_of_a_replaced_version_does_not_delay_the_next(tpu, monkeypatch):
+    monkeypatch.setattr(runner, "RETRY_S", 2 * DEADLINE_S)
+    monkeypatch.setattr(runner, "BACKOFF_MAX_S", 2 * DEADLINE_S)
+    async with FailoverClient(edge_tpu=tpu.wish()) as client:
+        newer = await client.prepare(same_width())
+
+        async def fails_after_the_swap(*_):
+            client.use(newer)
+            raise InvokeFailed("the sample does not run")
+
+        await take(client, same_width(), fails_after_the_swap)
+        await until_on_tpu(client)
+
+
 async def test_library_that_crashes_is_named_and_not_tried_again(tpu, caplog):
     (tpu.folder / "old").touch()
     async with FailoverClient(edge_tpu=tpu.wish()) as client:

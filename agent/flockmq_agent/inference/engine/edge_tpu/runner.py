@@ -206,14 +206,11 @@ class EdgeTpuRunner:
             wrong = await version.check(client, info)
         except InterfaceMismatchError as mismatch:
             wrong = mismatch.reason
-        except (InferenceError, OSError) as problem:
-            self.note_failure(client, str(problem))
-            return
-        except Exception as defect:
-            reason = f"unexpected error: {type(defect).__name__}: {defect}"
-            if reason != self.reason:
-                logger.exception("Edge TPU of %s: unexpected error", self.name)
-            self.note_failure(client, reason)
+        except Exception as problem:  # noqa: BLE001 - the supervision must go on; unexpected ones are logged
+            if version is self._wanted:
+                self.note_failure(client, self._describe(problem))
+            elif client is self._client:  # the next version starts afresh, without back-off
+                self._is_broken = True
             return
         if version is not self._wanted or client is not self._client or self._is_broken:
             return
@@ -222,6 +219,15 @@ class EdgeTpuRunner:
         else:
             self._is_checked = True
             self._set_reason("")
+
+    def _describe(self, problem: Exception) -> str:
+        """Return the reason for a failed attempt. Log an unexpected exception, unless it repeats."""
+        if isinstance(problem, InferenceError | OSError):
+            return str(problem)
+        reason = f"unexpected error: {type(problem).__name__}: {problem}"
+        if reason != self.reason:
+            logger.error("Edge TPU of %s: unexpected error", self.name, exc_info=problem)
+        return reason
 
     async def _claim(self) -> bool:
         """Become the owner of an accelerator. Return False, and schedule the next attempt, if there is none."""
