@@ -68,7 +68,7 @@ class SessionDirectory:
 
     @property
     def is_loaded(self) -> bool:
-        """Whether the other devices' lists have had time to arrive since the start."""
+        """Whether the other devices' lists have had time to arrive, since the start or a new link."""
         return time.monotonic() >= self._loaded_s
 
     def rows(self, key: int, line: int | None = None) -> list[tuple[str, DirectoryRow]]:
@@ -146,8 +146,13 @@ class SessionDirectory:
 
     def on_link_up(self) -> None:
         """Request all full lists, since a device behind the new link may lack them."""
+        self._expect_lists(2 * LINKED_S)
         if self._rows:
             self._host.spawn(self._request_lists())
+
+    def _expect_lists(self, seconds: float) -> None:
+        if self._has_seen_sessions:
+            self._loaded_s = max(self._loaded_s, time.monotonic() + seconds)
 
     async def _request_lists(self) -> None:
         await asyncio.sleep(LINKED_S)
@@ -200,6 +205,8 @@ class SessionDirectory:
         if notice.sessions and not self._has_seen_sessions:
             self._has_seen_sessions = True
             self._host.store("known", "", value=True)
+        if notice.asks:
+            self._expect_lists(LINKED_S)
         if notice.asks and self._own:
             self._host.spawn(self._send_requested_list())
         self.on_notice(sender, notice)

@@ -87,10 +87,13 @@ class ConflictResolver:
         for source in (Source(sender, row) for row in notice.sessions):
             if (held := self._owner.with_key(source.row.key)) is not None:
                 is_stale_replica = source.row.holder and source.row.line == held.name.line
-                if self.rival(held) is not None:
-                    if source.rank > (held.name.epoch, self._host.device):
-                        self.review(held)
-                elif not is_stale_replica and source in self._merger.others(held):
+                if source.rank > (held.name.epoch, self._host.device):
+                    self.review(held)
+                elif (
+                    not is_stale_replica
+                    and self.rival(held) is None
+                    and source in self._merger.others(held)
+                ):
                     self._merger.merge(held, [source])
 
     def absorb_other_lineages(self, held: OwnedSession) -> None:

@@ -109,7 +109,7 @@ class SessionMerger:
             held.is_in_repair = False
 
     async def _merge(self, held: OwnedSession, line: int, owner: str) -> None:
-        target, unanswered, pause_s = (held, line, owner), 0, RETRY_S
+        target, unanswered, retry_s = (held, line, owner), 0, RETRY_S
         try:
             while held.is_owned and (target in self._announced or 0 < unanswered < MERGE_PROBES):
                 self._announced.discard(target)
@@ -118,10 +118,14 @@ class SessionMerger:
                     return
                 source = await self._search.first(sources)
                 unanswered = unanswered + 1 if source is None else 0
+                if (
+                    source is not None and retry_s == RETRY_S
+                ):  # the pause outlasts the first retries
+                    held.tracker.pause(PAUSE_S_MAX)
                 if source is not None and not await self._try(held, source, sources):
                     self._announced.add(target)
-                    await asyncio.sleep(pause_s)
-                    pause_s = min(2 * pause_s, ASK_AGAIN_S)
+                    await asyncio.sleep(retry_s)
+                    retry_s = min(2 * retry_s, ASK_AGAIN_S)
         finally:
             del self._running[target]
             self._announced.discard(target)
@@ -137,15 +141,13 @@ class SessionMerger:
     async def _try(self, held: OwnedSession, source: Source, holders: list[Source]) -> bool:
         """Absorb and release a session. Return False if that must be tried again."""
         host, name, line = self._host, held.session.client_id, source.row.line
-        held.tracker.pause(PAUSE_S_MAX)
         try:
             async with self._slots, held.merge_lock:
                 fetched = await self._absorb(held, source.device, line)
         except MigrationError as error:
             logger.info("the sessions of %s cannot be merged yet: %s", name, error)
             return False
-        finally:
-            held.tracker.resume()
+        held.tracker.resume()
         if fetched is None or not held.is_owned:
             return True
         self._take_packet_ids(held, source, fetched)

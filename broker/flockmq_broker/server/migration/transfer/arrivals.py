@@ -146,6 +146,9 @@ class Arrivals:
         )
         held = OwnedSession(host, session, identity, state.history or SessionHistory())
         held.doubtful_ids = doubtful
+        for entry in fetched.in_flight:
+            if entry.clock in session.window.serials:
+                held.tracker.on_queued(session.window.serials[entry.clock], entry.stamp)
         is_ready = False
         try:
             if source.device != host.device:
