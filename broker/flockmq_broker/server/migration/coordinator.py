@@ -234,7 +234,7 @@ class SessionMigration:
         return [
             held
             for held in self.holder.sessions.values()
-            if not held.is_contested
+            if not held.session.is_contested
             and not held.is_in_repair
             and not self._conflicts.has_moved(held)
         ]

@@ -76,8 +76,6 @@ class OwnedSession:
         self.merge_lock = asyncio.Lock()
         self.is_in_repair = False
         """Whether the replica is being searched for messages that this device has missed."""
-        self.is_contested = False
-        """Whether another device claims the session, and this connection has not yet proved to be alive."""
         self.retry_after_s = 0.0
         """Monotonic time before which no replica is requested again, since the replica holder had no capacity."""
         self.doubtful_ids: list[int] = []

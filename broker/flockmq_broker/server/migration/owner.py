@@ -177,7 +177,11 @@ class SessionOwner:
     def on_left(self, held: OwnedSession) -> None:
         """Record that a client's connection has ended."""
         replica_holder = self._directory.replica_holder
-        if replica_holder and replica_holder not in self._host.linked and not held.is_contested:
+        if (
+            replica_holder
+            and replica_holder not in self._host.linked
+            and not held.session.is_contested
+        ):
             # This epoch beats the replica holder's tombstone for an expired replica, but loses to a migration.
             self._set_epoch(held, min(held.name.epoch + 2, NUMBER_MAX))
         held.session.uses_log = True  # the log stores the messages' stamps

@@ -372,12 +372,16 @@ async def test_device_that_is_killed_before_it_claims_a_session_drops_it_when_it
     assert site.holders() == ["a"]
 
 
+@pytest.mark.parametrize("first", "ab")
 @pytest.mark.virtual_time
-async def test_kill_repeats_nothing_that_a_slow_client_acknowledged_a_second_before(site):
+async def test_kill_repeats_nothing_that_a_slow_client_acknowledged_a_second_before(site, first):
     await site.boot("ab")
-    client = await site.subscribed("a")
+    client = await site.subscribed(first)
     client.ignores = {packets.PUBLISH}
     await site.publish("b", numbers(0, 4), each_s=0.01)
+    client.got = []
+    assert await client.connect("a")
+    await asyncio.sleep(0.5)
     for packet in client.packets[:2]:
         client.send(packets.encode_ack(packets.PUBACK, packet[3]))
     await asyncio.sleep(1)

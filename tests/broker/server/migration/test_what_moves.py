@@ -116,3 +116,14 @@ async def test_programs_from_before_the_upgrade_keep_their_own_sessions_under_on
     await asyncio.sleep(1)
     assert [len(each.got) for each in programs.values()] == [6, 3]
     assert site.replicas() == {}
+
+
+async def test_jobs_of_an_abandoned_connection_go_to_the_worker_where_it_is_now(site):
+    await site.boot("ab")
+    worker = await site.subscribed("a", topic_filter="$share/g/t")
+    await asyncio.sleep(2)
+    worker.vanish()
+    await site.publish("a", numbers(0, 3))
+    assert await worker.connect("b")
+    await asyncio.sleep(10)
+    assert sorted(worker.got) == numbers(0, 3)

@@ -103,6 +103,9 @@ class Session:
         self.uses_log = False  # whether new messages at QoS 1 and 2 must wait in the delivery log
         self.reader: LogReader | None = None  # the log reader for those messages
         self.pauses = 0  # while above 0, the backlog in the log is not read: see `Router.pause`
+        self.is_contested = (
+            False  # whether its connection may be abandoned: another device has the client
+        )
         self.tracker: DeliveryTracker | None = None  # only if the session can migrate
         self.pasts: list[PastReplay] = []  # running `$past/` replays
         # Topics on which a retained message was sent from the queue, and so may have followed a newer value.
@@ -251,6 +254,7 @@ class Session:
         window = self.window
         return (
             self.output is not None
+            and not self.is_contested
             and not self._replay
             and window.has_room
             and len(window.shared) < self._limits.shared_in_flight_max

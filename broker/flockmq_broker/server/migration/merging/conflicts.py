@@ -111,10 +111,10 @@ class ConflictResolver:
             self._directory.repeat(held.row)
         elif held.session.output is not None:
             self._directory.remove(held.row)
-        elif not held.is_contested:
+        elif not held.session.is_contested:
             self._give_up(held, rival, was_half_open=was_half_open)
-        if held.session.output is not None and not held.is_contested:
-            held.is_contested = True
+        if held.session.output is not None and not held.session.is_contested:
+            held.session.is_contested = True
             self._host.spawn(self._watch_connection(held))
 
     def allows_merge(self, held: OwnedSession, device: str, terms: MergeTerms) -> bool:
@@ -168,7 +168,7 @@ class ConflictResolver:
         session, shares = held.session, self._host.router.shares
         shares.client_left(session)  # its jobs go to workers that are known to be alive
         is_alive = await held.sends_again()
-        held.is_contested = False
+        session.is_contested = False
         if session.output is not None:
             shares.client_connected(session)
         if not (held.is_owned and is_alive):
