@@ -139,6 +139,8 @@ async def _run(result: Result, checks: list[str], folder: Path, stack: ExitStack
         for each in group.values():
             each.start()
         await asyncio.sleep(START_S)
+    while has_hub and not site.is_bridged and ledger.now() < SETTLE_S:  # noqa: ASYNC110 - no event tells it
+        await asyncio.sleep(POLL_S)
 
     for client in clients.values():
         client.play(options.seconds)

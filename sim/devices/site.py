@@ -167,6 +167,12 @@ class Site(logging.Handler):
         """Return the nodes that run, by name."""
         return {name: each.node for name, each in self.devices.items() if each.node is not None}
 
+    @property
+    def is_bridged(self) -> bool:
+        """Whether a gateway has subscribed at the hub, which keeps no message for the site before that."""
+        bridges = [each for node in self.nodes().values() for each in node.statistics().bridges]
+        return any(each.state == "active" for each in bridges)
+
     @contextmanager
     def installed(self, log_level: int) -> Iterator[None]:
         """Give the nodes this site's network and disks, and tell their log from a level on in the story."""
