@@ -19,7 +19,7 @@ from flockmq_broker.mqtt.reason_codes import SESSION_TAKEN_OVER
 from flockmq_broker.server.migration.channel import MigrationChannel
 from flockmq_broker.server.migration.directory import SessionDirectory
 from flockmq_broker.server.migration.host import wait_until
-from flockmq_broker.server.migration.keys import session_key, unclaimed_key
+from flockmq_broker.server.migration.keys import session_key
 from flockmq_broker.server.migration.limits import MEET_S, NAMED_MAX, START_S
 from flockmq_broker.server.migration.merging.conflicts import ConflictResolver
 from flockmq_broker.server.migration.merging.filter_offers import accept_offer
@@ -87,6 +87,7 @@ class SessionMigration:
     async def stop(self) -> list[asyncio.Task[None]]:
         """Hand the sessions to the replica holder while the links are still up. Return the cancelled tasks."""
         await self.holder.leave()
+        self.holder.close()
         self.replica_holder.close()
         return self._host.close()
 
@@ -161,7 +162,6 @@ class SessionMigration:
         key = session_key(name, session.client) if address else None
         if key is not None and clean:
             self._end_lineages(key)
-            self._end_lineages(unclaimed_key(name))
         self.holder.on_connected(session, key, clean=clean)
         if (held := self.holder.sessions.get(name)) is not None:
             self._conflicts.absorb_other_lineages(held)

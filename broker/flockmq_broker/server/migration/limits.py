@@ -94,6 +94,8 @@ PAUSE_S_MAX: Final = 10.0
 PROOFS_MIN: Final = 2
 """Packets that each of two connections must send in turn to count as two clients. One may be a delayed packet of an
 abandoned connection."""
+UNCLAIMED_S: Final = 30.0
+"""How long after its start a device keeps unclaimed sessions from merges, so that its own programs can claim theirs."""
 MERGE_PROBES: Final = 3
 """Unanswered probes after which a merge waits until the other session is announced again."""
 SCANNED_MAX: Final = 20_000

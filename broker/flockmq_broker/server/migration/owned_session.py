@@ -100,7 +100,7 @@ class OwnedSession:
         """The vector up to which no message waits in the log."""
         self._in_log, self._in_queue = Checkpoints(), Checkpoints()
         """Checkpoints, numbered by log position and by journal serial respectively."""
-        session.uses_log |= session.output is None  # the log stores the messages' stamps
+        session.uses_log |= session.output is None  # see `SessionOwner.on_left`
         self.store()
         self.tracker.store()
 
@@ -140,9 +140,13 @@ class OwnedSession:
 
     @property
     def is_separate(self) -> bool:
-        """Whether the session is never merged with another lineage, since that may be another client's."""
-        name = self.name
-        return name.is_duplicate or name.key == unclaimed_key(self.session.client_id)
+        """Whether the session absorbs no other lineage, since that may be another client's."""
+        return self.name.is_duplicate or self.is_unclaimed
+
+    @property
+    def is_unclaimed(self) -> bool:
+        """Whether the session is from before an upgrade, and its client has not connected since."""
+        return self.name.key == unclaimed_key(self.session.client_id)
 
     @property
     def revision(self) -> int:
@@ -221,7 +225,7 @@ class OwnedSession:
         """Advance the `done` watermark, given that all messages up to `vector` have been routed to the session."""
         session, reader = self.session, self.session.reader
         oldest = session.oldest_serial
-        self.tracker.drop_finished()
+        self.tracker.stamps.drop_finished()
         # The replica also collects the messages that a client with No Local has published itself.
         if session.window.last_id != self._last_id or self._was_busy or session.skips_own:
             self.replica_status = max(self.replica_status, ReplicaStatus.WAITING)
@@ -242,5 +246,7 @@ class OwnedSession:
             self.done = queued.vector
         elif done := self._in_queue.take_upto(oldest or self._router.journal.next_serial()):
             self.done = done.vector
-        if self._unlogged is not None and (exact := self.tracker.done_within(self._unlogged)):
+        if self._unlogged is not None and (
+            exact := self.tracker.stamps.done_within(self._unlogged)
+        ):
             self.done = exact

@@ -19,6 +19,7 @@ from flockmq_broker.server.migration.host import wait_until
 from flockmq_broker.server.migration.keys import unclaimed_key
 from flockmq_broker.server.migration.limits import DRAIN_S, EXACT_MESSAGES_MAX, HAND_OVER_S
 from flockmq_broker.server.migration.merging.history import SessionHistory
+from flockmq_broker.server.migration.merging.queued_stamps import take_stored_stamps
 from flockmq_broker.server.migration.owned_session import (
     OwnedSession,
     SessionIdentity,
@@ -73,10 +74,12 @@ class SessionOwner:
         """Resume the stored sessions. An earlier release may have removed some of them in the meantime."""
         host = self._host
         histories = dict(host.take_stored("history", SessionHistory))
+        stamps = take_stored_stamps(host)
         for name, stored in host.take_stored("session", SessionIdentity):
             if (session := host.router.sessions.get(name)) is not None:
-                history = histories.get(name) or SessionHistory()
-                self._add(OwnedSession(host, session, stored, history))
+                history = histories.get(name) or SessionHistory(is_partial=True)
+                self._add(held := OwnedSession(host, session, stored, history))
+                held.tracker.stamps.restore(stamps)
             else:
                 host.store("session", name, None)
                 host.store("history", name, None)
@@ -85,7 +88,7 @@ class SessionOwner:
         host.spawn(self.reports.run(lambda: bool(self.sessions)))
 
     def with_key(self, key: int) -> OwnedSession | None:
-        """Return the session with a key."""
+        """Return the session with a key, or the one that would claim an unclaimed session with it."""
         return self._by_key.get(key)
 
     def hold(self, held: OwnedSession) -> None:
@@ -139,6 +142,11 @@ class SessionOwner:
         self.reports.wake()
         await wait_until(self._are_handed_over, HAND_OVER_S)
 
+    def close(self) -> None:
+        """Store what is only in memory, before the device stops."""
+        for held in self.sessions.values():
+            held.tracker.stamps.save()
+
     def _are_handed_over(self) -> bool:
         return self._directory.replica_holder not in self._host.linked or all(
             not held.wants_exact or held.replica_status is ReplicaStatus.NO_ROOM
@@ -184,7 +192,7 @@ class SessionOwner:
         ):
             # This epoch beats the replica holder's tombstone for an expired replica, but loses to a migration.
             self._set_epoch(held, min(held.name.epoch + 2, NUMBER_MAX))
-        held.session.uses_log = True  # the log stores the messages' stamps
+        held.session.uses_log = True  # a merge sorts and filters the log, but not the queue
         held.is_changed, held.wants_exact = True, held.session.waiting <= EXACT_MESSAGES_MAX
         self.reports.wake()
 
@@ -225,7 +233,8 @@ class SessionOwner:
 
     def _add(self, held: OwnedSession) -> None:
         self.sessions[held.session.client_id] = held
-        self.lineages[held.name.line] = self._by_key[held.name.key] = held
+        self.lineages[held.name.line] = held
+        self._by_key[held.name.key] = self._by_key[unclaimed_key(held.session.client_id)] = held
         self._directory.put(held.row)
         self.reports.wake()
 
@@ -241,6 +250,7 @@ class SessionOwner:
     def _unlist(self, held: OwnedSession, kind: RowKind) -> None:
         name = held.name
         del self.sessions[held.session.client_id], self.lineages[name.line], self._by_key[name.key]
+        self._by_key.pop(unclaimed_key(held.session.client_id), None)
         # Raise the epoch by only one. A stale session that expires must not end a migration that this device has not
         # learnt of yet.
         self._directory.put(

@@ -264,3 +264,17 @@ async def test_packet_ids_of_the_other_side_of_a_split_swallow_no_message(site):
     await site.publish("a", numbers(3, 6), qos=2)
     await site.heal()
     assert (client.got, client.unreleased) == (numbers(0, 6), set())
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+async def test_queued_messages_keep_their_stamps_over_a_restart(site, end):
+    await site.boot("abc")
+    client = await site.subscribed("a")
+    client.vanish()
+    device = await second_session(site, client)
+    await site.publish("a", [b"0"])
+    await asyncio.sleep(0.2)
+    await getattr(site, end)("a")
+    await site.heal()
+    await site.boot("a", 4)
+    assert (client.got, site.holders()) == ([b"0"], [device])

@@ -127,3 +127,17 @@ async def test_jobs_of_an_abandoned_connection_go_to_the_worker_where_it_is_now(
     assert await worker.connect("b")
     await asyncio.sleep(10)
     assert sorted(worker.got) == numbers(0, 3)
+
+
+async def test_session_from_before_the_upgrade_merges_into_one_that_began_meanwhile(site):
+    await site.boot("ab")
+    client = site.client()
+    site["a"].clients.router.migration = None
+    await client.connect("a")
+    await client.subscribe("t", 1)
+    await client.leave()
+    await site.publish("a", [b"0"])
+    await site.stop("a")
+    assert await client.connect("b") is False
+    await site.boot("a", 70)
+    assert (client.got, site.holders()) == ([b"0"], ["b"])

@@ -58,11 +58,13 @@ class BacklogMerge:
         held: OwnedSession,
         fetched: FetchedSession,
         other: SessionHistory,
+        line: int,
     ) -> None:
         self._host, self._held, self._fetched = host, held, fetched
         own = held.tracker.history
         ended = frozenset(each for each in fetched.filters if text_hash(each) in own.unsubscribed)
         filters = collected_filters(held.session.subscriptions)
+        own = own.assumed_whole() if line == held.name.line else own
         self._selection = MergeSelection(own, other, fetched.vector, filters, ended)
         self._other = _Cursor(fetched.reader)
         self._values: dict[str, bytes] = {}
@@ -79,7 +81,8 @@ class BacklogMerge:
             await self._select_page()
             if self._other.page:
                 await self._rewrite_backlog()
-            self._selection.commit(has_lost=state.has_lost or self._fetched.reader.lost > 0)
+            has_lost = state.has_lost or self._fetched.reader.lost > 0
+            self._selection.commit(held.tracker.history, has_lost=has_lost)
             held.on_merged()
         finally:
             host.router.resume(held.session)

@@ -9,10 +9,12 @@ duplicate, gets a lineage of its own, and is never merged with another lineage.
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING
 
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.server.migration.limits import NOTICE_ROWS_MAX, PROOFS_MIN
+from flockmq_broker.server.migration.host import MigrationError
+from flockmq_broker.server.migration.limits import NOTICE_ROWS_MAX, PROOFS_MIN, UNCLAIMED_S
 from flockmq_broker.server.migration.merging.filter_offers import make_offer
 from flockmq_broker.server.migration.transfer.search import Source, sources_of
 from flockmq_broker.server.migration.wire import FilterOffer, RowKind
@@ -45,6 +47,7 @@ class ConflictResolver:
     ) -> None:
         self._host, self._channel, self._directory = host, channel, directory
         self._owner, self._merger = owner, merger
+        self._started_s = time.monotonic()
 
     def rival(self, held: OwnedSession) -> Source | None:
         """Return the highest claim of another device that supersedes a session; None if there is none."""
@@ -118,7 +121,13 @@ class ConflictResolver:
             self._host.spawn(self._watch_connection(held))
 
     def allows_merge(self, held: OwnedSession, device: str, terms: MergeTerms) -> bool:
-        """Return whether a device may absorb a session: not if its client has spoken here since it connected there."""
+        """Return whether a device may absorb a session: not if its client has spoken here since it connected there.
+
+        Raises:
+            MigrationError: The session is unclaimed, and may be that of a local program which is about to reconnect.
+        """
+        if held.is_unclaimed and time.monotonic() < self._started_s + UNCLAIMED_S:
+            raise MigrationError("the session may belong to a program of this device")
         if (silent_s := held.silent_s) is None or (
             terms.connected_s is not None and silent_s > terms.connected_s
         ):

@@ -111,6 +111,8 @@ class SessionHistory(Struct, array_like=True):
     """The epoch at which the client began the session with a clean start, which discards older sessions; else 0."""
     awaited: frozenset[str] = frozenset()
     """The devices whose sessions may have messages that this one lacks, since it came from their incomplete replica."""
+    is_partial: bool = False
+    """Whether the session is older than its history, since it came from release 0.4.0."""
 
     def has_collected(self, topic: str, stamp: Stamp) -> bool:
         """Return whether a message is in the session, is done, or will be collected when it arrives."""
@@ -153,6 +155,15 @@ class SessionHistory(Struct, array_like=True):
         self.collected = tuple(
             span.without(gap) if span.upto is None else span for span in self.collected
         )
+
+    def assumed_whole(self) -> SessionHistory:
+        """Return the history to compare with a session of the same lineage, which has the same beginning."""
+        if not self.is_partial or self.awaited:
+            return self
+        spans = (
+            span if span.upto is not None else replace(span, after={}) for span in self.collected
+        )
+        return replace(self, collected=tuple(spans))
 
     def lacks(self, gap: StreamGap) -> bool:
         """Return whether some of these messages are in a gap of the session."""

@@ -16,6 +16,7 @@ from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mqtt.packets import PUBREL, encode_ack
 from flockmq_broker.server.migration.host import MigrationError, wait_until
+from flockmq_broker.server.migration.keys import unclaimed_key
 from flockmq_broker.server.migration.limits import (
     ASK_AGAIN_S,
     CALL_S,
@@ -71,9 +72,13 @@ class SessionMerger:
     def others(self, held: OwnedSession) -> list[Source]:
         """Return the sessions and replicas that a session may absorb, highest epoch first."""
         name, directory = held.name, self._directory
+        sources = sources_of(directory, name.key)
+        if not (held.is_separate or held.tracker.history.clean_epoch):
+            unclaimed = sources_of(directory, unclaimed_key(held.session.client_id))
+            sources += [each for each in unclaimed if each.row.has is RowKind.SESSION]
         return [
             source
-            for source in sources_of(directory, name.key)
+            for source in sources
             if directory.can_merge(source.device)
             and (
                 source.owner != self._host.device
@@ -102,7 +107,7 @@ class SessionMerger:
         try:
             async with self._slots, held.merge_lock:
                 if (device := self._directory.replica_holder) in self._host.linked:
-                    await self._absorb(held, device, held.name.line)
+                    await self._absorb(held, device, held.row)
         except MigrationError as error:
             logger.info("the session of %s is not repaired: %s", held.session.client_id, error)
         finally:
@@ -143,7 +148,7 @@ class SessionMerger:
         host, name, line = self._host, held.session.client_id, source.row.line
         try:
             async with self._slots, held.merge_lock:
-                fetched = await self._absorb(held, source.device, line)
+                fetched = await self._absorb(held, source.device, source.row)
         except MigrationError as error:
             logger.info("the sessions of %s cannot be merged yet: %s", name, error)
             return False
@@ -160,20 +165,22 @@ class SessionMerger:
                 host.log.withdraw_loss(ReaderKind.CLIENT, name, LossCause.NOT_IN_COPY)
         return await self._release(source, holders, fetched.state.revision)
 
-    async def _absorb(self, held: OwnedSession, device: str, line: int) -> FetchedSession | None:
+    async def _absorb(
+        self, held: OwnedSession, device: str, row: DirectoryRow
+    ) -> FetchedSession | None:
         """Merge the session or replica that a device has. Return None if it has none, or another client uses it."""
         host, name = self._host, held.session.client_id
         if not await wait_until(lambda: not host.is_joining, CALL_S):
             raise MigrationError("this device is still joining the fleet")
         age_s = None if held.connected_s is None else time.monotonic() - held.connected_s
-        request = OpenRequest(name, held.name.key, line, None, MergeTerms(age_s))
+        request = OpenRequest(name, row.key, row.line, None, MergeTerms(age_s))
         fetched = await SessionFetch(host, self._channel, device, request).run()
         if fetched is None:
             return None
         if not held.is_owned or fetched.state.history is None:
             host.log.close(fetched.reader)
             return None
-        merge = BacklogMerge(host, held, fetched, fetched.state.history)
+        merge = BacklogMerge(host, held, fetched, fetched.state.history, row.line)
         await merge.run()
         logger.info("the session of %s has taken %d messages from %s", name, merge.taken, device)
         return fetched

@@ -3,7 +3,7 @@
 A message is taken unless the session has collected it, too. The client has acknowledged what the other session has
 collected and no longer has: in each stream, everything before the first message that waits.
 
-A message that was in a queue when its device restarted has no stamp. It is left out if the session has collected all
+A message may have no stamp, as after a kill or an upgrade. It is left out if the session has collected all
 that the other one has, as after a migration. This module reads no clock and does no I/O.
 """
 
@@ -63,13 +63,14 @@ class MergeSelection:
         is_wanted = matches_any(self._filters, topic) or not matches_any(self._ended, topic)
         return is_needed and is_wanted
 
-    def commit(self, *, has_lost: bool) -> None:
+    def commit(self, own: SessionHistory, *, has_lost: bool) -> None:
         """Add the other history to the session's own. With `has_lost`, a missing message may not be acknowledged."""
-        own, other = self._own, self._other
+        other = self._other
         own.merges += 1
         own.add_acknowledged(other.acknowledged)
-        if self._is_exact and not has_lost:
+        if not has_lost:
             own.add_collected(self._other_spans)
+        if self._is_exact and not has_lost:
             own.add_acknowledged(other.up_to(self._done))
 
     def _is_needed(self, topic: str, stamp: Stamp, vector: VersionVector) -> bool:

@@ -1,8 +1,4 @@
-"""Follows the messages of a session that can migrate: keeps its history, and skips what its client has had elsewhere.
-
-A queued message has no identity of its own, so the tracker remembers the stamps of those in the session's queue and
-window. These are in memory only. While the client is away, messages wait in the delivery log, which stores stamps.
-"""
+"""Follows the messages of a session that can migrate: keeps its history, and skips what its client has had."""
 
 from __future__ import annotations
 
@@ -15,17 +11,15 @@ from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.server.clients.sessions.migration_interface import DeliveryTracker
 from flockmq_broker.server.migration.limits import (
     ENDED_FILTERS_MAX,
-    EXACT_MESSAGES_MAX,
     MEET_S,
     PAUSE_S_MAX,
 )
-from flockmq_broker.server.migration.merging.history import exclude
+from flockmq_broker.server.migration.merging.queued_stamps import QueuedStamps
 from flockmq_broker.server.migration.tap import collected_filters
 
 if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
-    from flockmq_broker.server.migration.checkpoints import VersionVector
     from flockmq_broker.server.migration.host import MigrationHost
     from flockmq_broker.server.migration.merging.history import SessionHistory
     from flockmq_broker.storage.delivery_log.entry import Stamp
@@ -34,8 +28,6 @@ __all__ = ["SessionTracker"]
 
 _BURST_S: Final = 1.0
 """Subscriptions that follow each other within this time share a span of the history."""
-_SPARE_STAMPS: Final = 256
-"""Stamps of finished messages that may pile up, so that they are dropped in batches."""
 
 
 class SessionTracker(DeliveryTracker):
@@ -43,16 +35,12 @@ class SessionTracker(DeliveryTracker):
 
     def __init__(self, host: MigrationHost, session: Session, history: SessionHistory) -> None:
         self.history = history
-        self.stamps: dict[int, Stamp] = {}
-        """By journal serial, in order: the stamps of the messages in the session's queue and window."""
+        self.stamps = QueuedStamps(host, session)
         self.unstamped = 0
         """The number of messages without a stamp so far, such as jobs at QoS 2. No other session collects these."""
-        self.last_done: Stamp | None = None
-        """The newest message that the client has acknowledged together with all before it."""
         self.connected_clock = 0
         """The hybrid clock at which the client last connected."""
         self._host, self._session = host, session
-        self._stamps_max = _SPARE_STAMPS
         self._subscribed_s = self._repair_began_s = self._repaired_s = -math.inf
         self._resume_timer: asyncio.TimerHandle | None = None
         self._resume_s = 0.0
@@ -64,6 +52,7 @@ class SessionTracker(DeliveryTracker):
     def close(self) -> None:
         """Detach from the session, and delete the stored history."""
         self.resume()
+        self.stamps.close()
         self._session.tracker = None
         self._host.router.stamp_users -= 1
         self._host.store("history", self._session.client_id, None)
@@ -141,40 +130,8 @@ class SessionTracker(DeliveryTracker):
         """Record the stamp of a message that has entered the session's queue or window."""
         if stamp is None:
             self.unstamped += 1
-            return
-        self.stamps[serial] = stamp
-        if len(self.stamps) > self._stamps_max:
-            self.drop_finished()
-
-    def drop_finished(self) -> None:
-        """Drop the stamps of acknowledged messages, and advance `last_done`."""
-        session = self._session
-        in_flight, queue = set(session.window.serials.values()), session.queue.messages
-        first_queued, oldest = queue[0][3] if queue else math.inf, session.oldest_serial or math.inf
-        finished: list[int] = []
-        for serial, stamp in self.stamps.items():
-            if serial >= first_queued:
-                break
-            if serial < oldest:
-                self.last_done = stamp
-            if serial not in in_flight:
-                finished.append(serial)
-        for serial in finished:
-            del self.stamps[serial]
-        self._stamps_max = 2 * len(self.stamps) + _SPARE_STAMPS
-
-    def done_within(self, vector: VersionVector) -> VersionVector | None:
-        """Return the part of a vector before the first unfinished message of each stream, after `drop_finished`.
-
-        Returns None if nothing waits, too much does, or a message has no stamp.
-        """
-        unfinished = len(self._session.window.serials) + len(self._session.queue.messages)
-        if not 0 < len(self.stamps) == unfinished <= EXACT_MESSAGES_MAX:
-            return None
-        done = dict(vector)
-        for stamp in self.stamps.values():
-            exclude(done, stamp)
-        return done
+        else:
+            self.stamps.add(serial, stamp)
 
     # Pauses.
 

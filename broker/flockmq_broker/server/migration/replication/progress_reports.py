@@ -201,7 +201,7 @@ class ProgressReporter:
                 held.replica_status = max(held.replica_status, ReplicaStatus.MISSING)
                 held.reported = {}
             has_news = held.replica_status is ReplicaStatus.WAITING and (
-                held.done != held.reported or held.tracker.last_done is not None
+                held.done != held.reported or held.tracker.stamps.last_done is not None
             )
             is_missing = (
                 held.replica_status >= ReplicaStatus.MISSING and held.retry_after_s <= now_s
@@ -214,9 +214,9 @@ class ProgressReporter:
                 report.vectors.append(dict(held.done.items() - held.reported.items()))
             session = held.session.client_id
             state = held.version, held.standing, held.wants_exact, vector_indexes[pair]
-            progress = held.tracker.history.merges, held.tracker.last_done
+            progress = held.tracker.history.merges, held.tracker.stamps.last_done
             report.sessions.append(SessionProgress(session, name.key, name.line, *state, *progress))
-            held.is_changed, held.tracker.last_done = False, None
+            held.is_changed, held.tracker.stamps.last_done = False, None
             due.append((held, held.done))
         if not due:
             return

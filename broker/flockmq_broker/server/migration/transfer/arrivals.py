@@ -144,7 +144,9 @@ class Arrivals:
         identity = SessionIdentity(
             request.key, request.line, epoch, state.ahead_ms, others, state.is_duplicate
         )
-        held = OwnedSession(host, session, identity, state.history or SessionHistory())
+        held = OwnedSession(
+            host, session, identity, state.history or SessionHistory(is_partial=True)
+        )
         held.doubtful_ids = doubtful
         for entry in fetched.in_flight:
             if entry.clock in session.window.serials:

@@ -160,12 +160,13 @@ class SessionTransfer:
         self._revision = held.revision
         in_flight, serials = session.window.unfinished(), session.window.serials
         self._head.extend(
-            (packet_id, message, tracker.stamps.get(serials[packet_id]))
+            (packet_id, message, tracker.stamps.by_serial.get(serials[packet_id]))
             for packet_id, message in in_flight
             if message is not None
         )
         self._head.extend(
-            (0, message, tracker.stamps.get(serial)) for serial, message in session.unsent()
+            (0, message, tracker.stamps.by_serial.get(serial))
+            for serial, message in session.unsent()
         )
         released = [packet_id for packet_id, each in in_flight if each is None]
         is_exact = (session.output is None or self._visit is not None) and not held.doubtful_ids

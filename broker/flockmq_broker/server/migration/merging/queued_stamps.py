@@ -1,0 +1,113 @@
+"""The stamps of the messages in a session's queue and window, which have no room for them.
+
+A stamp is stored if its message is still unfinished after SAVE_S, so a client that keeps up causes no writes. A message
+whose stamp is lost with its device may be repeated after a merge.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import deque
+from itertools import takewhile
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.server.migration.limits import EXACT_MESSAGES_MAX
+from flockmq_broker.server.migration.merging.history import exclude
+from flockmq_broker.storage.delivery_log.entry import Stamp
+
+if TYPE_CHECKING:
+    from flockmq_broker.server.clients.sessions.session import Session
+    from flockmq_broker.server.migration.checkpoints import VersionVector
+    from flockmq_broker.server.migration.host import MigrationHost
+
+__all__ = ["QueuedStamps", "take_stored_stamps"]
+
+SAVE_S: Final = 0.1
+"""Longer than a client on a local network takes to acknowledge a message."""
+
+
+def take_stored_stamps(host: MigrationHost) -> dict[int, Stamp]:
+    """Return the stamps of all sessions by journal serial, and delete them. `restore` stores them again."""
+    stamps: dict[int, Stamp] = {}
+    for name, batch in host.take_stored("stamps", dict[int, Stamp]):
+        stamps |= batch
+        host.store("stamps", name, None)
+    return stamps
+
+
+class QueuedStamps:
+    """The stamps of one session's unfinished messages."""
+
+    def __init__(self, host: MigrationHost, session: Session) -> None:
+        self.by_serial: dict[int, Stamp] = {}
+        """The stamps by journal serial, in order."""
+        self.last_done: Stamp | None = None
+        """The newest message that the client has acknowledged together with all before it."""
+        self._host, self._session = host, session
+        self._batches: deque[int] = deque()
+        """The last serial of each stored batch, which is also its name."""
+        self._saved_serial = 0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def restore(self, stored: dict[int, Stamp]) -> None:
+        """Take the stamps of the session's messages from those that were stored."""
+        session = self._session
+        serials = [*session.window.serials.values(), *(each[3] for each in session.queue.messages)]
+        self.by_serial = {serial: stored[serial] for serial in sorted(serials) if serial in stored}
+        self.save()
+
+    def add(self, serial: int, stamp: Stamp) -> None:
+        """Record the stamp of the newest message."""
+        self.by_serial[serial] = stamp
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(SAVE_S, self.save)
+
+    def save(self) -> None:
+        """Store the new stamps whose messages are unfinished."""
+        self._cancel_timer()
+        self.drop_finished()
+        stamps = self.by_serial
+        if new := list(takewhile(self._saved_serial.__lt__, reversed(stamps))):
+            self._saved_serial = new[0]
+            self._batches.append(new[0])
+            self._host.store("stamps", str(new[0]), {serial: stamps[serial] for serial in new})
+
+    def close(self) -> None:
+        """Delete the stored stamps."""
+        self._cancel_timer()
+        self._delete_before(math.inf)
+
+    def drop_finished(self) -> None:
+        """Drop the stamps of acknowledged messages, and advance `last_done`."""
+        session = self._session
+        in_flight, queue = set(session.window.serials.values()), session.queue.messages
+        first_queued, oldest = queue[0][3] if queue else math.inf, session.oldest_serial or math.inf
+        for serial in list(takewhile(lambda each: each < first_queued, self.by_serial)):
+            if serial < oldest:
+                self.last_done = self.by_serial[serial]
+            if serial not in in_flight:
+                del self.by_serial[serial]
+        self._delete_before(oldest)
+
+    def done_within(self, vector: VersionVector) -> VersionVector | None:
+        """Return the part of a vector before the first unfinished message of each stream, after `drop_finished`.
+
+        Returns None if nothing waits, too much does, or a message has no stamp.
+        """
+        unfinished = len(self._session.window.serials) + len(self._session.queue.messages)
+        if not 0 < len(self.by_serial) == unfinished <= EXACT_MESSAGES_MAX:
+            return None
+        done = dict(vector)
+        for stamp in self.by_serial.values():
+            exclude(done, stamp)
+        return done
+
+    def _delete_before(self, serial: float) -> None:
+        while self._batches and self._batches[0] < serial:
+            self._host.store("stamps", str(self._batches.popleft()), None)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
