@@ -428,8 +428,8 @@ class Bridge:
             sent=self._progress.next_report(everything=has_all),
             has_all=has_all,
             filters=self._filters.both if has_all else None,
-            prefixes=self._at.prefixes,
-            term=(self._owner.incarnation, self._role_changes),
+            prefixes=self._at.prefixes if has_all else NO_PREFIXES,
+            term=(self._owner.incarnation, self._role_changes) if has_all else None,
         )
         self._publish_claim(claim)
 
@@ -533,9 +533,11 @@ class Bridge:
     def _warning(self) -> str:
         """A warning if another gateway has other filters or prefixes. Both then keep claiming, so both report it."""
         for device, claim in self._claims.others(time.monotonic_ns()).items():
+            if claim.filters is None:
+                continue
             if claim.prefixes != self._at.prefixes:
                 return f"{device} has other prefixes for this bridge, so a takeover changes topics; make them equal"
-            if claim.filters is not None and claim.filters != self._filters.both:
+            if claim.filters != self._filters.both:
                 return f"{device} has other filters for this bridge, so messages may be late or lost; make them equal"
         return ""
 

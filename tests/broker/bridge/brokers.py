@@ -334,6 +334,8 @@ class HostedBroker:
         self.refusals = 0
         self.answer = lambda topic, payload: None
         """Returns an answer that overrides the habits, or None."""
+        self.busy_for = set()
+        """The client ids whose connections it refuses as "server busy"."""
         self.sessions = {}
         """The subscribed filters, by client id."""
         self._connections = {}
@@ -408,6 +410,10 @@ class HostedBroker:
         mqtt5 = self.habits.mqtt5
         if not mqtt5 and (connect.options or connect.bridge):
             writer.write(packets.encode_connack(1))
+            writer.close()
+            return
+        if connect.client_id in self.busy_for:
+            writer.write(packets.encode_connack(reason_codes.SERVER_BUSY, []))
             writer.close()
             return
         is_kept = self.habits.keeps_sessions and not connect.clean

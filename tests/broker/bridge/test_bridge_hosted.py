@@ -52,13 +52,13 @@ class Site:
 
     def __init__(self, directory, broker, inward=IN, outward=OUT, **options):
         address = BrokerAddress("127.0.0.1", broker.port)
-        self._at = BridgeAt("cloud", "home", address, inward, outward, **options)
+        self.at = BridgeAt("cloud", "home", address, inward, outward, **options)
         self._directory = directory
         self._network = Network()
         self.nodes = self._network.nodes
 
     async def start(self, name):
-        at = self._at._replace(memory=self._directory / f"{name}.json")
+        at = self.at._replace(memory=self._directory / f"{name}.json")
         node = await start(name, self._directory, bridges=[at], durability=Durability.PROCESS)
         self.nodes[name] = node
         return node
@@ -121,6 +121,14 @@ async def publish(node, topic, payloads, **options):
 async def drained(node, within_s=60):
     await asyncio.sleep(0.2)
     await until(lambda: not status(node).waiting, "an empty backlog", within_s)
+
+
+async def add_standby(site):
+    node = await site.start("b")
+    await site.heal()
+    await asyncio.sleep(10)
+    assert [status(each).state for each in site.nodes.values()] == ["active", "standby"]
+    return node
 
 
 def last_copies(payloads):
@@ -245,6 +253,26 @@ async def test_values_that_changed_at_the_broker_win_after_a_restart(tmp_path, h
         assert len(broker.accepted) == sent
 
 
+async def test_newer_value_survives_while_the_broker_is_too_busy_for_a_query(tmp_path):
+    async with bridged(tmp_path, AWS) as (broker, site, node):
+        await publish(node, "both/x", [b"old"], retained=True)
+        await drained(node)
+        await site.stop("a")
+        broker.retained["both/x"], broker.busy_for = b"new", {"flockmq-a-cloud-ask"}
+        again = await site.start("a")
+        await asyncio.sleep(20)
+        broker.busy_for.clear()
+        await until(lambda: values(again) == broker.retained == {"both/x": b"new"}, "the value")
+
+
+async def test_gateways_with_different_prefixes_say_so(tmp_path):
+    async with bridged(tmp_path, EMQX) as (_, site, node):
+        site.at = site.at._replace(prefixes=TopicPrefixes(remote="north/"))
+        standby = await add_standby(site)
+        assert "b has other prefixes" in status(node).last_failure
+        assert "a has other prefixes" in status(standby).last_failure
+
+
 async def test_broker_that_keeps_the_session_but_goes_back_in_time_gets_the_values(tmp_path):
     """So does a Mosquitto that is killed, and loads its last autosave."""
     async with bridged(tmp_path, EMQX) as (broker, _, node):
@@ -300,14 +328,6 @@ async def test_two_way_message_that_only_the_standby_has_is_sent_and_does_not_re
         await until(lambda: status(node).counters.get("echoes") == 1, "its echo")
         assert received.payloads("both/event") == [b"1"]
         assert not losses(standby)
-
-
-async def add_standby(site):
-    node = await site.start("b")
-    await site.heal()
-    await asyncio.sleep(10)
-    assert [status(each).state for each in site.nodes.values()] == ["active", "standby"]
-    return node
 
 
 @pytest.mark.parametrize("fate", ["stays", "restarts", "never returns"])

@@ -27,6 +27,8 @@ ALONE_S: Final = 10.0
 30 s after which Docker gives up by default."""
 DETOUR_S: Final = 60.0
 """How long a neighbour may be reachable only through other devices, while both sides redial. An estimate."""
+BACKLOG_S: Final = 60.0
+"""How long messages may wait for a connected broker that refuses some of them. An estimate, not measured."""
 SLOW_MS: Final = 250.0
 """Round-trip time above which a link is slow. Mobile networks need up to 100 ms, and other continents 200 ms."""
 SLOW_S: Final = 10.0
@@ -158,6 +160,12 @@ def _links(
                 "bridge", f"the bridge {bridge.name} is {bridge.state}", bridge.last_failure,
                 f"check that the broker on {bridge.address} runs, and its settings in device.toml",
                 about=bridge.name, after_s=ALONE_S,
+            )  # fmt: skip
+        elif bridge.waiting and bridge.last_failure:
+            yield ProblemFinding(
+                "bridge_backlog", f"messages wait for the bridge {bridge.name}", bridge.last_failure,
+                f"check the limits and access rules of the broker on {bridge.address}", NOTE,
+                about=bridge.name, after_s=BACKLOG_S,
             )  # fmt: skip
     if report.counters.get("steady_late_s", 0) > LATE_SHARE * report.uptime_s:
         late_s = report.counters["steady_late_s"]

@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from flockmq_broker.base.runtime.host_lookup import HostLookup
 
 __all__ = [
+    "LOGIN_REFUSED",
     "STABLE_S_MIN",
     "BrokerAddress",
     "BrokerRefusedError",

@@ -55,7 +55,7 @@ class Claim(msgspec.Struct, frozen=True, omit_defaults=True):
     has_all: bool = False
     """Whether `sent` covers all streams, not only the streams that have advanced recently."""
     filters: BridgeFilterSets | None = None
-    """The gateway's filters. Included only while it receives claims from another device."""
+    """The gateway's filters. This field and the next two are included only while it hears another gateway."""
     prefixes: TopicPrefixes = NO_PREFIXES
     term: tuple[int, int] | None = None
     """The gateway's incarnation, and how often its role has changed in it; None from releases up to 0.4.0."""

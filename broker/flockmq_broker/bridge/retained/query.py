@@ -26,7 +26,8 @@ from flockmq_broker.bridge.client.subscriptions import in_packets
 from flockmq_broker.bridge.prefixes import NO_PREFIXES
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.broker_packets import read_suback
-from flockmq_broker.mqtt.reason_texts import FAILURE
+from flockmq_broker.mqtt.reason_codes import QUOTA_EXCEEDED
+from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
 from flockmq_broker.mqtt.topic_aliases import NO_ALIASES
 
 if TYPE_CHECKING:
@@ -87,8 +88,8 @@ class RetainedQuery:
         """Whether the connection uses MQTT 5."""
         self._values: dict[str, bytes | None] = {}
         self._bytes = 0
-        self._rejected = False
-        """Whether the broker has rejected a subscription."""
+        self._failure: int | None = None
+        """The reason code with which the broker has rejected a subscription."""
 
     async def run(self, filters: Sequence[str]) -> dict[str, bytes | None]:
         """Return the retained payloads on all topics that match one of the filters.
@@ -96,9 +97,10 @@ class RetainedQuery:
         A payload is None if it is too large for the mesh, or if the result would exceed BYTES_MAX.
 
         Raises:
-            OSError: The broker cannot be reached, rejects a subscription, or does not answer in time.
+            PermissionError: The broker's access rules forbid a subscription.
+            OSError: The broker cannot be reached, is over a quota, or does not answer in time.
         """
-        self._values, self._bytes, self._rejected = {}, 0, False
+        self._values, self._bytes, self._failure = {}, 0, None
         self.properties, self.too_long = {}, set()
         client = await connect(self._lookup, self._tls, self._connect_packet(), self)
         self._mqtt5 = client.mqtt5
@@ -128,7 +130,9 @@ class RetainedQuery:
             await _wait_for_replies(client)
             if self._limits_subscriptions or start + step >= len(filters):
                 await self._until_quiet(quiet_s)
-            if self._rejected:
+            if self._failure == QUOTA_EXCEEDED:
+                raise ConnectionError(f"it rejects a subscription: {reason_text(QUOTA_EXCEEDED)}")
+            if self._failure is not None:
                 raise PermissionError("it rejects a subscription; see its access rules")
             if self._limits_subscriptions:
                 for batch in batches:
@@ -153,7 +157,7 @@ class RetainedQuery:
         """Handle a retained value, or the answer to SUBSCRIBE."""
         if kind == packets.SUBACK:
             codes = read_suback(body, mqtt5=self._mqtt5)
-            self._rejected = self._rejected or any(code >= FAILURE for code in codes)
+            self._failure = next((code for code in codes if code >= FAILURE), self._failure)
         elif kind in {packets.PUBLISH, packets.OVERSIZED} and flags & packets.FLAG_RETAIN:
             properties = b""
             try:

@@ -20,10 +20,12 @@ from __future__ import annotations
 import asyncio
 import math
 from contextlib import suppress
+from itertools import count
 from typing import TYPE_CHECKING, Final, Protocol
 
 from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.logs import get_logger
+from flockmq_broker.bridge.client.mqtt_client import LOGIN_REFUSED, BrokerRefusedError
 from flockmq_broker.bridge.retained.properties import are_equal
 from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
 
@@ -55,13 +57,15 @@ LATE_S: Final = 40.0
 """How late a queued message may come: nats-server repeats after 30 s what it has sent into a lost connection."""
 SLICE: Final = 500
 """Values compared in one turn of the event loop: about a millisecond."""
-ATTEMPTS: Final = 3
-"""Attempts to query a broker that does not answer."""
+ATTEMPTS: Final = 7
+"""Attempts to query a broker that is busy or does not answer: about a minute. Giving up may overwrite newer values."""
+FORBIDDEN_ATTEMPTS: Final = 3
+"""Attempts if the broker forbids the query. With MQTT 3.1.1, too many subscriptions look the same."""
 DISCONNECTIONS_MAX: Final = 2
 """Disconnections during queries before querying is given up. A stopping broker also disconnects, but not twice."""
 RETRY_S: Final = 1.0
-"""Time between query attempts. If the broker is stopping, the connection closes meanwhile, which ends reconciliation.
-"""
+"""Pause after the first failed query; it doubles each time. If the broker is stopping, the connection closes meanwhile,
+which ends reconciliation."""
 
 
 class SyncOwner(Protocol):
@@ -274,22 +278,30 @@ class RetainedSync:
             return None
         self._outward.remember_acknowledged(enabled=True)
         self._inward.remember_received(enabled=True)
-        for left in reversed(range(ATTEMPTS)):
+        for attempt in count(1):
             self._is_querying = True
             try:
                 answers = await self._query.run(filters)
             except OSError as error:
-                problem = error_text(error)
+                if attempt >= (FORBIDDEN_ATTEMPTS if _is_forbidden(error) else ATTEMPTS):
+                    text = "cannot query the retained values of the foreign broker: %s"
+                    logger.info(text, error_text(error))
+                    break
             else:
                 self._disconnections, self._was_answered = 0, True
                 return answers
             finally:
                 self._is_querying = False
-            if left:
-                await asyncio.sleep(RETRY_S)
+            await asyncio.sleep(RETRY_S * 2 ** (attempt - 1))
         self._was_answered = False
-        logger.info("cannot query the retained values of the foreign broker: %s", problem)
         return None
+
+
+def _is_forbidden(error: OSError) -> bool:
+    """Return whether a query has failed because of the broker's access rules."""
+    if isinstance(error, BrokerRefusedError):
+        return error.code in LOGIN_REFUSED
+    return isinstance(error, PermissionError)
 
 
 async def _in_slices(topics: Sequence[str]) -> AsyncIterator[str]:

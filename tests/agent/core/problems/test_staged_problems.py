@@ -150,6 +150,10 @@ STAGED = [
         {"bridges": [{"name": "plant", "state": "away", "last_failure": "refused"}]},
     ),
     Staged(
+        "a: messages wait for the bridge plant", "quota exceeded", "check the limits",
+        {"bridges": [{"name": "plant", "state": "active", "waiting": 9, "last_failure": "quota exceeded"}]},
+    ),
+    Staged(
         "a: the hub h:1883 is not connected", "no answer", "check that its broker runs",
         {"hubs": [{"name": "h:1883", "last_failure": "no answer"}]},
     ),
