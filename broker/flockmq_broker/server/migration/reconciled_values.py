@@ -6,6 +6,7 @@ doubt, a migrated session gets the value after its backlog, unless the value has
 
 from __future__ import annotations
 
+import heapq
 import time
 from collections import OrderedDict
 from typing import TYPE_CHECKING
@@ -54,6 +55,16 @@ class ReconciledValues:
             and (value := retained.get(topic)) is not None
             and value.clock == clock
         }
+
+    def deletions(self, matches: Callable[[str], bool]) -> RetainedVersions:
+        """Return the versions of the newest deletions on matching topics, which a new subscriber does not get."""
+        deleted = [
+            (topic, value)
+            for topic, value in self._mesh.retained.items()
+            if not value.payload and matches(topic)
+        ]
+        newest = heapq.nlargest(RECONCILED_MAX, deleted, key=lambda each: each[1].clock)
+        return {topic: (*value.version, False) for topic, value in newest}
 
     def lacking(self, versions: RetainedVersions) -> UnconfirmedValues:
         """Return the subset of another device's reconciled values that has not reached this device."""

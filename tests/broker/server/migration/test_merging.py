@@ -278,3 +278,29 @@ async def test_queued_messages_keep_their_stamps_over_a_restart(site, end):
     await site.heal()
     await site.boot("a", 4)
     assert (client.got, site.holders()) == ([b"0"], [device])
+
+
+@pytest.mark.parametrize("returns", ["owner", "replica holder"])
+async def test_deletion_that_fell_between_two_sessions_reaches_the_client(site, returns):
+    await site.boot("abc")
+    client, holder = await site.subscribed("a"), site.keeper_of("a")
+    device = site.other_than("a", holder)
+    await site.publish("a", [b"on"], retained=True)
+    await client.leave()
+    for each in ("a", holder):
+        await site.kill(each)
+    await site.publish(device, [b""], retained=True)
+    await site.stop(device)
+    await site.boot(device, 4)
+    assert await client.connect(device) is False
+    await client.subscribe("t", 1)
+    await site.boot(["a" if returns == "owner" else holder], 20)
+    assert (client.got[0], client.got[-1]) == (b"on", b"")
+
+
+async def test_two_clients_are_told_apart_although_replicas_follow_their_epochs(site):
+    await site.boot("abcd")
+    await site.subscribed("a")
+    await site.client().connect("b")
+    await asyncio.sleep(5)
+    assert site.sessions("a").duplicates == ("c on b",)

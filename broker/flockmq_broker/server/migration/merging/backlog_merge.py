@@ -13,9 +13,11 @@ from copy import copy
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.wire.hashes import text_hash
+from flockmq_broker.server.clients.sessions.migration_interface import is_transferable
 from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.limits import CALL_S, PAGE_BYTES, PAGE_MESSAGES
 from flockmq_broker.server.migration.merging.filter_offers import add_filters
+from flockmq_broker.server.migration.merging.history import matches_any
 from flockmq_broker.server.migration.merging.selection import MergeSelection
 from flockmq_broker.server.migration.tap import collected_filters
 from flockmq_broker.server.migration.transfer.fetch import check_room
@@ -63,7 +65,7 @@ class BacklogMerge:
         self._host, self._held, self._fetched = host, held, fetched
         own = held.tracker.history
         ended = frozenset(each for each in fetched.filters if text_hash(each) in own.unsubscribed)
-        filters = collected_filters(held.session.subscriptions)
+        filters = self._filters = collected_filters(held.session.subscriptions)
         own = own.assumed_whole() if line == held.name.line else own
         self._selection = MergeSelection(own, other, fetched.vector, filters, ended)
         self._other = _Cursor(fetched.reader)
@@ -81,6 +83,7 @@ class BacklogMerge:
             await self._select_page()
             if self._other.page:
                 await self._rewrite_backlog()
+            self._repeat_current_values()
             has_lost = state.has_lost or self._fetched.reader.lost > 0
             self._selection.commit(held.tracker.history, has_lost=has_lost)
             held.on_merged()
@@ -118,7 +121,6 @@ class BacklogMerge:
         merged = log.open(ReaderKind.ARRIVING, f"merged {self._fetched.reader.name}", stored=False)
         try:
             await self._interleave(_Cursor(backlogs.reader_of(session)), merged)
-            self._repeat_current_values(merged)
             check_room(merged)
         except BaseException:
             log.close(merged)
@@ -140,16 +142,23 @@ class BacklogMerge:
                 pages = [page for page in (other.page, own.page) if page]
                 log.append([merged], min(pages, key=lambda page: _clock(page[0])).popleft())
 
-    def _repeat_current_values(self, merged: LogReader) -> None:
-        """Append the retained values of the topics on which an older message was taken, so that these come last."""
-        retained = self._host.mesh.retained
-        outdated = {
+    def _repeat_current_values(self) -> None:
+        """Append the retained values and deletions that the client may lack, or that a taken message has outdated."""
+        host, retained = self._host, self._host.mesh.retained
+        values = {
             topic: (value.clock, bool(value.payload))
             for topic, payload in self._values.items()
             if (value := retained.get(topic)) is not None and value.payload != payload
         }
-        for entry in self._host.compared.entries(outdated):
-            self._host.log.append([merged], entry)
+        # A subscription has brought the current value, but not a deletion.
+        values |= {
+            topic: (clock, has_payload)
+            for topic, (clock, has_payload) in self._fetched.state.unsure.items()
+            if not (has_payload and matches_any(self._filters, topic))
+        }
+        for entry in host.compared.entries(values):
+            if is_transferable(entry.topic):
+                host.log.append([host.router.backlogs.reader_of(self._held.session)], entry)
 
 
 def _clock(entry: LogEntry) -> int:

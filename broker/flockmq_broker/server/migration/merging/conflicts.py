@@ -50,17 +50,20 @@ class ConflictResolver:
         self._started_s = time.monotonic()
 
     def rival(self, held: OwnedSession) -> Source | None:
-        """Return the highest claim of another device that supersedes a session; None if there is none."""
+        """Return the highest claim that supersedes a session, within its lineage if there is one; else None."""
         name, device = held.name, self._host.device
-        for source in (Source(*each) for each in self._directory.rows(name.key)):
-            if source.rank <= (name.epoch, device):
-                break
-            if source.owner != device and (
-                source.row.line == name.line
-                or (source.row.has is RowKind.SESSION and source in self._merger.others(held))
-            ):
-                return source
-        return None
+        higher = [
+            source
+            for source in (Source(*each) for each in self._directory.rows(name.key))
+            if source.rank > (name.epoch, device) and source.owner != device
+        ]
+        rivals = [each for each in higher if each.row.line == name.line] or [
+            each
+            for each in higher
+            if each.row.has is RowKind.SESSION and each in self._merger.others(held)
+        ]
+        # An owner's row wins over that of its replica, which has no proofs.
+        return max(rivals, key=lambda each: (each.rank, -each.row.has), default=None)
 
     def has_moved(self, held: OwnedSession) -> bool:
         """Return whether a session is superseded within its lineage, so that the lineage's replica is another's."""
@@ -71,7 +74,9 @@ class ConflictResolver:
         unmerged: dict[str, None] = {}
         duplicates: dict[str, None] = {}
         for name, held in self._owner.sessions.items():
-            unmerged |= {f"{name} on {each}": None for each in sorted(held.tracker.history.awaited)}
+            unmerged |= {
+                f"{name} on {each}": None for each in held.tracker.history.awaited.values()
+            }
             for source in sources_of(self._directory, held.name.key):
                 if source.row.line == held.name.line or source.owner == self._host.device:
                     continue
@@ -84,9 +89,7 @@ class ConflictResolver:
     def on_notice(self, sender: str, notice: DirectoryNotice) -> None:
         """Yield to the sessions in a notice that have a higher epoch, and absorb those that have a lower one."""
         if notice.whole and len(notice.sessions) < NOTICE_ROWS_MAX:
-            self._stop_awaiting(
-                sender, {row.key for row in notice.sessions if row.has is RowKind.SESSION}
-            )
+            self._stop_awaiting(sender)
         for source in (Source(sender, row) for row in notice.sessions):
             if (held := self._owner.with_key(source.row.key)) is not None:
                 is_stale_replica = source.row.holder and source.row.line == held.name.line
@@ -145,14 +148,16 @@ class ConflictResolver:
         self.review(held)
         return True
 
-    def _stop_awaiting(self, device: str, keys: set[int]) -> None:
-        """Name what sessions may lack as lost if the device that they await is back without a session for them."""
+    def _stop_awaiting(self, device: str) -> None:
+        """Name what sessions may lack as lost if the device that they await is back, and its session is nowhere."""
         for name, held in self._owner.sessions.items():
             history = held.tracker.history
-            if device in history.awaited and held.name.key not in keys:
-                history.awaited -= {device}
-                held.tracker.store()
-                self._host.lose(name, 0, LossCause.NOT_IN_COPY)
+            for line in [line for line, owner in history.awaited.items() if owner == device]:
+                rows = self._directory.rows(held.name.key, line)
+                if all(row.has is not RowKind.SESSION or row == held.row for _, row in rows):
+                    history.stop_awaiting(line)
+                    held.tracker.store()
+                    self._host.lose(name, 0, LossCause.NOT_IN_COPY)
 
     def _is_contained(self, held: OwnedSession, rival: Source) -> bool:
         """Return whether a rival of the same lineage makes a merge needless or impossible."""

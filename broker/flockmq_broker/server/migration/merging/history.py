@@ -109,8 +109,8 @@ class SessionHistory(Struct, array_like=True):
     """The number of merges so far."""
     clean_epoch: int = 0
     """The epoch at which the client began the session with a clean start, which discards older sessions; else 0."""
-    awaited: frozenset[str] = frozenset()
-    """The devices whose sessions may have messages that this one lacks, since it came from their incomplete replica."""
+    awaited: dict[int, str] = {}
+    """By lineage: the owner that may have messages which this session lacks, as it has used an incomplete replica."""
     is_partial: bool = False
     """Whether the session is older than its history, since it came from release 0.4.0."""
 
@@ -164,6 +164,10 @@ class SessionHistory(Struct, array_like=True):
             span if span.upto is not None else replace(span, after={}) for span in self.collected
         )
         return replace(self, collected=tuple(spans))
+
+    def stop_awaiting(self, line: int) -> None:
+        """Record that no more messages are expected from a lineage."""
+        self.awaited = {each: owner for each, owner in self.awaited.items() if each != line}
 
     def lacks(self, gap: StreamGap) -> bool:
         """Return whether some of these messages are in a gap of the session."""

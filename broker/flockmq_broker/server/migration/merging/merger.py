@@ -123,9 +123,8 @@ class SessionMerger:
                     return
                 source = await self._search.first(sources)
                 unanswered = unanswered + 1 if source is None else 0
-                if (
-                    source is not None and retry_s == RETRY_S
-                ):  # the pause outlasts the first retries
+                # The pause outlasts the first retries. An unclaimed session knows nothing that is worth a pause.
+                if source is not None and retry_s == RETRY_S and source.row.key == held.name.key:
                     held.tracker.pause(PAUSE_S_MAX)
                 if source is not None and not await self._try(held, source, sources):
                     self._announced.add(target)
@@ -158,8 +157,12 @@ class SessionMerger:
         self._take_packet_ids(held, source, fetched)
         if source.row.has is RowKind.COPY:
             record_losses(host, held, fetched, source)
-        elif not fetched.state.has_lost:
-            held.tracker.history.awaited -= {source.owner}
+        elif (
+            not fetched.state.has_lost
+            and (other := fetched.state.history)
+            and line not in other.awaited
+        ):
+            held.tracker.history.stop_awaiting(line)
             held.tracker.store()
             if line == held.name.line:
                 host.log.withdraw_loss(ReaderKind.CLIENT, name, LossCause.NOT_IN_COPY)

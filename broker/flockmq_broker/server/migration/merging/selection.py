@@ -55,8 +55,8 @@ class MergeSelection:
         topic, stamp = entry.topic, entry.stamp
         if stamp is not None:
             is_needed = self._is_needed(topic, stamp, vector)
-        elif entry.retained and entry.payload:  # any subscriber gets a topic's current value
-            is_needed = not matches_any(self._filters, topic)
+        elif entry.retained:  # a subscription brings a topic's current value, but no deletion
+            is_needed = not (entry.payload and matches_any(self._filters, topic))
         else:
             is_needed = not (covers(vector, self._cut) and self._is_enclosed(topic))
             self._is_exact &= is_needed

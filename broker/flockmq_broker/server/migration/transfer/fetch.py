@@ -104,7 +104,8 @@ class SessionFetch:
         title = f"session {request.name} from {self._source} ({opened.loan:x})"
         reader = host.log.open(ReaderKind.ARRIVING, title, stored=False)
         try:
-            cut = CutRequest(opened.loan, host.vector(), host.compared.recent(tap.matches))
+            values = host.compared.recent if request.merge is None else host.compared.deletions
+            cut = CutRequest(opened.loan, host.vector(), values(tap.matches))
             snapshot: CutResponse = await self._channel.call(
                 self._source, cut, CutResponse, CATCH_UP_S + CALL_S
             )

@@ -68,7 +68,8 @@ def record_losses(
     name, state, since_ms = held.session.client_id, fetched.state, fetched.reader.since_ms
     may_lack = not state.is_whole and any(each & QOS_MASK for each in fetched.filters.values())
     if may_lack and source.row.has is RowKind.COPY:
-        held.tracker.history.awaited |= {source.owner}
+        history = held.tracker.history
+        history.awaited = history.awaited | {source.row.line: source.owner}
         held.tracker.store()
         may_lack = False
     if state.lost or may_lack:
