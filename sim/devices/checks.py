@@ -1,7 +1,7 @@
 """Judges the ledger and the devices at the end of a run, when all faults have ended and all devices are back.
 
-No disk is ever destroyed and no message expires, so no loss is excused. A repeat is excused only where no device could
-have known better; `_excuses_repeat` lists the cases.
+No disk is ever destroyed and no message expires, so no loss is excused once a device of the site has stored a message.
+A repeat is excused only where no device could have known better; `_excuses_repeat` lists the cases.
 """
 
 from __future__ import annotations
@@ -210,7 +210,20 @@ class Judge:
             if name not in reader.receipts
             and message.acknowledged_s < inf
             and any(message.made_s > since_s and fits(message.topic) for fits, since_s in filters)
+            and not self._fell_into_takeover(message)
         ]
+
+    def _fell_into_takeover(self, message: Message) -> bool:
+        """Return whether a message of the hub's client was stored by no device, while gateways may have changed roles.
+
+        It then waits in the session of the wrong gateway, which discards it: see "Two gateways" in docs/bridges.md.
+        """
+        if message.visits[0].device != HUB or len(self._site.gateways) < 2:
+            return False
+        arrivals = [each for each in message.arrived_s.items() if each[0] != HUB]
+        troubles = self._ledger.during(message.made_s - 2 * RECOVERY_S, message.read_s + LAST_S)
+        is_stored = any(not self._forgot(device, at_s, inf) for device, at_s in arrivals)
+        return not is_stored and any(each.kind != "clock" for each in troubles)
 
     def _named_losses(self, clients: list[str]) -> list[tuple[int, str]]:
         return [
@@ -326,9 +339,11 @@ def _has_calm(troubles: list[Trouble], from_s: float, to_s: float) -> bool:
 
 
 def _is_outdated(value: bytes, writes: list[Message]) -> bool:
-    """Return whether an acknowledged write was made after each write of a value had been acknowledged."""
+    """Return whether an acknowledged write came after each write of a value had been read and acknowledged."""
     newest_s = max((each.made_s for each in writes if each.acknowledged_s < inf), default=0.0)
-    own_s = max((each.acknowledged_s for each in writes if each.payload == value), default=0.0)
+    own_s = max(
+        (max(w.acknowledged_s, w.read_s) for w in writes if w.payload == value), default=0.0
+    )
     return own_s + LAST_S < newest_s
 
 

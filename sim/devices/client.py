@@ -247,12 +247,13 @@ class Client:
         self._send_message(self._published)
 
     def _send_message(self, packet_id: int) -> None:
-        if (visit := self._visit) is not None:
+        if self._connection is not None and (visit := self._visit) is not None:
             message = self.unacknowledged[packet_id]
             flags = bool(message.visits) << 3 | message.qos << 1 | _is_retained(message.topic)
             message.visits.append(visit)
             topic, block = packets.string_field(message.topic), b"\0" * self.role.mqtt5
             self._send(packets.publish_frame(flags, topic, message.payload, packet_id, block))
+            self._connection.note_when_read(message, "read_s")
 
     def on_answer(self, kind: int, packet_id: int, *, is_refusal: bool) -> None:
         """Handle a PUBACK, PUBREC, PUBREL or PUBCOMP."""
@@ -321,9 +322,13 @@ class _Connection(asyncio.Protocol):
     def send(self, packet: bytes) -> None:
         self.endpoint.write(packet)
 
+    def note_when_read(self, record: object, field: str) -> None:
+        """Store in a record of the ledger when the device reads what was sent so far."""
+        self.endpoint.when_read(lambda: setattr(record, field, self._loop.time()))
+
     def leave(self, *, says_goodbye: bool) -> None:
         if says_goodbye and (visit := self.visit) is not None:
-            self.endpoint.when_read(lambda: setattr(visit, "goodbye_s", self._loop.time()))
+            self.note_when_read(visit, "goodbye_s")
             self.send(b"\xe0\0")
         self.end("leaves with DISCONNECT" if says_goodbye else "closes its socket")
 
@@ -395,4 +400,4 @@ class _Connection(asyncio.Protocol):
     def _acknowledge(self) -> None:
         packet, receipt = self._work.popleft()
         self.send(packet)
-        self.endpoint.when_read(lambda: setattr(receipt, "acknowledged_s", self._loop.time()))
+        self.note_when_read(receipt, "acknowledged_s")

@@ -42,6 +42,7 @@ def as_json(result: Result, wall: dict[str, Any]) -> dict[str, Any]:
 def as_text(result: Result, wall: dict[str, Any]) -> str:
     """Return a result as text. The story has the faults, the devices' log, and the clients that violations name."""
     options, shape = result.options, "in a ring" if result.is_ring else "all linked"
+    shape += "".join(f", {name} is a gateway" for name in result.gateways)
     shape += "".join(f", {name} begins with {each}" for name, each in result.releases.items())
     lines = [
         f"seed {options.seed}: {options.nodes} devices, {shape}; clients: {', '.join(result.clients)}",

@@ -73,6 +73,7 @@ class Result:
     faults: list[Fault]
     clients: list[str]
     is_ring: bool = False
+    gateways: list[str] = field(default_factory=list)
     timeline: str = ""
     violations: list[Violation] = field(default_factory=list)
     story: list[tuple[float, str, str]] = field(default_factory=list)
@@ -156,7 +157,7 @@ async def _run(result: Result, checks: list[str], folder: Path, stack: ExitStack
         for at_s, subject, text in CHECKS[name](judge)
     ]
     result.is_ring, result.timeline = site.is_ring, site.network.trace.hexdigest()
-    result.story = list(ledger.story)
+    result.story, result.gateways = list(ledger.story), site.gateways
     ledger.counts["published"] = len(ledger.messages)
     ledger.counts["received"] = sum(map(len, ledger.receipts.values()))
     ledger.counts["wills"] = len(ledger.wills)

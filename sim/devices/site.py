@@ -1,6 +1,6 @@
 """The devices of a simulated site and its hub: real nodes, each on a machine with a disk.
 
-The hub is a node without neighbours, which serves as an ordinary MQTT 5 broker. The first two devices bridge to it.
+The hub is a node without neighbours, which serves as an ordinary MQTT 5 broker. One or two devices bridge to it.
 """
 
 from __future__ import annotations
@@ -145,7 +145,7 @@ class Site(logging.Handler):
         has_hub: bool,
     ) -> None:
         super().__init__()
-        self.ledger, self.network = ledger, Network(seed)
+        self.ledger, self.network, self._folder = ledger, Network(seed), folder
         self.stores: list[Store] = []
         self.names = names = device_names(size)
         """The devices of the mesh, without the hub."""
@@ -158,7 +158,8 @@ class Site(logging.Handler):
         for pair in ring if self.is_ring else combinations(names, 2):
             for one, other in (pair, pair[::-1]):
                 self.devices[one].neighbours.append(self.devices[other].machine)
-        for name in names[:GATEWAYS] if has_hub else ():
+        self.gateways = names[: stream(seed, "gateways").randint(1, GATEWAYS) * has_hub]
+        for name in self.gateways:
             self.devices[name].hub = self.devices[HUB].machine
         for name, earlier in releases.items():
             self.devices[name].release = release(earlier)
@@ -205,7 +206,8 @@ class Site(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         """Record a line of a device's log."""
-        self.ledger.tell(f"log of {_machine()}: {record.getMessage()}")
+        text = record.getMessage().replace(f"{self._folder}/", "")
+        self.ledger.tell(f"log of {_machine()}: {text}")
         if record.exc_info and record.exc_info[1] is not None:
             self._record(record.exc_info[1])
 
