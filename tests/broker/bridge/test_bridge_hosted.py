@@ -312,7 +312,8 @@ async def test_prefixes_apply_in_both_directions(tmp_path, habits, local, remote
 
 async def test_notices_about_clients_stay_in_the_mesh(tmp_path):
     async with bridged(tmp_path, Habits(), (), (Filter("#", 1),)) as (broker, _, node):
-        node.clients._router.ingress.client_publish(CLIENTS_TOPIC, b"{}", 1, retained=False)
+        for qos in (0, 1):
+            node.clients._router.ingress.client_publish(CLIENTS_TOPIC, b"{}", qos, retained=False)
         await publish(node, "out/x", [b"1"])
         await drained(node)
         assert [topic for topic, _, _ in broker.accepted] == ["out/x"]
