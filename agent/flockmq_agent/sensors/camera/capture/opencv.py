@@ -67,15 +67,18 @@ THREAD_PIXELS_PER_S: Final = 40e6
 """What one decoder thread is trusted with: 1080p at 19 frames a second. An estimate for a Raspberry Pi 4."""
 SINGLE_THREADED: Final = cv2.VideoWriter.fourcc(*"MJPG")
 """The codec of snapshots and MJPEG streams, which FFmpeg decodes in one thread."""
+M_TRIM_THRESHOLD: Final = -1
 M_MMAP_THRESHOLD: Final = -3
-"""An option of glibc; see mallopt(3)."""
-LARGE_BYTES: Final = 400_000
-"""glibc's mmap threshold: below a decoded frame of 640 x 480 pixels, and above what the broker reads at once."""
+"""Options of glibc; see mallopt(3)."""
+LARGE_BYTES: Final = 3_000_000
+"""glibc's mmap threshold, and how much free memory it keeps: below a decoded frame of 1080p, and above the output of a
+YOLO. Memory that is mapped anew for each frame costs a millisecond for each MB."""
 
 cv2.utils.logging.setLogLevel(cv2.utils.logging.LOG_LEVEL_SILENT)
 _mallopt = getattr(ctypes.CDLL(None), "mallopt", None)  # other C libraries have none
 if _mallopt is not None:
     _mallopt(M_MMAP_THRESHOLD, LARGE_BYTES)
+    _mallopt(M_TRIM_THRESHOLD, LARGE_BYTES)
 
 
 class OpenCvSource:

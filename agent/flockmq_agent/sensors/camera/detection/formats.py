@@ -10,6 +10,7 @@ Sources: the papers and the exporters of YOLOv5 and later, YOLOX, DETR, RF-DETR,
 from __future__ import annotations
 
 from enum import Enum, StrEnum
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
@@ -286,6 +287,7 @@ def _decode_yolox(outputs: Arrays, size: tuple[int, int], score_min: float) -> F
     return _best_objects(near, size, score_min)
 
 
+@lru_cache(maxsize=8)
 def _cells(size: tuple[int, int]) -> FloatArray:
     """Return column, row and stride of each cell of the grids."""
     grids = []
