@@ -117,7 +117,7 @@ def _measure(truth: Frames, found: Frames, times: list[float]) -> dict[str, Figu
         count = 0
         for observation in scene.see(detections, lens, now_ns, ASPECT):
             count = observation.reading["person"]
-            crossed += [Crossing(time_s, *each) for each in observation.counts]
+            crossed += [Crossing(time_s, *each) for each in observation.counts if each[0] in LINES]
         count_errors.append(abs(count - len(truth[time_s])))
         boxes += [(time_s, each.id, each.box) for each in scene.objects if each.seen_ns == now_ns]
     cpu_s = time.process_time() - began_s

@@ -52,7 +52,7 @@ def test_every_camera_can_be_made(here):
 
 async def test_people_at_a_door_are_counted(here):
     (text,) = (text for text in TOMLS if "entry" in text)
-    text = text.replace("source = 0", 'source = "street.avi"')
+    text = text.replace("source = 0", 'source = "street.avi"').replace("[http]", "[http]\nport = 0")
     (here / "device.toml").write_text(f"{text}\n[broker]\nport = 0\n")
 
     def reading(device):
@@ -67,6 +67,7 @@ async def test_people_at_a_door_are_counted(here):
     seen = await story()
     assert seen["zones"] == {"till": {"person": 0}}
     assert seen["lines"] == {"entry": {"in": 0, "out": 0}}
+    assert seen["crossings"] == {"entry": {"person": {"in": 0, "out": 0}}}
 
 
 async def test_camera_at_a_road_junction_feeds_the_forecaster(here):

@@ -213,6 +213,29 @@ def test_damaged_packets_do_not_end_a_stream():
             pass
 
 
+def test_stream_ends_when_its_camera_hangs_up():
+    with RtspCamera(numbered, 200) as camera:
+        source = opened(camera.address)
+    assert len(frames(source)) <= len(camera.sent_s)
+
+
+@pytest.mark.slow
+def test_stream_that_falls_silent_ends_after_one_timeout(monkeypatch):
+    monkeypatch.setattr(opencv, "READ_MS", 300)
+    ended = threading.Event()
+
+    def look(number):
+        if number == 30:
+            ended.wait()
+        return numbered(number)
+
+    with RtspCamera(look, 200) as camera:
+        try:
+            assert len(frames(opened(camera.address))) <= 30
+        finally:
+            ended.set()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "habit",
