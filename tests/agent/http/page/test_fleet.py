@@ -90,3 +90,9 @@ def test_walker_is_predicted_for_a_second_and_a_correction_causes_no_jump(tmp_pa
     console.log(JSON.stringify([...shown, ...[500, 1000, 9000].map((ms) => glide.at(ms))].flat()));
     """
     assert run_script(tmp_path, program) == [1, 1, 4, 5]
+
+
+def test_device_whose_sensor_has_no_readings_senses(tmp_path):
+    resources = {"a": {"sensors": {"camera": "delivering"}}, "b": {}}
+    devices = ask(tmp_path, "devices", states={"a": "up", "b": "up"}, resources=resources)
+    assert [each["senses"] for each in devices] == [True, False]
