@@ -159,6 +159,30 @@ def test_messages_from_a_wrong_clock_are_handed_over_too(run, years):
     run(story, 0)
 
 
+@pytest.mark.parametrize("skews_s", [(0, 0), (3_600, 0), (0, -90), (90, -3_600)])
+@pytest.mark.parametrize("stays", [True, False], ids=["absent", "ended"])
+def test_waiting_jobs_reach_a_later_worker_whatever_the_clocks_show(run, skews_s, stays):
+    async def story(fleet):
+        for device, skew_s in zip(fleet.devices, skews_s, strict=True):
+            device.skew_ms = skew_s * 1000
+        first = fleet.worker(fleet.devices[0], clean=not stays)
+        await asyncio.sleep(2)
+        fleet.work_s = 1e6
+        if stays:
+            first.disconnect()
+        for _ in range(40):
+            fleet.job(device=fleet.devices[0])
+        await asyncio.sleep(1)
+        fleet.work_s = 0.1
+        fleet.worker(fleet.devices[1])
+        if not stays:
+            first.disconnect()
+        await end(fleet)
+        assert len(fleet.finished) == 40
+
+    run(story, 0, 2)
+
+
 def test_only_messages_too_large_for_a_notice_are_not_handed_over(run):
     async def story(fleet):
         old = fleet.worker(fleet.devices[0])

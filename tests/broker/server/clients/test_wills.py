@@ -8,6 +8,7 @@ import struct
 import pytest
 
 from flockmq_broker.mqtt import packets
+from flockmq_broker.server.clients.wills.client_notice import ClientNotice
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 from tests.broker.node.fleet import chain
@@ -111,6 +112,20 @@ async def test_will_is_dropped_if_the_client_is_connected_elsewhere() -> None:
         )
         assert not node.broker._router.wills.size_bytes
         assert wills(node) == []
+
+
+async def test_own_answer_from_before_a_restart_does_not_drop_a_restored_will() -> None:
+    """Neighbours return what a device has sent but could not store."""
+    async with running() as node, client(node, "pump", keep_alive_s=1, will=WILL):
+        (held,) = node.broker.wills.known()
+        again = await restarted(node)
+        try:
+            again.broker.wills.on_notice(ClientNotice(here=[held.key]), again.broker.router.device)
+            assert again.broker.wills.size_bytes
+            await again.until(lambda: again.published)
+            assert again.published == [PUBLISHED]
+        finally:
+            await again.broker.shutdown()
 
 
 async def test_device_answers_for_a_client_that_is_or_soon_will_be_connected() -> None:

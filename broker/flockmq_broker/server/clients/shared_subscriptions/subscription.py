@@ -68,6 +68,8 @@ MOVED_MAX: Final = 500
 """Maximum messages in one notice. Each takes 200 bytes besides its content."""
 CLAIMED_MAX: Final = 1_000
 """Maximum messages claimed in one batch, which takes 2 ms."""
+HOLDERS_MAX: Final = 1_024
+"""Other holders that are remembered. A forgotten one is only sent the backlog again. The value is an estimate."""
 EARLY_MAX: Final = 50_000
 """Maximum reports about messages that have not arrived (10 MB). After a partition, this many reports can be repaired
 before their messages."""
@@ -146,6 +148,8 @@ class SharedSubscription:
         self._checks: list[tuple[float, MessageId]] = []
         """A heap of messages to check again, by time. An entry is valid only if its time equals
         `SharedMessage.check_s`."""
+        self._known_holds: deque[int] = deque(maxlen=HOLDERS_MAX)
+        """The hybrid clocks from which other devices have said that they hold all messages."""
         self._replication = ReplicationQueue()
         self._early: OrderedDict[MessageId, tuple[int, str]] = OrderedDict()
         """Reports that arrived before their messages: `_DONE`, or the clock and device of a claim."""
@@ -201,6 +205,8 @@ class SharedSubscription:
         """
         former, was_empty = self.members.since(device), not self.members
         self.members.set(device, steps, holds)
+        if holds and device != self._device and holds not in self._known_holds:
+            self._on_new_holder(holds)
         now_s = time.monotonic()
         if former and former != self.members.since(device):
             self._release(device, now_s + settle_s)
@@ -209,6 +215,13 @@ class SharedSubscription:
         if was_empty and self.members:
             self.settles_s = max(self.settles_s, now_s + settle_s)
             self._release("", self.settles_s)
+
+    def _on_new_holder(self, holds: int) -> None:
+        """Date all held messages before `holds`, since the new holder may lack them whatever its clock shows."""
+        self._known_holds.append(holds)
+        self.copied_before = min(self.copied_before, holds - 1)
+        for message in self._held.values():
+            message.arrived = min(message.arrived, holds - 1)
 
     def _release(self, device: str, until_s: float) -> None:
         for message in self._held.values():

@@ -432,7 +432,8 @@ class Wills:
                 self._renew(held, asyncio.get_running_loop().time())
         for key in notice.here:
             self.on_found(key)
-            if key in due:
+            # An own answer may predate this start, and then says nothing about the client of a restored will.
+            if key in due and not (due[key].restored and sender == self._device):
                 logger.info("client %s has moved to another device", due[key].client_id)
                 self._finish(due.pop(key))
         for key in notice.gone:
