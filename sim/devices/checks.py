@@ -6,12 +6,14 @@ A repeat is excused only where no device could have known better; `_excuses_repe
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import pairwise
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.topics.topic_names import topic_matcher
 from sim.devices.client import KEEP_ALIVE_S
+from sim.devices.releases import PRESENT
 from sim.devices.roles import JOBS, STATE
 from sim.devices.site import HUB
 
@@ -238,9 +240,9 @@ class Judge:
             found = []
             for name, receipts in reader.receipts.items():
                 message = self._ledger.messages[name]
-                repeats = [pair for pair in pairwise(receipts) if not excuses(message, *pair)]
+                repeats = _unexcused(receipts, partial(excuses, message))
                 if len(repeats) > self._copies_published(message):
-                    found.append((repeats[-1][1].at_s, _describe(message, receipts)))
+                    found.append((repeats[-1].at_s, _describe(message, receipts)))
             if found:
                 text = f"got {len(found)} again" + _lines(text for _, text in sorted(found))
                 yield Finding(min(found)[0], reader.name, text)
@@ -261,7 +263,9 @@ class Judge:
             since_s = message.made_s - RECOVERY_S
             return any(each.kind != "clock" for each in ledger.during(since_s, again.at_s))
         known_s = first.at_s if first.acknowledged_s > again.at_s else first.acknowledged_s
-        if self._forgot(device, known_s, again.at_s):
+        if self._forgot(device, known_s, again.at_s) or self._escapes_history(
+            message, first, again
+        ):
             return True
         # The client went to a device that had no chance to hear of the acknowledgement.
         visited = {each.device for each in self._visits_between(first, again)}
@@ -277,8 +281,32 @@ class Judge:
         arrived_s = message.arrived_s.get(again.visit.device, 0.0)
         is_late = first.acknowledged_s + LAST_S < arrived_s and first.visit.device != HUB
         is_calm = all(each.kind in _HARMLESS for each in self._ledger.during(arrived_s, again.at_s))
-        is_known = not self._forgot(first.visit.device, first.acknowledged_s, again.at_s)
-        return is_late and is_calm and is_known and message.topic.startswith("data/")
+        # The session waits for the merge only if the message's clock is older than the connection.
+        has_wrong_clock = any(each.kind == "clock" for each in self._ledger.during(0, again.at_s))
+        return (
+            is_late
+            and is_calm
+            and message.topic.startswith("data/")
+            and not has_wrong_clock
+            and not self._forgot(first.visit.device, first.acknowledged_s, again.at_s)
+            and not self._escapes_history(message, first, again)
+        )
+
+    def _escapes_history(self, message: Message, first: Receipt, again: Receipt) -> bool:
+        """Return whether sessions may have merged, and their history could not record the acknowledgement.
+
+        Earlier releases keep no history. A history counts in bundles, so it omits one that is partly acknowledged.
+        """
+        if first.visit is again.visit or not self._troubles(first.at_s, again.at_s):
+            return False
+        origin, at_s = next(iter(message.arrived_s.items()), ("", 0.0))
+        receipts = self._ledger.receipts[first.visit.client]
+        return first.visit.release != PRESENT or any(
+            other.arrived_s.get(origin) == at_s
+            and name in receipts
+            and receipts[name][0].acknowledged_s > first.visit.ended_s
+            for name, other in self._ledger.messages.items()
+        )
 
     def _was_acknowledged(self, first: Receipt, again: Receipt) -> bool:
         """Return whether the device read the acknowledgement before the client connected again."""
@@ -295,7 +323,9 @@ class Judge:
         for each in sorted(own, key=lambda each: each.from_s):
             if each.kind in {"disk", "pause"} and each.from_s <= stored_s + LAST_S:
                 stored_s = max(stored_s, each.to_s + UNSYNCED_S * (each.kind == "disk"))
-        margins_s = {"kill": LAST_S, "power": UNSYNCED_S, "stop": 0.0, "upgrade": 0.0}
+        margins_s = {"kill": LAST_S, "power": UNSYNCED_S}
+        if stored_s > known_s:  # otherwise a device that stops in order has stored it
+            margins_s |= {"stop": 0.0, "upgrade": 0.0}
         return any(each.from_s <= stored_s + margins_s.get(each.kind, -inf) for each in own)
 
     def _visits_between(self, first: Receipt, again: Receipt) -> list[Visit]:
@@ -327,6 +357,21 @@ CHECKS: Final[dict[str, Callable[[Judge], Iterator[Finding]]]] = {
     )
 }
 """The checks by name, the gravest first."""
+
+
+def _unexcused(
+    receipts: list[Receipt], excuses: Callable[[Receipt, Receipt], bool]
+) -> list[Receipt]:
+    """Return the repeats of one message that are left if each earlier receipt may excuse one."""
+    earlier, left = receipts[:1], []
+    for again in receipts[1:]:
+        first = next((each for each in reversed(earlier) if excuses(each, again)), None)
+        if first is None:
+            left.append(again)
+        else:
+            earlier.remove(first)
+        earlier.append(again)
+    return left
 
 
 def _has_calm(troubles: list[Trouble], from_s: float, to_s: float) -> bool:

@@ -197,6 +197,10 @@ class Client:
         for packet_id in self.unacknowledged:
             self._send_message(packet_id)
 
+    def release_at(self, device: str) -> str:
+        """Return the name of the release that a device runs."""
+        return self._site.devices[device].release.name
+
     def on_ended(self) -> None:
         """Note that the connection has ended."""
         self._connection = None
@@ -379,7 +383,13 @@ class _Connection(asyncio.Protocol):
             text = text if has_session else "and is told that it has NO SESSION"
         now_s = self._loop.time()
         self.visit = Visit(
-            client.name, self._device, self._dialled_s, now_s, has_session, self._will
+            client.name,
+            self._device,
+            self._dialled_s,
+            now_s,
+            has_session,
+            self._will,
+            client.release_at(self._device),
         )
         earlier.append(self.visit)
         ledger.tell(f"connects to {self._device} {text}", client.name)

@@ -24,6 +24,8 @@ class Visit:
     accepted_s: float
     has_session: bool
     will: bytes
+    release: str
+    """What the device ran."""
     ended_s: float = inf
     goodbye_s: float = inf
     """When the device read the client's DISCONNECT."""
