@@ -188,7 +188,7 @@ def test_doctor_loads_the_model_of_a_camera(tmp_path):
         ("detector", "ok  sensor: flockmq_agent.sensors.camera.sensor:make"),
         (
             "dense",
-            r"missing  sensor: the model .*dense.tflite takes \(1, 4\) .*; a detection model takes",
+            r"missing  sensor: the model .*dense.tflite takes \(1, 4\) .*; an SSD takes",
         ),
     ):
         text = camera.format(MODELS / f"{model}.tflite")
