@@ -139,7 +139,7 @@ class ListeningClient(aiomqtt.Client):
     async def _wait_for(self, fut: Awaitable[T], timeout: float | None) -> T:
         """Wait for the broker's answer.
 
-        aiomqtt uses `asyncio.wait_for`, which on Python 3.11 swallows a cancellation that coincides with the answer.
+        aiomqtt uses asyncio's `wait_for`, which on Python 3.11 swallows a cancellation that coincides with the answer.
         The command would then run on after Ctrl-C.
         """
         try:

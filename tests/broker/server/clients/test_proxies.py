@@ -4,7 +4,8 @@ import asyncio
 import shutil
 import socket
 import struct
-from contextlib import asynccontextmanager, suppress
+import subprocess
+from contextlib import ExitStack, asynccontextmanager, suppress
 
 import pytest
 from hypothesis import given
@@ -26,7 +27,6 @@ from tests.broker.server.clients.harness import (
     running,
     socket_to,
 )
-from tests.support.ports import free_ports
 from tests.support.waiting import until
 
 HERE = ("127.0.0.1",)
@@ -231,26 +231,23 @@ async def test_incomplete_headers_are_limited_in_number_and_time():
 @pytest.mark.skipif(shutil.which("haproxy") is None, reason="haproxy is not installed")
 @pytest.mark.parametrize("send", ["send-proxy", "send-proxy-v2 proxy-v2-options crc32c"])
 async def test_haproxy_names_its_clients_at_every_listener(tmp_path, send):
-    fleet = FleetIdentities(tmp_path)
-    ports = {name: port for port, name in enumerate(("plain", "websocket", "tls"), free_ports(3))}
+    fleet, config = FleetIdentities(tmp_path), tmp_path / "haproxy.cfg"
+    lines = ["defaults", "timeout connect 1m", "timeout client 1m", "timeout server 1m"]
     async with running(websocket=True, tls=fleet.tls("self"), proxies=HERE) as node:
-        lines = ["defaults", "timeout connect 1m", "timeout client 1m", "timeout server 1m"]
-        for listener, port in ports.items():
-            lines += [f"listen {listener}", f"bind 127.0.0.1:{port}"]
-            lines += [f"server self 127.0.0.1:{port_of(node, listener)} {send}"]
-        (tmp_path / "haproxy.cfg").write_text("\n".join([*lines, ""]))
-        proxy = await asyncio.create_subprocess_exec("haproxy", "-f", str(tmp_path / "haproxy.cfg"))
-        try:
-            for listener, port in ports.items():
-                await until(lambda port=port: listens(port), "HAProxy")
-                async with connected(node, listener, fleet, port):
+        with ExitStack() as stack:
+            fronts = {
+                listener: stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+                for listener in ("plain", "websocket", "tls")
+            }
+            for listener, front in fronts.items():
+                lines += [f"listen {listener}", f"bind fd@{front.fileno()}"]
+                lines += [f"server self 127.0.0.1:{port_of(node, listener)} {send}"]
+            config.write_text("\n".join([*lines, ""]))
+            descriptors = [front.fileno() for front in fronts.values()]
+            proxy = subprocess.Popen(["haproxy", "-f", config], pass_fds=descriptors)  # noqa: ASYNC220 - it returns at once
+            stack.enter_context(proxy)
+            stack.callback(proxy.kill)
+            for listener, front in fronts.items():
+                async with connected(node, listener, fleet, front.getsockname()[1]):
                     assert peer_of(node) == ("127.0.0.9", False)
                 await node.until(lambda: not node.broker.sessions)
-        finally:
-            proxy.kill()
-            await proxy.wait()
-
-
-def listens(port):
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0

@@ -224,7 +224,7 @@ async def test_damaged_users_file_blocks_logins_and_keeps_connections(
     ):
         looking = asyncio.create_task(node.broker.watch_users())
         written(path, "anna viewer secret-in-clear")
-        await until(lambda: node.broker.statistics().users_problem, "a look at the file")
+        await until(lambda: "no user can log in" in caplog.text, "a look at the file")
         assert await connack(node, username="bob", password=SECRET) == 4
         assert await connack(node) == 5
         await bob.quiet()
