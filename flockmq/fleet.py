@@ -55,7 +55,8 @@ def connect(
         address: The device's host or `host:port`.
         identity: Folder with this program's own certificate, from `flockmq fleet enroll` or `flockmq fleet issue`.
             Its role must be `device`. Required in fleets with identities.
-        name: The program's id in the mesh. The default is the certificate's name, or else a random id.
+        name: The program's id in the mesh. The default is the certificate's name, or else an id that no running
+            program has. The next program on this machine may get it again.
         plain_listen: Allow an unencrypted link to another machine. For closed networks only.
         timeout: Seconds to wait for the device.
 

@@ -9,12 +9,14 @@ import asyncio
 import logging
 import os
 import time
+from contextlib import ExitStack
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import orjson
 
 from flockmq.node import Node
+from flockmq.program_name import borrowed_name
 from flockmq_agent.cli.connection.device_client import ConnectionEndedError, DeviceClient
 from flockmq_agent.cli.connection.fleet_tls import FleetTls
 from flockmq_agent.contract.errors import ConfigError, NoDevice
@@ -64,10 +66,12 @@ class FleetClient:
     Args:
         node: The node.
         site: The node's site.
+        held: Holds the node's name, and is closed when the node has stopped.
     """
 
-    def __init__(self, node: Node, site: str) -> None:
+    def __init__(self, node: Node, site: str, held: ExitStack) -> None:
         self.node = node
+        self._held = held
         self.has_failed = False
         """Whether the program is exiting with an exception, in which case its work queue jobs are not done."""
         self._inner = inner = cast("broker_node.Node", node)
@@ -79,6 +83,7 @@ class FleetClient:
         self._here = LocalDevice(inner, site)
         inner.subscribe(self._apply_batch)
         inner.disable_replicas()
+        inner.limit_history()
 
     @cached_property
     def _models(self) -> SharedModels:
@@ -141,7 +146,8 @@ class FleetClient:
             await asyncio.sleep(POLL_S)
         if self._confirming is not None:
             self._confirming.cancel()
-        await self.node.__aexit__(self.has_failed)
+        with self._held:
+            await self.node.__aexit__(self.has_failed)
 
     def _confirm(self) -> None:
         self._confirming = None
@@ -166,28 +172,34 @@ async def join(
         host, port = parse_address(address, 1883 if trust is None else 8883, tls=trust is not None)
     except AddressError as error:
         raise ConfigError(f"{error}; for example, write 192.0.2.7") from None
-    own = name or (f"program-{os.urandom(4).hex()}" if trust is None else trust.identity.name)
+    own = name or ("" if trust is None else trust.identity.name)
     if trust is not None:
         check_device_identity(own, expanded(str(identity)), trust)
     deadline_s = time.monotonic() + timeout_s
     report = await _fetch_world_report(host, port, trust, deadline_s)
     site, neighbour = report["site"], Neighbour(report["device"], host, port)
-    node = Node(
-        own,
-        port=0,
-        site=site,
-        neighbours=[neighbour],
-        identity=identity,
-        tls_host="127.0.0.1",
-        tls_port=0,
-        plain_listen=plain,
-    )
-    member = FleetClient(node, site)
+    held = ExitStack()
+    own = own or held.enter_context(borrowed_name(site, neighbour.name))
     try:
-        await node.start()
-        await _wait_for(cast("broker_node.Node", node), neighbour, deadline_s)
+        node = Node(
+            own,
+            port=0,
+            site=site,
+            neighbours=[neighbour],
+            identity=identity,
+            tls_host="127.0.0.1",
+            tls_port=0,
+            plain_listen=plain,
+        )
+        member = FleetClient(node, site, held)
+        try:
+            await node.start()
+            await _wait_for(cast("broker_node.Node", node), neighbour, deadline_s)
+        except BaseException:
+            await node.stop()
+            raise
     except BaseException:
-        await node.stop()
+        held.close()
         raise
     member.learn(report)
     return member

@@ -14,7 +14,7 @@ from flockmq_broker.mesh.limits import INCARNATION_STEP
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.clock import ClockOffset
-    from flockmq_broker.mesh.events import OwnBundle
+    from flockmq_broker.mesh.events import Forgotten, OwnBundle
     from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
     from flockmq_broker.mesh.wire.bundle import Position, Span
 
@@ -35,6 +35,8 @@ class _Content:
     large: dict[str, RetainedEntry] = field(default_factory=dict)
     proofs: dict[str, Proof] = field(default_factory=dict)
     wills: list[int] = field(default_factory=list)
+    activity: dict[str, tuple[int, int]] = field(default_factory=dict)
+    forgotten: Forgotten | None = None
 
     def copy(self) -> _Content:
         return replace(
@@ -47,6 +49,7 @@ class _Content:
             large=dict(self.large),
             proofs=dict(self.proofs),
             wills=list(self.wills),
+            activity=dict(self.activity),
         )
 
     def apply(self, changes: MeshChanges) -> None:
@@ -57,6 +60,15 @@ class _Content:
         if changes.known_since is not None:
             self.known_since = changes.known_since
         self.clock_run = changes.clock_run or self.clock_run
+        if changes.forgotten is not None:
+            self.forgotten, gone = changes.forgotten, set(changes.departed)
+            self.passed = {
+                stream: at for stream, at in self.passed.items() if stream[0] not in gone
+            }
+            for origin in gone:
+                self.heard.pop(origin, None)
+                self.activity.pop(origin, None)
+        self.activity.update(changes.activity)
         self.heard.update(changes.heard)
         if changes.own_replaced:
             self.own.clear()
@@ -145,5 +157,7 @@ class Disk:
             first_boot=first,
             proofs=dict(content.proofs),
             wills=list(content.wills),
+            activity=dict(content.activity),
+            forgotten=content.forgotten,
             is_stored=not self.full,
         )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, cast
 
 from sim.scenarios import (
+    departed,
     late_gap,
     rule_01,
     rule_02,
@@ -38,6 +39,7 @@ SCENARIOS: Final = {
         start=1,
     )
 } | {
+    "departed": cast("Scenario", departed),
     "late_gap": cast("Scenario", late_gap),
     "wrong_clock": cast("Scenario", wrong_clock),
 }  # fmt: skip

@@ -140,6 +140,23 @@ def test_script_publishes_and_reads(kitchen):
 
 
 @pytest.mark.slow
+def test_programs_reuse_the_names_of_those_that_have_ended(kitchen, loop):
+    async def listen():
+        return kitchen.messages("n")
+
+    stream, names = loop.run(listen()), set()
+    with connect(kitchen) as lasting:
+        for number in range(3):
+            with connect(kitchen) as fleet:
+                names.add(fleet.device)
+                assert "rebuilt" not in fleet._member.node.statistics().mesh.counters
+                fleet.publish("n", number, qos=1)
+            assert loop.run(asyncio.wait_for(anext(stream), DEADLINE_S)).payload == b"%d" % number
+    assert len(names) == 1
+    assert lasting.device not in names
+
+
+@pytest.mark.slow
 def test_messages_published_just_before_the_end_arrive(kitchen, loop):
     async def listen():
         return kitchen.messages("n")

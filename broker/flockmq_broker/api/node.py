@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.outbound.pace import RateLimits
     from flockmq_broker.bridge.prefixes import TopicPrefixes
     from flockmq_broker.mesh.clock import LOGICAL_BITS, wall_ms_of
+    from flockmq_broker.mesh.departures import PROGRAM_PREFIX
     from flockmq_broker.mesh.limits import (
         CACHED_CHARACTERS_MAX,
         CLOCK_SET_MS,

@@ -26,6 +26,7 @@ __all__ = [
     "DeliveryEvent",
     "DuplicateName",
     "Event",
+    "Forgotten",
     "Gap",
     "Loss",
     "MeshChanges",
@@ -168,6 +169,15 @@ class RelayedBundle(NamedTuple):
     """The hybrid clock at which the bundle expires; 0 if never."""
 
 
+class Forgotten(NamedTuple):
+    """What remains of all forgotten origins; see `departures.py`."""
+
+    upto: int
+    """No forgotten origin had used a newer stamp."""
+    names: bytes
+    """A Bloom filter of their names."""
+
+
 class MeshChanges(msgspec.Struct, omit_defaults=True):
     """The changes that the store must commit before this turn's events are processed.
 
@@ -200,6 +210,21 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     """Relayed bundles in order of arrival. Used only if the relay log is on disk."""
     wills: list[int] = []
     """Numbers of the delivered wills that are not retained, for deduplication."""
+    activity: dict[str, tuple[int, int]] = {}
+    """By origin: when it was last active; see `departures.py`. Releases up to 0.4.0 ignore this and the next fields."""
+    departed: list[str] = []
+    """Origins whose stored rows are deleted, before the other changes are applied."""
+    forgotten: Forgotten | None = None
+
+    def forget(self, origins: list[str], forgotten: Forgotten) -> None:
+        """Delete everything about origins, except their retained values."""
+        gone = set(origins)
+        self.departed = sorted(gone.union(self.departed))
+        self.forgotten = forgotten
+        self.passed = {stream: at for stream, at in self.passed.items() if stream[0] not in gone}
+        for origin in origins:
+            self.heard.pop(origin, None)
+            self.activity.pop(origin, None)
 
     def retain(self, topic: str, entry: RetainedEntry | None) -> None:
         """Store a retained value or its tombstone; None deletes the entry."""
@@ -217,6 +242,10 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
         if newer.known_since is not None:
             self.known_since = newer.known_since
         self.clock_run = newer.clock_run or self.clock_run
+        if newer.forgotten is not None:
+            self.forget(newer.departed, newer.forgotten)
+        if newer.activity:
+            self.activity.update(newer.activity)
         if newer.heard:
             self.heard.update(newer.heard)
         if newer.own_replaced:
@@ -279,6 +308,8 @@ class RestoredState:
     """By topic: the bundles that prove retained values."""
     wills: list[int] = field(default_factory=list)
     """The most recent numbers from `MeshChanges.wills`, in order."""
+    activity: dict[str, tuple[int, int]] = field(default_factory=dict)
+    forgotten: Forgotten | None = None
     is_stored: bool = True
     """Whether the incarnation is persisted. False if the disk could not be written at boot."""
 

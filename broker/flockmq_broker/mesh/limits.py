@@ -94,7 +94,10 @@ REFUSED_ORIGINS_MAX: Final = 32
 
 # Streams and logs
 STREAMS_MAX: Final = 20_000
-"""Streams, which are (origin, lane) pairs: 2,000 devices that use every lane. About 300 bytes each."""
+"""Streams, which are (origin, lane) pairs: 2,000 devices that use every lane. About 300 bytes each. Before the
+table is full, the origins that have been silent longest are forgotten (`departures.py`)."""
+FORGOTTEN_BYTES: Final = 32 * 1024
+"""Size of the Bloom filter of forgotten origins. After 20,000 names it mistakes one other name in a hundred for one."""
 LOG_BYTES_MAX: Final = 32 * 1024 * 1024
 """Reliable bundles held for repair: 30 s of 5,000 messages a second at 200 bytes. A Pi Zero 2 has 512 MB."""
 LOG_STREAM_BYTES_MAX: Final = 8 * 1024 * 1024
@@ -419,6 +422,14 @@ SEARCH_PAUSE_MAX_MS: Final = 30_000
 SEARCH_MS: Final = 10_000
 """How long a forwarded search waits for an answer, and is not forwarded again. Equals WORK_MS, so that forwarding never
 exceeds the work that a neighbour allows."""
+FORGET_INTERVAL_MS: Final = 10_000
+"""Interval at which origins to forget are chosen. The last tenth of STREAMS_MAX lasts this long at 200 new streams a
+second."""
+ORIGIN_SILENT_MIN_MS: Final = 600_000
+"""No origin is forgotten that was active within this time, since copies of its messages may still be on their way. It
+is the longest lifetime of unicast."""
+ORIGIN_STAMP_STEP_MS: Final = 60_000
+"""How far the stored bound of an origin's stamps is ahead of them, and so how often it is stored."""
 REBUILD_RETRY_MS: Final = 2_000
 """An unanswered request for history is repeated after this time."""
 REBUILD_REQUESTS_MAX: Final = 15

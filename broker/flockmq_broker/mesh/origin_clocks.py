@@ -92,6 +92,11 @@ class OriginClocks:
         newest = self._newest.get(origin)
         return 0 if newest is None else newest.incarnation
 
+    def forget(self, origin: str) -> None:
+        """Forget the stamps of an origin."""
+        self._newest.pop(origin, None)
+        self._unstored.discard(origin)
+
     def take_unstored(self) -> dict[str, tuple[int, int]]:
         """Return the new stamps to store for the next boot; empty if some were stored within REPLAY_MARGIN_MS."""
         if not self._unstored or self._last_arrival_ns - self._stored_ns < REPLAY_MARGIN_MS * MS:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from flockmq_broker.mesh.clock import HybridClock
+from flockmq_broker.mesh.departures import Departures
 from flockmq_broker.mesh.events import (
     CloseLink,
     DeliveryEvent,
@@ -132,8 +133,9 @@ class MeshState:
         """Reliable streams (QoS 1 and 2): delivered in order, exactly once."""
         self.fresh: dict[Stream, BestEffortStream] = {}
         """Best-effort streams (QoS 0)."""
-        self.newest_clocks: OrderedDict[tuple[str, str, int], int] = OrderedDict()
-        """By topic (`shortened`), origin and incarnation: the clock of the newest best-effort message delivered."""
+        self.newest_clocks: OrderedDict[tuple[str, str], tuple[int, int]] = OrderedDict()
+        """By topic (`shortened`) and origin: incarnation and clock of the newest best-effort message delivered."""
+        self.departures = Departures(restored)
         self.origin_clocks = OriginClocks(restored.heard, now_ns)
         self.incarnations: dict[str, int] = {}
         """By origin: the highest known incarnation."""
@@ -151,8 +153,7 @@ class MeshState:
         """Interned stream names, shared by the vectors of all neighbours."""
         self.vector = VersionVector(self.kept, self.log)
         self.repair = GapRepair(self.kept, self.peers)
-        self.holes = Holes(restored, now_ns)
-        self.hole_search = HoleSearch(self)
+        self.holes, self.hole_search = Holes(restored, now_ns), HoleSearch(self)
         self.rebuild = HistoryFetcher(self.kept, self.log)
         self.routes = Routes(self.peers)
         self.flights = Flights()
@@ -233,6 +234,7 @@ class MeshState:
         # Bundles that were waiting in the reorder buffer may have been evicted from the log already.
         self.log.floors[stream] = max(position, self.log.floors.get(stream, position))
         self.note_incarnation(stream[0], position[0])
+        self.departures.on_stream_started(stream[0])
         self.mark_advanced(stream)
 
     def mark_advanced(self, stream: Stream) -> None:
@@ -262,6 +264,42 @@ class MeshState:
             or stream in self.fresh
             or len(self.kept) + len(self.fresh) < STREAMS_MAX
         )
+
+    def may_have_forgotten(self, stream: Stream) -> bool:
+        """Return whether a reliable stream is unknown here, perhaps only because its origin was forgotten."""
+        return stream not in self.kept and self.departures.may_have_forgotten(stream[0])
+
+    def forget_departed(self, now_ns: int) -> list[str]:
+        """Forget the origins that `departures.py` chooses, and return them. Their retained values stay."""
+        streams = Counter(origin for origin, _ in (*self.kept, *self.fresh))
+        total = streams.total()
+        waiting = [name for name, stream in self.kept.items() if stream.waiting]
+        unsettled = [origin for origin, _ in (*waiting, *self.holes.by_stream)]
+        for origin in (self.device, *self.peers, *unsettled):
+            streams.pop(origin, None)
+        origins = self.departures.choose(streams, total, self.clock.read(now_ns))
+        if origins:
+            self.counters["origins_forgotten"] += len(origins)
+            self.departures.forget(origins, self.changes)
+            self.log.forget(set(origins))
+            for origin in origins:
+                self._forget_origin(origin)
+            for peer in self.peers.values():
+                peer.progress.send_full_digest()  # no other digest can remove a stream
+        return origins
+
+    def _forget_origin(self, origin: str) -> None:
+        for lane in range(2 * PRIORITIES):
+            stream = (origin, lane)
+            self.kept.pop(stream, None)
+            self.fresh.pop(stream, None)
+            self.stream_names.pop(stream, None)
+            self.vector.forget(stream)
+            self.repair.forget(stream)
+        self.incarnations.pop(origin, None)
+        self.routes.hops.pop(origin, None)
+        self.origin_clocks.forget(origin)
+        self.former_peers.forget(origin)
 
     def note_incarnation(self, origin: str, incarnation: int) -> None:
         """Record an origin's incarnation. A full table evicts its oldest entry, which the streams still show."""

@@ -509,6 +509,8 @@ class Mesh:
         if state.holes.unstored:
             changes.holes = state.holes.take_unstored()
         has_others = changes != _NO_CHANGES
+        if has_others:
+            state.departures.store(changes)
         changes.clock_bound = state.clock.bound_to_store(with_others=has_others)
         if changes.clock_bound is not None:
             if (horizon := state.horizon).known_since != horizon.stored:
@@ -605,6 +607,14 @@ class Mesh:
     def history_positions(self) -> dict[tuple[str, int], tuple[int, int]]:
         """Return the position up to which each stream is history, which a device that has just joined skips."""
         return {stream: kept.rebuild_upto for stream, kept in self._state.kept.items()}
+
+    def may_have_forgotten(self, origin: str) -> bool:
+        """Return whether an origin may be absent from `positions` although its messages were delivered."""
+        return self._state.departures.may_have_forgotten(origin)
+
+    def limit_history(self) -> None:
+        """Request only the history of urgent messages from now on."""
+        self._state.rebuild.lanes = frozenset({_URGENT << 1 | KEPT})
 
     def push_to_all(self) -> None:
         """Push this device's next bundles directly to every neighbour, so none depends on a relay that may fail."""

@@ -18,6 +18,7 @@ from flockmq_broker.mesh.limits import (
     DIGEST_INTERVAL_MIN_MS,
     DIGEST_INTERVAL_MS,
     DIGEST_LINKS_MAX,
+    FORGET_INTERVAL_MS,
     HOUSEKEEPING_MS,
     LINK_TIMEOUT_MS,
     MS,
@@ -81,6 +82,7 @@ class MeshTimers:
         "_digest_interval",
         "_intake",
         "_missing_values",
+        "_next_forgetting_ns",
         "_next_housekeeping_ns",
         "_reconciler",
         "_state",
@@ -110,6 +112,7 @@ class MeshTimers:
         self._digest_interval = DigestInterval()
         self.next_digest_ns = now_ns + DIGEST_INTERVAL_MS * MS
         self._next_housekeeping_ns = now_ns + HOUSEKEEPING_MS * MS
+        self._next_forgetting_ns = 0
 
     def next_due_ns(self) -> int:
         """Return when to call `run_due` next."""
@@ -229,6 +232,10 @@ class MeshTimers:
             state.rebuild.clear()
             for stream in state.kept.values():
                 stream.end_rebuild()
+        if now_ns >= self._next_forgetting_ns and not state.rebuilding:
+            self._next_forgetting_ns = now_ns + FORGET_INTERVAL_MS * MS
+            for origin in state.forget_departed(now_ns):
+                self._tree.forget_origin(origin)
         state.purge_tombstones(now_ns)
         state.expire_retained(now_ns)
         self._missing_values.on_timer(now_ns)

@@ -244,6 +244,10 @@ class Node:
         """Stop holding replicas of neighbours' sessions. Meant for a node that joins the mesh only briefly."""
         self._moving.accepts_replicas = False
 
+    def limit_history(self) -> None:
+        """Fetch no history except obstacles. Meant for a node that joins the mesh only briefly, and relays nothing."""
+        self._mesh.limit_history()
+
     def judge_again(self) -> None:
         """Close connections and links whose certificates are no longer valid."""
         self._broker.judge_again()

@@ -55,4 +55,4 @@ async def test_status_says_that_a_mesh_has_had_too_many_device_names(tmp_path, m
 
     out = io.StringIO()
     render(msgspec.convert(await scenario(), DeviceReport), Console(file=out, width=300))
-    assert "of new devices refused: the mesh has had too many device names" in out.getvalue()
+    assert "of new devices refused: too many names are active at once" in out.getvalue()

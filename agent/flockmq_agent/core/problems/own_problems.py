@@ -341,8 +341,8 @@ _EVENTS: Final = (
     ("clients_logins_refused", "last_login_refused", "logins refused",
      "correct the name or password there; `flockmq user add` sets a new one"),
     ("steady_exceeded", "", "messages too long for steady links were sent at once, visibly to observers", _STEADY),
-    ("streams_refused", "", "messages of new devices refused: the mesh has had too many device names",
-     "to accept new names, restart all devices with empty state folders"),
+    ("streams_refused", "", "messages of new devices refused: too many names are active at once",
+     "let programs reuse their names; names that are silent for ten minutes give way"),
 )  # fmt: skip
 """For each kind of event: its counter in the report, the field that describes the last one, the text, and advice."""
 

@@ -195,7 +195,7 @@ class ControlHandler:
         # A device that joins takes its history from full digests instead.
         if not state.joining:
             ahead = state.former_peers.resume(peer)
-            state.repair.on_digest_rows(peer, ahead, now_ns, at_once=True)
+            self._request_missing(peer, ahead, now_ns, at_once=True)
         if not hello.heard:
             self.send_hello(peer, now_ns)
         state.hole_search.on_new_neighbour(peer)
@@ -270,9 +270,7 @@ class ControlHandler:
                 self._on_own_stream_held(stream, peer)
             if state.joining and digest.settled:
                 self._adopt_history(stream, position, now_ns)
-        state.repair.on_digest_rows(
-            peer, streams, now_ns, at_once=peer.progress.digests_received <= 1
-        )
+        self._request_missing(peer, streams, now_ns, at_once=peer.progress.digests_received <= 1)
         if digest.more:
             return
         if not is_consistent:
@@ -287,6 +285,20 @@ class ControlHandler:
         self._reconciler.on_digest(peer, digest, now_ns)
         if digest.settled:
             state.joining = False
+
+    def _request_missing(
+        self, peer: Peer, streams: list[Stream], now_ns: int, *, at_once: bool
+    ) -> None:
+        """Start to repair the streams in which a neighbour's digests show it ahead."""
+        state, known, held = self._state, [], []
+        for stream in streams:
+            position, floor = peer.progress.entries[stream]
+            if not state.may_have_forgotten(stream):
+                known.append(stream)
+            elif floor < position:
+                held.append((stream, position))
+        state.repair.on_digest_rows(peer, known, now_ns, at_once=at_once)
+        state.repair.probe(peer, held)
 
     def _adopt_history(self, stream: Stream, position: Position, now_ns: int) -> None:
         """Treat a stream up to a neighbour's position as history. Newer bundles may already be waiting."""

@@ -180,6 +180,11 @@ class PeerProgress:
         self.earlier_stamps.append(self.sent_stamp)
         self.sent_stamp = stamp
 
+    def send_full_digest(self) -> None:
+        """Make the next digest a full one."""
+        self.sent_stamp = 0
+        self.earlier_stamps.clear()
+
     def resend_digests(self) -> None:
         """Prepare to send the last digests again, or a full one if that has not helped."""
         send_all = self._resent or not self.earlier_stamps
@@ -460,6 +465,10 @@ class FormerPeers:
             del self._known[next(iter(self._known))]
         peer.progress.on_link_down()
         self._known[peer.name] = _FormerPeer(peer.hello.incarnation, peer.progress, ahead)
+
+    def forget(self, name: str) -> None:
+        """Forget a neighbour that is not expected to return."""
+        self._known.pop(name, None)
 
     def resume(self, peer: Peer) -> list[Stream]:
         """Restore a neighbour's state after its hello. Returns the streams in which it was ahead."""

@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq_broker.mesh.limits import MS, REBUILD_REQUESTS_MAX, REBUILD_RETRY_MS, REQUEST_GAPS_MAX
-from flockmq_broker.mesh.wire.bundle import START
+from flockmq_broker.mesh.wire.bundle import PRIORITIES, START
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
@@ -41,17 +41,20 @@ class _Request(NamedTuple):
 class HistoryFetcher:
     """Finds the missing history of all streams."""
 
-    __slots__ = ("_log", "_requests", "_streams", "_wanted")
+    __slots__ = ("_log", "_requests", "_streams", "_wanted", "lanes")
 
     def __init__(self, streams: dict[Stream, ReliableStream], log: BundleLog) -> None:
         self._streams = streams
         self._log = log
         self._wanted: dict[Stream, None] = {}
         self._requests: dict[Stream, _Request] = {}
+        self.lanes = frozenset(range(2 * PRIORITIES))
+        """The lanes whose history is fetched."""
 
     def note(self, stream: Stream) -> None:
         """Add a stream whose history is to be fetched."""
-        self._wanted[stream] = None
+        if stream[1] in self.lanes:
+            self._wanted[stream] = None
 
     def clear(self) -> None:
         """Forget all streams and requests, when no more history is fetched."""

@@ -143,7 +143,7 @@ class GapRepair:
             del gap.failed_requests[name]
 
     def forget(self, stream: Stream) -> None:
-        """Drop the gap of a stream that cannot be tracked because the stream limit is reached."""
+        """Drop the gap of a stream that is forgotten, or does not fit into the table of streams."""
         self._gaps.pop(stream, None)
 
     def next_ns(self) -> int | None:
@@ -171,6 +171,15 @@ class GapRepair:
                 continue
             self._request(search, now_ns, actions)
         return actions
+
+    def probe(self, peer: Peer, positions: list[tuple[Stream, Position]]) -> None:
+        """Request one bundle of each stream that may have been forgotten, instead of opening a gap.
+
+        If its stamp is new, the bundle starts the stream, and ordinary repair fetches those before it.
+        """
+        rows = [(*stream, at[0], at[1] - 1, *at) for stream, at in positions]
+        for request in self.pages(rows):
+            peer.send(request)
 
     def pages(self, rows: list[BundleRange], hops: int = 0) -> list[BundleRequest]:
         """Split ranges into request records, which are forwarded over `hops` further links."""

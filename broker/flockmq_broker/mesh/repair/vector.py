@@ -68,6 +68,12 @@ class VersionVector:
         self.changed.clear()
         return self.hash
 
+    def forget(self, stream: Stream) -> None:
+        """Remove a stream, if it is in the vector."""
+        self.changed.pop(stream, None)
+        self._stamps.pop(stream, None)
+        self.hash = (self.hash - self._hashes.pop(stream, 0)) & HASH_MASK
+
     def digests(self, peer: Peer, retained: RetainedMap, *, settled: bool) -> list[Digest]:
         """Return the digest records for a neighbour, and record them as sent."""
         vector_hash, full = self.update(), peer.progress.sent_stamp == 0

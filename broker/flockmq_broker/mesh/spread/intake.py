@@ -82,8 +82,7 @@ class BundleIntake:
         elif hops == RESENT:
             peer.last_resend_ns = now_ns
         stored = EncodedBundle(header, head, body, None, hops)
-        if stored.stream not in state.kept and not state.has_room(stored.stream):
-            state.counters["streams_refused"] += 1
+        if stored.stream not in state.kept and not self._may_start_stream(header):
             return
         fills = stored.stream in state.holes.by_stream and state.holes.admits(header)
         is_awaited = hops == RESENT and state.hole_search.awaits(stored)
@@ -96,6 +95,8 @@ class BundleIntake:
                 return
             if guard.is_expired(header, remaining_ms, now_ns):
                 remaining_ms, stored.body = 0, b""
+        if state.departures.is_news(header):
+            state.departures.note(header.origin, header.clock, state.clock.read(now_ns))
         if remaining_ms != NO_EXPIRY:
             stored.expires_ns = now_ns + remaining_ms * MS
         if fills or is_awaited:
@@ -106,6 +107,14 @@ class BundleIntake:
             self._receive_kept(peer, stored, remaining_ms, now_ns)
         else:
             self._receive_fresh(peer, stored, remaining_ms, now_ns)
+
+    def _may_start_stream(self, header: Header) -> bool:
+        """Return whether to process a bundle that belongs to no known reliable stream."""
+        state = self._state
+        if not state.has_room(header.stream):
+            state.counters["streams_refused"] += 1
+            return False
+        return not (header.lane & KEPT and state.departures.may_be_repeat(header))
 
     def _receive_passed(
         self, peer: Peer, stored: EncodedBundle, now_ns: int, *, fills: bool, is_awaited: bool
@@ -324,6 +333,9 @@ class BundleIntake:
         if not stored.body or not remaining_ms:
             state.counters["expired"] += header.messages
             return
+        if header.lane & KEPT and state.departures.may_be_repeat(header):
+            state.counters["forgotten_bundles"] += 1
+            return
         if messages is None:
             messages = guard.permitted(header, decode_body(header, stored.body))
         if stored.is_hidden and messages:
@@ -536,11 +548,12 @@ class BundleIntake:
         Messages of different origins are not compared, because their clocks differ.
         """
         newest = self._state.newest_clocks
-        source = (shortened(message.topic), header.origin, header.incarnation)
-        if newest.get(source, 0) >= message.clock:
+        source = (shortened(message.topic), header.origin)
+        version = (header.incarnation, message.clock)
+        if newest.get(source, (0, 0)) >= version:
             self._state.counters["superseded"] += 1
             return False
-        newest[source] = message.clock
+        newest[source] = version
         newest.move_to_end(source)
         if len(newest) > FRESH_TOPICS_MAX:
             newest.popitem(last=False)

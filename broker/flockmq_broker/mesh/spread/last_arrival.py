@@ -35,9 +35,9 @@ def last_arrivals(state: MeshState, topic: str) -> Iterator[Arrival | None]:
     tasks run.
     """
     for origin, incarnation in list(state.incarnations.items()):
-        clock = state.newest_clocks.get((shortened(topic), origin, incarnation))
-        if clock is not None:
-            yield Arrival(origin, clock)
+        newest = state.newest_clocks.get((shortened(topic), origin))
+        if newest is not None and newest[0] == incarnation:
+            yield Arrival(origin, newest[1])
     for stored in state.log.search(topic.encode()):
         messages = [] if stored is None else decode_body(stored.header, stored.body)
         last = next((each for each in reversed(messages) if each.topic == topic), None)

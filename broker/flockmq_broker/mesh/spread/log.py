@@ -390,6 +390,16 @@ class BundleLog:
         for stored in new:
             self.add(stored)
 
+    def forget(self, origins: set[str]) -> None:
+        """Remove all bundles and floors of some origins."""
+        for stream in [stream for stream in self._rows if stream[0] in origins]:
+            for entry in self._rows[stream].newest_first():
+                self._release(entry)
+            del self._rows[stream]
+        self._order = deque(entry for entry in self._order if entry.stream[0] not in origins)
+        for stream in [stream for stream in self.floors if stream[0] in origins]:
+            del self.floors[stream]
+
     def _get(self, stream: Stream, position: Position) -> _LogEntry | None:
         row = self._rows.get(stream)
         return row.get(position) if row is not None else None

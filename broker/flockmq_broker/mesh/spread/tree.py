@@ -171,6 +171,11 @@ class BroadcastTrees:
                 if peer.hello is not None and peer.name != origin:
                     self.graft(origin, peer)
 
+    def forget_origin(self, origin: str) -> None:
+        """Remove the tree of an origin."""
+        self._lazy.pop(origin, None)
+        self._paths.pop(origin, None)
+
     def on_grafts_and_prunes(self, peer: Peer, changes: GraftPrune, now_ns: int) -> None:
         """Make a neighbour eager or lazy, as it asks.
 
@@ -227,6 +232,7 @@ class BroadcastTrees:
                 or not 0 <= hops <= RESENT
             ):
                 raise InvalidFrameError("announcement with an invalid stream or position")
+        unknown = []
         for origin, lane, incarnation, sequence, hops in announcements.entries:
             stream, position = (origin, lane), (incarnation, sequence)
             if not state.has_room(stream):
@@ -238,10 +244,14 @@ class BroadcastTrees:
                 continue
             if origin == state.device:
                 self._state.suspects_duplicate_name = True
-            if lane & KEPT:
+            if lane & KEPT and state.may_have_forgotten(stream):
+                unknown.append((stream, position))
+            elif lane & KEPT:
                 state.repair.note_announced(peer, stream, now_ns, resent=hops == RESENT)
             elif origin != state.device:
                 self._note_missing(peer, stream, position, now_ns)
+        if unknown:
+            state.repair.probe(peer, unknown)
 
     def _note_missing(self, peer: Peer, stream: Stream, position: Position, now_ns: int) -> None:
         """Start the timer for an announced best-effort bundle that has not arrived."""

@@ -193,7 +193,10 @@ class Unicast:
         stored = EncodedBundle(header, head, body, now_ns + remaining_ms * MS, hops + 1)
         if header.sequence >= BOOT_MIN and not header.body_bytes:
             self._name_search.on_query(peer, stored, now_ns)
-        elif header.origin == state.device:
+            return
+        # The next holder of the origin's name must exceed this incarnation, or its bundles would count as copies.
+        state.note_incarnation(header.origin, header.incarnation)
+        if header.origin == state.device:
             state.counters["unicast_looped"] += 1
             self._reject_upstream(peer.name, header.unicast_id, retry=False)
         elif header.to == state.device:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.events import DeliveryEvent, Gap
-from flockmq_broker.mesh.limits import CLOCK_BACK_MS
+from flockmq_broker.mesh.limits import CLOCK_BACK_MS, STREAMS_MAX
 from flockmq_broker.mesh.wire.bundle import KEPT
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ class RunTracker:
         self._device = device
         self._incarnation = incarnation
         self._runs: dict[Stream, tuple[int, int, int]] = {}
-        """By stream: incarnation, first bundle and last bundle. Bounded by the mesh's limit on streams."""
+        """By stream: incarnation, first bundle and last bundle. Beyond STREAMS_MAX the least recent run ends."""
         self._own_run = 1
         """The run of this device's own messages. It ends only if a large own message cannot be reassembled."""
         self._arrived = 0, ALONE
@@ -80,4 +80,6 @@ class RunTracker:
         if incarnation != header.incarnation or not (is_kept or header.sequence == last + 1):
             first = header.sequence
         self._runs[stream] = header.incarnation, first, header.sequence
+        if len(self._runs) > STREAMS_MAX:
+            del self._runs[next(iter(self._runs))]
         return first

@@ -7,7 +7,7 @@ import pytest
 
 from flockmq_broker.base.errors import StateInUse, StoreFailed
 from flockmq_broker.mesh.clock import ClockOffset
-from flockmq_broker.mesh.events import MeshChanges, OwnBundle, RelayedBundle
+from flockmq_broker.mesh.events import Forgotten, MeshChanges, OwnBundle, RelayedBundle
 from flockmq_broker.mesh.limits import MESSAGE_BYTES_MAX, STREAMS_MAX
 from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
 from flockmq_broker.mqtt.client_packets import NEVER_S
@@ -286,3 +286,18 @@ def test_first_incarnation_rises_with_a_plausible_clock(tmp_path, monkeypatch):
     now_ms = 1_800_000_000_000
     assert first_at(0) <= RANDOM_INCARNATION_MAX < first_at(now_ms) < first_at(now_ms + 60_000)
     assert first_at(3 * now_ms) <= RANDOM_INCARNATION_MAX
+
+
+@pytest.mark.parametrize("is_one_journal", [True, False])
+def test_forgotten_origin_leaves_no_rows(tmp_path, is_one_journal):
+    passed, heard = {("gone", 5): (1, 2), ("stays", 5): (1, 2)}, {"gone": (1, 9)}
+    known = MeshChanges(passed=passed, heard=heard, activity={"gone": (9, 9), "stays": (9, 9)})
+    with closing(Store(tmp_path)) as store:
+        store.boot()
+        store.commit(known)
+        if not is_one_journal:
+            store.checkpoint()
+        store.commit(MeshChanges(departed=["gone"], forgotten=Forgotten(9, b"\x01")))
+    restored = boot(tmp_path)
+    assert (restored.passed, restored.heard) == ({("stays", 5): (1, 2)}, {})
+    assert (restored.activity, restored.forgotten) == ({"stays": (9, 9)}, Forgotten(9, b"\x01"))

@@ -13,7 +13,7 @@ import msgspec
 
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.mesh.clock import ClockOffset
-from flockmq_broker.mesh.events import OwnBundle, RestoredState
+from flockmq_broker.mesh.events import Forgotten, OwnBundle, RestoredState
 from flockmq_broker.mesh.limits import (
     CLOCK_SET_MS,
     INCARNATION_STEP,
@@ -112,6 +112,9 @@ CREATE TABLE IF NOT EXISTS proof (
 CREATE TABLE IF NOT EXISTS will (place INTEGER PRIMARY KEY, number INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS heard (
     device TEXT PRIMARY KEY, incarnation INTEGER NOT NULL, clock INTEGER NOT NULL) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS activity (
+    origin TEXT PRIMARY KEY, stamp INTEGER NOT NULL, clock INTEGER NOT NULL) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL);
 """
 
     def load(self, database: sqlite3.Connection) -> RestoredState:
@@ -152,6 +155,13 @@ CREATE TABLE IF NOT EXISTS heard (
                 for topic, head, body in _rows(database, "proof", str, bytes, bytes)
             },
             wills=[number for _, number in _rows(database, "will", int, int)],
+            activity={
+                origin: (stamp, clock)
+                for origin, stamp, clock in _rows(database, "activity", str, int, int)
+            },
+            forgotten=next(
+                (Forgotten(*row) for row in _rows(database, "forgotten", int, bytes)), None
+            ),
         )
 
     @staticmethod
@@ -198,6 +208,7 @@ CREATE TABLE IF NOT EXISTS heard (
         if changes.clock_run is not None:
             self.set_number(database, "clock_offset_ms", changes.clock_run.offset_ms)
             self.set_number(database, "clock_since", changes.clock_run.since)
+        self._write_departures(database, changes)
         database.executemany(
             "INSERT OR REPLACE INTO heard VALUES (?, ?, ?)",
             [(device, *newest) for device, newest in changes.heard.items()],
@@ -241,6 +252,20 @@ CREATE TABLE IF NOT EXISTS heard (
                 "DELETE FROM will WHERE place <= (SELECT max(place) FROM will) - ?",
                 (WILLS_KNOWN_MAX,),
             )
+
+    @staticmethod
+    def _write_departures(database: sqlite3.Connection, changes: MeshChanges) -> None:
+        if changes.forgotten is not None:
+            origins = [(origin,) for origin in changes.departed]
+            database.executemany("DELETE FROM passed WHERE origin = ?", origins)
+            database.executemany("DELETE FROM heard WHERE device = ?", origins)
+            database.executemany("DELETE FROM activity WHERE origin = ?", origins)
+            database.execute("DELETE FROM forgotten")
+            database.execute("INSERT INTO forgotten VALUES (?, ?)", changes.forgotten)
+        database.executemany(
+            "INSERT OR REPLACE INTO activity VALUES (?, ?, ?)",
+            [(origin, *active) for origin, active in changes.activity.items()],
+        )
 
     @staticmethod
     def _write_holes(database: sqlite3.Connection, changes: MeshChanges) -> None:
