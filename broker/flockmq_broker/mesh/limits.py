@@ -349,6 +349,13 @@ RTT_INTERVAL_MS: Final = 5_000
 measured."""
 LINK_TIMEOUT_MS: Final = 2_000
 """A link that is silent for this long is closed and dialled again. TCP alone would wait for minutes."""
+LINK_TIMEOUT_MAX_MS: Final = 5_000
+"""The time-out of a link whose round trips are long or not measured yet. It covers the second of silence before a ping,
+and the 2.8 s that a Pi Zero W may take to answer while its Wi-Fi saves power (raspberrypi/linux, report 7533)."""
+LINK_TIMEOUT_RTTS: Final = 4
+"""A ping may take this many times the slowest recent round trip. Up to 250 ms, LINK_TIMEOUT_MS allows that."""
+SLOWEST_RTT_MS: Final = 120_000
+"""How long a slow round trip lengthens the time-out: 24 measurements or more. An estimate, not measured."""
 DIGEST_INTERVAL_MS: Final = 1_000
 """Initial interval of anti-entropy, with one random neighbour at a time. VerneMQ: 5 s; Scuttlebutt: 1 s; zenoh: 10
 s."""

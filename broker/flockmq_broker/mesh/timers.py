@@ -135,9 +135,9 @@ class MeshTimers:
         for peer in state.peers.values():
             if was_paused:  # the neighbour may have sent frames meanwhile
                 peer.last_received_ns = now_ns
-            if now_ns - peer.last_received_ns >= LINK_TIMEOUT_MS * MS:
+            if now_ns - peer.last_received_ns >= peer.timeout_ns:
                 hint = "" if peer.established else " from the start; is it a flockmq device?"
-                state.close_link(peer, f"silent for {LINK_TIMEOUT_MS} ms{hint}")
+                state.close_link(peer, f"silent for {peer.timeout_ns // MS} ms{hint}")
             if now_ns >= peer.ping_due_ns:
                 peer.send_ping(now_ns)
                 if not peer.established:

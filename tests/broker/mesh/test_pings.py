@@ -6,9 +6,16 @@ from collections import Counter
 from random import Random
 
 from flockmq_broker.mesh.events import CloseLink
-from flockmq_broker.mesh.limits import MS, PING_INTERVAL_MS, RTT_INTERVAL_MS
+from flockmq_broker.mesh.limits import (
+    LINK_TIMEOUT_MS,
+    MS,
+    PING_INTERVAL_MS,
+    RTT_INTERVAL_MS,
+    SLOWEST_RTT_MS,
+)
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire import frame
+from sim.network import Network
 
 _WALL_MS = 1_700_000_000_000
 _STEP_MS = 10
@@ -97,3 +104,17 @@ def test_neighbour_that_sends_only_direct_messages_is_not_silent() -> None:
         pair.run(1)
         pair.meshes["b"].on_direct("a", 60_000, pair.now_ns)
     assert "b" not in pair.closed
+
+
+def test_link_survives_a_radio_that_sleeps_and_is_watched_closely_once_it_is_awake() -> None:
+    network, random = Network("ab", [("a", "b")]), Random(1)
+    mesh = network.devices["a"].running
+    for sleep_ms in [1_500, *(random.randint(100, 2_800) for _ in range(100))]:
+        network.clog("a", "b", network.now_ns + sleep_ms * MS)  # b hears nothing while it sleeps
+        network.run(sleep_ms + 5)
+    assert "links_closed" not in mesh.statistics().counters
+    assert "links_closed" not in network.devices["b"].running.statistics().counters
+    network.run(SLOWEST_RTT_MS + RTT_INTERVAL_MS)
+    network.kill("b", silent=True)
+    network.run(LINK_TIMEOUT_MS)
+    assert mesh.statistics().counters["links_closed"] == 1

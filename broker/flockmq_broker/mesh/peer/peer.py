@@ -1,7 +1,8 @@
 """The state of one neighbour while its link is up: failure detection, flow control, and everything queued for it.
 
-A neighbour is pinged when it is silent. One that accepts nothing for STALL_MS is suspended: its queue is dropped, and
-it fetches what it missed once it reads again. `outbox.py` decides what goes into the frames to it.
+A neighbour is pinged when it is silent, and its link is closed after a time-out that grows with its slowest recent
+round trip. One that accepts nothing for STALL_MS is suspended: its queue is dropped, and it fetches what it missed once
+it reads again. `outbox.py` decides what goes into the frames to it.
 """
 
 from __future__ import annotations
@@ -16,11 +17,14 @@ from flockmq_broker.mesh.limits import (
     DIGEST_INTERVAL_MAX_MS,
     DIGESTS_RESENT_MAX,
     FORMER_PEERS_MAX,
+    LINK_TIMEOUT_MAX_MS,
     LINK_TIMEOUT_MS,
+    LINK_TIMEOUT_RTTS,
     LOG_BUNDLES_MAX,
     MS,
     PING_INTERVAL_MS,
     RTT_INTERVAL_MS,
+    SLOWEST_RTT_MS,
     STALL_MS,
     STREAMS_MAX,
     WORK_MAX,
@@ -206,6 +210,10 @@ class Peer:
         self.last_received_ns = now_ns
         self.next_ping_ns = now_ns + PING_INTERVAL_MS * MS
         self.rtt_ns: int | None = None
+        self.timeout_ns = LINK_TIMEOUT_MAX_MS * MS
+        """The silence after which the link is closed."""
+        self._timeout_until_ns = now_ns
+        """When the time-out returns to LINK_TIMEOUT_MS, unless another round trip is slow."""
         self._last_pong_ns = now_ns
         """When the neighbour last answered a ping."""
         self.bad_frames: deque[int] = deque(maxlen=BAD_FRAMES_MAX)
@@ -262,13 +270,23 @@ class Peer:
         """Update the round trip from the answer to a ping."""
         self.frame_builder.on_pong(sent_ns, now_ns)
         rtt_ns = now_ns - sent_ns
-        if 0 <= rtt_ns < LINK_TIMEOUT_MS * MS:
+        if 0 <= rtt_ns < LINK_TIMEOUT_MAX_MS * MS:
+            self._adapt_timeout(rtt_ns, now_ns)
             self._last_pong_ns = now_ns
             self.next_ping_ns = max(self.next_ping_ns, sent_ns + 2 * PING_INTERVAL_MS * MS)
             past = self.rtt_ns
             self.rtt_ns = (
                 rtt_ns if past is None else (past * (_RTT_WEIGHT - 1) + rtt_ns) // _RTT_WEIGHT
             )
+
+    def _adapt_timeout(self, rtt_ns: int, now_ns: int) -> None:
+        if now_ns >= self._timeout_until_ns:
+            self.timeout_ns = LINK_TIMEOUT_MS * MS
+        needed_ns = 2 * PING_INTERVAL_MS * MS + LINK_TIMEOUT_RTTS * rtt_ns
+        # The round trip of a steady link shows only its pace, and padding keeps it from being silent.
+        if needed_ns > LINK_TIMEOUT_MS * MS and not self.steady_bytes:
+            self.timeout_ns = min(max(self.timeout_ns, needed_ns), LINK_TIMEOUT_MAX_MS * MS)
+            self._timeout_until_ns = now_ns + SLOWEST_RTT_MS * MS
 
     @property
     def ping_due_ns(self) -> int:
@@ -353,7 +371,7 @@ class Peer:
         # Compared one by one for speed: this runs for every neighbour after every turn.
         if self.next_ping_ns < next_ns:  # no ping is due before that
             next_ns = min(next_ns, self.ping_due_ns)
-        silent_ns = self.last_received_ns + LINK_TIMEOUT_MS * MS
+        silent_ns = self.last_received_ns + self.timeout_ns
         if silent_ns < next_ns and not self.closing:
             next_ns = silent_ns
         if self.stalled_ns is not None and (stall_ends_ns := self.suspend_at_ns) is not None:
