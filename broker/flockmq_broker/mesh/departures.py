@@ -42,7 +42,7 @@ _HASH_SHIFTS: Final = (0, 21, 42)
 class Departures:
     """Knows when each origin was last active, and which ones may have been forgotten."""
 
-    __slots__ = ("_forgotten", "_undated", "_unstored", "activity")
+    __slots__ = ("_forgotten", "_horizon", "_undated", "_unstored", "activity")
 
     def __init__(self, restored: RestoredState) -> None:
         self.activity = dict(restored.activity)
@@ -50,7 +50,9 @@ class Departures:
         self._unstored: dict[str, tuple[int, int]] = {}
         self._undated: set[str] = set()
         """Origins whose streams were passed without their stamps: on joining, or by an earlier release. Their bound is
-        taken from this device's clock, at the first `choose`, when that clock has been set."""
+        taken from this device's clock, at the next `choose`, when that clock has been set."""
+        self._horizon = 0
+        """The floor of deletions at the last `choose`. It changes on the full hour."""
         self._forgotten = restored.forgotten or Forgotten(0, b"")
 
     def on_stream_started(self, origin: str) -> None:
@@ -81,12 +83,16 @@ class Departures:
         """Return whether a reliable bundle may have been delivered before its origin was forgotten."""
         return header.clock <= self._forgotten.upto and self.may_have_forgotten(header.origin)
 
+    def is_due(self, total: int, clock: int) -> bool:
+        """Return whether to call `choose` for this number of streams. That takes 20 ms if the table is full."""
+        return _excess(total) > 0 or horizon_of(clock) != self._horizon
+
     def choose(self, streams: dict[str, int], total: int, clock: int) -> list[str]:
         """Return the origins to forget now.
 
         Args:
             streams: By origin that may be forgotten: the number of its streams.
-            total: The number of all streams. From nine tenths of STREAMS_MAX on, it is reduced to eight tenths.
+            total: The number of all streams.
             clock: This device's clock.
         """
         self._undated, undated = set(), self._undated
@@ -97,10 +103,10 @@ class Departures:
             last = max(self.activity[origin])
             if last < clock - (ORIGIN_SILENT_MIN_MS << LOGICAL_BITS):
                 silent.append((not _is_program(origin), last, origin))
-        excess = total - STREAMS_MAX * 8 // 10 if total >= STREAMS_MAX * 9 // 10 else 0
-        chosen, horizon = [], horizon_of(clock)
+        chosen, excess = [], _excess(total)
+        self._horizon = horizon_of(clock)
         for has_own_name, last, origin in sorted(silent):
-            if excess <= 0 and (has_own_name or last >= horizon):
+            if excess <= 0 and (has_own_name or last >= self._horizon):
                 break
             chosen.append(origin)
             excess -= streams[origin]
@@ -117,6 +123,11 @@ class Departures:
                 marked[bit >> 3] |= 1 << (bit & 7)
         self._forgotten = Forgotten(upto, bytes(marked))
         changes.forget(origins, self._forgotten)
+
+
+def _excess(total: int) -> int:
+    """Return how many streams must give way: from nine tenths of STREAMS_MAX on, all beyond eight tenths."""
+    return total - STREAMS_MAX * 8 // 10 if total >= STREAMS_MAX * 9 // 10 else 0
 
 
 def _bits(origin: str, names: bytes) -> list[int]:

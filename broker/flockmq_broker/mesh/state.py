@@ -271,13 +271,15 @@ class MeshState:
 
     def forget_departed(self, now_ns: int) -> list[str]:
         """Forget the origins that `departures.py` chooses, and return them. Their retained values stay."""
+        total, clock = len(self.kept) + len(self.fresh), self.clock.read(now_ns)
+        if not self.departures.is_due(total, clock):
+            return []
         streams = Counter(origin for origin, _ in (*self.kept, *self.fresh))
-        total = streams.total()
         waiting = [name for name, stream in self.kept.items() if stream.waiting]
         unsettled = [origin for origin, _ in (*waiting, *self.holes.by_stream)]
         for origin in (self.device, *self.peers, *unsettled):
             streams.pop(origin, None)
-        origins = self.departures.choose(streams, total, self.clock.read(now_ns))
+        origins = self.departures.choose(streams, total, clock)
         if origins:
             self.counters["origins_forgotten"] += len(origins)
             self.departures.forget(origins, self.changes)
