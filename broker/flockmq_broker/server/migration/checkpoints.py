@@ -7,9 +7,12 @@ nothing to another device, but a version vector does. This module reads no clock
 from __future__ import annotations
 
 from collections import deque
-from typing import NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from flockmq_broker.server.migration.limits import CHECKPOINT_PARTS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 __all__ = ["Checkpoint", "Checkpoints", "VersionVector", "covers"]
 
@@ -57,9 +60,9 @@ class Checkpoints:
             last = self.all.popleft()
         return last
 
-    def take_covered(self, vector: VersionVector) -> Checkpoint | None:
-        """Remove the checkpoints that a vector covers, and return the newest of them."""
+    def take_covered(self, is_covered: Callable[[VersionVector], bool]) -> Checkpoint | None:
+        """Remove the leading checkpoints whose vectors are covered, and return the newest of them."""
         last = None
-        while self.all and covers(vector, self.all[0].vector):
+        while self.all and is_covered(self.all[0].vector):
             last = self.all.popleft()
         return last

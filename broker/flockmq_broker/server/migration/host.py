@@ -12,9 +12,8 @@ import msgspec
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.mesh.events import MeshFullError
-from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES
+from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START
 from flockmq_broker.server.links.manager import LINKS_MAX
-from flockmq_broker.server.migration.checkpoints import covers
 from flockmq_broker.server.migration.limits import POLL_S
 from flockmq_broker.server.migration.reconciled_values import ReconciledValues
 from flockmq_broker.server.migration.wire import NUMBER_MAX
@@ -108,6 +107,15 @@ class MigrationHost:
             vector[stream] = max(vector.get(stream, boot_position), boot_position)
         return vector
 
+    def reaches(self, vector: VersionVector, other: VersionVector) -> bool:
+        """Return whether `vector` covers `other`, apart from the streams that this device has forgotten."""
+        behind = [
+            stream for stream, at in other.items() if at[1] and vector.get(stream, START) < at
+        ]
+        if not all(self.mesh.may_have_forgotten(origin) for origin, _ in behind):
+            return False
+        return not behind or self.mesh.positions().keys().isdisjoint(behind)
+
     async def catch_up_to(self, vector: VersionVector, seconds: float) -> bool:
         """Wait until the sessions have all messages up to a vector, and return whether they did in time.
 
@@ -116,7 +124,7 @@ class MigrationHost:
         Raises:
             MigrationError: The device does not settle, because large messages are being delivered continuously.
         """
-        has_all = await wait_until(lambda: covers(self.passed_vector(), vector), seconds)
+        has_all = await wait_until(lambda: self.reaches(self.passed_vector(), vector), seconds)
         if not await wait_until(self.settle, seconds):
             raise MigrationError(
                 "session transfer timed out: large messages are still being delivered"

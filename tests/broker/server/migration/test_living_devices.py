@@ -424,3 +424,21 @@ async def test_status_shows_the_copies_and_what_waits_in_them(site):
     await site.kill("b")
     await asyncio.sleep(0.1)
     assert "sessions that can move: 1, none with a copy\n" in status("a")
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("forgets", "ab")
+@pytest.mark.virtual_time
+async def test_migration_does_not_wait_for_a_stream_that_a_device_has_forgotten(
+    site, monkeypatch, forgets
+):
+    await site.boot("abx")
+    await site.publish("x", [b"long ago"], "u")
+    await site.stop("x")
+    client, state = await site.subscribed("a"), site[forgets]._mesh._state
+    with monkeypatch.context() as patch:
+        patch.setattr(type(state.departures), "choose", lambda *_: ["x"])
+        assert state.forget_departed(time.monotonic_ns()) == ["x"]
+    began_s = time.monotonic()
+    assert await client.connect("b")
+    assert time.monotonic() - began_s < 1

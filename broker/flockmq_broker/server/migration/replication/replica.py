@@ -13,6 +13,7 @@ import math
 import time
 from collections import deque
 from copy import copy
+from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
@@ -189,7 +190,8 @@ class SessionReplica:
     async def drop_done(self) -> None:
         """Drop the messages that the client has acknowledged."""
         await self._drop_up_to_last_done()
-        checkpoint = None if self.transfers else self._checkpoints.take_covered(self.done)
+        is_done = partial(self._host.reaches, self.done)
+        checkpoint = None if self.transfers else self._checkpoints.take_covered(is_done)
         while (
             checkpoint is not None
             and (count := checkpoint.number - (self._count - self.waiting)) > 0

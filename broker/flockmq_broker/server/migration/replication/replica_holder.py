@@ -11,7 +11,6 @@ import time
 from typing import TYPE_CHECKING
 
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.server.migration.checkpoints import covers
 from flockmq_broker.server.migration.host import MigrationDeclinedError, MigrationError
 from flockmq_broker.server.migration.limits import (
     ASK_AGAIN_S,
@@ -177,7 +176,7 @@ class ReplicaHolder:
         self._host.spawn(replica.drop_done())
         return (
             ReplicaStatus.WAITING
-            if replica.waiting or not covers(passed_vector, replica.done)
+            if replica.waiting or not self._host.reaches(passed_vector, replica.done)
             else ReplicaStatus.DONE
         )
 
