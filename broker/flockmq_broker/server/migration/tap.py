@@ -49,6 +49,8 @@ def filters_hash(filters: Filters) -> int:
 def check_filters(router: Router, filters: Filters, share: float) -> None:
     """Check that filters are valid for a client, and fit into a `share` of the device's subscription limits.
 
+    Abandoned sessions make room if the share is 1.
+
     Raises:
         MigrationError: A filter is invalid, or a limit would be exceeded.
     """
@@ -59,13 +61,14 @@ def check_filters(router: Router, filters: Filters, share: float) -> None:
     limits, trie = router.limits, router.trie
     levels = sum(each.count("/") + 1 for each in filters)
     shapes = {tuple(level == "+" for level in each.split("/")) for each in filters if "+" in each}
-    if (
-        len(filters) > limits.subscriptions_per_session_max
-        or trie.count + len(filters) > limits.subscriptions_max * share
+    is_too_large = len(filters) > limits.subscriptions_per_session_max
+    while is_too_large or (
+        trie.count + len(filters) > limits.subscriptions_max * share
         or trie.levels + levels > limits.subscription_levels_max * share
         or (shapes and trie.shapes + len(shapes) > limits.subscription_shapes_max * share)
     ):
-        raise MigrationError("the session's filters exceed the subscription limits")
+        if is_too_large or share < 1 or not router.make_room_for_filters():
+            raise MigrationError("the session's filters exceed the subscription limits")
 
 
 class FilterTap(MessageTap):

@@ -1,5 +1,6 @@
 """Shared subscriptions in one broker: each message reaches one member."""
 
+import asyncio
 import time
 from collections import Counter
 from random import Random
@@ -7,6 +8,7 @@ from random import Random
 import pytest
 
 from flockmq_broker.mesh.limits import MESSAGE_BYTES_MAX
+from flockmq_broker.mesh.wire.expiry import with_expiry
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.client_packets import NO_LOCAL
 from flockmq_broker.mqtt.properties import MESSAGE_EXPIRY, SESSION_EXPIRY, encode_properties
@@ -186,6 +188,20 @@ async def test_waiting_messages_are_limited_over_all_groups():
         assert (counters.dropped_offline, counters.last_dropped_offline[:9]) == (6, "$share/h/")
         async with client(node, "a", clean=False) as a:
             assert len(await a.messages()) == 4
+
+
+@pytest.mark.virtual_time
+async def test_expired_jobs_make_room_before_the_oldest():
+    async with running(limits=Limits(shared_messages_max=3)) as node:
+        async with client(node, "a", clean=False) as a:
+            await a.subscribe(JOBS, 1)
+        await node.until(lambda: node.broker.statistics().connections == 0)
+        route(node, [0])
+        for _ in range(2):
+            node.broker.route("jobs/a", b"picture", 1, properties=with_expiry(1))
+        await asyncio.sleep(2)
+        route(node, [1])
+        assert node.broker.statistics().counters.dropped_offline == 0
 
 
 async def test_leaving_the_group_ends_it():

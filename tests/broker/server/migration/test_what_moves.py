@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -141,3 +142,30 @@ async def test_session_from_before_the_upgrade_merges_into_one_that_began_meanwh
     assert await client.connect("b") is False
     await site.boot("a", 70)
     assert (client.got, site.holders()) == ([b"0"], ["b"])
+
+
+@pytest.mark.interpreted
+async def test_worker_without_the_right_to_read_destroys_no_jobs(site):
+    await site.boot("ab")
+    barred = await site.subscribed("a", topic_filter="$share/g/t", name="barred")
+    worker = await site.subscribed("b", topic_filter="$share/g/t")
+    rules = SimpleNamespace(is_asking=False, may_receive=lambda *_: False, close=lambda: None)
+    site["a"].clients.sessions["barred"].access = rules
+    await asyncio.sleep(2)
+    await site.publish("a", numbers(0, 10))
+    await asyncio.sleep(5)
+    assert (barred.got, sorted(worker.got)) == ([], numbers(0, 10))
+
+
+async def test_abandoned_session_makes_room_for_the_filters_of_one_that_arrives(site):
+    await site.boot("ab")
+    site["b"].disable_replicas()
+    client, abandoned = await site.subscribed("a"), site.client("abandoned", HERE)
+    await abandoned.connect("b")
+    for name in "uvw":
+        await abandoned.subscribe(name, 1)
+    await abandoned.leave()
+    router = site["b"].clients.router
+    router.limits = replace(router.limits, subscriptions_max=3)
+    assert await client.connect("b")
+    assert site.holders("abandoned") == []

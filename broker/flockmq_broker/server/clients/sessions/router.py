@@ -732,18 +732,24 @@ class Router:
             output = session.output
             if output is not None and output.is_command and filters < _COMMAND_FILTERS:
                 break
-            absent = abandoned_with_many_filters(self.sessions.values(), limits)
-            if absent is None:
+            if not self.make_room_for_filters():
                 self._remark(session, "is refused: all clients together have too many filters")
                 return False
-            logger.warning(
-                "removing the session of %s, which has not returned, to make room for filters",
-                absent.client_id,
-            )
-            # Here, since `remove_session` may leave filters to a later turn.
-            for each in absent.subscriptions:
-                self.trie.remove(each, absent)
-            self.evict(absent, LossCause.TOO_MANY_FILTERS)
+        return True
+
+    def make_room_for_filters(self) -> bool:
+        """Evict an abandoned session that has many filters. Return False if there is none."""
+        absent = abandoned_with_many_filters(self.sessions.values(), self.limits)
+        if absent is None:
+            return False
+        logger.warning(
+            "removing the session of %s, which has not returned, to make room for filters",
+            absent.client_id,
+        )
+        # Here, since `remove_session` may leave filters to a later turn.
+        for each in absent.subscriptions:
+            self.trie.remove(each, absent)
+        self.evict(absent, LossCause.TOO_MANY_FILTERS)
         return True
 
     def describe_full_trie(self) -> str:

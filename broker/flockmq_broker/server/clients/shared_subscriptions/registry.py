@@ -101,6 +101,8 @@ MOVABLE_BYTES_MAX: Final = 180 * 1024
 """The largest message that fits into a notice."""
 FINISH_S: Final = 10.0
 """How long the last local member still counts after unsubscribing, while it has unacknowledged messages."""
+SWEEP_S: Final = 1.0
+"""Minimum interval of the search for expired messages while the table is full, which looks at every message."""
 ALONE_S: Final = 60.0
 """How long messages are kept when no member is left, here or on any reachable device, since a program may restart."""
 
@@ -181,6 +183,7 @@ class SharedSubscriptions:
         self._timer: asyncio.TimerHandle | None = None
         self._reports: asyncio.TimerHandle | None = None
         self._reported_s = 0.0
+        self._swept_s = -SWEEP_S
         self._local_serial = 0
 
     def __len__(self) -> int:
@@ -357,6 +360,11 @@ class SharedSubscriptions:
             total.messages > limits.shared_messages_max
             or total.size_bytes > limits.shared_bytes_max
         ):
+            if (now_s := time.monotonic()) >= self._swept_s + SWEEP_S:
+                self._swept_s = now_s
+                for group in self._groups.values():
+                    group.drop_expired()
+                continue
             largest = max(self._groups.values(), key=lambda each: each.size_bytes)
             largest.drop_oldest()
             self._counters.dropped_offline += 1

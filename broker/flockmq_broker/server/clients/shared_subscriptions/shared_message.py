@@ -41,6 +41,7 @@ class SharedMessage:
         "responsible",
         "serial",
         "topic_field",
+        "was_refused",
     )
 
     def __init__(
@@ -65,6 +66,9 @@ class SharedMessage:
         self.is_offered = False  # whether that device was given it, and has not claimed it yet
         self.reported = 0  # the hybrid clock at which this device last claimed it
         self.attempt = 0  # the number of devices that were chosen and failed to hand it out
+        self.was_refused = (
+            False  # whether the rights of all members here have kept it from them once
+        )
         self.check_s = 0.0  # when to check it again; 0: not planned
         self.serial = 0  # journal serial; 0: not stored
         # The arrival time by this device's hybrid clock, which may differ from the origin's; 0: before the last start.

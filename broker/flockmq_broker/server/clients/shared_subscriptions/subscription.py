@@ -320,6 +320,10 @@ class SharedSubscription:
         self._total.messages += sign
         self._total.size_bytes += sign * message.size_bytes
 
+    def drop_expired(self) -> None:
+        """Drop the messages that have expired."""
+        self.drop([message for message in self._held.values() if has_expired(message.flags)])
+
     def drop_oldest(self) -> None:
         """Drop the oldest message, since there are too many."""
         self._forget(next(iter(self._held)))
@@ -393,9 +397,18 @@ class SharedSubscription:
             self._wrote(session)
             return True
         if refused and refused == sum(session.output is not None for session in self._round_robin):
-            self._finish(message)  # the plugins let no member receive it
+            self._on_refused(message)
             return True
         return False
+
+    def _on_refused(self, message: SharedMessage) -> None:
+        """Pass a message that no member here may receive to the next device. Drop it if it comes back."""
+        if message.was_refused or len(self.members) <= 1:
+            self._finish(message)
+        else:
+            message.was_refused = True
+            self._check_at(message, time.monotonic() + RETRY_S)
+            self._replication.pass_on(message.message_id)
 
     def _deliver(self, message: SharedMessage, session: Session | ProgramMember) -> None:
         if isinstance(session, ProgramMember):
