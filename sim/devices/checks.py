@@ -30,6 +30,8 @@ LAST_S: Final = 1.0
 """What a client has acknowledged in this time before a kill or a cut may come again."""
 UNSYNCED_S: Final = 6.0
 """The same before a power cut, since a device syncs what it has not promised to anybody only every five seconds."""
+STAMP_S: Final = 0.1
+"""How long a device may take to store the stamp of a queued message, by which a merge recognises it."""
 RECOVERY_S: Final = 5.0
 """How long a fault still counts after its end: links are given up and dialled again, and gaps are repaired."""
 WORKERS: Final = "workers"
@@ -241,17 +243,32 @@ class Judge:
             for name, receipts in reader.receipts.items():
                 message = self._ledger.messages[name]
                 repeats = _unexcused(receipts, partial(excuses, message))
-                if len(repeats) > self._copies_published(message):
+                if repeats and len(repeats) > self._copies(message, reader.clients[0]):
                     found.append((repeats[-1].at_s, _describe(message, receipts)))
             if found:
                 text = f"got {len(found)} again" + _lines(text for _, text in sorted(found))
                 yield Finding(min(found)[0], reader.name, text)
 
-    def _copies_published(self, message: Message) -> int:
-        """Return how often its publisher has sent a message again in a way that makes it a new one."""
+    def _copies(self, message: Message, client: str) -> int:
+        """Return how many copies of a message a client may get that no device can tell from new messages.
+
+        Its publisher may have sent it again. And a merge takes it again if it has waited without a stamp.
+        """
         visits = message.visits
         is_exact = message.qos == 2 and not self._troubles(message.made_s, visits[-1].accepted_s)
-        return 0 if is_exact else len(visits) - 1
+        return (0 if is_exact else len(visits) - 1) + any(
+            self._lacks_stamp(message, visit) for visit in self._ledger.visits[client]
+        )
+
+    def _lacks_stamp(self, message: Message, visit: Visit) -> bool:
+        """Return whether a message reached the device of a visit before its upgrade, or just before it was killed."""
+        at_s = message.arrived_s.get(visit.device, -inf)
+        return visit.accepted_s < at_s and any(
+            (each.kind == "upgrade" and visit.release != PRESENT)
+            or (each.kind in {"kill", "power"} and 0 <= each.from_s - at_s <= STAMP_S)
+            for each in self._ledger.during(at_s, inf)
+            if visit.device in each.machines
+        )
 
     def _excuses_repeat(self, message: Message, first: Receipt, again: Receipt) -> bool:
         """Return whether a repeat is one that the devices cannot avoid."""
@@ -296,16 +313,20 @@ class Judge:
         """Return whether sessions may have merged, and their history could not record the acknowledgement.
 
         Earlier releases keep no history. A history counts in bundles, so it omits one that is partly acknowledged.
+        And a merge learns nothing from a session in which a message without a stamp waits.
         """
         if first.visit is again.visit or not self._troubles(first.at_s, again.at_s):
             return False
         origin, at_s = next(iter(message.arrived_s.items()), ("", 0.0))
         receipts = self._ledger.receipts[first.visit.client]
+        unfinished = [
+            self._ledger.messages[name]
+            for name, each in receipts.items()
+            if each[0].acknowledged_s > first.visit.ended_s
+        ]
         return first.visit.release != PRESENT or any(
-            other.arrived_s.get(origin) == at_s
-            and name in receipts
-            and receipts[name][0].acknowledged_s > first.visit.ended_s
-            for name, other in self._ledger.messages.items()
+            other.arrived_s.get(origin) == at_s or self._lacks_stamp(other, first.visit)
+            for other in unfinished
         )
 
     def _was_acknowledged(self, first: Receipt, again: Receipt) -> bool:

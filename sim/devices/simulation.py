@@ -150,7 +150,7 @@ async def _run(result: Result, checks: list[str], folder: Path, stack: ExitStack
     ledger.tell("all faults have ended")
 
     judge = Judge(site, clients)
-    await _settle(judge, ledger, [name for name in _MAY_HEAL if name in checks or name == "lost"])
+    await _settle(judge, ledger)
     result.violations = [
         Violation(round(at_s * 1000), name, subject, text)
         for name in checks
@@ -164,10 +164,10 @@ async def _run(result: Result, checks: list[str], folder: Path, stack: ExitStack
     result.counts = dict(sorted((+ledger.counts).items()))
 
 
-async def _settle(judge: Judge, ledger: Ledger, checks: list[str]) -> None:
-    """Wait until these checks have found nothing for QUIET_S, or SETTLE_S is over."""
+async def _settle(judge: Judge, ledger: Ledger) -> None:
+    """Wait until all that may heal has been well for QUIET_S, or SETTLE_S is over."""
     began_s = unwell_s = ledger.now()
     while ledger.now() < min(unwell_s + QUIET_S, began_s + SETTLE_S):
         await asyncio.sleep(POLL_S)
-        if any(any(CHECKS[name](judge)) for name in checks):
+        if any(any(CHECKS[name](judge)) for name in _MAY_HEAL):
             unwell_s = ledger.now()
