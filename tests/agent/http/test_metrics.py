@@ -165,7 +165,7 @@ def test_dashboard_and_alerts_use_only_metrics_that_exist(families):
 
 def test_there_is_an_alert_for_each_worry_on_the_page():
     _, alerts = queries()
-    worries = re.findall(r"^\| (`.*?`) \| .*\*\*.*\|$", PAGE, re.MULTILINE)
+    worries = re.findall(r"^\| (`.*?`) \| [^|]+ \| [^|]+ \|$", PAGE, re.MULTILINE)
     assert len(worries) > 10
     without = [row for row in worries if not any(name in alerts for name in row.split("`")[1::2])]
     # `decision_seconds` is near a deadline that Prometheus does not know: there, `skipped_readings_total` rises.
