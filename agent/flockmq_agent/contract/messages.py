@@ -481,7 +481,8 @@ def encode(message: Payload) -> bytes:
     """Return the JSON payload of a message.
 
     Raises:
-        PayloadInvalid: A field is out of range, which is a bug in the writer.
+        PayloadInvalid: A field is out of range, which is a bug in the writer. The fields of a track report are not
+            checked here, since commands wait for it. Every world checks them, the writer's included.
     """
     if isinstance(message, SensorReading):
         return encode_reading(message.values)
@@ -491,7 +492,8 @@ def encode(message: Payload) -> bytes:
         payload = bytes(memoryview(orjson.dumps(message, default=to_builtins)))
     except TypeError as error:
         raise PayloadInvalid(f"{name}: {_reason(error)}") from None
-    decode(name, payload)
+    if name != "tracks" or len(payload) > PAYLOAD_BYTES_MAX:
+        decode(name, payload)
     if name == "obstacle" and (b'_m":null' in payload or b'"score":null' in payload):
         raise PayloadInvalid(
             f"{name}: a coordinate or the score is NaN or infinite"

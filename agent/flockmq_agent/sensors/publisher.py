@@ -108,9 +108,7 @@ class PublishingSensor:
             self._floor.take_reading(observation.name, observation.reading, observation.captured_ns)
         given = observation.sightings
         if given is not None and self._is_on_floor(observation):
-            observation = observation._replace(sightings=self._put_on_floor(observation))
-            # Commands wait for the track report, so its turn ends before the obstacle events are made.
-            await asyncio.sleep(0)
+            observation = observation._replace(sightings=await self._put_on_floor(observation))
         appeared, rejected = obstacles.appeared, self.runner.readings_rejected
         published = self._observations.publish(observation)
         if given is not None:
@@ -136,18 +134,19 @@ class PublishingSensor:
             return bool(frames) or (self._name or UNNAMED) in floor.observers
         return bool(frames - {"", OWN_FRAME})
 
-    def _put_on_floor(self, observation: Observation) -> tuple[Sighting, ...]:
+    async def _put_on_floor(self, observation: Observation) -> tuple[Sighting, ...]:
         if self._observer is None:
             from flockmq_agent.sensors.floor.observer import FloorObserver  # noqa: PLC0415 - most sensors measure no places
 
             self._observer = FloorObserver(
                 self._context, self._name, self.sensor.ttl_ms, self._floor.poses, self.runner.reject
             )
-        return tuple(
-            self._observer.see(
-                observation.sightings or (), observation.floor, observation.captured_ns
-            )
+        scan = self._observer.see(
+            observation.sightings or (), observation.floor, observation.captured_ns
         )
+        # Commands wait for the track report, so its turn ends before anything else is made of the scan.
+        await asyncio.sleep(0)
+        return tuple(self._observer.follow_up(scan))
 
 
 class ObservationPublisher:

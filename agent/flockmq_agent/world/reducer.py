@@ -246,6 +246,8 @@ class World:
         """Return a topic's key and value in the snapshot's mapping for its class, without taking a snapshot."""
         route = self._routes.get(topic) or self._resolve_route(topic)
         key = route.ids["name"] if route.name == "count" else route.key
+        if route.name == "obstacle":
+            self._floor.show_moves()
         return key, self._views[route.name].get(key)
 
     def is_deleted(self, topic: str) -> bool:
@@ -303,6 +305,7 @@ class World:
 
     def snapshot(self) -> Snapshot:
         """Return a snapshot of the world. Only the views that changed since the last call are copied."""
+        self._floor.show_moves()
         readings = self._readings.newest.frozen()
         return Snapshot(
             site=self.site,

@@ -2,13 +2,13 @@
 
 Positions travel in track reports, which are best-effort and never touch a disk. Each replaces the one before, so a lost
 report costs nothing, and silence means that the observer is dead. Appearing, changing zones and leaving also become
-acknowledged obstacle events (`sensors/obstacle_events.py`), for which `see` returns the sightings.
+acknowledged obstacle events (`sensors/obstacle_events.py`), for which `follow_up` returns the sightings.
 """
 
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.payloads.floor import TRACKS_MAX
 from flockmq_agent.contract.text.names import UNNAMED
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.floor.scan_placer import PlacedScan
     from flockmq_agent.world.floor.view import Floor
 
-__all__ = ["FloorObserver"]
+__all__ = ["FloorObserver", "TrackedScan"]
 
 DETECTOR: Final = (3, 0.3)
 """Scans until a track counts, and seconds until it is hidden, for a camera. Its detector sees things that are not
@@ -40,6 +40,15 @@ PROGRAM: Final = (1, 0.8)
 """The same for other sensors and programs, whose word is taken at once."""
 STANDING_ACCELERATION_MPS2: Final = 0.2
 """The default for the kinds in `remember`, which move only when they are carried."""
+
+
+class TrackedScan(NamedTuple):
+    """A scan whose report is published."""
+
+    placed: PlacedScan
+    tracks: tuple[Track, ...] = ()
+    floor: Floor | None = None
+    """What the tracker has known; None if the scan was blind."""
 
 
 class FloorObserver:
@@ -75,12 +84,12 @@ class FloorObserver:
 
     def see(
         self, sightings: Sequence[Sighting], scan: FloorScan | None, captured_ns: int
-    ) -> list[Sighting]:
-        """Track one scan and publish its report. Return the sightings for obstacle events, in floor coordinates."""
+    ) -> TrackedScan:
+        """Track one scan and publish its report. Pass the result to `follow_up` before the next scan."""
         placed = self._placer.place(sightings, scan, captured_ns)
         if placed.is_blind:  # its last objects expire, but its view is unwatched at once
             self._publish_report(self._pacer.without_coverage(time.monotonic_ns()))
-            return placed.sightings
+            return TrackedScan(placed)
         tracker = self._tracker = self._tracker or self._new_tracker(is_camera=placed.is_camera)
         self._world.expire_until(time.monotonic_ns())
         floor = self._world.floor(placed.frame)
@@ -90,14 +99,24 @@ class FloorObserver:
                 "sighting", f"an observer follows at most {TRACKS_MAX} objects; send fewer"
             )
             placed = placed._replace(covers=None, is_partial=True)
-        own = list(tracker.tracks.values())
         tracks = tuple(
-            tracker.reported(each, floor, self._events.obstacle_id(each, placed)) for each in own
+            [
+                tracker.reported(each, floor, self._events.obstacle_id(each, placed))
+                for each in tracker.tracks.values()
+            ]
         )
         self._publish_report(self._pacer.report(placed, tracks, time.monotonic_ns()))
+        return TrackedScan(placed, tracks, floor)
+
+    def follow_up(self, scan: TrackedScan) -> list[Sighting]:
+        """Publish a scan's landmarks, and return its sightings for obstacle events, in floor coordinates."""
+        placed, tracks, floor = scan
+        if floor is None or self._tracker is None:
+            return placed.sightings
         if self._standing:
             self._publish_landmarks(placed, tracks, floor)
-        numbered = (track for each, track in zip(own, tracks, strict=True) if not each.detection.id)
+        own = self._tracker.tracks
+        numbered = (each for each in tracks if not own[each.object].detection.id)
         return self._events.of(placed, tracks, numbered, floor)
 
     def _new_tracker(self, *, is_camera: bool) -> FloorTracker:

@@ -158,8 +158,8 @@ class ScanPlacer:
                 continue
             detections.append(detection)
             if sighting.id:
-                moved = sighting._replace(x_m=detection.x_m, y_m=detection.y_m)
-                placed.append(self._on_floor(moved))
+                x_m, y_m = detection.x_m, detection.y_m
+                placed.append(sighting._replace(x_m=x_m, y_m=y_m, frame=self._frame, tracked=True))
         return detections, placed
 
     def _check_frame(self, sighting: Sighting, no_pose: str) -> None:

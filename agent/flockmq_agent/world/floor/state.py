@@ -49,7 +49,7 @@ class FloorState:
 
     Args:
         obstacles: The snapshots' view of obstacles. An obstacle in it has the position of its observer's newest track,
-            since movement causes no event.
+            since movement causes no event. Call `show_moves` before reading it.
         layouts: The snapshots' view of layouts.
     """
 
@@ -59,7 +59,11 @@ class FloorState:
         self._events: dict[_Key, Seen] = {}
         """By (device, obstacle): the newest event of each tracked obstacle, as it was published."""
         self._moves: dict[_Key, tuple[Track, int]] = {}
-        """By (device, obstacle): its track in the newest report, and that report's clock."""
+        """By (device, obstacle): its track in the report that the view shows, and that report's clock."""
+        self._shown: dict[_Key, TrackReport] = {}
+        """By observer: the report that the view shows."""
+        self._unshown: dict[_Key, int] = {}
+        """By observer whose newest report the view does not show yet: that report's clock."""
         self._untracked: dict[_Key, tuple[str, Member]] = {}
         """By (device, obstacle): the frame and stand-in track of an obstacle whose observer sends no reports."""
         self._landmarks: dict[str, tuple[Landmark, int]] = {}
@@ -73,20 +77,33 @@ class FloorState:
     ) -> None:
         """Replace the report of a (device, sensor), or remove it."""
         device, sensor = key
-        before = self._reports.pop(key, None)
+        if report is None:
+            self._reports.pop(key, None)
+            self._unshown.pop(key, None)
+            self._show_report(key, None)
+        else:
+            name = "" if sensor == UNNAMED else sensor
+            self._reports[key] = observing = Observing(device, name, report, published_ns)
+            expires_ns = observing.expires_ns
+            self.next_expiry_ns = min(self.next_expiry_ns or expires_ns, expires_ns)
+            self._unshown[key] = clock
+        self._floors = None
+
+    def show_moves(self) -> None:
+        """Move the obstacles in the view to their newest tracks. Most reports are replaced before anybody reads it."""
+        for key, clock in self._unshown.items():
+            self._show_report(key, self._reports[key].report, clock)
+        self._unshown.clear()
+
+    def _show_report(self, key: _Key, report: TrackReport | None, clock: int = 0) -> None:
+        device, before = key[0], self._shown.pop(key, None)
         moved = [
-            (device, each.obstacle)
-            for each in (before.report.tracks if before else ())
-            if each.obstacle
+            (device, each.obstacle) for each in (before.tracks if before else ()) if each.obstacle
         ]
         for obstacle in moved:
             self._moves.pop(obstacle, None)
         if report is not None:
-            name = "" if sensor == UNNAMED else sensor
-            self._reports[key] = observing = Observing(device, name, report, published_ns)
-            self.next_expiry_ns = min(
-                self.next_expiry_ns or observing.expires_ns, observing.expires_ns
-            )
+            self._shown[key] = report
             moves = {
                 (device, each.obstacle): (each, clock) for each in report.tracks if each.obstacle
             }
@@ -94,7 +111,6 @@ class FloorState:
             moved += moves
         for obstacle in self._events.keys() & moved:
             self._show(obstacle)
-        self._floors = None
 
     def expire_until(self, now_ns: int) -> None:
         """Remove the reports that have expired."""

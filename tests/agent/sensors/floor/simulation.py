@@ -71,7 +71,9 @@ class SimulatedDevice:
             scan = scan._replace(detections=tuple(detections))
         else:
             sightings = [Sighting("", kind, "", 0.0, x, y) for kind, x, y in things]
-        self.sightings = self.observer.see(sightings, scan, time.monotonic_ns())
+        self.sightings = self.observer.follow_up(
+            self.observer.see(sightings, scan, time.monotonic_ns())
+        )
 
 
 class Simulation:

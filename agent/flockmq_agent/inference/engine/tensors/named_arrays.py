@@ -135,7 +135,7 @@ def match_keras_name(given: Mapping[str, V], inputs: Sequence[TensorInfo]) -> Ma
     Keras renumbers unnamed inputs each time a program trains a model: `keras_tensor` becomes `keras_tensor_12`, and
     `dense_input` becomes `dense_3_input`.
     """
-    if len(given) != 1 or len(inputs) != 1:
+    if len(given) != 1 or len(inputs) != 1 or inputs[0].name in given:
         return given
     ((name, values),) = given.items()
     own = inputs[0].name

@@ -14,6 +14,7 @@ import math
 import mmap
 import os
 import re
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import numpy as np
@@ -23,6 +24,9 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.interfaces.backend import Array
 
+    _Entry = tuple[np.dtype[Any], tuple[int, ...]]
+    """The type and the shape of an array."""
+
 __all__ = ["ArrayExtent", "SharedArrays", "is_text_valid"]
 
 ALIGNMENT_BYTES: Final = 64  # a cache line
@@ -31,6 +35,8 @@ HEADER_BYTES_MAX: Final = 64 * 1024
 NUMBERS_OR_TEXT: Final = re.compile(r"[<|][biuf][1248]|<U[0-9]{1,8}")
 DIMENSIONS_MAX: Final = 32
 """Maximum rank of an array; numpy 1 supports no more."""
+LAYOUTS_MAX: Final = 8
+"""Maximum cached layouts. Most models have the same shapes in every inference, and a process talks to few models."""
 LAST_CHARACTER: Final = 0x10FFFF
 SURROGATES: Final = (0xD800, 0xDFFF)
 
@@ -39,6 +45,16 @@ class ArrayExtent(NamedTuple):
     """Extent of written arrays: the size of their header in bytes, and the offset at which the last array ends."""
 
     header_bytes: int
+    end: int
+
+
+class _Layout(NamedTuple):
+    """Where a header and its arrays are in the memory."""
+
+    header: bytes
+    arrays: tuple[tuple[tuple[int, ...], np.dtype[Any], int], ...]
+    """The shape, type and offset of each array."""
+    array_bytes: int
     end: int
 
 
@@ -54,6 +70,8 @@ class SharedArrays:
         self._descriptor = memory
         self._bytes_max = bytes_max
         self._map: mmap.mmap | None = None
+        self._allocated = 0
+        """The bytes that this side has allocated. The memory is sealed against shrinking."""
 
     def write(self, arrays: Sequence[Array], start: int = 0) -> ArrayExtent:
         """Write a header and arrays, beginning at offset `start`.
@@ -62,17 +80,17 @@ class SharedArrays:
             ValueError: The arrays are too large.
             OSError: There is not enough memory.
         """
-        size = sum(array.nbytes for array in arrays)
-        if size > self._bytes_max:
-            raise ValueError(f"{size} bytes; the limit is {self._bytes_max}")
-        header = json.dumps([[array.dtype.str, array.shape] for array in arrays]).encode()
-        starts, end = _layout(start + len(header), [array.nbytes for array in arrays])
-        os.posix_fallocate(self._descriptor, 0, end)
-        memory = self._memory(end)
-        memory[start : start + len(header)] = header
-        for array, at in zip(arrays, starts, strict=True):
-            np.ndarray(array.shape, array.dtype, memory, at)[...] = array
-        return ArrayExtent(len(header), end)
+        layout = _layout_of(tuple([(array.dtype, array.shape) for array in arrays]), start)
+        if layout.array_bytes > self._bytes_max:
+            raise ValueError(f"{layout.array_bytes} bytes; the limit is {self._bytes_max}")
+        if layout.end > self._allocated:
+            os.posix_fallocate(self._descriptor, 0, layout.end)
+            self._allocated = layout.end
+        memory = self._memory(layout.end)
+        memory[start : start + len(layout.header)] = layout.header
+        for array, (shape, dtype, at) in zip(arrays, layout.arrays, strict=True):
+            np.ndarray(shape, dtype, memory, at)[...] = array
+        return ArrayExtent(len(layout.header), layout.end)
 
     def read(self, header_bytes: int, start: int = 0) -> tuple[list[Array], int]:
         """Return views of the arrays at offset `start`, and their end offset. The next request overwrites them.
@@ -82,22 +100,12 @@ class SharedArrays:
         """
         if not 0 < header_bytes <= HEADER_BYTES_MAX:
             raise ValueError(f"an array header of {header_bytes} bytes")
-        try:
-            entries = [
-                _read_entry(entry)
-                for entry in json.loads(os.pread(self._descriptor, header_bytes, start))
-            ]
-        except (TypeError, RecursionError) as problem:
-            raise ValueError(str(problem)) from None
-        sizes = [dtype.itemsize * math.prod(shape) for dtype, shape in entries]
-        if sum(sizes) > self._bytes_max:
-            raise ValueError(f"arrays of {sum(sizes)} bytes")
-        starts, end = _layout(start + header_bytes, sizes)
-        memory = self._memory(end)
-        return [
-            np.ndarray(shape, dtype, memory, at)
-            for (dtype, shape), at in zip(entries, starts, strict=True)
-        ], end
+        layout = _read_layout(os.pread(self._descriptor, header_bytes, start), start)
+        if layout.array_bytes > self._bytes_max:
+            raise ValueError(f"arrays of {layout.array_bytes} bytes")
+        memory = self._memory(layout.end)
+        views = [np.ndarray(shape, dtype, memory, at) for shape, dtype, at in layout.arrays]
+        return views, layout.end
 
     def _memory(self, size: int) -> mmap.mmap:
         """Return a mapping of at least this size. Raises ValueError if the memory is smaller, and OSError."""
@@ -113,20 +121,38 @@ def is_text_valid(text: Array) -> bool:
     return not ((codes > LAST_CHARACTER) | ((codes >= first) & (codes <= last))).any()
 
 
-def _layout(start: int, sizes: Sequence[int]) -> tuple[list[int], int]:
-    """Return the aligned offsets of arrays of these sizes after `start`, and the aligned end offset."""
-    starts, end = [], _aligned(start)
-    for size in sizes:
-        starts.append(end)
-        end = _aligned(end + size)
-    return starts, end
+@lru_cache(maxsize=LAYOUTS_MAX)
+def _layout_of(entries: tuple[_Entry, ...], start: int) -> _Layout:
+    """Return the layout in which arrays of these types and shapes are written at `start`."""
+    header = json.dumps([[dtype.str, shape] for dtype, shape in entries]).encode()
+    return _layout(header, entries, start)
+
+
+@lru_cache(maxsize=LAYOUTS_MAX)
+def _read_layout(header: bytes, start: int) -> _Layout:
+    """Return the layout that a header at `start` describes. Raises ValueError."""
+    try:
+        entries = [_read_entry(entry) for entry in json.loads(header)]
+    except (TypeError, RecursionError) as problem:
+        raise ValueError(str(problem)) from None
+    return _layout(header, entries, start)
+
+
+def _layout(header: bytes, entries: Sequence[_Entry], start: int) -> _Layout:
+    """Place the arrays behind their header, each at an aligned offset."""
+    arrays, array_bytes, end = [], 0, _aligned(start + len(header))
+    for dtype, shape in entries:
+        size = dtype.itemsize * math.prod(shape)
+        arrays.append((shape, dtype, end))
+        array_bytes, end = array_bytes + size, _aligned(end + size)
+    return _Layout(header, tuple(arrays), array_bytes, end)
 
 
 def _aligned(at: int) -> int:
     return -(-at // ALIGNMENT_BYTES) * ALIGNMENT_BYTES
 
 
-def _read_entry(raw: Any) -> tuple[np.dtype[Any], tuple[int, ...]]:
+def _read_entry(raw: Any) -> _Entry:
     """Decode the type and the shape of an array. Raises ValueError, TypeError."""
     dtype, shape = raw
     is_shape = len(shape) <= DIMENSIONS_MAX and all(
