@@ -69,12 +69,13 @@ class NearestObjects(NamedTuple):
         assert moment.pose is not None
         cos, sin = math.cos(moment.pose[2]), math.sin(moment.pose[2])
         values: list[float] = []
-        for distance, ahead, left, each in moment.nearby(self.kinds)[: self.rows]:
+        for near in moment.nearby(self.kinds)[: self.rows]:
+            ahead, left, each = near.ahead_m, near.left_m, near.object
             vx, vy = each.vx_mps, each.vy_mps
             age_s = max(moment.now_ns - each.at_ns, 0) / 1e9
             row = (
                 ahead, left, vx * cos + vy * sin, vy * cos - vx * sin,
-                distance, math.atan2(left, ahead), each.error_m, age_s, 1.0,
+                near.distance_m, math.atan2(left, ahead), each.error_m, age_s, 1.0,
             )  # fmt: skip
             values += [row[column] for column in self.columns]
         values += [0.0] * (self.rows * len(self.columns) - len(values))

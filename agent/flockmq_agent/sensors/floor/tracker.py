@@ -19,10 +19,10 @@ I/O. Sources: Blackman and Popoli 1999, chapter 6, for gating and assignment; By
 from __future__ import annotations
 
 import math
-from collections import Counter
 from dataclasses import dataclass
+from functools import lru_cache
 from itertools import count
-from operator import itemgetter
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.payloads.floor import SPEED_MPS_MAX, TRACKS_MAX, Track
@@ -66,6 +66,8 @@ REACH_M: Final = 3.0
 CROWD_MAX: Final = 64
 """Maximum objects of one other device that are considered per square of REACH_M, whose cost is quadratic. That is seven
 people per square metre."""
+CELLS_MAX: Final = 1_024
+"""Maximum squares of REACH_M whose neighbours are cached: a floor of 100 by 100 m, in 0.5 MB."""
 GAP_S_MAX: Final = 1.0
 """The longest time for which the uncertainty of an object in sight is assumed to have grown."""
 NUMBER_MAX: Final = 10**12 - 1
@@ -74,6 +76,8 @@ ACCELERATION_MPS2: Final = 0.5
 """The default for how sharply objects change their velocity within a second: that of people who walk."""
 SPEED_PER_ACCELERATION_S: Final = 2.0
 """The unknown speed of a new object is assumed to be what its acceleration gives in this time."""
+_ROWS: Final = 1e8
+"""More than the squares of REACH_M that `Coordinate` spans, and so few that a float holds a square's number exactly."""
 
 
 class TrackerSettings(NamedTuple):
@@ -116,7 +120,7 @@ class _Expected:
     """The variance that the time since its last detections adds along each axis."""
     is_confirmed: bool
     members: list[Member]
-    in_sight_of: set[tuple[str, str]]
+    in_sight_of: set[str]
     is_outvoted: bool
     """Whether this observer's track contradicts the better attested tracks with the same id."""
 
@@ -132,7 +136,8 @@ class FloorTracker:
     """
 
     def __init__(self, device: str, sensor: str, settings: TrackerSettings, seed: object) -> None:
-        self._me = device, sensor
+        self._device, self._sensor = device, sensor
+        self._me = f"{device}/{sensor}" if sensor else device
         self._settings = settings
         self._seed = f"{device}/{sensor}/{seed}"
         self.tracks: dict[str, OwnTrack] = {}
@@ -179,25 +184,41 @@ class FloorTracker:
         state: TrackState = "hidden" if track.is_confirmed else "new"
         if self.is_visible(track):
             state = "doubted" if self._has_witnesses(track, floor) else "seen"
-        own = self._as_track(track, state)
-        (x, y), (xx, xy, yy, vv) = own.position, own.variance
-        xx, yy, vv = (min(max(each, 1e-3), 1e4) for each in (xx, yy, vv))
+        own = track.filter
+        xx, xy, yy, vv = _variance(own)
+        xx, yy, vv = _within(xx, 1e-3, 1e4), _within(yy, 1e-3, 1e4), _within(vv, 1e-3, 1e4)
         xy_max = 0.99 * math.sqrt(xx * yy)
-        vx, vy = (round(min(max(each, -SPEED_MPS_MAX), SPEED_MPS_MAX), 2) for each in own.velocity)
-        variance = round(xx, 4), round(min(max(xy, -xy_max), xy_max), 4), round(yy, 4), round(vv, 3)
-        position = round(x, 2), round(y, 2)
+        xy = _within(xy, -xy_max, xy_max)
+        vx = _within(own.vx, -SPEED_MPS_MAX, SPEED_MPS_MAX)
+        vy = _within(own.vy, -SPEED_MPS_MAX, SPEED_MPS_MAX)
+        # `round` with digits goes through decimal text, which takes three times as long.
         return Track(
-            own.object, own.kind, position, (vx, vy), variance, state, own.age_ms, obstacle
-        )
+            track.object,
+            track.kind,
+            (round(own.x * 100) / 100, round(own.y * 100) / 100),
+            (round(vx * 100) / 100, round(vy * 100) / 100),
+            (round(xx * 1e4) / 1e4, round(xy * 1e4) / 1e4, round(yy * 1e4) / 1e4, round(vv * 1e3) / 1e3),
+            state,
+            (self._at_ns - track.seen_ns) // 1_000_000,
+            obstacle,
+        )  # fmt: skip
 
-    def _as_track(self, track: OwnTrack, state: TrackState) -> Track:
-        own, bias = track.filter, BIAS_M * BIAS_M
-        xx, xy, yy = own.covariance
-        variance = xx + bias, xy, yy + bias, own.velocity_variance
-        age_ms = (self._at_ns - track.seen_ns) // 1_000_000
-        return Track(
-            track.object, track.kind, (own.x, own.y), (own.vx, own.vy), variance, state, age_ms
+    def _as_member(self, track: OwnTrack, due_ns: int) -> Member:
+        """Return a track as of the last scan, unrounded. It is hidden unless that scan has detected it."""
+        state: TrackState = "hidden"
+        if track.seen_ns == self._at_ns:
+            state = "seen" if track.is_confirmed else "new"
+        own, age_ms = track.filter, (self._at_ns - track.seen_ns) // 1_000_000
+        exact = Track(
+            track.object,
+            track.kind,
+            (own.x, own.y),
+            (own.vx, own.vy),
+            _variance(own),
+            state,
+            age_ms,
         )
+        return Member(self._device, self._sensor, self._me, exact, self._at_ns, due_ns)
 
     def _has_witnesses(self, track: OwnTrack, floor: Floor) -> bool:
         """Return whether enough other devices look at a track's place that one of them should see it too."""
@@ -207,7 +228,7 @@ class FloorTracker:
         devices = {
             device
             for device, _, report, _ in floor.observers
-            if device != self._me[0]
+            if device != self._device
             and report.covers
             and covers_point(report.covers, x, y, track.kind)
         }
@@ -228,26 +249,12 @@ class FloorTracker:
         """Return the objects within reach of this observer's detections and tracks, the senior ones first."""
         newest = max((*floor.tracks, *floor.landmarks, *self.tracks), key=seniority, default="0-")
         self._highest = max(self._highest, int(newest.partition("-")[0]))
-        places = [(each.x_m, each.y_m) for each in detections]
-        places += [(each.filter.x, each.filter.y) for each in self.tracks.values()]
-        near = {cell for x, y in {_cell(*place) for place in places} for cell in _around(x, y)}
-        groups: dict[str, list[Member]] = {}
-        crowds: Counter[tuple[str, tuple[float, float]]] = Counter()
-        for object_id, members in floor.tracks.items():
-            others = [each for each in members if _observer(each) != self._me]
-            spots = {
-                (each.device, cell)
-                for each in others
-                if (cell := _cell(*each.track.position)) in near
-            }
-            if object_id in self.tracks or any(crowds[each] < CROWD_MAX for each in spots):
-                groups[object_id] = others
-                for each in spots:
-                    crowds[each] += 1
+        cells = {_cell(each.x_m, each.y_m) for each in detections}
+        cells |= {_cell(each.filter.x, each.filter.y) for each in self.tracks.values()}
+        near = set[float]().union(*map(_around, cells))
+        groups = self._tracks_of_others(floor, near)
         for object_id, track in self.tracks.items():
-            state: TrackState = "seen" if track.is_confirmed else "new"
-            own = self._as_track(track, state if track.seen_ns == self._at_ns else "hidden")
-            groups.setdefault(object_id, []).append(Member(*self._me, own, self._at_ns, at_ns))
+            groups.setdefault(object_id, []).append(self._as_member(track, at_ns))
         for object_id, (landmark, _) in floor.landmarks.items():
             if not groups.get(object_id) and _cell(*landmark.position) in near:
                 variance = landmark.error_m**2 + BIAS_M**2
@@ -255,8 +262,8 @@ class FloorTracker:
                 stand_in = Track(
                     object_id, landmark.kind, landmark.position, (0, 0), standing, "hidden"
                 )
-                groups[object_id] = [Member("", "", stand_in, at_ns, at_ns)]
-        ids = sorted((object_id for object_id, members in groups.items() if members), key=seniority)
+                groups[object_id] = [Member("", "", "", stand_in, at_ns, at_ns)]
+        ids = sorted(groups, key=seniority)
         expected = {object_id: self._expect(groups[object_id], at_ns) for object_id in ids}
         for object_id in [each for each in self.tracks if expected[each].is_outvoted]:
             # Others follow something else under this id, so the track becomes an object of its own.
@@ -268,26 +275,53 @@ class FloorTracker:
             expected[track.object] = self._expect([mine], at_ns)
         return expected
 
+    def _tracks_of_others(self, floor: Floor, near: set[float]) -> dict[str, list[Member]]:
+        """Return other observers' tracks of the objects that this one follows, or that are in the cells `near`."""
+        groups: dict[str, list[Member]] = {}
+        crowds: dict[tuple[str, float], int] = {}
+        for object_id, members in floor.tracks.items():
+            others, spots, is_wanted = [], set(), object_id in self.tracks
+            for each in members:
+                if each.observer != self._me:
+                    others.append(each)
+                    if (cell := _cell(*each.track.position)) in near:
+                        spots.add((each.device, cell))
+            for spot in spots:
+                is_wanted = is_wanted or crowds.get(spot, 0) < CROWD_MAX
+            if is_wanted:
+                groups[object_id] = others
+                for spot in spots:
+                    crowds[spot] = crowds.get(spot, 0) + 1
+        return groups
+
     def _expect(self, members: list[Member], at_ns: int) -> _Expected:
         """Predict one object from the tracks that have it in sight, or else from those that had it last."""
-        in_sight = [
-            each for each in members if each.track.state != "hidden" and each.due_ns >= at_ns
-        ]
-        (cluster, estimate), *rest = clusters(sorted(in_sight or members, key=_observer), at_ns)
-        is_outvoted = any(_observer(each) == self._me for group, _ in rest for each in group)
+        in_sight, is_confirmed = [], False
+        for each in members:
+            is_confirmed |= each.track.state != "new"
+            if each.track.state != "hidden" and each.due_ns >= at_ns:
+                in_sight.append(each)
+        used = in_sight or members
+        groups = clusters(sorted(used, key=_by_observer) if len(used) > 1 else used, at_ns)
+        cluster, estimate = groups[0]
+        is_outvoted = len(groups) > 1 and any(
+            each.observer == self._me for group, _ in groups[1:] for each in group
+        )
+        if in_sight:
+            gap_s = self._gap_s
+            # Another device's new track cannot keep objects apart, since it does not make them count either.
+            observers = {
+                each.observer
+                for each in cluster
+                if each.track.state != "new" or each.device == self._device
+            } or {each.observer for each in cluster}
+        else:
+            gap_s = min([(at_ns - each.at_ns) / 1e9 + each.track.age_ms / 1e3 for each in cluster])
+            observers = set()
         kind = cluster[0].track.kind
-        gap_s = self._gap_s
-        if not in_sight:
-            gap_s = min((at_ns - each.at_ns) / 1e9 + each.track.age_ms / 1e3 for each in cluster)
         # A turn misleads all observers alike, so this is added after their mean.
-        noise = self._process_noise(kind)
-        spread = gap_s * gap_s * (estimate.velocity_variance + noise * max(gap_s, 0) / 3)
-        is_confirmed = any(each.track.state != "new" for each in members)
-        # Another device's new track cannot keep objects apart, since it does not make them count either.
-        keeping_apart = [
-            each for each in cluster if each.track.state != "new" or each.device == self._me[0]
-        ]
-        observers = set(map(_observer, keeping_apart or cluster)) if in_sight else set()
+        noise = self._process_noise(kind) * gap_s / 3 if gap_s > 0 else 0.0
+        spread = gap_s * gap_s * (estimate.velocity_variance + noise)
         return _Expected(kind, estimate, spread, is_confirmed, members, observers, is_outvoted)
 
     # Step 2: merging
@@ -339,12 +373,14 @@ class FloorTracker:
             ]
             if not rows or not ids:
                 continue
-            cells: dict[tuple[float, float], list[tuple[int, _Expected, float]]] = {}
+            cells: dict[float, list[tuple[int, _Expected, float]]] = {}
             for column, object_id in enumerate(ids):
                 each = expected[object_id]
                 extra = JOIN_COST * (object_id not in self.tracks)
                 extra += UNCONFIRMED_COST * (not each.is_confirmed)
-                cells.setdefault(_cell(*each.estimate[:2]), []).append((column, each, extra))
+                cells.setdefault(_cell(each.estimate.x, each.estimate.y), []).append(
+                    (column, each, extra)
+                )
             pairs = assign([_costs(detections[row], cells) for row in rows], NEW_OBJECT_COST)
             chosen |= {rows[row]: ids[column] for row, column in pairs.items()}
         return chosen
@@ -417,16 +453,28 @@ class FloorTracker:
         return True
 
 
-_observer: Final = itemgetter(0, 1)
+_by_observer: Final = attrgetter("device", "sensor")
 
 
-def _cell(x: float, y: float) -> tuple[float, float]:
-    return x // REACH_M, y // REACH_M
+def _within(value: float, low: float, high: float) -> float:
+    return low if value < low else high if value > high else value  # noqa: FURB136 - `min` and `max` are slow
 
 
-def _around(i: float, j: float) -> list[tuple[float, float]]:
-    """Return a cell of the spatial index and its eight neighbours."""
-    return [(i + di, j + dj) for di in (-1, 0, 1) for dj in (-1, 0, 1)]
+def _variance(own: ConstantVelocityFilter) -> tuple[float, float, float, float]:
+    """Return a filter's uncertainty as a `Track` states it."""
+    xx, xy, yy = own.covariance
+    return xx + BIAS_M * BIAS_M, xy, yy + BIAS_M * BIAS_M, own.velocity_variance
+
+
+def _cell(x: float, y: float) -> float:
+    """Return the number of a point's square in the spatial index."""
+    return x // REACH_M * _ROWS + y // REACH_M
+
+
+@lru_cache(maxsize=CELLS_MAX)
+def _around(cell: float) -> tuple[float, ...]:
+    """Return a cell and its eight neighbours."""
+    return tuple(cell + column * _ROWS + row for column in (-1, 0, 1) for row in (-1, 0, 1))
 
 
 def _final(object_id: str, merged_into: Mapping[str, str]) -> str:
@@ -437,40 +485,45 @@ def _final(object_id: str, merged_into: Mapping[str, str]) -> str:
 
 def _merge_candidates(expected: Mapping[str, _Expected]) -> Iterator[tuple[float, str, str]]:
     """Yield the distance, the senior id and the junior id of each pair of objects that may be one."""
-    cells: dict[tuple[float, float], list[tuple[str, _Expected]]] = {}
+    cells: dict[float, list[tuple[str, _Expected]]] = {}
     for junior_id, junior in expected.items():
-        x, y, vx, vy, (xx, xy, yy), vv = junior.estimate
-        cell = _cell(x, y)
-        for neighbour in _around(*cell) if junior.in_sight_of else ():
+        cell = _cell(junior.estimate.x, junior.estimate.y)
+        for neighbour in _around(cell) if junior.in_sight_of else ():
             for senior_id, senior in cells.get(neighbour, ()):
-                if senior.kind != junior.kind or not senior.in_sight_of.isdisjoint(
-                    junior.in_sight_of
+                if (
+                    senior.kind == junior.kind
+                    and senior.in_sight_of.isdisjoint(junior.in_sight_of)
+                    and (distance := _merge_distance(senior, junior.estimate)) < MERGE_GATE
                 ):
-                    continue
-                other_x, other_y, other_vx, other_vy, other, other_vv = senior.estimate
-                # Objects in sight have moved alike since their last scans; only a hidden one may have strayed.
-                spread = 0.0 if senior.in_sight_of else senior.spread
-                covariance = xx + other[0] + spread, xy + other[1], yy + other[2] + spread
-                distance = mahalanobis(x - other_x, y - other_y, covariance)
-                distance += ((vx - other_vx) ** 2 + (vy - other_vy) ** 2) / (vv + other_vv)
-                if distance < MERGE_GATE:
                     yield distance, senior_id, junior_id
         cells.setdefault(cell, []).append((junior_id, junior))
 
 
+def _merge_distance(senior: _Expected, junior: Estimate) -> float:
+    """Return the squared Mahalanobis distance of two objects, in position and velocity together."""
+    other = senior.estimate
+    (xx, xy, yy), (a, b, c) = junior.covariance, other.covariance
+    # Objects in sight have moved alike since their last scans; only a hidden one may have strayed.
+    spread = 0.0 if senior.in_sight_of else senior.spread
+    covariance = xx + a + spread, xy + b, yy + c + spread
+    dvx, dvy = junior.vx - other.vx, junior.vy - other.vy
+    in_velocity = (dvx * dvx + dvy * dvy) / (junior.velocity_variance + other.velocity_variance)
+    return mahalanobis(junior.x - other.x, junior.y - other.y, covariance) + in_velocity
+
+
 def _costs(
     detection: FloorDetection,
-    cells: Mapping[tuple[float, float], list[tuple[int, _Expected, float]]],
+    cells: Mapping[float, list[tuple[int, _Expected, float]]],
 ) -> list[tuple[float, int]]:
     """Return the cost and column of each object within a detection's gate. The cost is a negative log-likelihood."""
     x, y, (xx, xy, yy) = detection.x_m, detection.y_m, detection.covariance
     xx, yy = xx + BIAS_M * BIAS_M, yy + BIAS_M * BIAS_M
     own_determinant, costs = xx * yy - xy * xy, []
-    for cell in _around(*_cell(x, y)):
+    for cell in _around(_cell(x, y)):
         for column, each, extra in cells.get(cell, ()):
-            object_x, object_y, _, _, other, _ = each.estimate
+            other = each.estimate.covariance
             a, b, c = xx + other[0] + each.spread, xy + other[1], yy + other[2] + each.spread
-            distance = mahalanobis(x - object_x, y - object_y, (a, b, c))
+            distance = mahalanobis(x - each.estimate.x, y - each.estimate.y, (a, b, c))
             if distance < GATE and each.kind == detection.kind:
                 costs.append(
                     (distance + math.log((a * c - b * b) / own_determinant) + extra, column)

@@ -11,7 +11,10 @@ observer can add an object but cannot drag one away from those who see it. This 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+import math
+from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -29,11 +32,13 @@ NEW_VELOCITY_WEIGHT: Final = 0.01
 """The weight of a new track's velocity, which is unknown rather than zero."""
 
 
-class Member(NamedTuple):
+class Member(msgspec.Struct, frozen=True, gc=False):
     """A track, with the observer that reports it."""
 
     device: str
     sensor: str
+    observer: str
+    """`device` or `device/sensor`."""
     track: Track
     at_ns: int
     """When the observer made the scan, on this device's monotonic clock."""
@@ -41,7 +46,7 @@ class Member(NamedTuple):
     """By when the observer's next report is expected. After that, the track's position is no longer relied on."""
 
 
-class Estimate(NamedTuple):
+class Estimate(msgspec.Struct, frozen=True, gc=False):
     """The fused state of an object at one time."""
 
     x: float
@@ -56,10 +61,11 @@ def fuse(members: Sequence[Member], at_ns: int) -> Estimate:
     """Return the weighted mean of one or more tracks at a time."""
     # Sums of information matrices (inverse covariances), and of these times position and velocity.
     pxx = pxy = pyy = px = py = vxx = vxy = vyy = sum_vx = sum_vy = 0.0
-    velocity_variance = float("inf")
-    for _, _, track, scanned_ns, _ in members:
+    velocity_variance = math.inf
+    for member in members:
+        track = member.track
         (x, y), (vx, vy), (xx, xy, yy, vv) = track.position, track.velocity, track.variance
-        seconds = (at_ns - scanned_ns) / 1e9
+        seconds = (at_ns - member.at_ns) / 1e9
         x, y = x + vx * seconds, y + vy * seconds
         if len(members) == 1:
             return Estimate(x, y, vx, vy, (xx, xy, yy), vv)
@@ -105,18 +111,15 @@ def clusters(members: Sequence[Member], at_ns: int) -> list[tuple[Sequence[Membe
 
 def _agree(members: Sequence[Member], estimate: Estimate, at_ns: int) -> bool:
     """Return whether every track is consistent with an estimate."""
-    kind, (mean_x, mean_y, mean_vx, mean_vy, _, _) = members[0].track.kind, estimate
-    for _, _, track, scanned_ns, _ in members:
+    kind = members[0].track.kind
+    for member in members:
+        track = member.track
         (x, y), (vx, vy), (xx, xy, yy, vv) = track.position, track.velocity, track.variance
-        seconds = (at_ns - scanned_ns) / 1e9
+        seconds = (at_ns - member.at_ns) / 1e9
         drift = vv * seconds * seconds
-        dx, dy, xx, yy = (
-            x + vx * seconds - mean_x,
-            y + vy * seconds - mean_y,
-            xx + drift,
-            yy + drift,
-        )
-        dvx, dvy = vx - mean_vx, vy - mean_vy
+        xx, yy = xx + drift, yy + drift
+        dx, dy = x + vx * seconds - estimate.x, y + vy * seconds - estimate.y
+        dvx, dvy = vx - estimate.vx, vy - estimate.vy
         if (
             dx * dx * yy - 2 * dx * dy * xy + dy * dy * xx > AGREEMENT_MAX * (xx * yy - xy * xy)
             or dvx * dvx + dvy * dvy > VELOCITY_GAP_MPS * VELOCITY_GAP_MPS + AGREEMENT_MAX * vv

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import math
 import time
+from functools import lru_cache
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -25,6 +27,9 @@ SAME_PLACE_M: Final = 0.4
 """A landmark this near to another object of its kind is that object: half the width of a pallet."""
 PREDICTION_S_MAX: Final = 1.0
 """How far `position_at` predicts. A walker's direction says little beyond that."""
+IDS_MAX: Final = 2_048
+"""Maximum ids whose sort keys are cached: the tracks of eight full observers, in 0.5 MB."""
+_observer: Final = attrgetter("observer")
 
 
 class FloorObject(msgspec.Struct, frozen=True, gc=False):
@@ -53,10 +58,13 @@ class FloorObject(msgspec.Struct, frozen=True, gc=False):
 
     def position_at(self, at_ns: int) -> tuple[float, float]:
         """Return x and y at a monotonic time, predicted from the velocity for a second at most."""
-        seconds = min(max((at_ns - self.at_ns) / 1e9, -PREDICTION_S_MAX), PREDICTION_S_MAX)
+        seconds = (at_ns - self.at_ns) / 1e9
+        if not -PREDICTION_S_MAX <= seconds <= PREDICTION_S_MAX:
+            seconds = math.copysign(PREDICTION_S_MAX, seconds)
         return self.x_m + self.vx_mps * seconds, self.y_m + self.vy_mps * seconds
 
 
+@lru_cache(maxsize=IDS_MAX)
 def seniority(object_id: str) -> tuple[int, str]:
     """Return the sort key of an id. The first is the oldest: each new id has a number above all that were known."""
     return object_id.find("-"), object_id
@@ -76,13 +84,14 @@ def objects_of(
     """
     objects: dict[str, FloorObject] = {}
     for object_id, members in groups.items():
-        seen = [each for each in members if each.track.state in {"seen", "doubted"}]
+        seen, at_ns, due_ns = _seen(members)
         if not seen:
             continue
-        at_ns = max([each.at_ns for each in seen])
         # An observer that has died leaves tracks that go straight on. They still attest the object, but do not place
         # it.
-        punctual = [each for each in seen if each.due_ns >= at_ns] or seen
+        punctual = seen
+        if due_ns < at_ns:
+            punctual = [each for each in seen if each.due_ns >= at_ns] or seen
         for cluster, estimate in clusters(punctual, at_ns):
             if object_id not in objects and _counts(cluster, len(seen) - len(punctual)):
                 objects[object_id] = _object(object_id, frame, cluster, estimate, at_ns)
@@ -94,6 +103,20 @@ def objects_of(
     return objects
 
 
+def _seen(members: Sequence[Member]) -> tuple[list[Member], int, int]:
+    """Return the tracks that are detected, the newest of their scans, and the earliest time at which one is due."""
+    seen: list[Member] = []
+    at_ns = due_ns = 0
+    for each in members:
+        if each.track.state in {"seen", "doubted"}:
+            if not seen or each.at_ns > at_ns:
+                at_ns = each.at_ns
+            if not seen or each.due_ns < due_ns:
+                due_ns = each.due_ns
+            seen.append(each)
+    return seen, at_ns, due_ns
+
+
 def _counts(cluster: Sequence[Member], late_observers: int) -> bool:
     """Return whether tracks make an object. A doubted track needs a second observer."""
     return len(cluster) + late_observers > 1 or cluster[0].track.state == "seen"
@@ -102,11 +125,12 @@ def _counts(cluster: Sequence[Member], late_observers: int) -> bool:
 def _object(
     object_id: str, frame: str, cluster: Sequence[Member], estimate: Estimate, at_ns: int
 ) -> FloorObject:
-    x, y, vx, vy, (xx, xy, yy), _ = estimate
+    xx, xy, yy = estimate.covariance
     error_m = math.sqrt((xx + yy) / 2 + math.hypot((xx - yy) / 2, xy))
-    observers = tuple([f"{each[0]}/{each[1]}" if each[1] else each[0] for each in cluster])
-    kind = cluster[0].track.kind
-    return FloorObject(object_id, kind, frame, x, y, vx, vy, error_m, observers, at_ns)
+    return FloorObject(
+        object_id, cluster[0].track.kind, frame, estimate.x, estimate.y, estimate.vx, estimate.vy,
+        error_m, tuple(map(_observer, cluster)), at_ns,
+    )  # fmt: skip
 
 
 def _add_remembered(

@@ -208,4 +208,6 @@ def _stand_in(seen: Seen, published_ns: int) -> Member:
     object_id = f"0-{short_hash(f'{seen.device}/{seen.obstacle}')}"
     position = event.x_m or 0.0, event.y_m or 0.0
     track = Track(object_id, kind_name(event.kind), position, (0.0, 0.0), UNTRACKED_VARIANCE)
-    return Member(seen.device, "", track, published_ns, published_ns + UNTRACKED_DUE_NS)
+    return Member(
+        seen.device, "", seen.device, track, published_ns, published_ns + UNTRACKED_DUE_NS
+    )

@@ -221,12 +221,10 @@ class Floor:
         groups: dict[str, list[Member]] = {}
         for each in self._inputs.reports:
             device, sensor, report, published_ns = each
-            at_ns, due_ns = (
-                each.scanned_ns,
-                published_ns + int(report.period_ms * LATE_PERIODS * 1e6),
-            )
+            name, at_ns = each.name, each.scanned_ns
+            due_ns = published_ns + int(report.period_ms * LATE_PERIODS * 1e6)
             for track in report.tracks:
-                member = Member(device, sensor, track, at_ns, due_ns)
+                member = Member(device, sensor, name, track, at_ns, due_ns)
                 if track.object in groups:
                     groups[track.object].append(member)
                 else:

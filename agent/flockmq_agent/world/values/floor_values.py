@@ -12,7 +12,10 @@ This module does no I/O and reads no clock.
 from __future__ import annotations
 
 import math
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
 
 from flockmq_agent.contract.text.names import as_id
 from flockmq_agent.world.floor.state import kind_name
@@ -39,6 +42,7 @@ NO_POSE: Final = (
 )
 _OF_ZONES: Final = ("count", "at_least", "watched")
 _OF_NEAREST: Final = ("distance_m", "bearing_rad", "present")
+_nearest_first: Final = attrgetter("distance_m", "object.id")
 
 
 class FloorField(NamedTuple):
@@ -51,7 +55,7 @@ class FloorField(NamedTuple):
     measure: str
 
 
-class Nearby(NamedTuple):
+class Nearby(msgspec.Struct, frozen=True, gc=False):
     """An object relative to this device, at its predicted position."""
 
     distance_m: float
@@ -126,7 +130,7 @@ class FloorMoment:
                 found.append(
                     Nearby(math.hypot(dx, dy), dx * cos + dy * sin, dy * cos - dx * sin, each)
                 )
-        found.sort(key=lambda each: (each.distance_m, each.object.id))
+        found.sort(key=_nearest_first)
         return found
 
     def value(self, field: FloorField) -> float | None:
