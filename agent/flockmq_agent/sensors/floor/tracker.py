@@ -25,6 +25,8 @@ from itertools import count
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+import msgspec
+
 from flockmq_agent.contract.payloads.floor import SPEED_MPS_MAX, TRACKS_MAX, Track
 from flockmq_agent.contract.text.names import short_hash
 from flockmq_agent.sensors.tracking.assignment import assign
@@ -110,8 +112,7 @@ class OwnTrack:
     is_confirmed: bool = False
 
 
-@dataclass(slots=True)
-class _Expected:
+class _Expected(msgspec.Struct, frozen=True, gc=False):
     """An object as it is predicted for the time of a scan."""
 
     kind: str

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Landmark
     from flockmq_agent.world.floor.fusion import Estimate, Member
 
-__all__ = ["FloorObject", "objects_of", "seniority"]
+__all__ = ["FloorObject", "FusionCache", "objects_of", "seniority"]
 
 SAME_PLACE_M: Final = 0.4
 """A landmark this near to another object of its kind is that object: half the width of a pallet."""
@@ -64,6 +64,17 @@ class FloorObject(msgspec.Struct, frozen=True, gc=False):
         return self.x_m + self.vx_mps * seconds, self.y_m + self.vy_mps * seconds
 
 
+class FusionCache:
+    """The last fusion of one frame. A report changes only the objects that its observer follows.
+
+    An entry is used only for equal tracks, so views of different times may share the cache, also in other threads.
+    """
+
+    def __init__(self) -> None:
+        self.by_id: Mapping[str, tuple[Sequence[Member], dict[str, FloorObject]]] = {}
+        """By object id: its tracks, and the objects that they make."""
+
+
 @lru_cache(maxsize=IDS_MAX)
 def seniority(object_id: str) -> tuple[int, str]:
     """Return the sort key of an id. The first is the oldest: each new id has a number above all that were known."""
@@ -74,6 +85,7 @@ def objects_of(
     frame: str,
     groups: Mapping[str, Sequence[Member]],
     landmarks: Mapping[str, tuple[Landmark, int]],
+    cache: FusionCache,
 ) -> dict[str, FloorObject]:
     """Return the objects of a frame by id.
 
@@ -81,25 +93,38 @@ def objects_of(
         frame: The frame's name.
         groups: The tracks of each object id, sorted by observer.
         landmarks: Each landmark and its time of arrival, by object id.
+        cache: Is read, and then replaced by this fusion.
     """
     objects: dict[str, FloorObject] = {}
+    before, by_id = cache.by_id, {}
     for object_id, members in groups.items():
-        seen, at_ns, due_ns = _seen(members)
-        if not seen:
-            continue
-        # An observer that has died leaves tracks that go straight on. They still attest the object, but do not place
-        # it.
-        punctual = seen
-        if due_ns < at_ns:
-            punctual = [each for each in seen if each.due_ns >= at_ns] or seen
-        for cluster, estimate in clusters(punctual, at_ns):
-            if object_id not in objects and _counts(cluster, len(seen) - len(punctual)):
-                objects[object_id] = _object(object_id, frame, cluster, estimate, at_ns)
-            elif _counts(cluster, 0):
-                split_id = f"{object_id}-{cluster[0].device}-{cluster[0].sensor}"
-                objects[split_id] = _object(split_id, frame, cluster, estimate, at_ns)
+        fused = before.get(object_id)
+        if fused is None or fused[0] != members:
+            fused = members, _fuse(object_id, frame, members)
+        by_id[object_id] = fused
+        objects |= fused[1]
+    cache.by_id = by_id
     if landmarks:
         _add_remembered(objects, landmarks)
+    return objects
+
+
+def _fuse(object_id: str, frame: str, members: Sequence[Member]) -> dict[str, FloorObject]:
+    """Return the objects that the tracks of one id make: usually one, and more if the tracks contradict each other."""
+    objects: dict[str, FloorObject] = {}
+    seen, at_ns, due_ns = _seen(members)
+    if not seen:
+        return objects
+    # An observer that has died leaves tracks that go straight on. They still attest the object, but do not place it.
+    punctual = seen
+    if due_ns < at_ns:
+        punctual = [each for each in seen if each.due_ns >= at_ns] or seen
+    for cluster, estimate in clusters(punctual, at_ns):
+        if not objects and _counts(cluster, len(seen) - len(punctual)):
+            objects[object_id] = _object(object_id, frame, cluster, estimate, at_ns)
+        elif _counts(cluster, 0):
+            split_id = f"{object_id}-{cluster[0].device}-{cluster[0].sensor}"
+            objects[split_id] = _object(split_id, frame, cluster, estimate, at_ns)
     return objects
 
 

@@ -16,6 +16,7 @@ from flockmq_agent.contract.limits import SENSORS_MAX
 from flockmq_agent.contract.payloads.floor import OWN_FRAME, Track
 from flockmq_agent.contract.text.names import UNNAMED, short_hash
 from flockmq_agent.world.floor.fusion import Member
+from flockmq_agent.world.floor.objects import FusionCache
 from flockmq_agent.world.floor.view import POSE_REPORT, Floor, FloorInputs, Observing
 from flockmq_agent.world.view import Seen, View
 
@@ -69,6 +70,8 @@ class FloorState:
         self._landmarks: dict[str, tuple[Landmark, int]] = {}
         self._layouts = layouts
         self._floors: Mapping[str, Floor] | None = None
+        self._fusions: dict[str, FusionCache | None] = {}
+        """By frame of the last views."""
         self.next_expiry_ns: int | None = None
         """No report expires before this time; None if there is no report."""
 
@@ -170,6 +173,7 @@ class FloorState:
         """Return a view of each frame by its name. The views are the same objects until something changes."""
         if self._floors is None:
             frames = self._by_frame()
+            self._fusions = {name: each.fusions for name, each in frames.items()}
             self._floors = MappingProxyType(
                 {name: Floor(name, frames[name]) for name in sorted(frames)}
             )
@@ -188,7 +192,9 @@ class FloorState:
 
         def of(frame: str) -> FloorInputs:
             if frame not in frames:
-                frames[frame] = FloorInputs([], [], {}, {})
+                frames[frame] = FloorInputs(
+                    [], [], {}, {}, self._fusions.get(frame) or FusionCache()
+                )
             return frames[frame]
 
         for each in self._counted_reports():

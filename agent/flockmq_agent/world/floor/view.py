@@ -16,7 +16,7 @@ import msgspec
 
 from flockmq_agent.world.floor.fusion import Member
 from flockmq_agent.world.floor.geometry import contains, covers_point, covers_zone
-from flockmq_agent.world.floor.objects import objects_of
+from flockmq_agent.world.floor.objects import FusionCache, objects_of
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
@@ -84,6 +84,8 @@ class FloorInputs(NamedTuple):
     landmarks: dict[str, tuple[Landmark, int]]
     layouts: dict[str, FloorLayout]
     """By device."""
+    fusions: FusionCache | None = None
+    """Shared by the successive views of the frame."""
 
 
 class Zone(msgspec.Struct, frozen=True):
@@ -148,7 +150,8 @@ class Floor:
     @cached_property
     def objects(self) -> Mapping[str, FloorObject]:
         """Each real object once, by id."""
-        return MappingProxyType(objects_of(self.frame, self.tracks, self._inputs.landmarks))
+        cache = self._inputs.fusions or FusionCache()
+        return MappingProxyType(objects_of(self.frame, self.tracks, self.landmarks, cache))
 
     @cached_property
     def observers(self) -> tuple[Observing, ...]:

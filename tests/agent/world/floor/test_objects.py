@@ -101,6 +101,28 @@ def test_obstacle_has_the_position_of_its_track_between_events():
     assert (event.x_m, event.velocity_mps, [*snapshot.objects]) == (5, (1, 0), ["1-a"])
 
 
+def test_obstacle_that_is_read_alone_follows_the_newest_report_until_that_expires():
+    event = obstacle("a", 3, 4, tracked=True)
+    world = world_of(event)
+    for x in (5, 6):
+        world.apply(report("a", replace(track("1-a", x, 4), obstacle="p"), at=x), NOW_NS)
+    assert world.view_item(event.topic)[1].event.x_m == 6
+    world.apply(report("a", replace(track("1-a", 7, 4), obstacle="p"), at=7), NOW_NS)
+    world.expire_until(NOW_NS + 3 * S)
+    assert world.view_item(event.topic)[1].event.x_m == 3
+
+
+def test_report_fuses_only_its_own_objects_again_and_an_earlier_view_keeps_its_positions():
+    world = world_of(report("a", track("1-a", 1, 0)), report("b", track("2-b", 5, 0)))
+    unread = world.floor(FRAME)
+    world.apply(report("a", track("1-a", 2, 0), at=1), NOW_NS)
+    before = world.floor(FRAME).objects
+    world.apply(report("a", track("1-a", 3, 0), at=2), NOW_NS)
+    after = world.floor(FRAME).objects
+    assert after["2-b"] is before["2-b"]
+    assert [each["1-a"].x_m for each in (unread.objects, before, after)] == [1, 2, 3]
+
+
 def test_nearest_objects_come_first_and_may_be_limited_to_kinds():
     tracks = track("1-a", 9, 0), track("2-a", 2, 0, "pallet"), track("3-a", 4, 0)
     floor = floor_of(report("a", *tracks))
