@@ -410,5 +410,5 @@ def test_status_shows_how_neighbours_are_known(lot):
         lambda: output_of("status", "-p", port), lambda text: "seed 127.0.0.1:" in text
     )
     assert "topology: nearest, 3 near and 2 far" in shown
-    assert "known by configuration: lot-2\n" in shown
+    assert "devices known from configuration: lot-2\n" in shown
     assert "mDNS" not in shown

@@ -86,7 +86,7 @@ def test_everything_important_is_on_the_screen(picture, columns, lines):
     text = "\n".join(drawn(picture, columns, lines))
     for expected in (
         "30 of 31 devices up", "1 problem",
-        "j-7: is lost (for 5 min): no route; start it",
+        "j-7 is lost (for 5 min): no route; start it",
         "1,234 messages/s", "inferences 5.0 ms", "round trips 0.4 ms",
         "a - j-0 ", "home/0/x", " of 50 ", "q quit",
     ):  # fmt: skip

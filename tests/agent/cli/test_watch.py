@@ -118,9 +118,9 @@ def test_report_shows_links_peers_models_and_problems():
         "hub i:1883: disconnected, no answer", "a: the hub i:1883 is not connected\n",
         "bridge plant to p:1883: active, 3 waiting (in 5)",
         "bridge yard to y:1883: away, no answer",
-        "other devices up: b\n", "d: is lost\n   [Errno 111] Connection refused\n",
+        "other devices up: b\n", "d is lost\n   [Errno 111] Connection refused\n",
         "objects known: 4", "version 2, active",
-        "a: invalid messages received\n   obstacle 5, the last: flock/x\\x1b[2J from b",
+        "a: invalid messages received\n   obstacle (5), most recently: flock/x\\x1b[2J from b",
         "last event of links or disk: bad frame",
     ):  # fmt: skip
         assert part in text

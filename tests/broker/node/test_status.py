@@ -31,8 +31,8 @@ async def test_status_names_dropped_messages_and_refused_clients(tmp_path):
     out = io.StringIO()
     render(msgspec.convert(await scenario(), DeviceReport), Console(file=out, width=300))
     for line in (
-        "publishes dropped as they cannot be delivered\n   1, the last: a topic with the control character U+0009",
-        "messages dropped for disconnected clients\n   7, the last: recorder",
+        "too long or invalid\n   1 in all, most recently: a topic with the control character U+0009",
+        "messages dropped for disconnected clients\n   7 in all, most recently: recorder",
         "too many MQTT clients\n   client late",
     ):
         assert line in out.getvalue()

@@ -219,7 +219,7 @@ def test_state_that_is_too_old_is_not_decided_on_until_it_is_fresh_again(tmp_pat
         await until(lambda: device.report()["worker"].get("stale", 0) >= 2, "it is counted")
         assert inferences == []
         text = shown(device.report())
-        assert " on state older than 50 ms," in text
+        assert " with inputs older than 50 ms" in text
         assert " 0 later than 60000 ms," in text
         assert "StateTooOld: the state of other devices is older than 50 ms" in text
         age_ns[0] = 50_000_000

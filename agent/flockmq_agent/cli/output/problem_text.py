@@ -27,7 +27,9 @@ def health_verdict(problems: Sequence[Problem]) -> Text:
 
 def headline(problem: Problem) -> Text:
     """Return what is wrong, and for how long, in one line."""
-    device = f"{problem.device}: " if problem.device else ""
+    # A problem of the kind "device" has the device as its subject, as in "cellar is lost".
+    separator = " " if problem.kind == "device" else ": "
+    device = problem.device + separator if problem.device else ""
     text = Text(printable(device + problem.what), "yellow" if problem.level == NOTE else "red")
     if problem.for_s:
         text.append(f" (for {duration(problem.for_s)})", "default")

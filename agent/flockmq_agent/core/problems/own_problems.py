@@ -69,7 +69,7 @@ def own_problems(
         yield from _sensor(name, sensor)
     for reading, silence in report.silent_readings.items():
         yield ProblemFinding(
-            "reading", f"{reading} is silent", f"it came every {silence.usual_s:.0f} s before",
+            "reading", f"{reading} is silent", f"it usually arrives every {silence.usual_s:.0f} s",
             "check the power and network of the board or program that sends it",
             about=reading, for_s=silence.for_s,
         )  # fmt: skip
@@ -91,7 +91,7 @@ def _sessions(report: DeviceReport) -> Iterator[ProblemFinding]:
         yield ProblemFinding(
             "sessions_unmerged", "clients may lack messages that wait on another device",
             ", ".join(sessions.unmerged),
-            "bring that device back, and the clients get these messages late", NOTE, after_s=ALONE_S,
+            "bring that device back; the clients then get these messages", NOTE, after_s=ALONE_S,
         )  # fmt: skip
     if sessions.duplicates:
         yield ProblemFinding(
@@ -114,8 +114,8 @@ def _disk(report: DeviceReport) -> Iterator[ProblemFinding]:
         )  # fmt: skip
     if report.damaged_files:
         yield ProblemFinding(
-            "damage", "damaged state files are kept", ", ".join(report.damaged_files),
-            "the log says what was lost; delete them if nobody needs them", NOTE,
+            "damage", "damaged state files were set aside", ", ".join(report.damaged_files),
+            "the log says what was lost; delete the files if nobody needs them", NOTE,
         )  # fmt: skip
     if report.history is not None and report.history.problem:
         yield ProblemFinding(
@@ -171,7 +171,7 @@ def _links(
         late_s = report.counters["steady_late_s"]
         yield ProblemFinding(
             "steady", "steady links are too slow",
-            f"messages have waited in {late_s} of {report.uptime_s:.0f} s", _STEADY, NOTE,
+            f"messages had to wait during {late_s} of {report.uptime_s:.0f} s", _STEADY, NOTE,
         )  # fmt: skip
 
 
@@ -207,7 +207,7 @@ def _identity(report: DeviceReport) -> Iterator[ProblemFinding]:
         identity.standing not in {"", "good"} and not identity.expiring
     ):
         yield ProblemFinding(
-            "certificate", f"this device's certificate is {identity.standing}", "others may refuse it",
+            "certificate", f"this device's certificate is {identity.standing}", "other devices may refuse it",
             "enrol the device again with `flockmq fleet enroll`",
         )  # fmt: skip
 
@@ -290,7 +290,7 @@ def full_tables(report: DeviceReport) -> Iterator[ProblemFinding]:
         )  # fmt: skip
     for what, count in report.left_out.items():
         yield ProblemFinding(
-            "table", f"{what} takes too much memory", f"{count} values left out, the oldest first",
+            "table", f"{what} takes too much memory", f"its {count} oldest values were dropped",
             "make that device publish on fewer topics, or smaller payloads", NOTE, about=what, times=count,
         )  # fmt: skip
     yield from _retained(report)
@@ -312,7 +312,7 @@ def _retained(report: DeviceReport) -> Iterator[ProblemFinding]:
     if retained.not_retained:
         yield ProblemFinding(
             "not_retained", "no room to retain values, so only current subscribers received them",
-            f"{retained.not_retained}, the last: {retained.last_not_retained}", _DELETE, BAD,
+            f"{retained.not_retained} in all, most recently: {retained.last_not_retained}", _DELETE, BAD,
             times=retained.not_retained,
         )  # fmt: skip
     if retained.gave_way:
@@ -326,10 +326,10 @@ def _retained(report: DeviceReport) -> Iterator[ProblemFinding]:
 _EVENTS: Final = (
     ("lost_for_good", "last_loss", "messages lost permanently",
      "keep more devices running, or restore interrupted links sooner"),
-    ("clients_forbidden", "last_forbidden", "publishes to topics the client may not write",
+    ("clients_forbidden", "last_forbidden", "a client has published to a topic that it may not write",
      "make the client use topics of its own, or give it another role"),
-    ("clients_unfit", "last_unfit", "publishes dropped as they cannot be delivered",
-     "shorten the payload or topic"),
+    ("clients_unfit", "last_unfit", "messages dropped because they are too long or invalid",
+     "shorten or correct the payload or topic"),
     ("clients_dropped_offline", "last_dropped", "messages dropped for disconnected clients",
      "connect the client more often, or let its session end"),
     ("clients_connections_refused", "last_client_refused", "too many MQTT clients",
@@ -339,17 +339,17 @@ _EVENTS: Final = (
     ("clients_shared_ids", "last_shared_id", "clients with the same client id disconnect each other",
      "give each a client id of its own"),
     ("clients_logins_refused", "last_login_refused", "logins refused",
-     "correct the name or password there; `flockmq user add` sets a new one"),
-    ("steady_exceeded", "", "messages too long for steady links were sent at once, visibly to observers", _STEADY),
+     "correct the client's name or password; `flockmq user add` sets a new one"),
+    ("steady_exceeded", "", "messages too long for steady links were visible to eavesdroppers", _STEADY),
     ("streams_refused", "", "messages of new devices refused: too many names are active at once",
-     "let programs reuse their names; names that are silent for ten minutes give way"),
+     "let programs reuse their device names; a name is freed after ten minutes of silence"),
 )  # fmt: skip
 """For each kind of event: its counter in the report, the field that describes the last one, the text, and advice."""
 
 _LOSS_ADVICE: Final[dict[str, str]] = {
     LossCause.NOT_STORED: _FIX_DISK,
     LossCause.DAMAGED: "replace the disk if this happens again",
-    LossCause.NO_RIGHTS: "nothing, if that was intended",
+    LossCause.NO_RIGHTS: "no action is needed if the rights were withdrawn on purpose",
     LossCause.REFUSED: "check the access rules and limits of the bridge's broker",
     LossCause.WOULD_RETURN: "use a broker with MQTT 5, or different topics for in and out",
     LossCause.SOURCE_LACKS: "raise the sensor's keep, or log_mb in [store] of its device",
@@ -376,7 +376,7 @@ def _events(report: DeviceReport) -> Iterator[ProblemFinding]:
         last = getattr(report, field) if field else ""
         count = report.counters.get(counter, 0)
         if count or last:
-            why = f"{count}, the last: {last}" if last and count else last or f"{count} times"
+            why = _format_event(count, last)
             advice = _loss_advice(report, last, do) if field == "last_dropped" else do
             yield ProblemFinding(counter, what, why, advice, NOTE, times=max(count, 1))
     if losses := [each for each in report.delivery_log.lost if each.kind == ReaderKind.BRIDGE]:
@@ -424,6 +424,12 @@ def _refused_connections(refused: Mapping[str, int], last_refused: str) -> Itera
             yield ProblemFinding(kind, what, _format_counts(counted, last), do, NOTE, times=times)
 
 
+def _format_event(count: int, last: str) -> str:
+    if count and last:
+        return f"{count} in all, most recently: {last}"
+    return last or f"{count} in all"
+
+
 def _format_counts(counted: Mapping[str, int], last: str) -> str:
-    text = ", ".join(f"{name} {number}" for name, number in counted.items())
-    return f"{text}, the last: {last}" if last else text
+    text = ", ".join(f"{name} ({number})" for name, number in counted.items())
+    return f"{text}, most recently: {last}" if last else text

@@ -28,7 +28,7 @@ def test_device_that_takes_too_much_memory_is_named():
     )
     (found,) = full_tables(report)
     assert found.what == "inference/lot-1 takes too much memory"
-    assert "120 values left out" in found.why
+    assert "its 120 oldest values were dropped" in found.why
 
 
 def test_tables_with_free_places_are_not_mentioned():

@@ -79,9 +79,9 @@ DEAD_CAMERA = Problem(
 )
 STAGED = [
     Staged(
-        "b: has not been heard yet", "Connection refused", "start it", {"dial_failures": {"b": "Connection refused"}},
+        "b has not been heard yet", "Connection refused", "start it", {"dial_failures": {"b": "Connection refused"}},
     ),
-    Staged("b: is lost", "no route", "check its power", {"dial_failures": {"b": "no route"}}, (status("b"),)),
+    Staged("b is lost", "no route", "check its power", {"dial_failures": {"b": "no route"}}, (status("b"),)),
     Staged(
         "a: no link to any other device", "timed out", "check this device's network",
         {"dial_failures": {"b": "timed out"}},
@@ -111,7 +111,7 @@ STAGED = [
         {"sensors": {"till": {"state": "starting", "quiet_s": 90}}},
     ),
     Staged(
-        "a: boards-cellar is silent", "came every 10 s", "check the power and network of the board",
+        "a: boards-cellar is silent", "arrives every 10 s", "check the power and network of the board",
         {"silent_readings": {"boards-cellar": {"for_s": 90, "usual_s": 10}}},
     ),
     Staged("a: nothing can be stored", "No space left", "free some space", {"store_problem": "No space left"}),
@@ -121,11 +121,12 @@ STAGED = [
         {"identity": {"expiring": ["the certificate of device b expires in 5 days: run `flockmq fleet renew b`"]}},
     ),
     Staged(
-        "a: certificates refused", "revoked 1, the last: 127.0.0.1", "enrol that device again",
+        "a: certificates refused", "revoked (1), most recently: 127.0.0.1", "enrol that device again",
         {"identity": {"refused": {"revoked": 1}, "last_refused": "127.0.0.1: revoked"}},
     ),
     Staged(
-        "a: clients came without TLS or a certificate", "it sent no certificate 2, the last: 127.0.0.1", "--cafile",
+        "a: clients came without TLS or a certificate", "it sent no certificate (2), most recently: 127.0.0.1",
+        "--cafile",
         {"identity": {
             "refused": {"it sent no certificate": 2, "the TLS handshake timed out": 1},
             "last_refused": "127.0.0.1: it sent no certificate",
@@ -140,11 +141,11 @@ STAGED = [
         {"crowds": {"readings": "most begin with ble-"}},
     ),
     Staged(
-        "a: no room to retain values", "the last: home/x", "delete unused topics",
+        "a: no room to retain values", "most recently: home/x", "delete unused topics",
         {"retained": {"not_retained": 3, "last_not_retained": "home/x"}},
     ),
     Staged("b: pump version 2 has failed", "it needs 4 inputs", "publish a corrected version", heard=(failed_model(),)),
-    Staged("b: the CPU is too hot", "it has 85 °C", "heat sink", heard=(resources("b", temperature_c=85.0),)),
+    Staged("b: the CPU is too hot", "its temperature is 85 °C", "heat sink", heard=(resources("b", temperature_c=85.0),)),
     Staged(
         "a: the bridge plant is away", "refused", "check that the broker",
         {"bridges": [{"name": "plant", "state": "away", "last_failure": "refused"}]},
@@ -166,7 +167,7 @@ STAGED = [
         {"rules": {"gas": {"problem": "there is no value"}}},
     ),
     Staged(
-        "a: logins refused", "the last: anna", "correct the name",
+        "a: logins refused", "most recently: anna", "correct the client's name",
         {"counters": {"clients_logins_refused": 4}, "last_login_refused": "anna"},
     ),
     Staged(

@@ -95,7 +95,7 @@ def test_fleet_with_a_fault_a_rollout_and_a_script(city, page):
 
     page.locator("#devices").get_by_role("button", name=KILLED, exact=True).click()
     page.get_by_role("button", name="Kill it").click()
-    page.get_by_role("heading", name=f"{KILLED}: is lost").wait_for()
+    page.get_by_role("heading", name=f"{KILLED} is lost").wait_for()
     assert KILLED in rows.first.inner_text()
     all_answer.wait_for()
 

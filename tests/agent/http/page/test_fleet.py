@@ -70,7 +70,7 @@ def test_links_of_a_stopped_device_are_not_broken(tmp_path):
             {"b": "untold"},
             "",
             "note",
-            "no device to compare with; 1 of an earlier release cannot tell",
+            "no device to compare with; 1 not compared (earlier release)",
         ),
     ],
 )

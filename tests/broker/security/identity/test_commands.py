@@ -75,8 +75,8 @@ def test_issue_renew_rotate_and_revoke_in_a_running_fleet(here):
             assert alone["identity"]["revoked"] == 2
             poll_until(lambda: report(plain), lambda r: r["identity"]["refused"].get("revoked"))
             shown = output_of("status", "-p", plain)
-            assert re.search(r"certificates refused.*\n   revoked \d+, the last: ", shown)
-            assert "the last: device lot-2 at 127.0.0.1: revoked" in shown
+            assert re.search(r"certificates refused.*\n   revoked \(\d+\), most recently: ", shown)
+            assert "most recently: device lot-2 at 127.0.0.1: revoked" in shown
         assert_one_line(run_cli("status", "-p", secured), "if this is its TLS port, add --identity")
     assert output_of("ca", "list", cwd=here).splitlines()[0] == "fleet town: 2 members"
 

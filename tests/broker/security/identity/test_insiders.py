@@ -212,8 +212,9 @@ async def test_messages_in_the_name_of_another_device_are_refused(tmp_path, stre
             )
             assert device.node.retained_value(COUNT_OF_B) == b"5"
             assert device.node.retained_value(STATUS_OF_B) == status("up", "b")
-            assert "may not write to the topic\n   x 4, the last: flock/v1/town/" in status_text(
-                device
+            assert (
+                "may not write to the topic\n   x (4), most recently: flock/v1/town/"
+                in status_text(device)
             )
         await x.run("publish", [(STATUS_OF_B, status("lost", "x").decode())])
         for device in (b, c):

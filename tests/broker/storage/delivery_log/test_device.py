@@ -127,7 +127,7 @@ async def test_status_names_who_waits_and_who_has_lost_messages(tmp_path):
     render(report, Console(file=out, width=300))
     time = r"20\d\d-\d\d-\d\d \d\d:\d\d:\d\d"
     assert re.search(f"waiting for bridge hub: 3 messages, 0.0 MB, since {time}\n", out.getvalue())
-    lost = f"lost to bridge hub: 2 messages from {time} to {time}, as the log was full"
+    lost = f"lost for bridge hub: 2 messages from {time} to {time}, as the log was full"
     assert re.search(lost, out.getvalue())
     (problem,) = own_problems(report, {})
     assert (problem.what, problem.times) == ("messages dropped from a bridge's backlog", 2)

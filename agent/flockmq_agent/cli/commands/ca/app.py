@@ -63,7 +63,8 @@ Via = Annotated[
 ToBackbone = Annotated[
     bool,
     typer.Option(
-        "--backbone", help="--via is the broker that joins all sites; see `flockmq fleet backbone`."
+        "--backbone",
+        help="Treat --via as the backbone, the broker that joins all sites; see `flockmq fleet backbone`.",
     ),
 ]
 RequiredVia = Annotated[
@@ -167,8 +168,8 @@ def invite(
     site: Annotated[
         str,
         typer.Option(
-            help="Site, for the device.toml of the new device; also for its certificate after `fleet backbone`. "
-            "By default the site of this machine's device, or home; always home with `ca invite`."
+            help="Site of the new device. It goes into its device.toml, and after `fleet backbone` into its "
+            "certificate. By default the site of this machine's device, or else home; `ca invite` defaults to home."
         ),
     ] = "",
     seed: Annotated[
@@ -295,7 +296,7 @@ def publish(via: RequiredVia, backbone: ToBackbone = False, directory: Directory
 
 @ca_app.command()
 def keep(via: RequiredVia, backbone: ToBackbone = False, directory: Directory = CA) -> None:
-    """Renew and publish due certificates every hour, until Ctrl-C."""
+    """Keep certificates valid: renew and publish those that are due, every hour until Ctrl-C."""
     from flockmq_agent.cli.commands.ca import authority as ca
 
     if not backbone:

@@ -35,7 +35,7 @@ def demo(
         DemoName,
         typer.Argument(
             metavar="[NAME]",
-            help="hall: robots that slow down for people whom others see. city: junctions that forecast traffic.",
+            help="hall: robots slow down for people whom other devices see. city: road junctions forecast traffic.",
         ),
     ] = DemoName.CITY,
     headless: Annotated[
@@ -200,9 +200,9 @@ def status(
     world: Annotated[
         bool, typer.Option("--world", help="Show all known readings, results and objects.")
     ] = False,
-    sites: Annotated[bool, typer.Option("--sites", help="Show all sites that are joined.")] = False,
+    sites: Annotated[bool, typer.Option("--sites", help="Show all sites on the backbone.")] = False,
 ) -> None:
-    """Show whether everything is fine.
+    """List the fleet's problems, with causes and remedies.
 
     Also shows a device's links, sensors and models.
     """

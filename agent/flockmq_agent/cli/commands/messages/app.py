@@ -30,11 +30,13 @@ Filters = Annotated[
 ]
 MoreFilters = Annotated[
     list[str] | None,
-    typer.Option("--topic", "-t", metavar="FILTER", help="The same as FILTER."),
+    typer.Option("--topic", "-t", metavar="FILTER", help="A topic filter, as with mosquitto_sub."),
 ]
 FilterOut = Annotated[
     list[str] | None,
-    typer.Option("--filter-out", "-T", metavar="FILTER", help="Leave out these topics."),
+    typer.Option(
+        "--filter-out", "-T", metavar="FILTER", help="Hide messages that match this filter."
+    ),
 ]
 Unsubscribe = Annotated[
     list[str] | None,
@@ -73,24 +75,27 @@ AsJson = Annotated[
     typer.Option("--json", help="Print one JSON object per message; binary payloads as base64."),
 ]
 PayloadOnly = Annotated[
-    bool, typer.Option("--payload-only", help="Print payloads as they are, each with a line end.")
+    bool, typer.Option("--payload-only", help="Print only the raw payloads, one per line.")
 ]
 NoLineEnd = Annotated[
-    bool, typer.Option("--no-line-end", "-N", help="Print payloads as they are, and nothing else.")
+    bool,
+    typer.Option("--no-line-end", "-N", help="Print only the raw payloads, without line ends."),
 ]
 Topic = Annotated[
     str | None,
     typer.Argument(metavar="TOPIC", help="Topic, such as home/lamp.", show_default=False),
 ]
 TopicOption = Annotated[
-    str | None, typer.Option("--topic", "-t", metavar="TOPIC", help="The same as TOPIC.")
+    str | None,
+    typer.Option("--topic", "-t", metavar="TOPIC", help="The topic, as with mosquitto_pub."),
 ]
 MessageText = Annotated[
     str | None,
     typer.Argument(metavar="MESSAGE", help="The message; write -- before one that begins with -."),
 ]
 MessageOption = Annotated[
-    str | None, typer.Option("--message", "-m", metavar="MESSAGE", help="The same as MESSAGE.")
+    str | None,
+    typer.Option("--message", "-m", metavar="MESSAGE", help="The message, as with mosquitto_pub."),
 ]
 MessageFile = Annotated[
     Path | None, path_option("--file", "-f", help="Publish the content of this file.")
@@ -333,7 +338,7 @@ def replay(
     ] = 1.0,
     prefix: Annotated[
         str | None,
-        typer.Option(help="Publish below this topic: with lab, home/lamp is lab/home/lamp."),
+        typer.Option(help="Prefix for all topics: lab turns home/lamp into lab/home/lamp."),
     ] = None,
 ) -> None:
     """Publish the messages of a recording again, with the same timing.

@@ -29,7 +29,9 @@ def set_setting(
     connection: ConnectionOptions,
     after: Annotated[
         int | None,
-        typer.Option(min=0, help="Only if this is still the current counter; 0: if it is not set."),
+        typer.Option(
+            min=0, help="Change it only if its counter still has this value; 0 means unset."
+        ),
     ] = None,
     site: Annotated[
         list[str] | None,

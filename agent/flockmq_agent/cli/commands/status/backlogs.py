@@ -25,7 +25,7 @@ def render_backlogs(log: LogStatistics, console: Console) -> None:
         )
     for loss in log.lost:
         console.print(
-            f"[yellow]lost to {_who(loss)}:[/yellow] {_messages(loss)} from {_time(loss.from_ms)} "
+            f"[yellow]lost for {_who(loss)}:[/yellow] {_messages(loss)} from {_time(loss.from_ms)} "
             f"to {_time(loss.to_ms)}, as {escaped(loss.cause)}"
         )
     if (movable := log.movable).sessions:

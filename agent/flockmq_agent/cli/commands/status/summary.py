@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 __all__ = ["render", "render_problems"]
 
-SOURCES: Final = {"configured": "configuration", "seed": "asking a seed", "mdns": "mDNS"}
+SOURCES: Final = {"configured": "configuration", "seed": "a seed", "mdns": "mDNS"}
 """Display text for each source from which a device can discover another."""
 ROUTINE: Final = frozenset({
     "announced", "commits", "digests_resynced", "duplicates", "grafts", "incarnation_raised", "log_bundles",
@@ -109,7 +109,7 @@ def _render_identity(identity: IdentityState, console: Console) -> None:
     console.print(
         f"identity: {escaped(identity.name)} of fleet {escaped(identity.fleet)}, certificate "
         f"[{colour}]{escaped(identity.standing)}, {identity.days_left:.0f} days left[/{colour}]; "
-        f"{identity.revoked} revoked by list {identity.revocations}"
+        f"revocation list {identity.revocations} has {count_of(identity.revoked, 'certificate')}"
     )
     if identity.tags is not None:
         tags = identity.tags
@@ -128,7 +128,7 @@ def _render_identity(identity: IdentityState, console: Console) -> None:
     if identity.refused_notices:
         console.print(
             f"[yellow]invalid certificates and revocation lists received:[/yellow] {identity.refused_notices}, "
-            f"the last: {escaped(identity.last_refused_notice)}"
+            f"most recently: {escaped(identity.last_refused_notice)}"
         )
 
 
@@ -210,7 +210,9 @@ def _render_neighbourhood(report: DeviceReport, console: Console) -> None:
             for name, known in report.known.items()
             if known.source == source
         )
-        console.print(f"known by {SOURCES.get(source, escaped(source))}: {', '.join(names)}")
+        console.print(
+            f"devices known from {SOURCES.get(source, escaped(source))}: {', '.join(names)}"
+        )
     for seed, result in discovery.seeds.items():
         console.print(f"seed {escaped(seed)}: {escaped(result)}")
     if discovery.mdns != "off":
@@ -223,7 +225,9 @@ def _render_neighbourhood(report: DeviceReport, console: Console) -> None:
             f"{discovery.passed_over} ignored, {discovery.no_room} dropped as the table was full"
         )
     if discovery.last_malformed:
-        console.print(f"[yellow]the last:[/yellow] {escaped(discovery.last_malformed)}")
+        console.print(
+            f"[yellow]last malformed announcement:[/yellow] {escaped(discovery.last_malformed)}"
+        )
 
 
 def _render_agent(report: DeviceReport, console: Console) -> None:
@@ -241,9 +245,9 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
     for title, sensor in report.titled_sensors():
         _render_sensor(title, sensor, console)
     for name, rule in report.rules.items():
-        acts = "acts" if rule.acts else "stands by"
+        role = "this device acts" if rule.acts else "this device stands by"
         console.print(
-            f"rule {escaped(name)}: {acts}, {count_of(rule.values, 'value')}, {rule.on} on"
+            f"rule {escaped(name)}: on for {rule.on} of {count_of(rule.values, 'value')}; {role}"
         )
     for command in report.commands:
         why = f", [yellow]the fallback: {escaped(command.why)}[/yellow]" if command.why else ""
@@ -267,9 +271,9 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
 
 
 def _render_hourly(hourly: HourlyStatus, console: Console) -> None:
-    latest = "" if hourly.last_ms is None else f", the latest for {hour_text(hourly.last_ms)}"
+    latest = "" if hourly.last_ms is None else f", last published for {hour_text(hourly.last_ms)}"
     for name, problem in hourly.values.items():
-        state = f"[yellow]{escaped(problem)}[/yellow]" if problem else f"counts{latest}"
+        state = f"[yellow]{escaped(problem)}[/yellow]" if problem else f"counting{latest}"
         console.print(f"hourly {escaped(name)}: {state}")
 
 
@@ -289,7 +293,7 @@ def _render_models(report: DeviceReport, console: Console) -> None:
         if model.refused:
             console.print(
                 f"[yellow]rejected versions of {escaped(name)}:[/yellow]{_counters(model.refused)}, "
-                f"the last: {escaped(model.last_refused)}"
+                f"most recently: {escaped(model.last_refused)}"
             )
 
 
@@ -304,7 +308,7 @@ def _render_content(content: ContentState, console: Console) -> None:
     if deltas.applied:
         console.print(f"deltas: {deltas.applied} applied, {deltas.saved_bytes:,} bytes saved")
     if deltas.failed:
-        last = f", the last: {escaped(deltas.last_failure)}" if deltas.last_failure else ""
+        last = f", most recently: {escaped(deltas.last_failure)}" if deltas.last_failure else ""
         console.print(
             f"[yellow]deltas that failed, so the full file is used:[/yellow]{_counters(deltas.failed)}{last}"
         )
@@ -356,11 +360,11 @@ def _render_offloading(together: OffloadingStatus, console: Console) -> None:
 
 def _worker_line(runtime: str, worker: WorkerStatus) -> str:
     text = (
-        f"inference: {escaped(runtime)}, {worker.inferences} done, {worker.superseded} readings superseded, "
-        f"{worker.late} later than {worker.deadline_ms} ms, {worker.stale} on state older than "
-        f"{worker.state_age_max_ms} ms, {worker.failed} failed, "
-        f"{worker.workers_lost} worker processes lost"
+        f"inference: {escaped(runtime)}, {worker.inferences} done, {worker.failed} failed, "
+        f"{worker.workers_lost} worker processes lost\n"
+        f"skipped readings: {worker.superseded} replaced by newer ones, {worker.late} later than "
+        f"{worker.deadline_ms} ms, {worker.stale} with inputs older than {worker.state_age_max_ms} ms"
     )
     if worker.last_failure:
-        text += f"\n[yellow]the last without a result:[/yellow] {escaped(worker.last_failure)}"
+        text += f"\n[yellow]last reading without a result:[/yellow] {escaped(worker.last_failure)}"
     return text

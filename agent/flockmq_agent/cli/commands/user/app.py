@@ -29,7 +29,7 @@ def add(
         RoleName | None,
         typer.Option(
             help="device: same rights as programs on the device; operator: manages the fleet; viewer: only reads. "
-            "A new user is `device`."
+            "New users default to `device`."
         ),
     ] = None,
     file: File = USERS,

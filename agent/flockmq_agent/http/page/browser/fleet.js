@@ -127,7 +127,7 @@ export class Fleet {
     const [agree, differ, untold] = ["agrees", "differs", "untold"].map((state) => those(this.agreement, state));
     const lost = those(this.states, "lost").length;
     const compared = this.agreement.size - untold.length;
-    const rest = [lost && `${lost} out of reach`, untold.length && `${untold.length} of an earlier release cannot tell`];
+    const rest = [lost && `${lost} out of reach`, untold.length && `${untold.length} not compared (earlier release)`];
     const say = (level, text) => ({ level, text: [text, ...rest].filter(Boolean).join("; ") });
     if (differ.length) return say("bad", `${names(differ, 3)} ${differ.length > 1 ? "disagree" : "disagrees"} with ${this.reader.device}`);
     if (!compared) return say("note", "no device to compare with");
@@ -205,16 +205,17 @@ export class Fleet {
   /** Return the text for a remote site that is silent. */
   silence(known) {
     const since = this.silent ? `Not heard since ${moment(this.silent + this.offset)}.` : "It was never heard here.";
-    const old = known ? "What you see is from before." : "";
-    return [since, old, "One of the two sites may have lost the broker where they meet."].filter(Boolean).join(" ");
+    const old = known ? "This page shows its last known state." : "";
+    return [since, old, "One of the two sites may have lost its connection to the backbone."].filter(Boolean).join(" ");
   }
 }
 
 /** Format a problem for display. */
-function inWords({ device, what, level = "bad", why, do: remedy, for_s: seconds = 0 }) {
+function inWords({ kind, device, what, level = "bad", why, do: remedy, for_s: seconds = 0 }) {
   const since = seconds >= 1 && `since ${moment(Date.now() - 1000 * seconds)}`;
   const sentences = [why, remedy, since].filter(Boolean).map((text) => `${capital(text)}.`);
-  return { level: level === "note" ? "note" : "bad", title: device ? `${device}: ${what}` : capital(what), text: sentences.join(" ") };
+  const separator = kind === "device" ? " " : ": "; // the device is the subject, as in "cellar is lost"
+  return { level: level === "note" ? "note" : "bad", title: device ? device + separator + what : capital(what), text: sentences.join(" ") };
 }
 
 const capital = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}`;

@@ -114,7 +114,7 @@ export class History {
 
   choose(at) {
     this.chosen = at;
-    if (!this.points.length) return write(this.said, "Nothing is recorded of this time. Values appear after a minute.");
+    if (!this.points.length) return write(this.said, "Nothing is recorded for this period. Values appear after a minute.");
     if (at !== null) {
       const [ago, low, mean, high] = this.points[at];
       const between = low === high ? "" : ` (${this.text(low)} to ${this.text(high)})`;

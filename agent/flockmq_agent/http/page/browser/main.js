@@ -86,7 +86,7 @@ function showOther({ other, site, device }) {
   at("other").hidden = !other;
   document.body.classList.toggle("elsewhere", Boolean(other));
   write(heading, `Site ${other}`);
-  write(text, `This is what ${device} of ${site} is told. Pictures, charts, publishing and rollbacks are on the pages of ${other}'s own devices.`);
+  write(text, `This is what ${device} of ${site} receives from that site. Pictures, charts, publishing and rollbacks are on the pages of ${other}'s own devices.`);
   write(back, `Back to ${site}`);
 }
 

@@ -111,7 +111,7 @@ export class Events {
 
   update(fleet) {
     const { events, earlier, offset } = fleet;
-    write(this.about, earlier ? `${whole(earlier)} earlier ones are not kept` : events.length ? "" : `none since this ${fleet.reader.other ? "page was opened" : "device started"}`);
+    write(this.about, earlier ? `${whole(earlier)} earlier events are not kept` : events.length ? "" : `none since this ${fleet.reader.other ? "page was opened" : "device started"}`);
     // Event numbers restart when the device restarts, so the key includes the time.
     show(this.list, events, ([number, at]) => `${number} ${at}`, ([, at, , level, text]) => {
       const time = new Date(at + offset);

@@ -99,7 +99,7 @@ export class Readings {
     this.known = new Map(rows.map(([path, now, age]) => [path, [now, age, units[path]]]));
     const total = rows.length + more;
     const isFiltered = find || device || only;
-    write(this.about, total ? `${count(total, "value")}${isFiltered ? " found" : ` from ${count(devices.length, "device")}`}` : isFiltered ? "no value fits" : "no sensor has sent any yet");
+    write(this.about, total ? `${count(total, "value")}${isFiltered ? " found" : ` from ${count(devices.length, "device")}`}` : isFiltered ? "no value matches" : "no readings yet");
     show(this.body, rows, ([path]) => path, ([path]) => this.make(path), (row, [path, now, age]) => {
       const text = textOf(now, units[path]);
       row.querySelector(".star").setAttribute("aria-pressed", this.chosen.has(path));

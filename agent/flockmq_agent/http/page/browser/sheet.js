@@ -9,7 +9,7 @@ import { nameOf, textOf } from "./readings.js";
 const AGREEMENT = {
   agrees: "the same as on the device of this page",
   comparing: "being compared",
-  differs: "other devices, models, alerts, zones, remembered objects or observers than on the device of this page, for over ten seconds",
+  differs: "for over ten seconds, its devices, models, alerts, zones, remembered objects or observers have differed from those on the device of this page",
 };
 const ROLLBACK_MS = 600_000; // the device first uploads missing files, which takes long over a weak radio link
 
@@ -169,7 +169,7 @@ export class Sheet {
     const fields = {
       topic: h("input", { name: "topic", value: topic, required: true, maxlength: 65535, autocomplete: "off", spellcheck: "false", placeholder: "home/lamp" }),
       payload: h("textarea", { name: "payload", rows: 8, spellcheck: "false" }),
-      qos: h("select", { name: "qos" }, ...[0, 1, 2].map((qos) => h("option", { value: qos, selected: qos === 1, text: `QoS ${qos}: ${["at most once", "at least once", "once"][qos]}` }))),
+      qos: h("select", { name: "qos" }, ...[0, 1, 2].map((qos) => h("option", { value: qos, selected: qos === 1, text: `QoS ${qos}: ${["at most once", "at least once", "exactly once"][qos]}` }))),
       retained: h("input", { type: "checkbox", name: "retained", checked: isRetained }),
     };
     fields.payload.value = payload;

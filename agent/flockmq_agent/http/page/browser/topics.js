@@ -64,7 +64,7 @@ export class Topics {
 
   draw(levels, below) {
     const [{ all, full }] = levels;
-    const left = full ? "; the device has no room for more, and left out those that were quiet for longest" : "";
+    const left = full ? "; the list is full, so the topics that were quiet for longest are left out" : "";
     write(this.about, `${count(all, "topic")}${left}`);
     this.branches = new Map(below?.map((prefix, at) => [prefix, levels[at]]));
     this.fill(this.root, "", levels[0]);
