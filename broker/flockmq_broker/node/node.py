@@ -558,7 +558,7 @@ class Node:
         router.migration = moving = SessionMigration(host)
         self._publisher.on_compared = moving.on_compared
         self.watch_links(moving.on_link)
-        self._turn.on_gap = moving.on_gap
+        self._turn.on_gap, self._turn.on_loss = moving.on_gap, moving.on_loss
         return moving
 
     def _on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - called for each link

@@ -231,6 +231,8 @@ class Turn:
         """See `Node.watch_events`."""
         self.on_gap: Callable[[Gap], None] = lambda _: None
         """Called when a stream has moved past messages that are missing."""
+        self.on_loss: Callable[[Loss], None] = lambda _: None
+        """Called when these messages are given up."""
         self._congestion_ended = asyncio.Event()
         self._messages = self._last_messages = 0
         """Number of messages delivered in this turn and in the previous turn."""
@@ -429,6 +431,7 @@ class Turn:
                 self.on_gap(event)
             case Loss():
                 self._problems.report_loss(event)
+                self.on_loss(event)
             case UndeliveredMessage(to, _, _, reason):
                 self._problems.report(f"not delivered to {to}: {reason}")
                 for callback in self._undelivered_watchers:

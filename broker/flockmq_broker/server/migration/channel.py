@@ -21,7 +21,7 @@ from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.multipart import BodyAssembler, divide
 from flockmq_broker.server.migration.host import MigrationDeclinedError, MigrationError
 from flockmq_broker.server.migration.limits import CALL_S, POLL_S, REQUESTS_MAX
-from flockmq_broker.server.migration.wire import Envelope, MigrationRequest
+from flockmq_broker.server.migration.wire import CutRequest, Envelope, MigrationRequest, ReadRequest
 from flockmq_broker.topics.clients_topic import MIGRATION_RPC_PREFIX
 
 if TYPE_CHECKING:
@@ -52,6 +52,8 @@ class MigrationChannel:
         self._serve = serve
         self._joiner = BodyAssembler()
         self._pending: dict[tuple[str, bytes], asyncio.Future[Envelope]] = {}
+        self._transfers: set[tuple[str, bytes]] = set()
+        """The pending requests that continue a transfer."""
         self._serving = 0
 
     async def call(
@@ -63,6 +65,8 @@ class MigrationChannel:
             return msgspec.msgpack.decode(response, type=response_type)
         request_id = secrets.token_bytes(_REQUEST_ID_BYTES)
         answer = self._pending[to, request_id] = asyncio.get_running_loop().create_future()
+        if isinstance(request, CutRequest | ReadRequest):
+            self._transfers.add((to, request_id))
         try:
             async with asyncio.timeout(seconds):
                 request_envelope = Envelope(is_answer=False, content=msgspec.Raw(_encode(request)))
@@ -77,6 +81,13 @@ class MigrationChannel:
             raise MigrationError(f"no valid answer from {to}: {error}") from None
         finally:
             del self._pending[to, request_id]
+            self._transfers.discard((to, request_id))
+
+    def fail_transfers(self, device: str) -> None:
+        """End the transfers from a device that is probably gone, so that their clients can try its replica."""
+        for key in sorted(each for each in self._transfers if each[0] == device):
+            if not (answer := self._pending[key]).done():
+                answer.set_exception(MigrationError(f"the link to {device} has ended"))
 
     def on_message(self, payload: bytes, sender: str) -> None:
         """Handle a message that begins with MOVING_PART, followed by the request id and one part of the body."""

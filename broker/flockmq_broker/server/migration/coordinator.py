@@ -42,7 +42,9 @@ from flockmq_broker.storage.delivery_log.losses import MigrationStatistics
 from flockmq_broker.topics.clients_topic import MIGRATION_RPC_PREFIX
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.events import Gap
+    from collections.abc import Iterable
+
+    from flockmq_broker.mesh.events import Gap, Loss
     from flockmq_broker.server.admission.admitted_client import AdmittedClient
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.migration.host import MigrationHost
@@ -83,6 +85,11 @@ class SessionMigration:
         self.directory.start()
         self.holder.start()
         self.replica_holder.start()
+        sessions = self.holder.sessions.values()
+        for hole in self._host.holes():  # a kill may have come before the histories were stored
+            self._miss(hole, [each for each in sessions if not each.tracker.history.lacks(hole)])
+        for held in sessions:
+            self._merger.repair(held)
 
     async def stop(self) -> list[asyncio.Task[None]]:
         """Hand the sessions to the replica holder while the links are still up. Return the cancelled tasks."""
@@ -106,28 +113,37 @@ class SessionMigration:
             host.linked.discard(peer)
             host.lost_neighbours.append(peer)
             self.replica_holder.on_link_down(peer)
+            self._channel.fail_transfers(peer)
         self.holder.reports.on_link(peer, up=up)
 
     def on_gap(self, gap: Gap) -> None:
         """Note that the mesh has skipped messages, and look for them in the sessions' replicas."""
-        self._miss(((gap.origin, gap.lane), gap.after, gap.upto))
+        self._miss(((gap.origin, gap.lane), gap.after, gap.upto), self.holder.sessions.values())
+
+    def on_loss(self, loss: Loss) -> None:
+        """Note that the mesh has given up on skipped messages."""
         for held in self.holder.sessions.values():
+            held.tracker.on_given_up(((loss.origin, loss.lane), loss.after, loss.upto))
+
+    def _miss(self, gap: StreamGap, sessions: Iterable[OwnedSession]) -> None:
+        for held in sessions:
+            held.tracker.on_gap(gap)
             self._merger.repair(held)
+        for replica in self.replica_holder.replicas.values():
+            replica.miss(gap)
 
     async def _note_skipped_history(self) -> None:
         """Wait until the device has joined a fleet, whose earlier messages its sessions never get."""
         await wait_until(lambda: not self._host.mesh.joining, math.inf)
-        for stream, position in self._host.mesh.history_positions().items():
-            if position > START:
-                self._miss((stream, START, position))
+        positions = self._host.mesh.history_positions().items()
+        for gap in [
+            (stream, START, position) for stream, position in positions if position > START
+        ]:
+            self._miss(gap, ())
+            for held in self.holder.sessions.values():
+                held.tracker.history.miss(gap)
+                held.tracker.store_soon()
         self._host.is_joining = False
-
-    def _miss(self, gap: StreamGap) -> None:
-        for held in self.holder.sessions.values():
-            held.tracker.history.miss(gap)
-            held.tracker.store_soon()
-        for replica in self.replica_holder.replicas.values():
-            replica.miss(gap)
 
     # Called by the broker: see `MigrationHooks`.
 
@@ -235,6 +251,6 @@ class SessionMigration:
             held
             for held in self.holder.sessions.values()
             if not held.session.is_contested
-            and not held.is_in_repair
+            and not held.tracker.history.unrepaired
             and not self._conflicts.has_moved(held)
         ]

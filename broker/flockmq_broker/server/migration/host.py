@@ -148,10 +148,6 @@ class MigrationHost:
         )
         self.router.ingress.request_flush()
 
-    def has_lost(self, kind: ReaderKind, name: str) -> bool:
-        """Return whether this device has recorded a loss of a session or replica."""
-        return any((each.kind, each.name) == (kind, name) for each in self.log.losses)
-
     def send(self, payload: bytes, to: str = "", deadline_s: float = 0.0) -> bool:
         """Send a message to one device or to all, hidden from clients. Return False if the mesh is full."""
         now_ns, lifetime_ms = time.monotonic_ns(), int(deadline_s * 1000)

@@ -90,7 +90,8 @@ MEET_S: Final = 1.5
 """How long two devices may take from their first repaired message to the merge of a session: LINKED_S and RETRY_S for
 the directory, and a round trip."""
 PAUSE_S_MAX: Final = 10.0
-"""How long a client's messages are held back for a merge. After that it may get repeats instead. An estimate."""
+"""How long a client's messages are held back while a merge waits for the other session. After that the client may get
+repeats instead. The value is an estimate."""
 PROOFS_MIN: Final = 2
 """Packets that each of two connections must send in turn to count as two clients. One may be a delayed packet of an
 abandoned connection."""
@@ -98,6 +99,8 @@ UNCLAIMED_S: Final = 30.0
 """How long after its start a device keeps unclaimed sessions from merges, so that its own programs can claim theirs."""
 MERGE_PROBES: Final = 3
 """Unanswered probes after which a merge waits until the other session is announced again."""
+REPAIR_S: Final = 60.0
+"""How long an owner tries to get the messages of a gap from a session's replica. The value is an estimate."""
 SCANNED_MAX: Final = 20_000
 """Messages of a replica that are searched for the last acknowledged one: more than a client takes in a tick."""
 NAMED_MAX: Final = 5

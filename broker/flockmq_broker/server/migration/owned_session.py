@@ -69,13 +69,13 @@ class OwnedSession:
         """See `DirectoryRow.proofs`."""
         self.refused_merges: set[str] = set()
         """The devices that were not allowed to absorb the session during this connection."""
-        self.migrated_as: tuple[str, int] | None = None
-        """The device that has fetched the session for its client, and the revision that it has got."""
+        self.migrated_as: tuple[str, int, float] | None = None
+        """The device that has fetched the session for its client, the revision that it has got, and when."""
         self.absorbed_revision: int | None = None
         """The revision that was merged into another session."""
         self.merge_lock = asyncio.Lock()
-        self.is_in_repair = False
-        """Whether the replica is being searched for messages that this device has missed."""
+        self.pausing: set[tuple[int, str]] = set()
+        """The lineages and owners of the sessions for whose merge this one pauses."""
         self.retry_after_s = 0.0
         """Monotonic time before which no replica is requested again, since the replica holder had no capacity."""
         self.doubtful_ids: list[int] = []
@@ -207,7 +207,7 @@ class OwnedSession:
         if not self.name.ahead_ms:
             self.name.ahead_ms = max(1, self._host.log.entries.clock.now_ms())
             self.store()
-        self.tracker.on_filter(topic_filter)
+        self.tracker.on_filter(topic_filter, self.name.epoch)
         self._version = None
         self._restart_progress()
 

@@ -80,6 +80,8 @@ class SessionOwner:
                 history = histories.get(name) or SessionHistory(is_partial=True)
                 self._add(held := OwnedSession(host, session, stored, history))
                 held.tracker.stamps.restore(stamps)
+                if session.reader is not None and session.reader.lost:
+                    held.tracker.on_lost()
             else:
                 host.store("session", name, None)
                 host.store("history", name, None)
@@ -116,6 +118,12 @@ class SessionOwner:
         held.reported, held.absorbed_revision, held.migrated_as = {}, None, None
         self._add(held)
         held.store()
+
+    def check_duplicate(self, held: OwnedSession) -> None:
+        """Let a duplicate merge again once the other client's session is gone."""
+        if held.name.is_duplicate and len(self._directory.lineages(held.name.key)) <= 1:
+            held.name.is_duplicate = False
+            self._set_epoch(held, held.name.epoch)
 
     def give_up(self, held: OwnedSession) -> None:
         """Remove a session without a connection that has ended or continues on another device."""
@@ -175,6 +183,7 @@ class SessionOwner:
             self.hold(held := OwnedSession(self._host, session, identity, history))
         else:
             held.proofs = 0
+            self.check_duplicate(held)
             self.claim(held)
         held.on_connected()
         for packet_id in held.doubtful_ids:
@@ -223,7 +232,9 @@ class SessionOwner:
             is_special = any(part in name for part in _NEVER_MOVES)
             if name not in self.sessions and _may_move(session) and not is_special:
                 identity = SessionIdentity(unclaimed_key(name), new_random_id(), 1)
-                self.hold(OwnedSession(self._host, session, identity, SessionHistory()))
+                self.hold(
+                    OwnedSession(self._host, session, identity, SessionHistory(is_partial=True))
+                )
         self._mark_sorted()
 
     def _mark_sorted(self) -> None:

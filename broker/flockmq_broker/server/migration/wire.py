@@ -135,6 +135,8 @@ class MergeTerms(Struct, array_like=True):
 
     connected_s: float | None
     """Seconds since the client last connected to the destination; None if that is unknown."""
+    gaps: tuple[StreamGap, ...] = ()
+    """If an owner asks its own replica: the only messages that it wants."""
 
 
 class OpenRequest(Struct, array_like=True, tag=3):
@@ -199,8 +201,6 @@ class SessionState(Struct, array_like=True):
     """See `DirectoryRow.is_duplicate`."""
     revision: Number = 0
     """Identifies this state of the session in a `ReleaseRequest`."""
-    has_lost: bool = False
-    """Whether the source has dropped messages that the client never got, so a missing message proves nothing."""
     holes: list[StreamGap] = []
     """The session's messages that the source's mesh still misses, and would deliver if they turned up."""
 

@@ -78,7 +78,7 @@ class DeliveryLog:
         """This device's id. Only messages with this origin are throttled."""
         self.losses: list[Loss] = _decode(values, _LOSSES, list[Loss]) or []
         """The recent losses, the newest last."""
-        self.on_lost: Callable[[ReaderKind, str, int], None] = lambda *_: None
+        self.on_lost: Callable[[ReaderKind, str, int, LossCause], None] = lambda *_: None
         """Called with kind and name of a reader, and how many messages it has lost."""
         self.readers = {
             (kind, name): LogReader(kind, name, state, self.entries, self.lose)
@@ -185,7 +185,7 @@ class DeliveryLog:
         cause: LossCause,
     ) -> None:
         """Record that a reader has lost messages. `times_ms` has the times of the first and the last of them."""
-        self.on_lost(kind, name, messages)
+        self.on_lost(kind, name, messages, cause)
         if (reader := self.readers.get((kind, name))) is not None:
             reader.lost += messages
             reader.on_lost(times_ms[1], cause)

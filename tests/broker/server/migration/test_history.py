@@ -60,3 +60,12 @@ def test_oldest_gap_takes_the_messages_before_it_along():
     )
     history, messages, collected = lived(story)
     assert [each for each in messages if history.has_collected(*each)] == collected[1:]
+
+
+def test_gap_that_is_filled_in_part_leaves_its_rest():
+    stream = STREAMS[0]
+    history, messages, _ = lived(
+        [("filter", False, "t"), ("message", stream, "t"), *[("gap", stream, "t")] * 3]
+    )
+    history.fill(frozenset("t"), [(stream, (1, 2), (1, 3))])
+    assert [history.has_collected(*each) for each in messages] == [True, False, True, False]

@@ -52,6 +52,10 @@ class DeliveryTracker(ABC):
         """Return whether the client has had a message of its backlog on another device, so that it is skipped."""
 
     @abstractmethod
+    def on_lost(self) -> None:
+        """Note that the session has lost messages which another session of its client may have."""
+
+    @abstractmethod
     def on_queued(self, serial: int, stamp: Stamp | None) -> None:
         """Record the journal serial of a message that has entered the session's queue or window."""
 

@@ -321,11 +321,14 @@ class Router:
         self.reader_filters += self.trie.count - before
         return reader
 
-    def _count_lost(self, kind: ReaderKind, name: str, messages: int) -> None:
+    def _count_lost(self, kind: ReaderKind, name: str, messages: int, cause: LossCause) -> None:
         """Count lost messages as a problem, unless their session has expired and was removed."""
         if kind is ReaderKind.CLIENT and (name in self.sessions or not messages):
             self.counters.dropped_offline += messages
             self.counters.last_dropped_offline = name
+            tracker = self.sessions[name].tracker if messages else None
+            if tracker is not None and cause is not LossCause.STAYED:
+                tracker.on_lost()
 
     def _record_loss(self, session: Session, messages: int, cause: LossCause) -> None:
         """Record the loss of a session's oldest messages."""

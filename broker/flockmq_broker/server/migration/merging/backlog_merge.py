@@ -12,7 +12,6 @@ from collections import deque
 from copy import copy
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.server.clients.sessions.migration_interface import is_transferable
 from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.limits import CALL_S, PAGE_BYTES, PAGE_MESSAGES
@@ -28,6 +27,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.merging.history import SessionHistory
     from flockmq_broker.server.migration.owned_session import OwnedSession
     from flockmq_broker.server.migration.transfer.fetch import FetchedSession
+    from flockmq_broker.server.migration.wire import OpenRequest
     from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
@@ -60,14 +60,24 @@ class BacklogMerge:
         held: OwnedSession,
         fetched: FetchedSession,
         other: SessionHistory,
-        line: int,
+        request: OpenRequest,
     ) -> None:
         self._host, self._held, self._fetched = host, held, fetched
-        own = held.tracker.history
-        ended = frozenset(each for each in fetched.filters if text_hash(each) in own.unsubscribed)
-        filters = self._filters = collected_filters(held.session.subscriptions)
-        own = own.assumed_whole() if line == held.name.line else own
-        self._selection = MergeSelection(own, other, fetched.vector, filters, ended)
+        held.tracker.note_filled()
+        own, gaps = held.tracker.history, request.merge.gaps if request.merge else ()
+        self._is_repair = bool(gaps)
+        ended = frozenset(
+            each for each in fetched.filters if own.has_ended(each, fetched.state.epoch)
+        )
+        self._filters = collected_filters(held.session.subscriptions)
+        self._selection = MergeSelection(
+            own,
+            other.within(gaps) if gaps else other,
+            fetched.vector,
+            self._filters,
+            ended,
+            is_same_lineage=request.line == held.name.line,
+        )
         self._other = _Cursor(fetched.reader)
         self._values: dict[str, bytes] = {}
         """By topic with a retained value: the payload of the last message that was taken."""
@@ -79,21 +89,24 @@ class BacklogMerge:
         host, held, state = self._host, self._held, self._fetched.state
         host.router.pause(held.session)
         try:
-            self._add_filters()
+            if not self._is_repair:
+                self._add_filters()
             await self._select_page()
             if self._other.page:
                 await self._rewrite_backlog()
-            self._repeat_current_values()
-            has_lost = state.has_lost or self._fetched.reader.lost > 0
-            self._selection.commit(held.tracker.history, has_lost=has_lost)
-            held.on_merged()
+            check_room(self._fetched.reader)
+            if self.taken or not self._is_repair:
+                self._repeat_current_values()
+                history = held.tracker.history
+                self._selection.commit(history, has_lost=state.lost > 0, is_repair=self._is_repair)
+                held.on_merged()
         finally:
             host.router.resume(held.session)
             host.log.close(self._fetched.reader)
 
     def _add_filters(self) -> None:
         try:
-            add_filters(self._host, self._held, self._fetched.filters)
+            add_filters(self._host, self._held, self._fetched.filters, self._fetched.state.epoch)
         except MigrationError:
             self._host.lose(self._held.session.client_id, 0, LossCause.SUBSCRIPTIONS_LEFT)
 
@@ -122,6 +135,7 @@ class BacklogMerge:
         try:
             await self._interleave(_Cursor(backlogs.reader_of(session)), merged)
             check_room(merged)
+            check_room(self._fetched.reader)
         except BaseException:
             log.close(merged)
             raise

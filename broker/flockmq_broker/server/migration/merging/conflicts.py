@@ -14,7 +14,12 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.server.migration.host import MigrationError
-from flockmq_broker.server.migration.limits import NOTICE_ROWS_MAX, PROOFS_MIN, UNCLAIMED_S
+from flockmq_broker.server.migration.limits import (
+    CONNECT_S,
+    NOTICE_ROWS_MAX,
+    PROOFS_MIN,
+    UNCLAIMED_S,
+)
 from flockmq_broker.server.migration.merging.filter_offers import make_offer
 from flockmq_broker.server.migration.transfer.search import Source, sources_of
 from flockmq_broker.server.migration.wire import FilterOffer, RowKind
@@ -92,6 +97,8 @@ class ConflictResolver:
             self._stop_awaiting(sender)
         for source in (Source(sender, row) for row in notice.sessions):
             if (held := self._owner.with_key(source.row.key)) is not None:
+                if source.row.has is RowKind.END:
+                    self._owner.check_duplicate(held)
                 is_stale_replica = source.row.holder and source.row.line == held.name.line
                 if source.rank > (held.name.epoch, self._host.device):
                     self.review(held)
@@ -108,7 +115,7 @@ class ConflictResolver:
             others = self._merger.others(held)
             self._merger.merge(held, [each for each in others if each.row.line != held.name.line])
 
-    def review(self, held: OwnedSession, *, was_half_open: bool = False) -> None:
+    def review(self, held: OwnedSession) -> None:
         """Remove a superseded session if that loses nothing, or else ask for a merge. Watch its connection."""
         rival = self.rival(held)
         if not held.is_owned or (rival is None and not held.is_absorbed):
@@ -118,7 +125,7 @@ class ConflictResolver:
         elif held.session.output is not None:
             self._directory.remove(held.row)
         elif not held.session.is_contested:
-            self._give_up(held, rival, was_half_open=was_half_open)
+            self._give_up(held, rival)
         if held.session.output is not None and not held.session.is_contested:
             held.session.is_contested = True
             self._host.spawn(self._watch_connection(held))
@@ -161,17 +168,19 @@ class ConflictResolver:
 
     def _is_contained(self, held: OwnedSession, rival: Source) -> bool:
         """Return whether a rival of the same lineage makes a merge needless or impossible."""
+        device, revision, migrated_s = held.migrated_as or ("", 0, 0.0)
+        has_migrated = (device, revision) == (rival.owner, held.revision)
         return rival.row.line == held.name.line and (
             rival.row.has is RowKind.END
-            or held.migrated_as == (rival.owner, held.revision)
+            or (has_migrated and migrated_s > time.monotonic() - CONNECT_S)
             or not self._directory.can_merge(rival.owner)
         )
 
-    def _give_up(self, held: OwnedSession, rival: Source | None, *, was_half_open: bool) -> None:
+    def _give_up(self, held: OwnedSession, rival: Source | None) -> None:
         name, session, host = held.name, held.session, self._host
         logger.info("the session of %s has moved or ended", session.client_id)
         if rival is None or rival.row.has is not RowKind.END:
-            host.router.wills.session_moved(session.client_id, was_half_open=was_half_open)
+            host.router.wills.session_moved(session.client_id, was_half_open=False)
             if rival is not None and name.ahead_ms and not self._directory.can_merge(rival.owner):
                 filters = dict(session.subscriptions)
                 offer = FilterOffer(session.client_id, name.key, name.line, filters, name.ahead_ms)
@@ -186,7 +195,7 @@ class ConflictResolver:
         if session.output is not None:
             shares.client_connected(session)
         if not (held.is_owned and is_alive):
-            self.review(held, was_half_open=True)
+            self._on_abandoned(held)
             return
         held.proofs += 1
         rival = self.rival(held)
@@ -199,6 +208,13 @@ class ConflictResolver:
             self._owner.separate(held)
         else:
             self._defend(held)
+
+    def _on_abandoned(self, held: OwnedSession) -> None:
+        """Handle the end of a contested connection. The session may have got more since it was absorbed."""
+        if held.is_absorbed or held.migrated_as is not None:
+            self._host.router.wills.session_moved(held.session.client_id, was_half_open=True)
+        held.absorbed_revision = None
+        self.review(held)
 
     def _defend(self, held: OwnedSession) -> None:
         """Raise a session's epoch above all others, since its client is here, and absorb them."""

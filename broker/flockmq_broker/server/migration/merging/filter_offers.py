@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.mqtt.client_packets import QOS_MASK, RETAIN_HANDLING_SHIFT
 from flockmq_broker.mqtt.packets import SUBACK_REFUSED
 from flockmq_broker.server.migration.host import MigrationError
@@ -27,8 +26,8 @@ _NO_RETAINED = 2 << RETAIN_HANDLING_SHIFT
 """Suppresses retained messages for the added filters, since the other session has sent them."""
 
 
-def add_filters(host: MigrationHost, held: OwnedSession, filters: Filters) -> bool:
-    """Add the filters that a session lacks, except those that its client has ended. Return whether there were any.
+def add_filters(host: MigrationHost, held: OwnedSession, filters: Filters, epoch: int = 0) -> bool:
+    """Add the filters that a session lacks, unless they have ended since `epoch`. Return whether there were any.
 
     Raises:
         MigrationError: The filters are invalid, or exceed the subscription limits.
@@ -38,7 +37,7 @@ def add_filters(host: MigrationHost, held: OwnedSession, filters: Filters) -> bo
         each: options
         for each, options in filters.items()
         if (each not in existing or existing[each] & QOS_MASK < options & QOS_MASK)
-        and text_hash(each) not in held.tracker.history.unsubscribed
+        and not held.tracker.history.has_ended(each, epoch)
     }
     if not new:
         return False

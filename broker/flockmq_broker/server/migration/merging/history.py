@@ -15,6 +15,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from flockmq_broker.mesh.wire.bundle import START, Position, Stream
+from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.server.migration.checkpoints import VersionVector, covers
 from flockmq_broker.topics.topic_names import topic_matcher
 
@@ -23,7 +24,16 @@ if TYPE_CHECKING:
 
     from flockmq_broker.storage.delivery_log.entry import Stamp
 
-__all__ = ["SessionHistory", "Span", "StreamGap", "exclude", "matches_any", "overlaps"]
+__all__ = [
+    "SessionHistory",
+    "Span",
+    "StreamGap",
+    "exclude",
+    "is_in_gaps",
+    "matches_any",
+    "overlaps",
+    "subtract",
+]
 
 SPANS_MAX: Final = 12
 """Spans in each list of a history. A session gets one for each burst of subscriptions, and a few with each merge."""
@@ -51,6 +61,27 @@ def overlaps(gap: StreamGap, other: StreamGap) -> bool:
     return gap[0] == other[0] and max(gap[1], other[1]) < min(gap[2], other[2])
 
 
+def subtract(gaps: Iterable[StreamGap], others: Iterable[StreamGap]) -> tuple[StreamGap, ...]:
+    """Return the parts of some gaps that are not in others."""
+    left = list(gaps)
+    for other in others:
+        cut = [gap for gap in left if overlaps(gap, other)]
+        parts = [
+            part
+            for at, after, upto in cut
+            for part in ((at, after, other[1]), (at, other[2], upto))
+        ]
+        left = [gap for gap in left if gap not in cut] + [
+            part for part in parts if part[1] < part[2]
+        ]
+    return tuple(left)
+
+
+def is_in_gaps(stamp: Stamp, gaps: Iterable[StreamGap]) -> bool:
+    """Return whether a message is in one of these gaps."""
+    return any(stream == stamp[:2] and after < stamp[2:4] <= upto for stream, after, upto in gaps)
+
+
 class Span(Struct, array_like=True, frozen=True):
     """The messages that match some filters, between two version vectors."""
 
@@ -67,7 +98,7 @@ class Span(Struct, array_like=True, frozen=True):
         return (
             (self.upto is None or at <= self.upto.get(stream, START))
             and at > self.after.get(stream, START)
-            and not any(each == stream and after < at <= upto for each, after, upto in self.gaps)
+            and not (self.gaps and is_in_gaps(stamp, self.gaps))
             and matches_any(self.filters, topic)
         )
 
@@ -103,8 +134,8 @@ class SessionHistory(Struct, array_like=True):
     """The messages that wait in the session, or that its client has acknowledged."""
     acknowledged: Spans = ()
     """Messages that the client has acknowledged on other devices. They are skipped if they still wait or arrive."""
-    unsubscribed: frozenset[int] = frozenset()
-    """The hashes of filters that the client has ended, so that a merge does not bring them back."""
+    unsubscribed: dict[int, int] = {}
+    """By hash of a filter that the client has ended: the epoch of that, so that no older session brings it back."""
     merges: Annotated[int, Meta(ge=0, lt=1 << 62)] = 0
     """The number of merges so far."""
     clean_epoch: int = 0
@@ -112,7 +143,9 @@ class SessionHistory(Struct, array_like=True):
     awaited: dict[int, str] = {}
     """By lineage: the owner that may have messages which this session lacks, as it has used an incomplete replica."""
     is_partial: bool = False
-    """Whether the session is older than its history, since it came from release 0.4.0."""
+    """Whether the session is older than its history, since it came from an earlier release."""
+    unrepaired: tuple[StreamGap, ...] = ()
+    """The gaps whose messages the session's replica may have, and has not been asked for."""
 
     def has_collected(self, topic: str, stamp: Stamp) -> bool:
         """Return whether a message is in the session, is done, or will be collected when it arrives."""
@@ -149,6 +182,32 @@ class SessionHistory(Struct, array_like=True):
                 new |= opened.pop().filters
             opened.append(Span(new, vector))
         self.collected = _limited([*closed, *opened])
+
+    def has_ended(self, topic_filter: str, after_epoch: int) -> bool:
+        """Return whether the client has unsubscribed from a filter since its session had an epoch."""
+        return self.unsubscribed.get(text_hash(topic_filter), -1) > after_epoch
+
+    def fill(self, filters: frozenset[str], filled: Iterable[StreamGap]) -> None:
+        """Record that a session with these filters has got the messages of gaps after all."""
+        filled = list(filled)
+        self.collected = tuple(
+            replace(span, gaps=gaps)
+            if span.filters <= filters and len(gaps := subtract(span.gaps, filled)) <= GAPS_MAX
+            else span
+            for span in self.collected
+        )
+
+    def within(self, gaps: Iterable[StreamGap]) -> SessionHistory:
+        """Return the history of only the messages in some gaps."""
+        spans = [
+            replace(
+                span.cut_at({stream: upto}),
+                after={stream: max(after, span.after.get(stream, START))},
+            )
+            for stream, after, upto in gaps
+            for span in self.collected
+        ]
+        return SessionHistory(_limited(spans))
 
     def miss(self, gap: StreamGap) -> None:
         """Record that the session's device has skipped some messages."""

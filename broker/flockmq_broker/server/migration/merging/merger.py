@@ -23,6 +23,7 @@ from flockmq_broker.server.migration.limits import (
     FETCHES_MAX,
     MERGE_PROBES,
     PAUSE_S_MAX,
+    REPAIR_S,
     RETRY_S,
 )
 from flockmq_broker.server.migration.merging.backlog_merge import BacklogMerge
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.channel import MigrationChannel
     from flockmq_broker.server.migration.directory import SessionDirectory
     from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.merging.history import StreamGap
     from flockmq_broker.server.migration.owned_session import OwnedSession
     from flockmq_broker.server.migration.transfer.fetch import FetchedSession
     from flockmq_broker.server.migration.transfer.search import SourceSearch
@@ -67,6 +69,7 @@ class SessionMerger:
         """By session, and the lineage and owner of the session that it absorbs."""
         self._announced: set[tuple[OwnedSession, int, str]] = set()
         """The running merges whose source was announced again since their last attempt began."""
+        self._repairing: set[OwnedSession] = set()
         self._slots = asyncio.Semaphore(FETCHES_MAX)
 
     def others(self, held: OwnedSession) -> list[Source]:
@@ -99,19 +102,33 @@ class SessionMerger:
 
     def repair(self, held: OwnedSession) -> None:
         """Start to take from a session's own replica what this device has missed in a gap of the mesh."""
-        if not held.is_in_repair:
-            held.is_in_repair = True
-            self._host.spawn(self._repair(held))
+        if held.tracker.history.unrepaired and held not in self._repairing:
+            self._repairing.add(held)
+            self._host.spawn(self._repair(held, self._directory.replica_holder))
 
-    async def _repair(self, held: OwnedSession) -> None:
+    async def _repair(self, held: OwnedSession, device: str) -> None:
+        history, until_s = held.tracker.history, time.monotonic() + REPAIR_S
+        while (gaps := history.unrepaired) and held.is_owned:
+            is_gone = not device or device != self._directory.replica_holder
+            if is_gone or time.monotonic() > until_s or await self._try_repair(held, device, gaps):
+                history.unrepaired = tuple(each for each in history.unrepaired if each not in gaps)
+                held.tracker.store()
+            else:
+                await asyncio.sleep(RETRY_S)
+        self._repairing.remove(held)
+
+    async def _try_repair(
+        self, held: OwnedSession, device: str, gaps: tuple[StreamGap, ...]
+    ) -> bool:
         try:
             async with self._slots, held.merge_lock:
-                if (device := self._directory.replica_holder) in self._host.linked:
-                    await self._absorb(held, device, held.row)
+                if device not in self._host.linked:
+                    return False
+                await self._absorb(held, device, held.row, gaps)
         except MigrationError as error:
-            logger.info("the session of %s is not repaired: %s", held.session.client_id, error)
-        finally:
-            held.is_in_repair = False
+            logger.info("the session of %s is not repaired yet: %s", held.session.client_id, error)
+            return False
+        return True
 
     async def _merge(self, held: OwnedSession, line: int, owner: str) -> None:
         target, unanswered, retry_s = (held, line, owner), 0, RETRY_S
@@ -125,12 +142,14 @@ class SessionMerger:
                 unanswered = unanswered + 1 if source is None else 0
                 # The pause outlasts the first retries. An unclaimed session knows nothing that is worth a pause.
                 if source is not None and retry_s == RETRY_S and source.row.key == held.name.key:
+                    held.pausing.add((line, owner))
                     held.tracker.pause(PAUSE_S_MAX)
                 if source is not None and not await self._try(held, source, sources):
                     self._announced.add(target)
                     await asyncio.sleep(retry_s)
                     retry_s = min(2 * retry_s, ASK_AGAIN_S)
         finally:
+            held.pausing.discard((line, owner))
             del self._running[target]
             self._announced.discard(target)
 
@@ -151,17 +170,17 @@ class SessionMerger:
         except MigrationError as error:
             logger.info("the sessions of %s cannot be merged yet: %s", name, error)
             return False
-        held.tracker.resume()
+        held.pausing.discard((line, source.owner))
+        if not held.pausing:
+            held.tracker.resume()
         if fetched is None or not held.is_owned:
             return True
         self._take_packet_ids(held, source, fetched)
-        if source.row.has is RowKind.COPY:
-            record_losses(host, held, fetched, source)
-        elif (
-            not fetched.state.has_lost
-            and (other := fetched.state.history)
-            and line not in other.awaited
-        ):
+        is_replica = source.row.has is RowKind.COPY
+        fetched.state.is_whole |= not is_replica  # what an owner has missed, its mesh names
+        record_losses(host, held, fetched, source)
+        other = fetched.state.history
+        if not (is_replica or fetched.state.lost or other is None or line in other.awaited):
             held.tracker.history.stop_awaiting(line)
             held.tracker.store()
             if line == held.name.line:
@@ -169,21 +188,21 @@ class SessionMerger:
         return await self._release(source, holders, fetched.state.revision)
 
     async def _absorb(
-        self, held: OwnedSession, device: str, row: DirectoryRow
+        self, held: OwnedSession, device: str, row: DirectoryRow, gaps: tuple[StreamGap, ...] = ()
     ) -> FetchedSession | None:
         """Merge the session or replica that a device has. Return None if it has none, or another client uses it."""
         host, name = self._host, held.session.client_id
         if not await wait_until(lambda: not host.is_joining, CALL_S):
             raise MigrationError("this device is still joining the fleet")
         age_s = None if held.connected_s is None else time.monotonic() - held.connected_s
-        request = OpenRequest(name, row.key, row.line, None, MergeTerms(age_s))
+        request = OpenRequest(name, row.key, row.line, None, MergeTerms(age_s, gaps))
         fetched = await SessionFetch(host, self._channel, device, request).run()
         if fetched is None:
             return None
         if not held.is_owned or fetched.state.history is None:
             host.log.close(fetched.reader)
             return None
-        merge = BacklogMerge(host, held, fetched, fetched.state.history, row.line)
+        merge = BacklogMerge(host, held, fetched, fetched.state.history, request)
         await merge.run()
         logger.info("the session of %s has taken %d messages from %s", name, merge.taken, device)
         return fetched

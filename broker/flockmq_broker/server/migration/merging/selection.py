@@ -31,6 +31,7 @@ class MergeSelection:
         cut: The version vector of the other session's device at the snapshot of its backlog.
         filters: The filters of the session that continues, before the merge.
         ended: The other session's filters that the client has unsubscribed from.
+        is_same_lineage: Whether the two sessions have a common beginning.
     """
 
     def __init__(
@@ -40,10 +41,15 @@ class MergeSelection:
         cut: VersionVector,
         filters: frozenset[str],
         ended: frozenset[str],
+        *,
+        is_same_lineage: bool,
     ) -> None:
-        self._own, self._other, self._cut = own, other, cut
+        self._own = own.assumed_whole() if is_same_lineage else own
+        self._other, self._cut = other, cut
         self._filters, self._ended = filters, ended
         self._other_spans = other.up_to(cut)
+        self._is_unknown = other.is_partial and not is_same_lineage
+        """Whether the other session may have any message from before its history."""
         self._done = dict(cut)
         """The version vector up to which nothing waits in the other session."""
         self._is_exact = True
@@ -55,6 +61,8 @@ class MergeSelection:
         topic, stamp = entry.topic, entry.stamp
         if stamp is not None:
             is_needed = self._is_needed(topic, stamp, vector)
+        elif self._is_unknown:
+            is_needed = True
         elif entry.retained:  # a subscription brings a topic's current value, but no deletion
             is_needed = not (entry.payload and matches_any(self._filters, topic))
         else:
@@ -63,14 +71,18 @@ class MergeSelection:
         is_wanted = matches_any(self._filters, topic) or not matches_any(self._ended, topic)
         return is_needed and is_wanted
 
-    def commit(self, own: SessionHistory, *, has_lost: bool) -> None:
-        """Add the other history to the session's own. With `has_lost`, a missing message may not be acknowledged."""
+    def commit(self, own: SessionHistory, *, has_lost: bool, is_repair: bool) -> None:
+        """Add the other history to the session's own.
+
+        A message that the other session no longer has is not acknowledged if it `has_lost` some, or in a repair.
+        """
         other = self._other
         own.merges += 1
+        own.awaited = other.awaited | own.awaited
         own.add_acknowledged(other.acknowledged)
         if not has_lost:
             own.add_collected(self._other_spans)
-        if self._is_exact and not has_lost:
+        if self._is_exact and not (has_lost or is_repair):
             own.add_acknowledged(other.up_to(self._done))
 
     def _is_needed(self, topic: str, stamp: Stamp, vector: VersionVector) -> bool:

@@ -14,6 +14,7 @@ from flockmq_broker.server.migration.limits import (
     MEET_S,
     PAUSE_S_MAX,
 )
+from flockmq_broker.server.migration.merging.history import GAPS_MAX, subtract
 from flockmq_broker.server.migration.merging.queued_stamps import QueuedStamps
 from flockmq_broker.server.migration.tap import collected_filters
 
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
     from flockmq_broker.server.migration.host import MigrationHost
-    from flockmq_broker.server.migration.merging.history import SessionHistory
+    from flockmq_broker.server.migration.merging.history import SessionHistory, StreamGap
     from flockmq_broker.storage.delivery_log.entry import Stamp
 
 __all__ = ["SessionTracker"]
@@ -44,6 +45,8 @@ class SessionTracker(DeliveryTracker):
         self._subscribed_s = self._repair_began_s = self._repaired_s = -math.inf
         self._resume_timer: asyncio.TimerHandle | None = None
         self._resume_s = 0.0
+        self._holes = tuple(filter(history.lacks, host.holes()))
+        """The session's gaps that the mesh may still fill."""
         self._is_store_due = False
         session.tracker = self
         host.router.stamp_users += 1
@@ -71,15 +74,18 @@ class SessionTracker(DeliveryTracker):
 
     # Filters.
 
-    def on_filter(self, topic_filter: str) -> None:
-        """Record that a subscription was added, changed or removed."""
-        history, ended = self.history, {text_hash(topic_filter)}
-        if topic_filter in self._session.subscriptions:
-            history.unsubscribed -= ended
-        elif len(history.unsubscribed) < ENDED_FILTERS_MAX:
-            history.unsubscribed |= ended
+    def on_filter(self, topic_filter: str, epoch: int) -> None:
+        """Record that a subscription was added, changed or removed while the session had an epoch."""
+        ended = dict(self.history.unsubscribed)
+        ended.pop(text_hash(topic_filter), None)
+        is_subscribed = topic_filter in self._session.subscriptions
+        if not is_subscribed:
+            ended[text_hash(topic_filter)] = epoch
+            if len(ended) > ENDED_FILTERS_MAX:
+                del ended[next(iter(ended))]
+        self.history.unsubscribed, self._holes = ended, ()
         self._follow_filters()
-        self._subscribed_s = time.monotonic()
+        self._subscribed_s = time.monotonic() if is_subscribed else -math.inf
 
     def _follow_filters(self) -> None:
         self.history.follow(
@@ -88,6 +94,26 @@ class SessionTracker(DeliveryTracker):
             extends=time.monotonic() < self._subscribed_s + _BURST_S,
         )
         self.store_soon()
+
+    # Gaps of the mesh.
+
+    def on_gap(self, gap: StreamGap) -> None:
+        """Record that the mesh has skipped messages, which the replica may have, and the mesh may deliver late."""
+        self.history.miss(gap)
+        self.history.unrepaired = (*self.history.unrepaired, gap)[-GAPS_MAX:]
+        self._holes = (*self._holes, gap)[-GAPS_MAX:]
+        self.store_soon()
+
+    def on_given_up(self, gap: StreamGap) -> None:
+        """Record that the mesh will never deliver the messages of a gap."""
+        self._holes = subtract(self._holes, [gap])
+
+    def note_filled(self) -> None:
+        """Add the messages that have come late to the history. Call this only while the device is settled."""
+        if self._holes and (filled := subtract(self._holes, self._host.holes())):
+            self._holes = subtract(self._holes, filled)
+            self.history.fill(collected_filters(self._session.subscriptions), filled)
+            self.store_soon()
 
     # Called by the broker: see `DeliveryTracker`.
 
@@ -125,6 +151,11 @@ class SessionTracker(DeliveryTracker):
         self._repaired_s = now_s
         if now_s + MEET_S < self._repair_began_s + PAUSE_S_MAX:
             self.pause(MEET_S)
+
+    def on_lost(self) -> None:
+        """Begin the history anew, since it must not claim the messages that the session has lost."""
+        self.history.collected, self.history.is_partial = (), False
+        self._follow_filters()
 
     def on_queued(self, serial: int, stamp: Stamp | None) -> None:
         """Record the stamp of a message that has entered the session's queue or window."""

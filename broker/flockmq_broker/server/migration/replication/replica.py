@@ -136,7 +136,7 @@ class SessionReplica:
 
     def snapshot(self) -> SessionState:
         """Return the session's state, with a history that includes the owner's last report."""
-        state = replace(self.state, has_lost=bool(self.state.lost or self.reader.lost))
+        state = replace(self.state, lost=self.state.lost + self.reader.lost)
         if state.history is not None:
             state.history = replace(state.history)
             state.history.add_acknowledged(state.history.up_to(dict(self.done)))

@@ -169,7 +169,6 @@ class SessionFetch:
             self._host.router.ingress.request_flush()
             self._check_capacity(reader)
             withheld, state.lost = withheld + page.withheld, state.lost + page.lost
-            state.has_lost |= page.lost > 0
             if page.is_last:
                 return withheld
 

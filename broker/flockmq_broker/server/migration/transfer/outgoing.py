@@ -20,6 +20,7 @@ from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES, 
 from flockmq_broker.server.clients.sessions.migration_interface import is_transferable
 from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.limits import CATCH_UP_S, PAGE_BYTES, PAGE_MESSAGES, SEEN_MAX
+from flockmq_broker.server.migration.merging.history import is_in_gaps
 from flockmq_broker.server.migration.owned_session import OwnedSession, new_random_id
 from flockmq_broker.server.migration.replication.replica import SessionReplica
 from flockmq_broker.server.migration.tap import FilterTap, message_hash
@@ -30,12 +31,11 @@ from flockmq_broker.server.migration.wire import (
     SessionState,
 )
 from flockmq_broker.storage.delivery_log.entry import LogEntry
-from flockmq_broker.storage.delivery_log.losses import ReaderKind
 
 if TYPE_CHECKING:
     from flockmq_broker.server.clients.queues.message_queue import SessionMessage
     from flockmq_broker.server.migration.host import MigrationHost
-    from flockmq_broker.server.migration.wire import CutRequest
+    from flockmq_broker.server.migration.wire import CutRequest, OpenRequest
     from flockmq_broker.storage.delivery_log.entry import Stamp
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
@@ -49,7 +49,7 @@ class SessionTransfer:
         host: The device's services.
         source: The session or its replica.
         destination: The device that fetches it.
-        is_migration: Whether the client is on the destination. The transfer then fails if the client reconnects here.
+        request: What it fetches. The transfer for a migrating client fails if the client reconnects here.
     """
 
     def __init__(
@@ -57,8 +57,7 @@ class SessionTransfer:
         host: MigrationHost,
         source: OwnedSession | SessionReplica,
         destination: str,
-        *,
-        is_migration: bool,
+        request: OpenRequest,
     ) -> None:
         filters = (
             source.filters if isinstance(source, SessionReplica) else source.session.subscriptions
@@ -67,7 +66,8 @@ class SessionTransfer:
         self.used_s = time.monotonic()
         self.is_closed = False
         self._host, self._source = host, source
-        self._destination = destination
+        self._destination, self._request = destination, request
+        is_migration = request.address is not None
         self._version, self._merges = source.version, _merges(source)
         self._revision = 0
         self._visit = (
@@ -87,6 +87,8 @@ class SessionTransfer:
         """Take a snapshot of the backlog, once the session has all messages up to the destination's vector."""
         has_all = await self._host.catch_up_to(request.vector, CATCH_UP_S)
         self._check(is_cut=False)
+        if isinstance(self._source, OwnedSession):
+            self._check_replica_is_spare(self._source, has_all=has_all)
         self._tap.close()
         self._is_cut, source = True, self._source
         if isinstance(source, SessionReplica):
@@ -122,7 +124,11 @@ class SessionTransfer:
             entries = []
         is_last = not self._head and (self._position >= self._end or self._unread <= 0)
         if is_last and self._visit is not None and isinstance(self._source, OwnedSession):
-            self._source.migrated_as = self._destination, self._revision
+            self._source.migrated_as = self._destination, self._revision, time.monotonic()
+        if (terms := self._request.merge) is not None and terms.gaps:
+            entries = [
+                each for each in entries if each.stamp and is_in_gaps(each.stamp, terms.gaps)
+            ]
         transferable = [each for each in entries if is_transferable(each.topic)]
         return BacklogPage(
             transferable, is_last, max(0, self._unread) * is_last, len(entries) - len(transferable)
@@ -148,6 +154,14 @@ class SessionTransfer:
         if is_stale or is_changed or self.is_closed or self._is_cut != is_cut:
             raise MigrationError("the session changed during the transfer")
 
+    def _check_replica_is_spare(self, held: OwnedSession, *, has_all: bool) -> None:
+        """Refuse a transfer that would replace a replica which may have messages that the session lacks."""
+        is_for_replica = self._request.address is None and self._request.merge is None
+        if (is_for_replica and not has_all) or (
+            held.tracker.history.unrepaired and (is_for_replica or self._host.linked)
+        ):
+            raise MigrationError("the session is being repaired from its replica")
+
     def _record_seen(self, entry: LogEntry) -> None:
         if len(self._seen) < 8 * SEEN_MAX:
             self._seen += message_hash(entry)
@@ -158,6 +172,7 @@ class SessionTransfer:
         session, tracker, name = held.session, held.tracker, held.name
         self._host.router.pause(session)
         self._revision = held.revision
+        tracker.note_filled()
         in_flight, serials = session.window.unfinished(), session.window.serials
         self._head.extend(
             (packet_id, message, tracker.stamps.by_serial.get(serials[packet_id]))
@@ -183,7 +198,6 @@ class SessionTransfer:
             history=msgspec.structs.replace(tracker.history),
             is_duplicate=name.is_duplicate,
             revision=self._revision,
-            has_lost=self._host.has_lost(ReaderKind.CLIENT, session.client_id),
         )
 
     def _read_head(self) -> list[LogEntry]:

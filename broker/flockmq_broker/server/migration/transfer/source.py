@@ -92,8 +92,7 @@ class TransferSource:
 
     async def open(self, destination: str, request: OpenRequest) -> OpenResponse | None:
         """Start a transfer. Return None if the session is not here, or another client is using it."""
-        is_migration = request.address is not None
-        is_for_replica = not is_migration and request.merge is None
+        is_for_replica = request.address is None and request.merge is None
         source: OwnedSession | SessionReplica | None
         if (source := self._owner.lineages.get(request.line)) is not None:
             if (source.session.client_id, source.name.key) != (request.name, request.key):
@@ -109,7 +108,7 @@ class TransferSource:
                 return None
         if len(self._transfers) >= REQUESTS_MAX or not await wait_until(self._host.settle, CALL_S):
             raise MigrationError("the device is too busy to start a session transfer")
-        transfer = SessionTransfer(self._host, source, destination, is_migration=is_migration)
+        transfer = SessionTransfer(self._host, source, destination, request)
         self._transfers[destination, transfer.opened.loan] = transfer
         self._host.spawn(self._close_when_idle(destination, transfer))
         return transfer.opened

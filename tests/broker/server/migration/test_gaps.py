@@ -1,0 +1,133 @@
+"""What the mesh cannot repair comes from another session or a replica.
+
+A mesh log of ten bundles stands for a long outage.
+"""
+
+import asyncio
+
+import pytest
+
+from flockmq_broker.mesh.events import Gap
+from flockmq_broker.server.migration.host import MigrationError
+from flockmq_broker.server.migration.transfer.arrivals import Arrivals
+from flockmq_broker.server.migration.transfer.fetch import SessionFetch
+from tests.broker.server.migration.site import numbers
+
+pytestmark = pytest.mark.virtual_time
+
+
+@pytest.mark.interpreted
+async def test_gap_does_not_copy_every_backlog_twice(site, monkeypatch):
+    await site.boot("ab")
+    for number in range(20):
+        await (await site.subscribed("a", name=f"c{number}")).leave()
+    await site.publish("a", numbers(0, 200))
+    await asyncio.sleep(3)
+    run, copied = SessionFetch.run, []
+
+    async def counted(self, *arguments):
+        fetched = await run(self, *arguments)
+        copied.append(fetched.reader.waiting)
+        return fetched
+
+    monkeypatch.setattr(SessionFetch, "run", counted)
+    site["a"]._moving.on_gap(Gap("gone", 1, (1, 1), (1, 2)))  # no replica has anything of it
+    await asyncio.sleep(10)
+    assert sum(copied) == 0
+
+
+@pytest.mark.interpreted
+async def test_migration_whose_announcement_is_late_loses_nothing(site, monkeypatch):
+    monkeypatch.setattr("flockmq_broker.mesh.spread.log.LOG_BUNDLES_MAX", 10)
+    await site.boot("ab")
+    client = await site.subscribed("a", topic_filter="#")
+    await client.leave()
+    install = Arrivals._install
+
+    async def install_apart(self, *arguments):
+        site.cut("a")
+        await asyncio.sleep(0.5)
+        await install(self, *arguments)
+
+    monkeypatch.setattr(Arrivals, "_install", install_apart)
+    assert await client.connect("b")
+    await asyncio.sleep(3)
+    assert site.holders() == ["a", "b"]
+    await site.publish("a", numbers(0, 40), each_s=0.01)
+    await site.heal(40)
+    assert sorted(client.got) == sorted(numbers(0, 40))
+
+
+@pytest.mark.interpreted
+async def test_absorbed_session_keeps_what_it_collects_in_a_later_split(site, monkeypatch):
+    """An abandoned connection keeps the absorbed session, which is the only one to get these messages."""
+    monkeypatch.setattr("flockmq_broker.mesh.spread.log.LOG_BUNDLES_MAX", 10)
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    old = client._wire
+    client.vanish()
+    assert await client.connect("b")
+    await asyncio.sleep(3)
+    site.cut("a")
+    await asyncio.sleep(3)
+    await site.publish("a", numbers(0, 40), each_s=0.01)
+    old.abort()
+    await asyncio.sleep(1)
+    await site.heal(40)
+    assert sorted(client.got) == sorted(numbers(0, 40))
+
+
+@pytest.mark.interpreted
+async def test_repair_is_made_when_the_replica_holder_is_linked_again(site, monkeypatch):
+    """The owner has a gap, and its first attempt to read the replica fails."""
+    monkeypatch.setattr("flockmq_broker.mesh.spread.log.LOG_BUNDLES_MAX", 10)
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await client.leave()
+    await site.kill("a")
+    await site.publish("b", numbers(0, 40), each_s=0.01)
+    run, failed = SessionFetch.run, []
+
+    async def fails_once(self, *arguments):
+        if self._request.merge is not None and not failed:
+            failed.append(self)
+            raise MigrationError("b does not answer")
+        return await run(self, *arguments)
+
+    monkeypatch.setattr(SessionFetch, "run", fails_once)
+    await site.boot("a", 30)
+    assert failed
+    assert await client.connect("a")
+    await asyncio.sleep(90)
+    assert (sorted(client.got), site.lost("a")) == (sorted(numbers(0, 40)), [])
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(
+    "meanwhile", ["nothing", "subscribes", "comes and goes", "holder is cut off"]
+)
+async def test_replica_is_not_overwritten_before_it_has_filled_the_owners_gap(
+    site, monkeypatch, meanwhile
+):
+    monkeypatch.setattr("flockmq_broker.mesh.spread.log.LOG_BUNDLES_MAX", 10)
+    await site.boot("abc")
+    client, holder = await site.subscribed("a"), site.keeper_of("a")
+    await client.leave()
+    await site.kill("a")
+    await site.publish(site.other_than("a", holder), numbers(0, 40), each_s=0.01)
+    if meanwhile == "holder is cut off":
+        site.cut(holder)
+        await site.boot("a", 8)
+        await site.heal()
+    elif meanwhile == "nothing":
+        await site.boot("a")
+    else:
+        await site.boot("a", 0.1)
+        assert await client.connect("a")
+        if meanwhile == "subscribes":
+            await client.subscribe("u", 1)
+        await client.leave()
+    await asyncio.sleep(40)
+    assert await client.connect("a")
+    await asyncio.sleep(2)
+    assert (site.lost("a"), len(set(client.got))) == ([], 40)
