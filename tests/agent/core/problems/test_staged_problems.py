@@ -145,7 +145,7 @@ STAGED = [
         {"retained": {"not_retained": 3, "last_not_retained": "home/x"}},
     ),
     Staged("b: pump version 2 has failed", "it needs 4 inputs", "publish a corrected version", heard=(failed_model(),)),
-    Staged("b: the CPU is too hot", "its temperature is 85 °C", "heat sink", heard=(resources("b", temperature_c=85.0),)),
+    Staged("b: the CPU is too hot", "is 85 °C", "heat sink", heard=(resources("b", temperature_c=85.0),)),
     Staged(
         "a: the bridge plant is away", "refused", "check that the broker",
         {"bridges": [{"name": "plant", "state": "away", "last_failure": "refused"}]},
