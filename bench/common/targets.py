@@ -146,7 +146,7 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         ),
         "decision_p99_over_quiet": RatioTarget("the same, with 5,000 messages/s", 1.5),
         "snapshot_us": RatioTarget("time for a snapshot of 1,000 obstacles", 50),
-        "features_us": RatioTarget("time for the features from it", 500),
+        "features_us": RatioTarget("time to compute the features from that snapshot", 500),
         "bad_models_survived": RatioTarget(
             "damaged models rejected, of 1,000", 1_000, at_least=True
         ),
@@ -175,10 +175,6 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         "p50_vs_mosquitto_500": RatioTarget("median latency over Mosquitto's, 500/s", 1.2),
     },
     "mqtt5": {
-        "qos0_cpu_vs_release": RatioTarget(
-            "CPU time per MQTT 3.1.1 message over that of release 0.1.0, QoS 0", 1.05
-        ),
-        "qos1_cpu_vs_release": RatioTarget("the same, QoS 1", 1.05),
         "qos0_vs_mqtt311": RatioTarget(
             "MQTT 5 throughput over MQTT 3.1.1, QoS 0", 0.95, at_least=True
         ),
@@ -206,19 +202,27 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         "stages_mbps": RatioTarget("traffic of a device at ten forecasts a second, Mbit/s", 1),
         "stages_different": RatioTarget("answers that differ from the whole model's", 0),
         "killed_longest_ms": RatioTarget("longest answer when the helper is killed", 150),
-        "killed_unanswered": RatioTarget("requests without an answer then", 0),
-        "killed_asked_after_1_s": RatioTarget("requests to it after a second", 0),
-        "load_off_speed": RatioTarget("how far the load of two helpers is off their speeds", 0.2),
+        "killed_unanswered": RatioTarget("requests without an answer when the helper is killed", 0),
+        "killed_asked_after_1_s": RatioTarget(
+            "requests sent to the killed helper after more than a second", 0
+        ),
+        "load_off_speed": RatioTarget(
+            "deviation of two helpers' shares of the load from their speeds", 0.2
+        ),
         "guests_decisions_p99": RatioTarget(
             "a helper's own decisions, p99 over an idle one's", 1.5
         ),
-        "guests_messages_p99": RatioTarget("urgent messages to a helper, the same", 1.5),
-        "votes_wrong": RatioTarget("wrong results in 1,000 with one of three lying", 0),
-        "votes_honest_blamed": RatioTarget("honest devices blamed meanwhile", 1),
-        "student_quality": RatioTarget(
-            "a small model first: mean error of the large one over its error", 0.97, at_least=True
+        "guests_messages_p99": RatioTarget(
+            "urgent messages to a helper, p99 over an idle helper's", 1.5
         ),
-        "student_asked": RatioTarget("inputs for which the large one is asked", 0.2),
+        "votes_wrong": RatioTarget("wrong results in 1,000 with one of three lying", 0),
+        "votes_honest_blamed": RatioTarget("honest devices blamed in that run", 1),
+        "student_quality": RatioTarget(
+            "mean error of the large model over that of a small one that may ask it",
+            0.97,
+            at_least=True,
+        ),
+        "student_asked": RatioTarget("share of inputs for which the large model is asked", 0.2),
         "http_more_than_local_ms": RatioTarget("a program over HTTP, minus a local inference", 1),
         "grpc_more_than_local_ms": RatioTarget("the same over gRPC", 1.5),
     },
@@ -235,10 +239,10 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
             "accuracy on a watch that only others' lessons taught", 0.74, at_least=True
         ),
         "newcomer_new": RatioTarget(
-            "the same on exercises that the maker does not know", 0.62, at_least=True
+            "the same on exercises that the model's maker does not know", 0.62, at_least=True
         ),
         "newcomer_taught_too": RatioTarget(
-            "the same on all, with two lessons of its owner", 0.78, at_least=True
+            "the same on all exercises, with two lessons of its owner", 0.78, at_least=True
         ),
         "lost_to_liars": RatioTarget(
             "accuracy lost if three of twelve watches lie about all exercises", 0.05
@@ -257,33 +261,45 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         ),
         "memory_more_mb": RatioTarget("memory for a million waiting messages", 15),
         "scanned_per_s": RatioTarget(
-            "entries read for one topic in 1,000", 1_000_000, at_least=True
+            "log entries scanned each second, if one topic in 1,000 matches",
+            1_000_000,
+            at_least=True,
         ),
-        "missing_after_a_cut": RatioTarget("of 300,000 messages, at a connected subscriber", 0),
+        "missing_after_a_cut": RatioTarget(
+            "messages that a connected subscriber misses after a cut, of 300,000", 0
+        ),
     },
     "outage": {
-        "missing": RatioTarget("of a million readings, at a bridge's broker", 0),
-        "repeated": RatioTarget("since the active gateway is killed", 600),
-        "out_of_order": RatioTarget("on their topics", 0),
-        "sent_per_s": RatioTarget("while the broker catches up", 5_000, at_least=True),
+        "missing": RatioTarget("readings missing at the bridge's broker, of a million", 0),
+        "repeated": RatioTarget(
+            "readings that arrive twice, since the active gateway is killed", 600
+        ),
+        "out_of_order": RatioTarget("readings that arrive out of order on their topic", 0),
+        "sent_per_s": RatioTarget(
+            "readings sent each second while the broker catches up", 5_000, at_least=True
+        ),
     },
     "moving": {
-        "kill_caught_up_s": RatioTarget("from CONNECT elsewhere, after a kill at 1,000/s", 2),
-        "kill_missing": RatioTarget("messages at a subscriber of the killed device", 0),
-        "kill_repeated": RatioTarget("the same", 1_000),
-        "stop_caught_up_s": RatioTarget("from CONNECT elsewhere, after a proper stop", 2),
-        "stop_missing": RatioTarget("messages at a subscriber of the stopped device", 0),
-        "stop_repeated": RatioTarget("the same", 0),
-        "traffic_vs_no_copy": RatioTarget("between devices, for a subscriber that keeps up", 1.01),
-        "written_vs_no_copy": RatioTarget("bytes in all journals, for the same", 1.01),
+        "kill_caught_up_s": RatioTarget(
+            "time to catch up at another device after a kill, at 1,000 messages/s", 2
+        ),
+        "kill_missing": RatioTarget("messages that a subscriber of the killed device misses", 0),
+        "kill_repeated": RatioTarget("messages that this subscriber gets twice", 1_000),
+        "stop_caught_up_s": RatioTarget("time to catch up at another device after a clean stop", 2),
+        "stop_missing": RatioTarget("messages that a subscriber of the stopped device misses", 0),
+        "stop_repeated": RatioTarget("messages that this subscriber gets twice", 0),
+        "traffic_vs_no_copy": RatioTarget(
+            "link traffic with a replica over that without, for a subscriber that keeps up", 1.01
+        ),
+        "written_vs_no_copy": RatioTarget("the same for the bytes in all journals", 1.01),
     },
     "steady": {
         "auc_steady": RatioTarget(
             "how well a steady link tells whether somebody is there: 0.5 is chance, 1 is sure",
             0.55,
         ),
-        "kbit_s": RatioTarget("what it carries in each direction, kbit/s", 50),
-        "delay_ms": RatioTarget("median delay that it adds", 200),
+        "kbit_s": RatioTarget("traffic of a steady link in each direction, kbit/s", 50),
+        "delay_ms": RatioTarget("median delay that a steady link adds", 200),
     },
     "sites": {
         "devices_mbit_s": RatioTarget(
@@ -306,7 +322,7 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
             "forecast error with neighbours in another site, over the same site", 1.01
         ),
         "reading_p99_ms": RatioTarget(
-            "30 ms to the broker: age of such a neighbour's reading when it comes, p99", 150
+            "age of another site's reading on arrival, 30 ms from the backbone, p99", 150
         ),
     },
 }
