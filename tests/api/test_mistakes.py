@@ -29,7 +29,7 @@ async def test_wrong_arguments_are_named():
             node.dial("b")
         with pytest.raises(flockmq.ConfigError, match="write a list"):
             flockmq.Node("c", neighbours=NEAR)
-        with pytest.raises(flockmq.ConfigError, match="is no sensor"):
+        with pytest.raises(flockmq.ConfigError, match="is not a sensor"):
             await fleet.add_device({"device": "e"}, sensor=print)
         with pytest.raises(ValueError, match="put plain text into a value"):
             await flockmq.Calls(node).call("d", "say", "hello")

@@ -15,11 +15,11 @@ import asyncio
 import time
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
-from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.core.interfaces.backend import InferenceError, InvokeFailed
 from flockmq_agent.inference.engine.limits import LoopLimits
-from flockmq_agent.inference.engine.results import InputIncomplete, InputRefused
+from flockmq_agent.inference.engine.results import InputIncomplete, InputRefused, WorkerLost
 from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
@@ -40,7 +40,6 @@ __all__ = [
 
 logger = get_logger(__name__)
 
-_INCOMPLETE: Final = InputIncomplete.__name__
 R = TypeVar("R")
 M = TypeVar("M")
 
@@ -168,6 +167,7 @@ class InferenceLoop(Generic[R]):
         self._late = self._stale = self._failed = 0
         self._failures = 0  # consecutive failures; a repeated failure is logged once
         self._last_failure = ""
+        self._was_incomplete = False  # whether the last failure was only a window that still fills
 
     def submit_nowait(self, reading: R) -> None:
         """Submit a reading; it replaces one that is still waiting."""
@@ -180,7 +180,7 @@ class InferenceLoop(Generic[R]):
         """Record a failure for a reading that could not be submitted."""
         self._failed += 1
         self._failures += 1
-        self._last_failure = failure
+        self._last_failure, self._was_incomplete = failure, False
         self._on_failure(failure)
 
     def stop_nowait(self) -> None:
@@ -226,8 +226,8 @@ class InferenceLoop(Generic[R]):
             return
         self._decided += 1
         self._failures = 0
-        if self._last_failure.startswith(_INCOMPLETE):
-            self._last_failure = ""  # a window that was still filling is not a failure
+        if self._was_incomplete:
+            self._last_failure = ""
         self._on_decision(
             Decision(
                 reading=reading,
@@ -244,16 +244,17 @@ class InferenceLoop(Generic[R]):
 
     def _note(self, problem: InferenceError) -> None:
         """Count a failed attempt, and log it if the reason is new."""
-        self._on_failure(problem.reason)
+        failure = _describe(problem)
+        self._on_failure(failure)
         self._late += isinstance(problem, TooLate)
         self._stale += isinstance(problem, StateTooOld)
         self._failed += not isinstance(problem, TooLate | StateTooOld | InputIncomplete)
-        failure = f"{type(problem).__name__}: {problem.reason}"
-        if isinstance(problem, InputIncomplete):
-            logger.debug("no result yet: %s", failure)
+        self._was_incomplete = isinstance(problem, InputIncomplete)
+        if self._was_incomplete:
+            logger.debug("the model gives no result yet: %s", failure)
         elif not self._failures or failure != self._last_failure:
-            logger.warning("no result: %s", failure)
-        self._failures = 0 if isinstance(problem, InputIncomplete) else self._failures + 1
+            logger.warning("the model gives no result: %s", failure)
+        self._failures = 0 if self._was_incomplete else self._failures + 1
         self._last_failure = failure
 
     def _fill_newest(self, into: Any) -> tuple[R, InputAge]:
@@ -272,6 +273,15 @@ class InferenceLoop(Generic[R]):
         if filled.state_age_ns > self._state_age_max_ns:
             raise StateTooOld(
                 f"{filled.oldest or 'the state of other devices'} is older than "
-                f"{self._state_age_max_ns // 1_000_000} ms; a higher state_age_max_ms accepts it"
+                f"{self._state_age_max_ns // 1_000_000} ms; to accept older values, raise state_age_max_ms in [model]"
             )
         return reading, filled
+
+
+def _describe(problem: InferenceError) -> str:
+    """Return why an inference gave no result, as a clause that names its subject."""
+    if isinstance(problem, WorkerLost):
+        return f"the worker process {problem.reason}"
+    if isinstance(problem, InvokeFailed):
+        return f"the inference failed: {problem.reason}"
+    return problem.reason

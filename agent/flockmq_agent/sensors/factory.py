@@ -38,7 +38,7 @@ def make_sensors(config: Config, sensor: Sensor | None) -> dict[str, Sensor]:
             hasattr(sensor, each) for each in _REQUIRED_ATTRIBUTES
         ):
             raise ConfigError(
-                f"sensor={sensor!r:.80} is no sensor; pass an object with `observations` and `ttl_ms`"
+                f"sensor={sensor!r:.80} is not a sensor; pass an object with `observations` and `ttl_ms`"
             )
         if "" in sensors:
             raise ConfigError(

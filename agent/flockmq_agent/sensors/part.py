@@ -152,6 +152,7 @@ class SensorsPart(Part):
 
         sensor = ScanSensor(self._context.config.floor or FloorConfig(), is_expected=is_expected)
         self._sensors[name] = self._publishing(name, sensor)
+        self._sensors[name].runner.source = f"{SCAN_TOPIC}{name}"
         sensor.reject = self._sensors[name].runner.reject
         for obstacle in [each for each in self._unclaimed if each.startswith(f"{name}-")]:
             self._sensors[name].obstacles.remember(obstacle, self._unclaimed.pop(obstacle))

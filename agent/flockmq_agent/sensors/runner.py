@@ -84,6 +84,8 @@ class SensorRunner:
     ) -> None:
         self._device = device
         self._sensor = sensor
+        self.source = type(sensor).__module__
+        """What the status names as the source of a sensor that has no report of its own."""
         self._take = take
         self._has_name = has_name
         self._loop_share = SensorThrottle(device)
@@ -176,9 +178,7 @@ class SensorRunner:
         is_hung = self._scans.state(time.monotonic()) == HUNG
         if not (own or self._state or self._counters or self._has_name or is_quiet or is_hung):
             return None
-        report_or_default = own or SensorReport(
-            type(self._sensor).__module__, self._default_state, "", {}
-        )
+        report_or_default = own or SensorReport(self.source, self._default_state, "", {})
         problem = report_or_default.last_problem
         if self._state or not problem or report_or_default.state == "delivering":
             problem = self._last_problem or problem
@@ -287,8 +287,8 @@ class SensorThrottle:
             if not self._has_warned:
                 self._has_warned = True
                 logger.warning(
-                    "%s: the sensor held up everything else for %.2f s; wait with `await asyncio.sleep`, not "
-                    "`time.sleep`, and call what blocks with `await asyncio.to_thread`",
+                    "%s: the sensor blocked the device for %.2f s; wait with `await asyncio.sleep`, not "
+                    "`time.sleep`, and run blocking calls with `await asyncio.to_thread`",
                     self._device,
                     held_s,
                 )

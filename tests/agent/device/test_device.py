@@ -277,7 +277,7 @@ async def test_device_serves_although_its_sensor_blocks(tmp_path, monkeypatch, c
     async with Device(msgspec.structs.replace(whole, sensor=sensor)) as device:
         await until(lambda: device.world.snapshot().measurements, "a reading")
         await device.node.publish("still", b"here", qos=1)
-    assert caplog.text.count("a: the sensor held up everything else for") == 1
+    assert caplog.text.count("a: the sensor blocked the device for") == 1
 
 
 async def test_sensor_that_blocks_briefly_for_each_observation_is_paused():

@@ -221,7 +221,7 @@ def test_state_that_is_too_old_is_not_decided_on_until_it_is_fresh_again(tmp_pat
         text = shown(device.report())
         assert " with inputs older than 50 ms" in text
         assert " 0 later than 60000 ms," in text
-        assert "StateTooOld: the state of other devices is older than 50 ms" in text
+        assert "without a result: the state of other devices is older than 50 ms" in text
         age_ns[0] = 50_000_000
         await until(lambda: inferences, "it decides again")
         assert device.report()["worker"]["failed"] == 0

@@ -108,7 +108,7 @@ class RulesPart(Part):
         return {
             **webhooks,
             "rules": self._keep_evaluating,
-            "memory of rules": self._save_periodically,
+            "state file of the rules": self._save_periodically,
         }
 
     async def stop(self) -> None:

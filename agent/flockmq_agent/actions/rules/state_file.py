@@ -82,7 +82,7 @@ class RuleStateFile:
             logger.warning("%s cannot be read: %s", self._path, error.strerror)
         except ValueError as error:
             try:
-                set_aside(self._path, str(error), "the rules know no earlier values")
+                set_aside(self._path, str(error), "the rules start without their saved values")
             except OSError:
                 logger.exception("%s cannot be renamed", self._path)
 

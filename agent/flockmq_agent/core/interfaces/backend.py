@@ -62,8 +62,6 @@ NAME_CHARACTERS_MAX = 128
 class InferenceError(Exception):
     """Base class of all inference errors. `reason` is a one-line, human-readable explanation.
 
-    The inference loop shows an error's class name in the device's status, so renaming a subclass changes the output.
-
     InferenceError
     ├── ModelRejected        the model is refused; the previous model stays in use
     ├── NoRoom               not enough memory for the model or its tensors; retry later

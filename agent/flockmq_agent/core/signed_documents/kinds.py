@@ -45,7 +45,7 @@ MODEL: Final = DocumentKind(
     VERSIONS_TOPIC,
     ModelUnusable,
     "version {version} has {counter} at site {site}",
-    "version {version} of {about}, signed by {by}, was published at the same time, and site {site} runs that one; to "
+    "version {version} of {about} was published at the same time by {by}, and site {site} runs that version; to "
     "replace it, publish yours again",
     "{by} published version {version} of {about} at the same time as another version, which wins",
     "version {version} of {about} is from {by}, who is revoked; devices that run it go on",

@@ -39,10 +39,14 @@ __all__ = [
     "DocumentValidator",
     "SupersededError",
     "read_document",
+    "signature_text",
 ]
 
 VALUE_CHARACTERS: Final = 100
 """Maximum length of a setting's value in its history."""
+_UNSIGNED: Final = "nobody"
+_UNVERIFIED: Final = "an operator (not checked)"
+"""The signer of a signed document if there is no identity with which to verify it."""
 
 
 class DocumentRefusedError(Exception):
@@ -87,10 +91,24 @@ class Document(NamedTuple):
 
     @property
     def signer(self) -> str:
-        """The signer, worded for messages."""
+        """The signer, as `flockmq model list --json` names it."""
         if self.signature is not None:
             return f"operator {self.signature.operator}"
-        return "an operator (not checked)" if read_envelope(self.payload).signature else "nobody"
+        return _UNVERIFIED if read_envelope(self.payload).signature else _UNSIGNED
+
+    @property
+    def publisher(self) -> str:
+        """Who has published the document, as the subject of a sentence."""
+        return "someone else" if self.signature is None else self.signer
+
+
+def signature_text(signer: str) -> str:
+    """Describe the signature of a document for people, given its `signer`."""
+    if signer == _UNSIGNED:
+        return "unsigned"
+    if signer == _UNVERIFIED:
+        return "signed (--identity shows by whom)"
+    return f"signed by {signer}"
 
 
 class _Head(msgspec.Struct):

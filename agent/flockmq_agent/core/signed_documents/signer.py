@@ -199,5 +199,5 @@ def _format_message(text: str, topic: str, document: Document) -> str:
         version=document.version.version,
         counter=document.version.counter,
         site=parse(topic)["site"],
-        by=document.signer,
+        by=document.publisher,
     )

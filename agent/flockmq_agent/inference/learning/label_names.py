@@ -37,7 +37,7 @@ def name_problem(name: str) -> str:
     if not label_key(name):
         return "the label is empty; name what the last seconds showed"
     if len(name) > LABEL_CHARACTERS_MAX:
-        return f"the label has {len(name)} characters; {LABEL_CHARACTERS_MAX} are possible"
+        return f"the label has {len(name)} characters, and the limit is {LABEL_CHARACTERS_MAX}"
     if not name.translate(JOINERS).isprintable():
         return "the label has a character that cannot be printed; take it out"
     return ""

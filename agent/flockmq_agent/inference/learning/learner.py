@@ -189,7 +189,9 @@ class Learner:
         if problem := name_problem(label):
             raise NotTaught(problem)
         if not 0 < seconds <= SECONDS_MAX:
-            raise NotTaught(f"a lesson reaches back up to {SECONDS_MAX:.0f} s, not {seconds:g}")
+            raise NotTaught(
+                f"a label can be taught for at most the last {SECONDS_MAX:.0f} s, not {seconds:g} s"
+            )
         by = "".join(filter(str.isprintable, normalise_label(by)))[:TEACHER_CHARACTERS_MAX]
         async with self._changing:
             seen = self._recent.since(time.monotonic_ns() - round(seconds * 1e9))
@@ -364,7 +366,9 @@ class Learner:
         outputs = {each.name: each for each in model.outputs} or {"": model.output}
         features = math.prod(outputs[self._output(outputs)].shape)
         if features > FEATURES_MAX:
-            raise ValueError(f"the model gives {features} features; {FEATURES_MAX} are possible")
+            raise ValueError(
+                f"the model gives {features} features, and the limit is {FEATURES_MAX}"
+            )
         return LabelSpace.plain(features)
 
     async def _evaluate(self, stored: StoredLesson, space: LabelSpace) -> list[Vector]:

@@ -129,13 +129,13 @@ def _decoded(payload: bytes) -> dict[str, Any]:
         # Python's own parser reads NaN, which Python programs write, so that the message can name the entry.
         scan = json.loads(payload.removeprefix(codecs.BOM_UTF8))
     except (ValueError, RecursionError) as error:
-        raise PlacementError(f"it is no JSON ({error}); send {_EXAMPLE}") from None
+        raise PlacementError(f"it is not JSON ({error}); send {_EXAMPLE}") from None
     return scan if isinstance(scan, dict) else {"objects": scan}
 
 
 def _sighting(entry: object, frame: str, pose: Pose | None) -> Sighting:
     if not isinstance(entry, dict):
-        raise PlacementError(f"{entry!r:.40} is no object; send {_EXAMPLE}")
+        raise PlacementError(f"{entry!r:.40} is not a JSON object; send {_EXAMPLE}")
     kind = _text(entry, "kind")
     if not kind:
         raise PlacementError(f"an entry has no kind, but {_keys(entry)}; send {_EXAMPLE}")
@@ -188,7 +188,9 @@ def _covers(given: Any, frame: str, pose: Pose | None, extent_m: float) -> Polyg
     try:
         points = tuple((float(x), float(y)) for x, y in given)
     except (TypeError, ValueError, OverflowError):
-        raise PlacementError("covers is no list of points; give [[x, y], ...] in metres") from None
+        raise PlacementError(
+            "covers is not a list of points; give [[x, y], ...] in metres"
+        ) from None
     check_polygon("covers", points, extent_m)
     if frame != OWN_FRAME:
         return points

@@ -152,7 +152,7 @@ def values_in(
     if not isinstance(content, dict):
         if fields:
             raise ForeignPayloadError(
-                f"{_shown(content)} is no JSON object; write field instead of fields"
+                f"{_shown(content)} is not a JSON object; write field instead of fields"
             )
         content = {field or VALUE: content}
     elif fields or field:
@@ -175,7 +175,7 @@ def parsed(payload: bytes, *, has_name: bool) -> Any:
         )  # some boards send C's terminating zero
     except UnicodeDecodeError:
         raise ForeignPayloadError(
-            "it is no text in UTF-8; send it in that encoding, or choose another topic"
+            "it is not UTF-8 text; send it in that encoding, or choose another topic"
         ) from None
     if text[:1] in {"{", "["}:
         return _parsed_json(text)
@@ -208,7 +208,7 @@ def _parsed_json(text: str) -> Any:
         raise ForeignPayloadError("it is nested too deep; choose another topic") from None
     except ValueError:
         raise ForeignPayloadError(
-            f"it is no valid JSON ({problem}); correct the program that sends it"
+            f"it is not valid JSON ({problem}); correct the program that sends it"
         ) from None
 
 

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from flockmq_agent.contract.limits import DEADLINE_MS, STATE_AGE_MAX_MS
-from flockmq_agent.core.interfaces.backend import TensorInfo
+from flockmq_agent.core.interfaces.backend import InvokeFailed, TensorInfo
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 from flockmq_agent.inference.engine.limits import LoopLimits
 from flockmq_agent.inference.engine.results import (
@@ -145,8 +145,16 @@ async def test_decision_has_its_latency_and_the_age_of_the_state():
     assert decision.model is MODEL
 
 
-@pytest.mark.parametrize("error", [WorkerLost("died"), InputRefused("NaN"), NoModel("none")])
-async def test_failed_inference_costs_one_decision_and_is_logged_once(error, caplog):
+@pytest.mark.parametrize(
+    ("error", "shown"),
+    [
+        (WorkerLost("died"), "the worker process died"),
+        (InvokeFailed("an operator gave up"), "the inference failed: an operator gave up"),
+        (InputRefused("the input contains NaN"), "the input contains NaN"),
+        (NoModel("no model is loaded"), "no model is loaded"),
+    ],
+)
+async def test_failed_inference_costs_one_decision_and_is_logged_once(error, shown, caplog):
     client = ScriptedClient()
     bench = Bench(client)
     attempts = []
@@ -163,8 +171,8 @@ async def test_failed_inference_costs_one_decision_and_is_logged_once(error, cap
         await run(bench)
     assert bench.values == [40.0]
     assert bench.loop.statistics().failed == 2
-    assert bench.loop.statistics().last_failure == f"{type(error).__name__}: {error.reason}"
-    assert len(caplog.records) == 1
+    assert bench.loop.statistics().last_failure == shown
+    assert caplog.messages == [f"the model gives no result: {shown}"]
 
 
 async def test_unused_reading_is_superseded_by_the_next():

@@ -33,7 +33,7 @@ def test_spellings_in_unicode_do_not_matter():
         ("", "is empty"),
         (" \n", "is empty"),
         ("\u200d", "is empty"),
-        ("x" * 33, "has 33 characters; 32 are possible"),
+        ("x" * 33, "has 33 characters, and the limit is 32"),
         ("a\0b", "cannot be printed"),
         ("\u202eevil", "cannot be printed"),
         ("\ud800", "cannot be printed"),

@@ -175,7 +175,7 @@ async def test_seconds_must_be_a_number(tmp_path):
 
     async with fleets.device(tmp_path) as each:
         for seconds in (float("nan"), float("inf"), 0, 61):
-            with pytest.raises(NotTaught, match="reaches back up to 60 s"):
+            with pytest.raises(NotTaught, match="at most the last 60 s"):
                 await each.teach("drill", seconds=seconds)
 
 

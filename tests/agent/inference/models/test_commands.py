@@ -378,8 +378,8 @@ def test_status_shows_refusals_beside_the_reason(monkeypatch, call):
     monkeypatch.setattr(model_show, "fetch_retained", told)
     monkeypatch.setenv("COLUMNS", "20")  # ignored, since the output is no terminal
     shown = [" ".join(line.split()) for line in call("model", "status").out.splitlines()]
-    assert "a occupancy 1 1 active refused: 1 slow; refused: 2 sample" in shown
-    assert "b occupancy 1 1 failed slow: very; refused: 1 slow; refused: 2 sample" in shown
+    assert "a occupancy 1 1 active refused: slow (1), sample (2)" in shown
+    assert "b occupancy 1 1 failed slow: very; refused: slow (1), sample (2)" in shown
     misspelt = (
         "no device has published the status of model ocupancy; `flockmq model list` shows all\n"
     )

@@ -69,8 +69,8 @@ def test_confusions_are_shown(here, call):
     np.save(here / "examples" / "drill" / "x.npy", mixed)
     np.save(here / "examples" / "saw" / "x.npy", around(SAW, 4))
     out = call("model", "pack", "dense.tflite", *PACK).out
-    assert "label drill: 10 examples, 0 of 2 held out are recognised; 2 taken for saw\n" in out
-    assert "label saw: 4 examples; it is tested from 5 on\n" in out
+    assert "label drill: 10 examples, 0 of 2 held out are recognised; 2 mistaken for saw\n" in out
+    assert "label saw: 4 examples; a test needs at least 5\n" in out
 
 
 def test_model_with_several_inputs_takes_archives(here, call, onnx):
@@ -128,7 +128,7 @@ WRONG = {
     "drill/x.npy: it has no rows": save("x.npy", np.ones((0, 4))),
     "drill/y.npy: it is damaged": write("y.npy", ""),
     "drill/y.npz: it is damaged": write("y.npz", "PK\x03\x04"),
-    "drill/x.txt is no example; use .npy": write("x.txt", "1,2,3,4"),
+    "drill/x.txt is not a supported kind of file; use .npy": write("x.txt", "1,2,3,4"),
     "drill/x.csv: line 2 has 'a', which is no number": write("x.csv", "1,2,3,4\na,b,c,d"),
     "drill/x.csv: line 1 has '4 mm', which is no number": write("x.csv", "1,2,3,4 mm\n1,2,3,4"),
     "drill/x.csv: line 1 has '', which is no number": write("x.csv", "1,2,,4\n1,2,3,4"),
@@ -138,7 +138,7 @@ WRONG = {
     "drill/x.png: the model takes .* which is not an image": write("x.png", "none"),
     "the folder examples/saw is empty": lambda folder: (folder / "saw" / "x.npy").unlink(),
     "folders examples/Saw and saw are one label": lambda folder: shutil.copytree(folder / "saw", folder / "Saw"),
-    "the label has 33 characters; 32 are possible": lambda folder: (folder / ("a" * 33)).mkdir(),
+    "the label has 33 characters, and the limit is 32": lambda folder: (folder / ("a" * 33)).mkdir(),
     "--examples examples has no folders": shutil.rmtree,
 }  # fmt: skip
 

@@ -119,7 +119,8 @@ async def test_operator_who_loses_a_counter_conflict_sees_the_winning_version(
             await a.publish_model(counts)
             await until(running(a, "1"), "version 1")
             with pytest.raises(
-                ModelUnusable, match="version 1 of occupancy, signed by nobody, was pub"
+                ModelUnusable,
+                match="version 1 of occupancy was published at the same time by someone else",
             ):
                 await asyncio.to_thread(
                     publish, str(models / "occupancy-2"), at, PublishSettings(days, upload=False)

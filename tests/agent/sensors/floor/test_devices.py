@@ -143,7 +143,7 @@ async def test_program_that_signs_off_leaves_nothing_and_may_come_back():
         ([thing("person", 1_500, 2_000)], "2.5 km from the origin"),
         ({"frame": "odom", "objects": [PERSON]}, "'odom' is unknown"),
         (b'[{"\\ud800": 1}]', "has no kind"),
-        (b"person at 1, 2", "no JSON"),
+        (b"person at 1, 2", "not JSON"),
     ],
 )
 async def test_observer_whose_scans_are_all_refused_is_a_problem_until_one_is_good(scan, cause):

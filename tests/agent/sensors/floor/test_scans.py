@@ -78,7 +78,7 @@ def test_scan_may_give_its_age_its_pose_and_what_it_covers():
         ({**PERSON, "score": 87}, "score is 87"),
         ({"kind": "person", "range_m": 3, "bearing_rad": 90}, "use bearing_deg"),
         ({"kind": "person", "range_m": -1, "bearing_rad": 0}, "range_m is -1"),
-        (["person", 1, 2], "is no object"),
+        (["person", 1, 2], "is not a JSON object"),
     ],
 )
 def test_bad_entry_is_named_and_the_others_count(entry, cause):
@@ -90,9 +90,9 @@ def test_bad_entry_is_named_and_the_others_count(entry, cause):
 @pytest.mark.parametrize(
     ("scan", "cause"),
     [
-        (b"[{'kind': 'person'}]", "no JSON"),
-        (b"\xff\x00\xfe", "no JSON"),
-        (b"[" * 100_000, "no JSON"),
+        (b"[{'kind': 'person'}]", "not JSON"),
+        (b"\xff\x00\xfe", "not JSON"),
+        (b"[" * 100_000, "not JSON"),
         (b" " * (SCAN_BYTES_MAX + 1), "bytes; send at most"),
         (PERSON, "no list of objects"),
         ([PERSON] * 257, "257 objects; send at most 256"),
@@ -103,7 +103,7 @@ def test_bad_entry_is_named_and_the_others_count(entry, cause):
         ({"objects": [], "pose": [1_500, 2_000, 0]}, "2.5 km from the origin"),
         ({"objects": [], "pose": [10**400, 0, 0]}, "the pose has the position"),
         ({"objects": [], "pose": {"x": 1, "y": 2, "theta": 0}}, "has x, y, theta; give x_m"),
-        ({"objects": [], "covers": [1, 2, 3]}, "no list of points"),
+        ({"objects": [], "covers": [1, 2, 3]}, "not a list of points"),
         ({"objects": [], "covers": [[0, 0], [1, 1]]}, "covers has 2 points"),
         ({"objects": [], "covers": [[0, 0], [1, 0], [1, 5_000]]}, "km from the origin"),
         ({"objects": [], "frame": "self", "covers": [[0, 0], [1, 0], [1, 1]]}, "needs the pose"),

@@ -102,7 +102,7 @@ async def test_bad_payloads_are_explained_and_others_go_on(tmp_path, caplog):
         said[1].removeprefix("problem with "),
         "esp/!-: name {1} has no letter or digit here; write another",
     ]
-    assert "esp/broken: it is no valid JSON" in said[1]
+    assert "esp/broken: it is not valid JSON" in said[1]
 
 
 async def test_only_the_device_of_the_client_gives_readings(tmp_path):

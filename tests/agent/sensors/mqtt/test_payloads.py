@@ -76,12 +76,12 @@ def test_values_that_do_not_exist_are_left_out():
 @pytest.mark.parametrize(
     ("payload", "says"),
     [
-        (b'{"a":1,}', "no valid JSON"),
+        (b'{"a":1,}', "not valid JSON"),
         (b"Online", "name it with field"),
         (b"null", "no value"),
         (b"nan", "no value"),
         (b'{"a":null}', "no value"),
-        (b"\xff\xd8\xff\xe0", "no text in UTF-8"),
+        (b"\xff\xd8\xff\xe0", "not UTF-8 text"),
         (b"83120E45", "name it with field"),
         (b'"' + 70_000 * b"x" + b'"', "70,002 bytes, and a reading at most 65,536"),
         (DEEP * b'{"a":' + b"1" + DEEP * b"}", "nested deeper than 32 levels"),

@@ -25,7 +25,7 @@ __all__ = ["model_app"]
 model_app = typer.Typer(
     no_args_is_help=True,
     rich_markup_mode=None,
-    help="Create, sign and publish versions of models.",
+    help="Pack, test and publish versions of models, and follow their rollout.",
 )
 
 Name = Annotated[str, typer.Argument(help="Name of the model.")]
@@ -37,7 +37,12 @@ PackageName = Annotated[
     ),
 ]
 Days = Annotated[
-    float, number_option(min=0.001, max=400, help="Days for which devices may adopt the version.")
+    float,
+    number_option(
+        min=0.001,
+        max=400,
+        help="Days for which devices accept the version. Those that have it keep running it.",
+    ),
 ]
 Wait = Annotated[
     int,
@@ -65,21 +70,26 @@ Bases = Annotated[
 Examples = Annotated[
     Path | None,
     path_option(
-        help="Folder with a folder of example inputs for each label: .npy, .npz, .csv, .jpg, .png."
+        help="Folder with a subfolder of example inputs for each label: .npy, .npz, .csv, .jpg, .png."
     ),
 ]
 FeaturesOutput = Annotated[
-    str, typer.Option(help="The output with the features, for --examples, if there are several.")
+    str,
+    typer.Option(
+        help="For --examples: the output with the embedding, if the model has several outputs."
+    ),
 ]
-LOW = number_option(min=-1e30, max=1e30, help="Minimum of the sample's input values.")
-HIGH = number_option(min=-1e30, max=1e30, help="Maximum of the sample's input values.")
+LOW = number_option(
+    min=-1e30, max=1e30, help="Minimum of the random input with which devices test the model."
+)
+HIGH = number_option(min=-1e30, max=1e30, help="Maximum of that random input.")
 TOLERANCE = number_option(
     min=0,
     max=1e30,
-    help="Allowed difference of the sample's outputs; by default the difference between runtimes.",
+    help="How far a device's output for the sample may differ; by default as much as runtimes differ.",
 )
 CANARY_SHARE = number_option(
-    min=0, max=1, help="Share of devices that adopt the version first, from 0 to 1."
+    min=0, max=1, help="Fraction of devices that update first, from 0 to 1; 0: all at once."
 )
 HEALTH_WINDOW = number_option(
     min=0,
@@ -87,10 +97,12 @@ HEALTH_WINDOW = number_option(
     help="Seconds for which a device monitors the version, from its first inference.",
 )
 ERROR_SHARE = number_option(
-    min=0, max=1, help="Share of inferences that may fail before a device rolls back."
+    min=0, max=1, help="Fraction of inferences that may fail before a device rolls back."
 )
 LATENCY_FACTOR = number_option(
-    min=0, max=1e6, help="Maximum slowdown factor before a device rolls back; 0: no limit."
+    min=0,
+    max=1e6,
+    help="Maximum inference time, as a multiple of the previous version's; 0: no limit.",
 )
 
 ERROR_FACTOR = number_option(
@@ -127,7 +139,7 @@ def pack(
         list[str] | None,
         typer.Option(
             metavar="TENSOR",
-            help="Also pack stages for several devices, cut at this tensor; may be repeated.",
+            help="Cut the model at this tensor into stages for several devices; may be repeated.",
         ),
     ] = None,
     stage: Annotated[
@@ -145,14 +157,15 @@ def pack(
     cases: Annotated[
         Path | None,
         path_option(
-            help="TOML file with inputs, and the outputs that each device must get for them."
+            help="TOML file with test cases: inputs, and the ranges in which their outputs must lie."
         ),
     ] = None,
     json: Json = False,
 ) -> None:
     """Create a package from model files.
 
-    The package contains the files, their digests and tensor shapes, and a sample that each device tests first.
+    The package contains the files, their digests and tensor shapes, and a sample: a random input and its output,
+    with which each device tests the version before running it.
     """
     from flockmq_agent.cli.commands.model import pack as model
     from flockmq_agent.cli.commands.model.detectors import DetectorOptions
@@ -285,7 +298,7 @@ def publish(
     counter: Annotated[
         int | None,
         typer.Option(
-            min=1, help="Counter of the publication; by default one above the current one."
+            min=1, help="Sequence number of the publication; by default the current counter plus 1."
         ),
     ] = None,
     after: Annotated[
@@ -312,7 +325,8 @@ def publish(
     replace_cases: Annotated[
         bool,
         typer.Option(
-            "--replace-cases", help="Hold the version only to its own cases, not to earlier ones."
+            "--replace-cases",
+            help="Drop the cases of earlier versions; only this version's cases apply.",
         ),
     ] = False,
     site: Annotated[
@@ -433,9 +447,9 @@ def key(
     ] = False,
     json: Json = False,
 ) -> None:
-    """Show the number of an operator's model key, or change the key.
+    """Show or rotate the key with which an operator signs model versions and settings.
 
-    The key signs published versions. The first one is created when it is needed.
+    The first key is created when it is needed.
     """
     from flockmq_agent.cli.commands.model import pack as model
     from flockmq_agent.cli.output.text import print_result

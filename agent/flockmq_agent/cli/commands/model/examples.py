@@ -54,12 +54,14 @@ def find_examples(folder: Path) -> dict[str, list[Path]]:
         examples[name] = _listed(each)
         for file in examples[name]:
             if file.suffix.lower() not in ARRAYS | IMAGES | {".csv"}:
-                raise ModelUnusable(f"{file} is no example; use .npy, .npz, .csv, .jpg or .png")
+                raise ModelUnusable(
+                    f"{file} is not a supported kind of file; use .npy, .npz, .csv, .jpg or .png"
+                )
         if not examples[name]:
             raise ModelUnusable(f"the folder {each} is empty; put examples into it, or remove it")
     if len(examples) > MAKER_LABELS_MAX:
         raise ModelUnusable(
-            f"--examples {folder} has {len(examples)} labels; {MAKER_LABELS_MAX} are possible"
+            f"--examples {folder} has {len(examples)} labels, and the limit is {MAKER_LABELS_MAX}"
         )
     if not examples:
         raise ModelUnusable(f"--examples {folder} has no folders; make one for each label")
@@ -139,7 +141,7 @@ def _load(path: Path) -> Any:
 def _read_archive(path: Path, inputs: Sequence[TensorInfo]) -> Mapping[str, Array]:
     archive = _load(path)
     if not isinstance(archive, np.lib.npyio.NpzFile):
-        raise ModelUnusable("it is no .npz file; call it .npy")
+        raise ModelUnusable("it is not a .npz file; rename it to end in .npy")
     with archive:
         try:
             arrays = {name: archive[name] for name in archive.files}

@@ -37,7 +37,7 @@ def history(target: Target, name: str | None, *, as_json: bool) -> None:
     if as_json:
         print_line(payload.decode())
         return
-    problem = f"{VERSIONS_TOPIC} on {target} is no device's history: {{}}"
+    problem = f"{VERSIONS_TOPIC} on {target} is not a device's history: {{}}"
     models = decoded(payload, dict[str, list[PastVersion]], problem)
     print_history(models, name, ("model", "version"))
 
@@ -62,7 +62,7 @@ def print_history(
                 escaped(subject),
                 str(each.counter),
                 escaped(each.version),
-                escaped(each.operator) or "nobody",
+                escaped(each.operator) or "(unsigned)",
                 signed_at,
                 escaped(_conflict(before, each)),
             )

@@ -162,12 +162,12 @@ def print_labels(labels: PackedLabels) -> None:
     for each in labels.tested:
         examples = count_of(each.examples, "example")
         if not each.held_out:
-            print_line(f"label {each.label}: {examples}; it is tested from {HELD_OUT} on")
+            print_line(f"label {each.label}: {examples}; a test needs at least {HELD_OUT}")
             continue
         others = [
             (name, n) for name, n in each.predicted_labels.most_common() if name != each.label
         ]
-        wrong = ", ".join(f"{number} taken for {name}" for name, number in others)
+        wrong = ", ".join(f"{number} mistaken for {name}" for name, number in others)
         print_line(
             f"label {each.label}: {examples}, {each.recognised} of {each.held_out} held out are recognised"
             + (f"; {wrong}" if wrong else "")

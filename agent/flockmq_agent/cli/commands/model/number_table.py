@@ -97,7 +97,7 @@ def _cells(line: str, separator: str) -> list[str]:
     try:
         [raw_cells] = csv.reader([line], delimiter=separator, skipinitialspace=True)
     except csv.Error as error:
-        raise ModelUnusable(f"it is no table: {error}") from None
+        raise ModelUnusable(f"it is not a table: {error}") from None
     cells = [cell.strip() for cell in raw_cells]
     while cells and not cells[-1]:
         cells.pop()

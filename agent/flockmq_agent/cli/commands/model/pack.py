@@ -29,6 +29,7 @@ from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
 from flockmq_agent.core.signed_documents.retained import fetch_retained
+from flockmq_agent.core.signed_documents.selection import signature_text
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.onnx_categories import (
     VALUES_MAX,
@@ -179,8 +180,8 @@ def _print_created(draft: Draft, out: Path, onnx: bytes) -> None:
     rows = {each.shape[0] for each in both if len(each.shape) > 1}
     if len(rows) == 1 and rows != {1}:
         print_line(
-            f"it takes {rows.pop()} rows at once, as in its training; to run it on single readings, export it for one "
-            "row (in Keras, begin it with keras.Input before you train it)"
+            f"the model takes {rows.pop()} rows at once, as in its training; to run it on single readings, export "
+            "it for one row (in Keras, begin it with keras.Input before you train it)"
         )
     sample = draft.sample
     if len(set(sample.expected)) == 1 < len(sample.expected):
@@ -266,7 +267,7 @@ def _verify_published(draft: Draft, target: Target) -> dict[str, Any]:
             "its manifest has expired, so no other device will adopt it; publish it again"
         )
     print_line(
-        f"published as version {manifest.version}, counter {manifest.counter}; signed by {signer}"
+        f"published as version {manifest.version}, counter {manifest.counter}; {signature_text(signer)}"
     )
     return {"version": manifest.version, "counter": manifest.counter, "signed_by": signer}
 

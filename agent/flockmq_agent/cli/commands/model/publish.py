@@ -111,7 +111,7 @@ def publish(package: str, target: Target, settings: PublishSettings) -> PublishR
                 signed = _sign(draft, fleet, target, settings)
     published = asyncio.run(publish_signed(signed, target, loaded.folder))
     if inherited := len(signed.manifest.cases) - len(draft.cases):
-        print_line(f"devices also hold it to {count_of(inherited, 'case')} of earlier versions")
+        print_line(f"this version must also pass {count_of(inherited, 'case')} of earlier versions")
     print_line(published.describe(settings.days))
     published.uploaded_bytes = uploaded_bytes
     if settings.devices:

@@ -15,6 +15,7 @@ from flockmq_agent.cli.output.text import print_json, print_line, printable
 from flockmq_agent.contract.errors import ModelUnusable
 from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
 from flockmq_agent.core.signed_documents.retained import fetch_retained
+from flockmq_agent.core.signed_documents.selection import signature_text
 from flockmq_agent.inference.models.manifest import InvalidManifestError, status_name
 from flockmq_agent.inference.models.publishing.history import find_superseded
 from flockmq_agent.inference.models.publishing.signing import read_signed_manifest
@@ -76,7 +77,7 @@ def list_models(target: Target, *, as_json: bool = False) -> None:
         print_json({"models": models})
         return
     table = Table(
-        "model", "version", "counter", "signed by", "expires in", "variants", "stages", box=None
+        "model", "version", "counter", "signature", "expires in", "variants", "stages", box=None
     )
     for model in models:
         if model.problem:
@@ -87,7 +88,7 @@ def list_models(target: Target, *, as_json: bool = False) -> None:
             escaped(model.name),
             escaped(model.version),
             str(model.counter),
-            escaped(model.signed_by),
+            escaped(signature_text(model.signed_by)),
             f"{days:.0f} days" if days > 0 else "[red]expired[/red]",
             ", ".join(f"{kind} {size:,} bytes" for kind, size in model.files.items()),
             ", ".join(model.stages),
@@ -149,16 +150,16 @@ def status(
         models = [_read_model(*item, target) for item in published]
         print_json({"devices": statuses, "models": models})
         return
-    table = Table("device", "model", "runs", "last change", "state", "", box=None)
+    table = Table("device", "model", "running", "version", "state", "reason", box=None)
     for each in statuses:
-        refused = (f"refused: {count} {reason}" for reason, count in each.refused.items())
+        refused = ", ".join(f"{reason} ({count})" for reason, count in each.refused.items())
         table.add_row(
             escaped(each.device),
             each.model,
             escaped(each.running or "none"),
             escaped(each.version),
             each.state if each.state == "active" else f"[yellow]{each.state}[/yellow]",
-            escaped("; ".join(filter(None, (each.reason, *refused)))),
+            escaped("; ".join(filter(None, (each.reason, refused and f"refused: {refused}")))),
         )
     which = "a model" if name is None else f"model {name}; `flockmq model list` shows all"
     _print_table(table, f"no device has published the status of {which}")
@@ -226,12 +227,12 @@ def _print_current(topic: str, payload: bytes, statuses: list[DeviceModel], targ
     if behind or own is not None:
         print_line(
             f"{current.name}: version {printable(current.version)} is current, counter {current.counter}, "
-            f"signed by {signer}"
+            f"{signature_text(signer)}"
         )
     if own is not None:
         print_line(
-            f"it replaced version {own.version}, which {target.identity} published at the same time; to use that one, "
-            "publish it again"
+            f"it replaced version {own.version}, which {target.identity} published at the same time; to run "
+            f"version {own.version}, publish it again"
         )
 
 

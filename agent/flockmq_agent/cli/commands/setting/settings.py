@@ -54,7 +54,7 @@ def show(target: Target, name: str | None, *, as_json: bool) -> None:
     chosen = {each: known[each] for each in known if name in {None, each.rpartition("/")[2]}}
     if name is not None and not chosen:
         names = ", ".join(sorted({each.rpartition("/")[2] for each in known}))
-        raise SettingError(f"{name} is not set; set are: {names or 'none'}")
+        raise SettingError(f"{name} is not set; these settings are: {names or 'none'}")
     if as_json:
         values = {each: setting.value for each, setting in chosen.items()}
         print_json(values)

@@ -69,11 +69,9 @@ def _problem(hourly: HourlyConfig, device: str) -> str:
     except ValuePathError as error:
         return f"count: {error}"
     if path.kind not in {"sensor", "count"}:
-        return f"count: {path} is nothing that a sensor counts; write sensor/+/NAME/FIELD or count/NAME"
+        return f"count: {path} is neither a reading nor a count; write sensor/+/NAME/FIELD or count/NAME"
     if path.kind == "sensor" and path.device not in {"+", device}:
-        return (
-            f"count: {path} is a reading of {path.device}; write this there, or sensor/+/NAME/FIELD"
-        )
+        return f"count: {path} is a reading of {path.device}; put this table on that device, or write + as the device"
     if path.kind == "count" and (path.name == "+" or hourly.each):
         what = "+" if path.name == "+" else "each"
         return f"count: {path} does not go with {what}; remove that"

@@ -126,7 +126,7 @@ def _webhook_problem(rule: RuleConfig) -> str:
         except ValueError:  # invalid port
             is_usable = False
         if not is_usable or " " in webhook:
-            return 'webhook is no address; write something like "http://192.0.2.7:9000/gas"'
+            return 'webhook is not a valid URL; write something like "http://192.0.2.7:9000/gas"'
         scheme = address.scheme
     if rule.ca_file is not None and scheme != "https":
         return "ca_file is for a webhook that begins with https://; remove it"

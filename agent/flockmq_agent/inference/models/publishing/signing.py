@@ -220,7 +220,7 @@ class SignedManifest(NamedTuple):
 
     manifest: Manifest
     signer: str
-    """The signer, worded for messages."""
+    """See `Document.signer`."""
 
 
 def read_signed_manifest(payload: bytes, topic: str, identity: Path | None) -> SignedManifest:

@@ -133,7 +133,9 @@ class VersionHealth:
         judged_of = self.inferences if over else max(self.inferences, FAILURES_OF)
         if self._failures > self.rollout.error_share_max * judged_of:
             counted = f"{self._failures} of {self.inferences} inferences failed"
-            return HealthVerdict("inferences failed", f"{counted}, the last: {self._last_failure}")
+            return HealthVerdict(
+                "inferences failed", f"{counted}, most recently: {self._last_failure}"
+            )
         return HealthVerdict() if over else None
 
 

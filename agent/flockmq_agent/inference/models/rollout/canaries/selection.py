@@ -157,7 +157,7 @@ class CanarySelection:
             return GO
         silent = sorted(name for name in _watching(statuses) if name not in alive)
         if len(silent) >= FALLEN_MAX:
-            return Clearance("held", f"{_names(silent)} went silent while watching it")
+            return Clearance("held", f"{_names(silent)} were lost during their health window")
         if self._device in canaries:
             return GO
         awaited = [name for name in canaries if name not in healthy]
