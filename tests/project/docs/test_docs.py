@@ -16,6 +16,7 @@ LINK = re.compile(r"\]\((?!\w+:)([^)#\s]*)#?([^)\s]*)\)")
 
 NOT_FILES = {
     "deploy/compose/j-0-0.toml",
+    "last_readings.py",
     "my_sensor.py",
     "sim/scenarios/rule_NN.py",
     "detector.py",

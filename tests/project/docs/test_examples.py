@@ -53,11 +53,12 @@ def prepare(directory):
 
 
 def test_own_sensors_can_be_made(tmp_path):
-    for number, text in enumerate(tomls(section("sensors.md", "Your own sensor"))):
-        path = tmp_path / f"{number}.toml"
-        path.write_text(text)
-        for sensor in load(path).sensors:
-            assert call_factory(sensor.factory, "one", sensor.options, Sensor)
+    """test_sensors_doc.py runs the sensor that the page itself defines."""
+    _, shipped = tomls(section("sensors.md", "Your own sensor"))
+    path = tmp_path / "device.toml"
+    path.write_text(shipped)
+    for sensor in load(path).sensors:
+        assert call_factory(sensor.factory, "one", sensor.options, Sensor)
 
 
 @pytest.mark.parametrize(
@@ -138,7 +139,7 @@ def unsigned(draft, counter):
 
 def documented_commands():
     """What docs/models.md shows of a version's life, without the program."""
-    text = section("models.md", "Versions").partition("```\n")[2].partition("```")[0]
+    text = section("models.md", "Versions").partition("```sh\n")[2].partition("```")[0]
     return [shlex.split(line, comments=True)[1:] for line in text.splitlines()]
 
 

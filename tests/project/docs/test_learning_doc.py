@@ -19,7 +19,7 @@ PAGE = (
     .partition("\n## ")[0]
 )
 (TOML,) = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
-PACK, PUBLISH, MEASURE, TEACH, LABELS = re.search(r"```\n(flockmq.*?)```", PAGE, re.DOTALL)[
+PACK, PUBLISH, MEASURE, TEACH, LABELS = re.search(r"```sh\n(flockmq.*?)```", PAGE, re.DOTALL)[
     1
 ].splitlines()
 MODEL = ROOT / re.search(r"copy `(.*?)`", PAGE)[1]

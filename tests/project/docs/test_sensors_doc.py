@@ -4,6 +4,8 @@ import asyncio
 import json
 import re
 import shlex
+import sys
+from types import ModuleType
 
 import aiomqtt
 import msgspec
@@ -17,7 +19,7 @@ from tests.support.paths import ROOT
 from tests.support.waiting import DEADLINE_S, until
 
 PAGE = (ROOT / "docs" / "sensors.md").read_text()
-BOARD, MQTT, SEVERAL, HOURLY = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
+BOARD, MQTT, OWN, SEVERAL, HOURLY = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
 CODE = re.compile(r"`([^`]+)`")
 
 
@@ -40,6 +42,18 @@ def test_several_sensors_are_valid(tmp_path):
     path = tmp_path / "device.toml"
     path.write_text(SEVERAL)
     assert [sensor.name for sensor in load(path).sensors] == ["drive", "gas"]
+
+
+async def test_sensor_of_the_page_gives_its_reading(tmp_path, monkeypatch):
+    (code,) = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
+    module = ModuleType("my_sensor")
+    exec(code, module.__dict__)
+    monkeypatch.setitem(sys.modules, "my_sensor", module)
+    path = tmp_path / "device.toml"
+    path.write_text(OWN + "[broker]\nport = 0\n")
+    async with Device(load(path)) as device:
+        await until(lambda: ("gateway", "load") in device.readings, "the reading")
+        assert device.readings["gateway", "load"]["last_minute"] >= 0
 
 
 async def test_message_of_a_board_becomes_a_reading(tmp_path):
