@@ -421,7 +421,7 @@ class Node:
             damaged_files=commits.damaged_files,
             gaps=problems.gaps,
             lost_bundles=problems.lost_bundles,
-            last_loss=problems.last_loss,
+            last_gap=problems.last_gap,
             retained=problems.retained_statistics(retained),
             last_problem=problems.last_problem or self.links.refused,
             last_problem_ago_s=problems.last_problem_ago_s,

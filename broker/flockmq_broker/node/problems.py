@@ -40,7 +40,7 @@ class NodeProblems:
     """The recorded faults of one node."""
 
     def __init__(self, device: str) -> None:
-        self.last_problem = self.last_loss = ""
+        self.last_problem = self.last_gap = ""
         self._last_s = 0.0
         self.gaps = 0
         self.lost_bundles = 0
@@ -125,8 +125,8 @@ class NodeProblems:
     def report_loss(self, loss: Loss) -> None:
         """Report missing messages that are given up."""
         self.lost_bundles += bundles_between(loss.after, loss.upto)
-        self.last_loss = _describe(loss)
-        self.report(f"lost: {self.last_loss}")
+        self.last_gap = _describe(loss)
+        self.report(f"lost: {self.last_gap}")
 
     def report_closed_link(self, closed: CloseLink) -> None:
         """Record why this device closed a link."""

@@ -61,7 +61,7 @@ class NodeStatistics:
     """How often a stream has moved past missing bundles. `mesh.missing` counts those that have not turned up since."""
     lost_bundles: int
     """Missing bundles that were given up, each with one or more messages."""
-    last_loss: str
+    last_gap: str
     """Describes the last such loss."""
     retained: RetainedStatistics
     last_problem: str

@@ -14,13 +14,13 @@ from flockmq_broker.bridge.election.claims import (
     GatewayElection,
 )
 from flockmq_broker.bridge.filters import BridgeFilters, Filter
+from flockmq_broker.bridge.outbound.messages import OutgoingMessage
 from flockmq_broker.bridge.outbound.send_queue import (
     GROUP_MIN,
     IN_FLIGHT_MAX,
     REJECTED_HANG_UPS,
     SUSPECT_HANG_UPS,
     TOO_LONG_BYTES,
-    OutgoingMessage,
     PublishEncoder,
     SendQueue,
 )

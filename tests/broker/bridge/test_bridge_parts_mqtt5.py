@@ -9,7 +9,8 @@ from flockmq_broker.bridge.election.claims import Claim
 from flockmq_broker.bridge.filters import BridgeFilters, Filter
 from flockmq_broker.bridge.inbound import receiver as bridge_inward
 from flockmq_broker.bridge.inbound.receiver import InwardForwarder
-from flockmq_broker.bridge.outbound.send_queue import OutgoingMessage, PublishEncoder, SendQueue
+from flockmq_broker.bridge.outbound.messages import OutgoingMessage
+from flockmq_broker.bridge.outbound.send_queue import PublishEncoder, SendQueue
 from flockmq_broker.bridge.outbound.sender import OutwardForwarder
 from flockmq_broker.bridge.retained.properties import are_equal
 from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT

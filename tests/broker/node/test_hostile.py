@@ -58,8 +58,8 @@ ATTACKS = {
     "hello from 'x' with protocol 1, expected 'h' and 1": [
         encode_control(Hello(1, "x", 1, 0, 1, True))
     ],
-    "silent for 2000 ms": [HELLO],
-    "silent for 2000 ms from the start; is it a flockmq device?": [],
+    "silent for 5000 ms": [HELLO],
+    "silent for 5000 ms from the start; is it a flockmq device?": [],
 }  # fmt: skip
 
 

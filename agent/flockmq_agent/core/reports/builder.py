@@ -69,7 +69,7 @@ def node_report(statistics: NodeStatistics, uptime_s: float) -> dict[str, Any]:
         defects=statistics.defects,
         name_problem=statistics.name_problem,
         missing=mesh.missing,
-        last_loss=statistics.last_loss,
+        last_loss=statistics.last_gap,
         retained=_retained(statistics.retained),
         dial_failures=statistics.dial_failures,
         closed_links=statistics.closed_links,

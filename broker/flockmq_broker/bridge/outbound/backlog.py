@@ -21,7 +21,8 @@ from itertools import islice, takewhile
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.bridge.outbound.send_queue import IN_FLIGHT_MAX, SendTicket
+from flockmq_broker.bridge.outbound.messages import SendTicket
+from flockmq_broker.bridge.outbound.send_queue import IN_FLIGHT_MAX
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.storage.delivery_log.losses import LossCause
 

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from flockmq_broker.bridge.outbound.send_queue import OutgoingMessage
+    from flockmq_broker.bridge.outbound.messages import OutgoingMessage
 
 __all__ = ["Deferrals", "Refusal"]
 

@@ -30,9 +30,8 @@ from collections import Counter, deque
 from itertools import chain, takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-import msgspec
-
 from flockmq_broker.bridge.outbound.deferrals import Deferrals, Refusal
+from flockmq_broker.bridge.outbound.messages import OutgoingMessage
 from flockmq_broker.bridge.outbound.pace import NO_LIMITS, Pace
 from flockmq_broker.bridge.prefixes import NO_PREFIXES, TopicPrefixes
 from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry
@@ -43,18 +42,14 @@ from flockmq_broker.mqtt.properties import with_length
 if TYPE_CHECKING:
     from collections.abc import KeysView
 
-    from flockmq_broker.bridge.outbound.gaps import GapFetch
     from flockmq_broker.bridge.outbound.pace import RateLimits
-    from flockmq_broker.storage.delivery_log.entry import LogEntry
 
 __all__ = [
     "ANY_BYTES",
     "IN_FLIGHT_MAX",
     "REJECTED_HANG_UPS",
-    "OutgoingMessage",
     "PublishEncoder",
     "SendQueue",
-    "SendTicket",
 ]
 
 IN_FLIGHT_MAX: Final = 20
@@ -78,41 +73,6 @@ PATIENCE_MS_MIN: Final = 3_000
 PATIENCE_MS_MAX: Final = 60_000
 """A message counts as discarded if its PUBACK is missing for this long after the broker has read it. The time starts at
 the minimum, and doubles when a PUBACK comes after all. Both are estimates."""
-
-
-class SendTicket(msgspec.Struct, gc=False):
-    """Tracks one delivery-log entry on its way to the broker.
-
-    Its times are on the monotonic clock, so setting the wall clock does not age it.
-    """
-
-    entry: LogEntry
-    logged_ms: int
-    read_ms: int
-    fetch: GapFetch | None = None
-    """The gap that the entry was fetched for; None if this device logged the entry itself."""
-    is_done: bool = False
-    """Whether this gateway has finished with the entry."""
-    is_sent: bool = False
-    """Whether other gateways need not send it either, because the broker has accepted or rejected it."""
-    is_rejected: bool = False
-    """Whether the message is lost, because the broker has rejected it."""
-
-
-class OutgoingMessage(msgspec.Struct, frozen=True, gc=False):
-    """A message for the foreign broker."""
-
-    topic: str
-    payload: bytes
-    retained: bool
-    properties: bytes = b""
-    """Its MQTT 5 properties."""
-    expires_ms: int = 0
-    """When it expires, on the monotonic clock; 0 if it does not."""
-    is_retained_there: bool = False
-    """Whether the broker retains it although the mesh does not."""
-    ticket: SendTicket | None = None
-    """Marked as done when the message leaves the queue; None if the message is not from the log."""
 
 
 class PublishEncoder(NamedTuple):

@@ -30,11 +30,11 @@ from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.bridge.echo import standby_mark
 from flockmq_broker.bridge.outbound.deferrals import Refusal
+from flockmq_broker.bridge.outbound.messages import OutgoingMessage
 from flockmq_broker.bridge.outbound.pace import NO_LIMITS
 from flockmq_broker.bridge.outbound.send_queue import (
     ANY_BYTES,
     IN_FLIGHT_MAX,
-    OutgoingMessage,
     PublishEncoder,
     SendQueue,
 )
@@ -69,8 +69,8 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.election.claims import Claim
     from flockmq_broker.bridge.filters import BridgeFilters
     from flockmq_broker.bridge.outbound.backlog import Backlog
+    from flockmq_broker.bridge.outbound.messages import SendTicket
     from flockmq_broker.bridge.outbound.pace import RateLimits
-    from flockmq_broker.bridge.outbound.send_queue import SendTicket
     from flockmq_broker.topics.delivered import Delivered
 
 __all__ = ["OutwardForwarder", "OutwardOwner"]

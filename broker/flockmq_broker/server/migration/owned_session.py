@@ -73,6 +73,8 @@ class OwnedSession:
         """The device that has fetched the session for its client, the revision that it has got, and when."""
         self.absorbed_revision: int | None = None
         """The revision that was merged into another session."""
+        self.absorbed: dict[tuple[int, str], int] = {}
+        """The lineage and owner of the session that this one has absorbed last, with its epoch."""
         self.merge_lock = asyncio.Lock()
         self.pausing: set[tuple[int, str]] = set()
         """The lineages and owners of the sessions for whose merge this one pauses."""

@@ -11,7 +11,7 @@ from tests.support.waiting import until
 
 schema = pytest.importorskip("ai_edge_litert.schema_py_generated")
 
-from tools.tflite_builder import Builder, packed  # noqa: E402
+from tools.tflite_builder import Builder, packed  # noqa: E402 - it needs the schema
 
 SIGNATURE = {
     "serving_default_a:0": "a",

@@ -12,7 +12,7 @@ from flockmq_broker.server.migration.owner import SessionOwner
 from flockmq_broker.storage.delivery_log.log import LOSSES_MAX
 from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from tests.broker.server.migration.site import numbers
-from tests.broker.server.migration.test_merging import second_session
+from tests.broker.server.migration.stories import second_session
 
 pytestmark = pytest.mark.virtual_time
 

@@ -6,18 +6,9 @@ import pytest
 
 from flockmq_broker.mqtt import packets
 from tests.broker.server.migration.site import numbers
+from tests.broker.server.migration.stories import second_session
 
 pytestmark = pytest.mark.virtual_time
-
-
-async def second_session(site, client, qos=1, topic_filter="t"):
-    """Cut off the device that has neither a's sessions nor their replicas, and let a client subscribe again there."""
-    device = site.other_than("a", site.keeper_of("a"))
-    site.cut(device)
-    await asyncio.sleep(3)
-    assert await client.connect(device) is False
-    await client.subscribe(topic_filter, qos)
-    return device
 
 
 @pytest.mark.parametrize("qos", [1, 2])

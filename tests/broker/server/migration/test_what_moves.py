@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.broker.server.migration.site import HERE, numbers
+from tests.broker.server.migration.stories import upgraded
 
 pytestmark = pytest.mark.virtual_time
 
@@ -80,18 +81,6 @@ async def test_progress_in_a_backlog_that_has_moved_outlasts_a_kill(site):
     await asyncio.sleep(3)
     assert list(dict.fromkeys(client.got)) == numbers(0, 600)
     assert len(client.got) < 600 + 50  # half a second of this client
-
-
-async def upgraded(site, device, clients):
-    """Let clients subscribe while a device knows nothing of migration, as release 0.3.0, and restart it."""
-    site[device].clients.router.migration = None
-    for client in clients:
-        await client.connect(device)
-        await client.subscribe("t", 1)
-        await client.leave()
-    await site.publish(device, numbers(0, 3))
-    await site.stop(device)
-    await site.boot(device, 2)
 
 
 async def test_session_from_before_the_upgrade_follows_its_client(site):

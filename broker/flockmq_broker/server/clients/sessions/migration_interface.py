@@ -13,8 +13,7 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.admission.admitted_client import AdmittedClient
     from flockmq_broker.server.clients.sessions.session import Session
-    from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
-    from flockmq_broker.storage.delivery_log.entry import LogEntry, Stamp
+    from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.losses import MigrationStatistics
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
@@ -36,28 +35,6 @@ class MessageTap(ABC):
 
         All taps get the same entry, so copy it before appending it to the log later.
         """
-
-
-class DeliveryTracker(ABC):
-    """Follows the QoS 1 and 2 messages of a session that can migrate."""
-
-    @abstractmethod
-    def admits(
-        self, topic: str, payload: bytes, stamp: Stamp, source: MessageSource | None
-    ) -> bool:
-        """Return whether the session gets a message from the mesh: not if it has had it on another device."""
-
-    @abstractmethod
-    def is_acknowledged(self, topic: str, payload: bytes, stamp: Stamp) -> bool:
-        """Return whether the client has had a message of its backlog on another device, so that it is skipped."""
-
-    @abstractmethod
-    def on_lost(self) -> None:
-        """Note that the session has lost messages which another session of its client may have."""
-
-    @abstractmethod
-    def on_queued(self, serial: int, stamp: Stamp | None) -> None:
-        """Record the journal serial of a message that has entered the session's queue or window."""
 
 
 class MigrationHooks(Protocol):

@@ -68,7 +68,7 @@ from flockmq_broker.storage.store.session_journal import Change, SessionJournal,
 from flockmq_broker.topics.topic_names import forbidden_character
 
 if TYPE_CHECKING:
-    from flockmq_broker.server.clients.sessions.migration_interface import DeliveryTracker
+    from flockmq_broker.server.clients.sessions.delivery_tracker import DeliveryTracker
     from flockmq_broker.storage.delivery_log.entry import Stamp
     from flockmq_broker.storage.delivery_log.reader import LogReader
 

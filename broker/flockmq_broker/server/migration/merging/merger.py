@@ -166,13 +166,20 @@ class SessionMerger:
         host, name, line = self._host, held.session.client_id, source.row.line
         try:
             async with self._slots, held.merge_lock:
-                fetched = await self._absorb(held, source.device, source.row)
+                # A replica that was under way adds nothing to its session.
+                absorbed_epoch = held.absorbed.get((line, source.owner), -1)
+                is_stale = source.row.has is RowKind.COPY and source.row.epoch <= absorbed_epoch
+                fetched = None if is_stale else await self._absorb(held, source.device, source.row)
+                if fetched is not None and source.row.has is RowKind.SESSION:
+                    held.absorbed = {(line, source.owner): source.row.epoch}
         except MigrationError as error:
             logger.info("the sessions of %s cannot be merged yet: %s", name, error)
             return False
         held.pausing.discard((line, source.owner))
         if not held.pausing:
             held.tracker.resume()
+        if is_stale:
+            await self._release_replica(source.device, ReleaseRequest(line, source.owner, 0))
         if fetched is None or not held.is_owned:
             return True
         self._take_packet_ids(held, source, fetched)

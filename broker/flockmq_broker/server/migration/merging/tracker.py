@@ -8,7 +8,7 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.wire.hashes import text_hash
-from flockmq_broker.server.clients.sessions.migration_interface import DeliveryTracker
+from flockmq_broker.server.clients.sessions.delivery_tracker import DeliveryTracker
 from flockmq_broker.server.migration.limits import (
     ENDED_FILTERS_MAX,
     MEET_S,
