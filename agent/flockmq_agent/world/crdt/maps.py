@@ -101,27 +101,6 @@ class NewestMap(Generic[ValueT]):
             self._by_weight = [(entry.weight, key) for key, entry in self._entries.items()]
             heapify(self._by_weight)
 
-    def join(self, other: "NewestMap[ValueT]") -> None:
-        """Add all entries of `other`."""
-        for key, entry in other.items():
-            self.put(key, entry.register, entry.weight)
-        for _ in self.pop_excess():
-            pass
-
-    def canonical(self) -> bytes:
-        """Return equal bytes for equal maps."""
-        return msgspec.msgpack.encode(
-            [
-                (
-                    key,
-                    *entry.register.stamp,
-                    entry.register.canonical(),
-                    entry.weight,
-                )
-                for key, entry in self.items()
-            ]
-        )
-
     def _least(self) -> Weight:
         """Return the least weight, first discarding or correcting stale items until its item is on top of the heap."""
         while True:

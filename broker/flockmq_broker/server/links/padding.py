@@ -163,10 +163,6 @@ class SteadyTransport(asyncio.Transport):
         """Return information about the underlying transport."""
         return self._transport.get_extra_info(name, default)
 
-    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Set when the protocol is paused and resumed."""
-        self._transport.set_write_buffer_limits(high, low)
-
     def pause_reading(self) -> None:
         """Stop reading."""
         self._transport.pause_reading()

@@ -202,6 +202,10 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         """Called when all packets of a read were handled."""
 
     @abc.abstractmethod
+    def _send_disconnect(self, reason: str, code: int) -> bool:
+        """Send DISCONNECT with the reason if the peer's MQTT version supports that. Return whether it was sent."""
+
+    @abc.abstractmethod
     def _release(self) -> None:
         """Release everything but the socket. Called at least once, and may be called again."""
 
@@ -381,10 +385,6 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         """If the peer has closed the connection, wait until all data that it sent before is handled."""
         while self._transport is not None and not self._is_closed and has_closed(self._transport):
             await self._connections.one_removed()
-
-    def _send_disconnect(self, reason: str, code: int) -> bool:  # noqa: ARG002 - for subclasses
-        """Send DISCONNECT with the reason if the peer's MQTT version supports that. Return whether it was sent."""
-        return False
 
     def drop(self, reason: str, code: int | None = UNSPECIFIED_ERROR) -> None:
         """Close at once; unsent bytes are lost. `connection_lost` then releases the rest.
