@@ -38,6 +38,7 @@ class PacketConnection(asyncio.Protocol, abc.ABC):
     def __init__(self, body_bytes_max: int = PACKET_BYTES_MAX) -> None:
         self._parser = packets.PacketParser(body_bytes_max)
         self._transport: asyncio.Transport | None = None
+        self._is_lost = False
         loop = asyncio.get_running_loop()
         self.ready: asyncio.Future[None] = loop.create_future()
         """Done when the connection can be used, or has failed with this error."""
@@ -55,7 +56,8 @@ class PacketConnection(asyncio.Protocol, abc.ABC):
 
     def abort(self) -> None:
         """Close at once. Unsent bytes are lost."""
-        if self._transport is not None:
+        # asyncio's `abort` raises AttributeError once `close` has sent the rest of the buffer and ended the connection.
+        if self._transport is not None and not self._is_lost:
             self._transport.abort()
 
     def pause(self, *, paused: bool) -> None:
@@ -110,6 +112,7 @@ class PacketConnection(asyncio.Protocol, abc.ABC):
 
     def lost(self, error: ConnectionError) -> None:
         """Complete `ready` and `closed`; call it at the end of each `connection_lost`."""
+        self._is_lost = True
         if not self.ready.done():
             self.ready.set_exception(error)
         if not self.closed.done():

@@ -73,3 +73,38 @@ async def test_broker_that_sends_something_else_is_reported():
 
     with pytest.raises(NoDevice, match="closed the connection"):
         await ask(b"\0\0", question)
+
+
+@pytest.mark.virtual_time
+async def test_sending_and_closing_wait_while_the_broker_does_not_read():
+    reads, ended = asyncio.Event(), asyncio.Event()
+    payload, count = bytes(200_000), 50
+
+    async def serve(reader, writer):
+        await reader.read(1024)
+        writer.write(packets.encode_connack(0, ()))
+        await reads.wait()
+        while await reader.read(1 << 20):
+            pass
+        writer.close()
+        ended.set()
+
+    async def send_all(connected):
+        for _ in range(count):
+            await connected.send("a", payload, 0, retained=False)
+
+    async with (
+        await asyncio.start_server(serve, "127.0.0.1", 0) as server,
+        connect(Target("127.0.0.1", server.sockets[0].getsockname()[1])) as connected,
+    ):
+        sending = asyncio.create_task(send_all(connected))
+        await asyncio.sleep(1)
+        assert not sending.done()
+        assert connected.unsent_bytes < 2 * len(payload)
+        reads.set()
+        await sending
+        connected.write(
+            packets.publish_frame(0, packets.string_field("a"), payload * 50, block=b"\0")
+        )
+        assert connected.unsent_bytes, "the command ends before the broker has read everything"
+    await ended.wait()
