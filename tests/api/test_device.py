@@ -7,6 +7,7 @@ import pytest
 
 import flockmq
 from flockmq.testing import LocalFleet
+from flockmq_agent.cli.connection.connect import Target, first_payload
 from tests.support.waiting import DEADLINE_S
 
 
@@ -40,7 +41,7 @@ async def test_device_publishes_and_reads_messages(tmp_path):
         await device.publish("home/lamp", {"on": True}, qos=1, retain=True)
         messages = device.messages("home/#")
         message = await anext(messages)
-        assert (message.json(), message.retained) == ({"on": True}, True)
+        assert (message.json(), message.retained, message.retain) == ({"on": True}, True, True)
     assert [each async for each in messages] == []
 
 
@@ -57,6 +58,39 @@ async def test_changes_begin_with_what_is_known(tmp_path):
         waiting = asyncio.create_task(anext(late, None))
         await asyncio.sleep(0)
     assert await waiting is None
+
+
+async def test_changes_end_with_their_block(tmp_path):
+    async with flockmq.Device(settings(tmp_path), sensor=Gate()) as device:
+        async with device.changes("reading") as changes:
+            await first(changes)
+        await device.publish("flock/v1/town/sensor/lot-1/gate", {"open": False})
+        assert [each async for each in changes] == []
+
+
+async def test_readings_print_as_dictionaries(tmp_path):
+    async with flockmq.Device(settings(tmp_path), sensor=Gate()) as device:
+        await first(device.changes("reading"))
+        assert repr(device.readings) == "{('lot-1', 'gate'): {'open': True}}"
+        assert repr(device.world.snapshot().measurements).startswith("{('lot-1', 'gate'): Heard(")
+
+
+async def test_device_serves_mqtt_on_its_port(tmp_path):
+    async with flockmq.Device(settings(tmp_path)) as device:
+        await device.publish("home/lamp", "on", retain=True)
+        lamp = await first_payload(Target("127.0.0.1", device.port), ["home/lamp"], DEADLINE_S)
+        assert lamp == b"on"
+
+
+@pytest.mark.slow
+async def test_script_calls_a_service_of_a_node():
+    def script(port):
+        with flockmq.connect(f"127.0.0.1:{port}", timeout=DEADLINE_S) as fleet:
+            return fleet.call("kitchen", "add", [2, 3], timeout=DEADLINE_S)
+
+    async with flockmq.Node("kitchen", port=0, site="town") as node:
+        flockmq.Calls(node).serve("add", lambda request: sum(request.json()))
+        assert await asyncio.to_thread(script, node.port) == 5
 
 
 async def test_obstacle_that_has_gone_is_a_change(tmp_path):

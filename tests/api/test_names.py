@@ -1,12 +1,14 @@
 """The package's names: those of earlier releases, those beside a program's own modules, and mistyped ones."""
 
 import logging
+import runpy
 import subprocess
 import sys
 from importlib.util import find_spec
 
 import pytest
 
+import flockmq
 from flockmq import earlier_names
 from flockmq_agent import device
 from flockmq_broker.base.runtime import tasks
@@ -131,3 +133,15 @@ def test_loggers_are_below_the_logger_flockmq(module, caplog):
         module.logger.debug("heard")
     (record,) = caplog.records
     assert record.name in {"flockmq.agent.device", "flockmq.broker.base.runtime.tasks"}
+
+
+def test_completion_offers_the_public_names_before_they_are_imported():
+    assert dir(flockmq) == sorted(flockmq.__all__)
+
+
+def test_command_line_runs_under_its_earlier_module_name(monkeypatch, capsys):
+    monkeypatch.setattr(sys, "argv", ["flockmq", "--version"])
+    with pytest.raises(SystemExit) as ended:
+        runpy.run_module("flockmq.agent.cli", run_name="__main__")
+    assert ended.value.code == 0
+    assert capsys.readouterr().out.startswith("flockmq ")

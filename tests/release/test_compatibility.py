@@ -30,6 +30,7 @@ from flockmq_agent.fleet.history.database import HistoryFile
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.transfer.content_store import ContentStore
 from flockmq_broker.mqtt.client_packets import NEVER_S
+from flockmq_broker.security.authority import certificate_authority
 from flockmq_broker.security.authority.certificate_authority import Authority
 from flockmq_broker.security.identity.member import Moment, Role
 from flockmq_broker.security.trust import Trust
@@ -37,6 +38,7 @@ from flockmq_broker.security.users.passwords import matches
 from flockmq_broker.security.users.users_file import read_users
 from flockmq_broker.storage.store.state_store import Store
 from tests.support.paths import DATA
+from tests.support.program import output_of
 
 RELEASE = DATA / "release-0.1.0"
 MADE_MS = 1_797_765_900_000
@@ -205,6 +207,18 @@ def test_authority_and_identities_of_the_release_still_work(folders):
         trust = Trust(folders / f"identity-{name}", lambda: Moment(MADE_MS, synchronised=True))
         assert (trust.identity.name, trust.identity.role) == (name, role)
         assert trust.adopt_revocations(revoked)
+
+
+def test_backbone_warns_of_a_member_of_the_release_that_has_the_name_of_a_site(
+    folders, monkeypatch
+):
+    """Its certificate has its own name as the common name, which Mosquitto takes for the user name."""
+    # The release had no such check.
+    monkeypatch.setattr(certificate_authority, "check_site_is_no_device", lambda *_: None)
+    with Authority.at(folders / "ca", MADE_MS) as authority:
+        authority.create_identity_folder(folders / "b", "b", Role.DEVICE, MADE_MS, site="lot-1")
+    shown = output_of("fleet", "backbone", "127.0.0.1", cwd=folders)
+    assert "Mosquitto gives device lot-1 the rights of that name" in shown
 
 
 def test_program_with_its_own_listener_can_refuse_plain_links(folders):

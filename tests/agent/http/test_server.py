@@ -13,6 +13,7 @@ from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.interfaces.http_routes import RouteAccess
 from flockmq_agent.http.bodies import body_of
 from flockmq_agent.http.client import client_of
+from flockmq_agent.http.connections import STALLED_S
 from flockmq_broker.security.acl.rights import Right
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.passwords import hash_password
@@ -183,6 +184,35 @@ async def test_client_that_reads_nothing_is_disconnected(tmp_path, monkeypatch):
         writer.write(request_bytes("/stream"))
         await until(lambda: ended, "the end of the stream")
         assert server.report().refused == {"answers left unread": 1}
+        writer.close()
+
+    await run(story, tmp_path, lambda routes: routes.add("GET", "/stream", stream))
+
+
+@pytest.mark.virtual_time
+async def test_client_that_reads_again_keeps_its_connection(tmp_path):
+    chunk, chunks = b"x" * 65_536, 256
+    finished = asyncio.Event()
+
+    async def stream(request):
+        response = web.StreamResponse(headers={"Content-Length": str(len(chunk) * chunks + 1)})
+        await response.prepare(request)
+        for _ in range(chunks):
+            await response.write(chunk)
+        await finished.wait()
+        await response.write(b"!")
+        return response
+
+    async def story(server):
+        reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+        writer.write(request_bytes("/stream"))
+        await asyncio.sleep(STALLED_S / 2)
+        await reader.readuntil(b"\r\n\r\n")
+        for _ in range(chunks):
+            await reader.readexactly(len(chunk))
+        await asyncio.sleep(2 * STALLED_S)
+        finished.set()
+        assert await reader.read(1) == b"!"
         writer.close()
 
     await run(story, tmp_path, lambda routes: routes.add("GET", "/stream", stream))

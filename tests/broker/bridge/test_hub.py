@@ -1,5 +1,6 @@
 """Tests links through a hub: real brokers, and a simulated one that misbehaves."""
 
+import asyncio
 import contextlib
 from random import Random
 
@@ -14,6 +15,7 @@ from flockmq_broker.server.links import manager as links
 from flockmq_broker.server.links.link import Neighbour
 from tests.broker.bridge.brokers import KINDS, FaultyHub, foreign, needs_mosquitto, needs_nats
 from tests.broker.node.fleet import Listener, established, start
+from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.waiting import until
 
 KEY = b"k" * 32
@@ -101,6 +103,34 @@ async def test_no_qos_1_message_is_lost_when_the_hub_restarts(tmp_path, kind):
         await hub.start()
         await until(lambda: len(received.payloads("t")) >= 100, "the rest")
         assert received.payloads("t") == payloads(100)
+
+
+@pytest.mark.virtual_time
+async def test_session_of_a_device_that_has_left_the_hub_is_removed(tmp_path):
+    async with faulty_hub() as hub:
+        a, b = [await start(name, tmp_path, hubs=at(hub)) for name in "ab"]
+        await until(lambda: linked(a, b), "a link through the hub")
+        await b.stop()
+        await until(lambda: not established(a), "the end of the link")
+        assert a.statistics().hubs[0].peers == {"b": False}
+        await asyncio.sleep(peers.FORGET_S + 2 * hubs.ANNOUNCE_S)
+        assert a.statistics().hubs[0].peers == {}
+        await a.stop()
+
+
+async def test_devices_with_steady_links_send_no_padding_through_a_hub(tmp_path):
+    fleet = FleetIdentities(tmp_path)
+    async with faulty_hub() as hub, contextlib.AsyncExitStack() as stack:
+        nodes = []
+        for name in "ab":
+            tls = fleet.tls(name)._replace(steady_kbit_s=200)
+            nodes.append(await start(name, tmp_path / "state", hubs=at(hub), tls=tls))
+            stack.push_async_callback(nodes[-1].stop)
+        await until(lambda: linked(*nodes), "a link through the hub")
+        received = Listener(nodes[1])
+        await publish(nodes[0], range(3))
+        await until(lambda: received.payloads("t") == payloads(3), "all messages")
+        assert max(len(payload) for _, payload in hub.seen) < nodes[0].links.pacer.beat_bytes
 
 
 async def test_direct_link_replaces_the_hub_until_it_is_lost(tmp_path):

@@ -13,6 +13,7 @@ from flockmq_broker.mesh.limits import MS, TOMBSTONE_MS
 from flockmq_broker.mesh.retained.horizon import TombstoneHorizon, horizon_of
 from flockmq_broker.mesh.state_machine import Mesh
 from sim.network import Network
+from tests.broker.mesh.tagged_fleet import CONTROL, TaggedFleet
 
 DAY_MS = 24 * 3600 * 1000
 LINE = [("a", "b"), ("b", "c"), ("c", "d")]
@@ -23,15 +24,20 @@ def fleet(names="abcd", edges=None):
     network = Network(names, edges or [*LINE, ("a", "d")])
     network.run(3_500)
     for name in names:
-        network.publish(name, f"boot/{name}", b"1", qos=1, retained=True)
-        network.run(50)
-        network.kill(name)
-        network.devices[name].disk.settle()
-        network.restart(name)
-        network.run(1_500)
+        make_fresh(network, name)
     network.run(3_000)
     assert not any(is_stale(network, name) for name in names)
     return network
+
+
+def make_fresh(network, name):
+    """Let a device store a value and restart with it."""
+    network.publish(name, f"boot/{name}", b"1", qos=1, retained=True)
+    network.run(50)
+    network.kill(name)
+    network.devices[name].disk.settle()
+    network.restart(name)
+    network.run(1_500)
 
 
 def is_stale(network, name):
@@ -127,6 +133,26 @@ def test_values_of_running_origins_survive_a_long_partition():
     assert asserted == {"a": 1, "b": 0, "c": 1, "d": 0}
     again = network.devices["d"].mesh.retained.get("x/left")
     assert (again.rank, again.origin, again.qos) == (3, "a", 1)
+
+
+def test_values_that_are_published_again_pass_the_checks_of_a_secured_fleet(tmp_path):
+    """The value of a control topic is valid only on a signed lane."""
+    secured = TaggedFleet(tmp_path)
+    network = secured.network
+    for name in "arb":
+        make_fresh(network, name)
+    network.partition([("r", "b")])
+    for topic in (CONTROL, "x"):
+        network.publish(
+            "a", topic, b"1", qos=1, retained=True, priority=0 if topic == CONTROL else 2
+        )
+    network.run(500)
+    advance_days(network)
+    network.heal()
+    network.run(3_000)
+    assert secured.counter("retained_asserted", "a") >= 2
+    assert {CONTROL, "x"} <= network.retained("b").keys()
+    assert secured.violations("r") == secured.violations("b") == []
 
 
 @pytest.mark.parametrize("alive", [True, False])

@@ -268,6 +268,27 @@ async def test_a_history_is_shown_while_its_disk_is_read_only(tmp_path, monkeypa
         await run(second, tmp_path)
 
 
+async def test_problem_of_a_read_only_disk_ends_although_nothing_is_to_be_written(
+    tmp_path, monkeypatch
+):
+    def refused(path, *_):
+        raise OSError(errno.EROFS, "Read-only file system", str(path))
+
+    async def problem_after_a_retry(here):
+        here.recorder._retry_s = 0.0
+        await here.pass_time()
+        return here.recorder.report().problem
+
+    async def story(here):
+        assert await problem_after_a_retry(here) == "Read-only file system"
+        patch.undo()
+        assert await problem_after_a_retry(here) == ""
+
+    with monkeypatch.context() as patch:
+        patch.setattr("flockmq_agent.fleet.history.database.os.open", refused)
+        await run(story, tmp_path)
+
+
 async def test_numbers_that_come_as_text_are_recorded(tmp_path):
     here = Here(tmp_path)
     await here.recorder.start()

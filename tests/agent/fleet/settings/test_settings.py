@@ -178,3 +178,13 @@ async def test_setting_beyond_the_limit_is_refused_and_the_full_table_named(tmp_
         (problem,) = a._parts.get("settings").problems()
         assert problem.what == "the table of settings is full"
         assert problem.why == "most begin with speed-"
+
+
+async def test_setting_is_an_event_in_the_history(tmp_path):
+    settings = {"device": "a", "state": tmp_path, "broker": {"port": 0}, "history": {}}
+    async with Device(settings) as device:
+        await change(device, "speed", "5")
+        events = device._parts.get("history").journal.events
+        await until(
+            lambda: "a program set speed to 5" in [each.text for each in events], "the event"
+        )

@@ -36,3 +36,14 @@ def test_processor_that_stays_hot_is_named(monkeypatch):
     monkeypatch.setattr(mesh_view, "time", SimpleNamespace(monotonic_ns=lambda: next(times_ns)))
     assert view.summary().problems == ()
     assert view.summary().problems == ("a: the CPU is too hot, and slows down",)
+
+
+def test_view_tells_known_and_revoked_devices_from_strangers():
+    world = World(SITE, "a")
+    world.apply_batch([heartbeat("b")], S)
+    view = MeshView(SimpleNamespace(site=SITE), world, lambda: frozenset({"c"}))
+    assert [(view.knows(name), view.is_revoked(name)) for name in "bcd"] == [
+        (True, False),
+        (False, True),
+        (False, False),
+    ]

@@ -1,6 +1,8 @@
 """The Open Inference Protocol over gRPC, on loopback and with certificates of the fleet."""
 
+import asyncio
 import socket
+import ssl
 import time
 from collections import Counter
 
@@ -184,6 +186,48 @@ async def test_other_machines_need_a_certificate_that_is_valid_now(tmp_path):
         with pytest.raises(grpc.aio.AioRpcError):
             await call(channel, "ServerLive")
     await server.stop()
+
+
+async def test_timeout_parameter_reaches_the_service():
+    timeouts = []
+
+    class Noting(Doubles):
+        async def infer(self, name, version, inputs, outputs, timeout_us):
+            timeouts.append(timeout_us)
+            return await super().infer(name, version, inputs, outputs, timeout_us)
+
+    server = GrpcServer(Noting(), "127.0.0.1", 0, Anybody())
+    await server.start()
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
+        for parameters in ({}, {"timeout": {"int64_param": 250_000}}):
+            await call(channel, "ModelInfer", **request(np.float32([[1]]), parameters=parameters))
+    await server.stop()
+    assert timeouts == [None, 250_000]
+
+
+async def test_renewed_certificate_is_used_for_the_next_connection(tmp_path):
+    fleet = FleetIdentities(tmp_path, now_ms=time.time_ns() // 1_000_000)
+    folder, trust = fleet.join("b"), fleet.trust("a")
+    context = ssl.create_default_context(cafile=folder / "ca.pem")
+    context.load_cert_chain(folder / "own.pem", folder / "own.key")
+    context.set_alpn_protocols(["h2"])
+
+    async def presented():
+        _, writer = await asyncio.open_connection(
+            "127.0.0.1", server.port, ssl=context, server_hostname="a"
+        )
+        certificate = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+        writer.transport.abort()
+        return certificate
+
+    server = GrpcServer(Doubles(), "127.0.0.1", 0, MemberAccess(tmp_path / "a", trust))
+    await server.start()
+    before = await presented()
+    renewed = fleet.renew("a", fleet.now_ms)
+    (tmp_path / "a" / "own.pem").write_bytes(renewed)
+    after = await presented()
+    await server.stop()
+    assert before != after == ssl.PEM_cert_to_DER_cert(renewed.decode())
 
 
 async def test_programs_need_a_password_where_mqtt_and_http_need_one(tmp_path, quick_hashes):

@@ -1,6 +1,11 @@
 """What the page has of the fleet."""
 
-from flockmq_agent.http.page.fleet_view import ViewSection
+from flockmq_agent.contract.messages import ModelStatus
+from flockmq_agent.http.page.fleet_view import FleetView, ViewSection
+from flockmq_agent.world.reducer import World
+from flockmq_broker.topics.topic_names import model_status_topic
+from tests.agent.world import world_inputs as inputs
+from tests.agent.world.world_inputs import SITE, WALL_MS, S
 
 
 def test_values_that_were_left_out_come_when_there_is_room():
@@ -14,3 +19,28 @@ def test_values_that_were_left_out_come_when_there_is_room():
     assert section.update(dict(second)) == {}
     assert section.update({"d": "4"}) == {"b": None, "c": None, "d": "4"}
     assert section.left_out == 0
+
+
+def test_models_results_and_readings_become_records_that_change_only_with_what_is_shown():
+    world, view = World(SITE, "a"), FleetView()
+    status = ModelStatus(
+        name="forecast", version="1.2", manifest="0" * 64, sha256="0" * 64, state="failed", reason="too slow",
+        running="1.1", refused={}, at_ms=WALL_MS,
+    )  # fmt: skip
+    topic = model_status_topic(site=SITE, device="j-2", name="forecast")
+    world.apply_batch(
+        [
+            inputs.model(2),
+            inputs.delivered("j-2", inputs.clock(), topic, status),
+            inputs.inference(),
+            inputs.measurement(x_m=1.0),
+        ],
+        S,
+    )
+    changes = view.update(world.snapshot(), S, WALL_MS)
+    assert changes["models"] == {"forecast": "1.2"}
+    assert changes["running"] == {"j-2 forecast": ["failed", "1.2", "1.1", "too slow", {}]}
+    assert changes["decisions"] == {"j-2 forecaster": 1.0}
+    assert changes["readings"] == {"j-2 pose": 1}
+    world.apply_batch([inputs.inference(at=1), inputs.measurement(at=1, x_m=2.0)], S)
+    assert not view.update(world.snapshot(), S, WALL_MS).keys() & {"decisions", "readings"}

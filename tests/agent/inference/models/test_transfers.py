@@ -25,6 +25,7 @@ from flockmq_agent.inference.models.transfer.chunks import (
     transfer_id,
 )
 from flockmq_agent.inference.models.transfer.content_store import ContentStore
+from flockmq_agent.inference.models.transfer.partial_file import PartialFile
 from flockmq_agent.inference.models.transfer.transfers import Transfers
 from flockmq_broker.base.errors import CallFailed
 from flockmq_broker.server.links.manager import LINKS_MAX
@@ -69,6 +70,22 @@ async def test_all_devices_complete_with_few_copies_from_the_first(tmp_path, edg
         assert fleet["a"].store.add(DATA) == CONTENT
         await fetch_all(fleet)
         assert copies_of(fleet["a"]) < copies  # a machine that stalls may cost a chunk or two
+
+
+async def test_failed_sync_of_a_partial_file_ends_the_transfer(tmp_path, monkeypatch):
+    errors = [DiskFailed("Input/output error")]
+
+    def fail_once(partial):
+        """Linux reports an error to one sync only, so the sync at the end would succeed."""
+        if errors:
+            raise errors.pop()
+
+    monkeypatch.setattr(transfers_module, "CHUNKS_SYNC", 2)
+    async with members(tmp_path, [("a", "b")]) as fleet:
+        fleet["a"].store.add(DATA)
+        monkeypatch.setattr(PartialFile, "sync", fail_once)
+        with pytest.raises(DiskFailed, match="Input/output error"):
+            await fleet["b"].transfers.fetch(CONTENT)
 
 
 async def test_neighbour_announces_chunks_that_arrive_after_a_query(tmp_path):

@@ -12,7 +12,7 @@ from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo, WorkerLost
 from flockmq_agent.inference.offload.serving.served_model import JobRefusedError, ServedModel
 from flockmq_agent.inference.offload.wire.tensors import PackedTensor, WireTensorInfo, unpack
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, until
 
 LATER_S = 3600.0
 INT8 = WireTensorInfo((1, 2), "int8", 1.0)
@@ -207,5 +207,20 @@ async def test_input_that_makes_the_output_infinite_is_at_fault_itself():
         with pytest.raises(JobRefusedError) as refused:
             await ask(served)
         assert refused.value.failure == "invalid"
+
+    await run(story)
+
+
+async def test_expected_latency_grows_with_the_requests_that_wait():
+    async def story(served, worker):
+        await ask(served)
+        alone_ms = served.expected_ms
+        assert alone_ms > 0
+        worker.may_run.clear()
+        asked = [asyncio.ensure_future(ask(served, value)) for value in (1, 2, 3)]
+        await until(lambda: served.waiting >= 2, "a queue")
+        assert served.expected_ms == pytest.approx((served.waiting + 1) * alone_ms, rel=0.1)
+        worker.may_run.set()
+        await asyncio.gather(*asked)
 
     await run(story)

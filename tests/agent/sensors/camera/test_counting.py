@@ -138,6 +138,16 @@ def test_detect_shows_boxes_scores_labels_and_zones(shop, tmp_path):
     assert found["objects"][0]["box"] == pytest.approx([0.65, 0.4, 0.75, 0.8], abs=0.01)
 
 
+def test_detect_draws_an_arrow_to_the_right_of_a_line(shop, tmp_path):
+    """The line runs from left to right, so its right side is below it."""
+    out = tmp_path / "seen.png"
+    cv2.imwrite(str(tmp_path / "photo.png"), np.zeros((500, 500, 3), np.uint8))
+    detect(tmp_path, shop | {"lines.entry": LINE}, "--out", str(out))
+    middle = cv2.imread(str(out))[:, 250].any(axis=1)
+    assert middle[355:372].all()
+    assert not middle[328:345].any()
+
+
 def test_detect_turns_the_photo_like_the_camera(shop, tmp_path):
     cv2.imwrite(str(tmp_path / "photo.png"), np.rot90(picture((0.7, 0.8))))
     assert "x 0.65 to 0.75, y 0.40 to 0.80" in detect(tmp_path, shop | {"rotate": 90})

@@ -12,6 +12,7 @@ from flockmq_agent.sensors.camera.detection.detections import (
     match_names,
     overlaps,
     read_label_file,
+    read_labels,
 )
 from flockmq_agent.sensors.camera.detection.label_notations import Labels, labels_of
 
@@ -174,7 +175,7 @@ def test_labels_are_read_in_usual_formats(tmp_path, text, labels):
     path = tmp_path / "labels.txt"
     for encoding in ("utf-8", "utf-16") if text else ("utf-8",):
         path.write_text(text.removeprefix("\ufeff") if encoding == "utf-16" else text, encoding)
-        assert read_label_file(path).fit(None) == labels
+        assert read_labels(path) == labels
 
 
 @pytest.mark.parametrize(

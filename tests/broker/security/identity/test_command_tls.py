@@ -7,7 +7,7 @@ import pytest
 
 from flockmq_agent.cli.commands.messages.pub import pub
 from flockmq_agent.cli.commands.status.report import status
-from flockmq_agent.cli.connection.connect import Target, connect
+from flockmq_agent.cli.connection.connect import Target, connect, listen
 from flockmq_agent.cli.connection.fleet_tls import FleetTls
 from flockmq_agent.cli.connection.password import Login
 from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
@@ -105,3 +105,22 @@ def test_identity_decides_who_may_publish(fleet, tmp_path, role):
             NotAcceptedError, match="refuses the message on home/lamp: not authorized"
         ):
             run(story(), asyncio.new_event_loop)
+
+
+@pytest.mark.parametrize("expected", ["a", "b"])
+async def test_commands_that_listen_check_the_device_too(fleet, tmp_path, expected):
+    """They connect with paho, which does its handshake on a blocking socket."""
+    async with running(("a", tmp_path, fleet.tls("a"))) as (a,):
+        await a.publish("door", b"open", retained=True)
+        target = Target("127.0.0.1", a.link_port, FleetTls(fleet.trust("desk"), expected))
+
+        async def first():
+            async with listen(target) as client:
+                await client.subscribe_all(["door"], 0)
+                return (await anext(client.messages)).payload
+
+        if expected == "a":
+            assert await first() == b"open"
+        else:
+            with pytest.raises(NoDevice, match="expected device b"):
+                await first()

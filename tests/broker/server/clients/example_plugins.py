@@ -23,6 +23,14 @@ class OnlyNames(BaseAuthPlugin):
         return False
 
 
+class RemembersLogins(BaseAuthPlugin):
+    """Accepts everybody, and retains the newest user name."""
+
+    async def authenticate(self, *, session) -> bool:
+        await self.context.retain_message("last/login", session.username.encode(), 1)
+        return True
+
+
 class Secrets(BaseTopicPlugin):
     """Allows topics that contain `secret` only to the user `boss`, and records each question."""
 

@@ -101,3 +101,17 @@ async def test_many_messages_are_stored_anew_over_several_turns(set_clock):
         assert [int(each.payload[-4:]) for each in messages] == [*range(1_000, 2_000), 0]
         left_s = {(each.flags >> EXPIRES_SHIFT) / 1000 - time.time() for each in messages}
         assert 3_500 < min(left_s) < max(left_s) <= 3_601
+
+
+async def test_job_of_a_shared_subscription_is_stored_anew(set_clock):
+    async with running() as node:
+        async with client5(node, values=STAYS) as worker:
+            await worker.subscribe(("$share/workers/t", 1))
+        await node.until(lambda: node.broker.statistics().connections == 0)
+        route(node, 1)
+        with closing(store(node)) as database:
+            set_clock(node)
+            await finished(node)
+            store(node, database)
+            (job,) = [each for stored in SessionTable().load(database) for each in stored.messages]
+        assert 3_500 < (job.flags >> EXPIRES_SHIFT) / 1000 - time.time() <= 3_601

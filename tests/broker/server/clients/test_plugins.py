@@ -426,3 +426,9 @@ def test_plugin_options_are_passed_unchanged(tmp_path) -> None:
     )
     plugins = load(tmp_path / "device.toml").broker.plugins
     assert repr(plugins) == "{'a.B': {'wait': 5.0, 'password_file': '~'}}"
+
+
+async def test_plugin_can_retain_a_value() -> None:
+    async with running(plugins={HERE + "RemembersLogins": {}}, limits=PATIENT) as node:
+        assert await connack(node, username="anna") == 0
+        await node.until(lambda: node.retained == {"last/login": (b"anna", 1)})

@@ -260,3 +260,20 @@ def test_delay_of_a_steady_link_makes_no_device_seem_far(steady, rtt_ms):
     finding._set_round_trip("b", 2)
     (entry,) = finding._book
     assert finding._candidate(entry, {"b": 300}).rtt_ms == rtt_ms
+
+
+async def test_device_that_is_no_longer_announced_is_forgotten_unless_it_has_a_link(tmp_path):
+    async with running([config(tmp_path, "b", kind="ring")]) as [other]:
+        node = await start("a", tmp_path)
+        finding = Neighbourhood(node, NeighbourhoodSettings(site="town", kind="ring"), "127.0.0.1")
+        await finding.start()
+        with closed_port() as port:
+            finding._on_found(Neighbour("b", "127.0.0.1", other.node.port))
+            finding._on_found(Neighbour("c", "127.0.0.1", port))
+            await until(lambda: established(node) == {"b"}, "a link")
+            finding._on_lost("b")
+            finding._on_lost("c")
+            await until(lambda: finding._book.get("c") is None, "that c is forgotten")
+        assert finding._book.get("b") is not None
+        await finding.stop()
+        await node.stop()
