@@ -152,8 +152,8 @@ class MeshState:
         self.stream_names: dict[Stream, Stream] = {}
         """Interned stream names, shared by the vectors of all neighbours."""
         self.vector = VersionVector(self.kept, self.log)
-        self.repair = GapRepair(self.kept, self.peers)
-        self.holes, self.hole_search = Holes(restored, now_ns), HoleSearch(self)
+        self.repair, self.holes = GapRepair(self.kept, self.peers), Holes(restored, now_ns)
+        self.hole_search = HoleSearch(self.holes, self.kept, self.log, self.peers, self.repair)
         self.rebuild = HistoryFetcher(self.kept, self.log)
         self.routes = Routes(self.peers)
         self.flights = Flights()

@@ -24,8 +24,10 @@ from flockmq_broker.mesh.spread.log import gaps_between
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
-    from flockmq_broker.mesh.spread.log import EncodedBundle
-    from flockmq_broker.mesh.state import MeshState
+    from flockmq_broker.mesh.repair.holes import Holes
+    from flockmq_broker.mesh.repair.repair import GapRepair
+    from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
+    from flockmq_broker.mesh.spread.streams import ReliableStream
     from flockmq_broker.mesh.wire.bundle import Position, Span, Stream
     from flockmq_broker.mesh.wire.control import BundleRange, BundleRequest
 
@@ -49,10 +51,27 @@ class _Forwarded:
 class HoleSearch:
     """Sends the searches of one device, and forwards those of others."""
 
-    __slots__ = ("_due_ns", "_pause_ms", "_state", "forwarded")
+    __slots__ = (
+        "_due_ns",
+        "_holes",
+        "_kept",
+        "_log",
+        "_pause_ms",
+        "_peers",
+        "_repair",
+        "forwarded",
+    )
 
-    def __init__(self, state: MeshState) -> None:
-        self._state = state
+    def __init__(
+        self,
+        holes: Holes,
+        kept: dict[Stream, ReliableStream],
+        log: BundleLog,
+        peers: dict[str, Peer],
+        repair: GapRepair,
+    ) -> None:
+        self._holes, self._kept, self._log = holes, kept, log
+        self._peers, self._repair = peers, repair
         self._pause_ms = SEARCH_PAUSE_MS
         self._due_ns = 0
         self.forwarded: dict[Stream, list[_Forwarded]] = {}
@@ -71,48 +90,46 @@ class HoleSearch:
 
     def is_due(self, now_ns: int) -> bool:
         """Return whether it is time for `search`."""
-        return now_ns >= self._due_ns and len(self._state.holes) > 0
+        return now_ns >= self._due_ns and len(self._holes) > 0
 
     def search(self, now_ns: int) -> None:
         """Ask all neighbours for the bundles of all holes."""
-        self._request(list(self._state.peers.values()), self._missing_ranges(), SEARCH_HOPS_MAX)
+        self._request(list(self._peers.values()), self._missing_ranges(), SEARCH_HOPS_MAX)
         self._due_ns = now_ns + self._pause_ms * MS
         self._pause_ms = min(2 * self._pause_ms, SEARCH_PAUSE_MAX_MS)
 
     def _missing_ranges(self) -> list[BundleRange]:
         """Return the holes without what the log has, such as some pieces of a large message."""
-        state = self._state
         return [
             (*stream, *after, *upto)
-            for stream in state.holes.by_stream
-            for hole in state.holes.spans(stream)
-            for after, upto in state.log.gaps(stream, *hole)
+            for stream in self._holes.by_stream
+            for hole in self._holes.spans(stream)
+            for after, upto in self._log.gaps(stream, *hole)
         ]
 
     def _request(self, peers: list[Peer], rows: list[BundleRange], hops: int) -> None:
         for peer in peers:
             if peer.accepts_bundles:
-                for request in self._state.repair.pages(rows, hops):
+                for request in self._repair.pages(rows, hops):
                     peer.send(request)
 
     # The searches of others.
 
     def forward(self, asker: Peer, request: BundleRequest, now_ns: int) -> None:
         """Ask the other neighbours for the ranges of a search that this device has passed but does not hold."""
-        state = self._state
         room = SEARCHES_MAX - sum(map(len, self.forwarded.values()))
         rows: list[BundleRange] = []
         for origin, lane, *numbers in request.ranges:
             stream = (origin, lane)
-            if (kept := state.kept.get(stream)) is None:
+            if (kept := self._kept.get(stream)) is None:
                 continue
             wanted = (numbers[0], numbers[1]), min((numbers[2], numbers[3]), kept.position)
-            for gap in state.log.gaps(stream, *wanted):
+            for gap in self._log.gaps(stream, *wanted):
                 for after, upto in self._join(stream, gap, asker, now_ns)[: room - len(rows)]:
                     forwarded = _Forwarded(after, upto, asker.name, now_ns)
                     self.forwarded.setdefault(stream, []).append(forwarded)
                     rows.append((*stream, *after, *upto))
-        others = [peer for peer in state.peers.values() if peer is not asker]
+        others = [peer for peer in self._peers.values() if peer is not asker]
         self._request(others, rows, min(request.hops, SEARCH_HOPS_MAX) - 1)
 
     def _join(self, stream: Stream, gap: Span, asker: Peer, now_ns: int) -> list[Span]:
@@ -136,7 +153,7 @@ class HoleSearch:
             if each.answered < stored.position <= each.upto:
                 each.answered, each.until_ns = stored.position, now_ns + SEARCH_MS * MS
                 for name in each.askers:
-                    peer = self._state.peers.get(name)
+                    peer = self._peers.get(name)
                     if peer is not None and peer is not sender and peer.accepts_bundles:
                         peer.outbox.add(stored)
 

@@ -26,7 +26,14 @@ from flockmq_broker.server.migration.owned_session import (
     new_random_id,
 )
 from flockmq_broker.server.migration.replication.progress_reports import ProgressReporter
-from flockmq_broker.server.migration.wire import NUMBER_MAX, DirectoryRow, ReplicaStatus, RowKind
+from flockmq_broker.server.migration.replication.release import release_replica
+from flockmq_broker.server.migration.wire import (
+    NUMBER_MAX,
+    DirectoryRow,
+    ReleaseRequest,
+    ReplicaStatus,
+    RowKind,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -65,7 +72,7 @@ class SessionOwner:
         self.is_leaving = False
         """Whether the device is shutting down."""
         self.reports = ProgressReporter(host, channel, directory, reported)
-        self._host, self._directory = host, directory
+        self._host, self._channel, self._directory = host, channel, directory
         self._by_key: dict[int, OwnedSession] = {}
         self._are_sorted: bool = dict(host.take_stored("sorted", bool)).get("", False)
         """Whether the stored sessions without an identity are known to stay on this device."""
@@ -172,7 +179,10 @@ class SessionOwner:
         if not _may_move(session):
             key = None
         if held is not None and held.name.key != key:
-            self._forget(held, RowKind.END)
+            if key is None and not held.is_unclaimed:
+                self._keep_here(held)
+            else:
+                self._forget(held, RowKind.END)
             held = None
         if key is None:
             return
@@ -210,7 +220,7 @@ class SessionOwner:
         if (held := self.sessions.get(session.client_id)) is None:
             return
         if _is_local(topic_filter):
-            self._forget(held, RowKind.END)
+            self._keep_here(held)
         else:
             held.on_filter(topic_filter)
             self.reports.wake()
@@ -253,6 +263,15 @@ class SessionOwner:
         held.name.epoch = epoch
         held.store()
         self._directory.put(held.row)
+
+    def _keep_here(self, held: OwnedSession) -> None:
+        """Let a session stay on this device without ending its lineage, which may go on across a partition."""
+        holder = self._directory.replica_holder
+        is_released = self._directory.can_merge(holder)
+        self._forget(held, RowKind.NOTHING if is_released else RowKind.END)
+        if holder and is_released:
+            request = ReleaseRequest(held.name.line, self._host.device, 0)
+            self._host.spawn(release_replica(self._channel, holder, request))
 
     def _forget(self, held: OwnedSession, kind: RowKind) -> None:
         self._unlist(held, kind)

@@ -217,3 +217,27 @@ async def test_nothing_is_left_of_sessions_that_have_moved_and_expired(site):
     for name in "abc":
         assert (site[name].clients.router.stamp_users, site[name].clients.log.readers) == (0, {})
         assert not site[name]._moving._merger._running
+
+
+async def test_session_on_the_other_side_is_not_ended_by_a_local_filter(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await client.leave()
+    site.cut("a")
+    await asyncio.sleep(3)
+    assert await client.connect("b")
+    await client.subscribe("u", 1)
+    await client.leave()
+    await site.publish("b", [b"0"], "u")
+    assert await client.connect("a")
+    await client.subscribe("local/x", 1)
+    await site.heal(8)
+    assert (site.holders(), site["b"].clients.sessions["c"].waiting) == (["a", "b"], 1)
+
+
+async def test_session_that_subscribes_below_local_leaves_no_replica(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await client.subscribe("local/x", 1)
+    await asyncio.sleep(1)
+    assert site.replicas() == {}

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.wall_clock import is_synchronised
+from flockmq_broker.server.clients.sessions.session_record import NO_RECORD, SessionRecord
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -21,26 +22,12 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.storage.delivery_log.entries import LogEntries
 
-__all__ = ["NO_RECORD", "SessionRecord", "SessionRecords", "today"]
+__all__ = ["SessionRecords", "today"]
 
 logger = get_logger(__name__)
 
 _PREFIX: Final = "session "
 _DAY_S: Final = 86_400
-
-
-class SessionRecord(msgspec.Struct, frozen=True, array_like=True):
-    """The facts about a session's client. They are stored as JSON, since a serial has more than 64 bits."""
-
-    is_established: bool = False
-    """Whether the client has resumed the session, or has stayed connected for a day."""
-    seen_day: int = 0
-    """The day on which an established client last came or left, as `today` counts it."""
-    certificate_serial: int = 0
-    """The serial of the client's certificate; 0 if it has none."""
-
-
-NO_RECORD: Final = SessionRecord()
 
 
 def today() -> int:

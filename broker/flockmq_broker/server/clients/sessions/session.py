@@ -60,7 +60,7 @@ from flockmq_broker.server.clients.queues.queued_message import (
 from flockmq_broker.server.clients.queues.replies import ReplyQueue
 from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.server.clients.sessions.past_subscriptions import PastReplay
-from flockmq_broker.server.clients.sessions.records import NO_RECORD
+from flockmq_broker.server.clients.sessions.session_record import NO_RECORD
 from flockmq_broker.server.ingress import TurnResult
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.statistics import Counters

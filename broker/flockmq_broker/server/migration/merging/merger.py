@@ -28,6 +28,7 @@ from flockmq_broker.server.migration.limits import (
 )
 from flockmq_broker.server.migration.merging.backlog_merge import BacklogMerge
 from flockmq_broker.server.migration.packet_ids import doubtful_ids, ids_in_use
+from flockmq_broker.server.migration.replication.release import release_replica
 from flockmq_broker.server.migration.transfer.fetch import SessionFetch
 from flockmq_broker.server.migration.transfer.restore import record_losses
 from flockmq_broker.server.migration.transfer.search import Source, sources_of
@@ -179,7 +180,9 @@ class SessionMerger:
         if not held.pausing:
             held.tracker.resume()
         if is_stale:
-            await self._release_replica(source.device, ReleaseRequest(line, source.owner, 0))
+            await release_replica(
+                self._channel, source.device, ReleaseRequest(line, source.owner, 0)
+            )
         if fetched is None or not held.is_owned:
             return True
         self._take_packet_ids(held, source, fetched)
@@ -234,13 +237,7 @@ class SessionMerger:
                 return False
             for each in holders:
                 if each != source and each.row.has is RowKind.COPY:
-                    self._host.spawn(self._release_replica(each.device, request))
+                    self._host.spawn(release_replica(self._channel, each.device, request))
         except (MigrationError, StoreFailed):
             return False
         return True
-
-    async def _release_replica(self, device: str, request: ReleaseRequest) -> None:
-        try:
-            await self._channel.call(device, request, bool)
-        except MigrationError as error:  # it is merged when its device announces it again
-            logger.debug("a replica on %s is not released: %s", device, error)

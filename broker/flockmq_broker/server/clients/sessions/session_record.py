@@ -1,0 +1,21 @@
+"""The stored facts about the client of one persistent session; `records.py` keeps them up to date."""
+
+from typing import Final
+
+import msgspec
+
+__all__ = ["NO_RECORD", "SessionRecord"]
+
+
+class SessionRecord(msgspec.Struct, frozen=True, array_like=True):
+    """The facts about a session's client. They are stored as JSON, since a serial has more than 64 bits."""
+
+    is_established: bool = False
+    """Whether the client has resumed the session, or has stayed connected for a day."""
+    seen_day: int = 0
+    """The day on which an established client last came or left, as `records.today` counts it."""
+    certificate_serial: int = 0
+    """The serial of the client's certificate; 0 if it has none."""
+
+
+NO_RECORD: Final = SessionRecord()
