@@ -14,7 +14,10 @@ from tests.support.paths import ROOT
 
 DOCS = ROOT / "docs"
 PAGE = (DOCS / "configuration.md").read_text()
-*SMALL, TOML = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
+SMALL, TABLES = (
+    re.findall(r"```toml\n(.*?)```", part, re.DOTALL) for part in PAGE.split("\n## All keys\n")
+)
+TOML = "\n".join(TABLES)
 OTHER_WAYS = re.sub(
     r"^# (teacher|gate|below|equals|silent_s|sites) =", r"\1 =", TOML, flags=re.MULTILINE
 )
