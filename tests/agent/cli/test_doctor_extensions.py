@@ -3,6 +3,7 @@
 import pytest
 
 from flockmq_agent.cli.commands.doctor.device_toml import check_device_toml
+from tests.agent.inference.engine.onnx_models import regressor
 from tests.support.program import device_toml
 
 PLUGINS = "tests.broker.server.clients.example_plugins"
@@ -23,7 +24,7 @@ def test_plugin_is_loaded(tmp_path, plugin, state):
 
 def test_fallback_model_of_a_camera_that_offloads_is_loaded(tmp_path):
     pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
-    (tmp_path / "broken.onnx").write_text("no model")
+    (tmp_path / "regressor.onnx").write_bytes(regressor((1, 4)))
     (tmp_path / "door.avi").touch()
     (tmp_path / "names.txt").write_text("person")
     camera = f"""
@@ -33,9 +34,9 @@ def test_fallback_model_of_a_camera_that_offloads_is_loaded(tmp_path):
         [sensor.options]
         source = "{tmp_path}/door.avi"
         detector = "objects"
-        model = "{tmp_path}/broken.onnx"
+        model = "{tmp_path}/regressor.onnx"
         labels = "{tmp_path}/names.txt"
         format = "yolo-end2end"
         [ask]
     """
-    assert finding(tmp_path, camera, "broken.onnx").state == "missing"
+    assert finding(tmp_path, camera, "regressor.onnx").state == "missing"

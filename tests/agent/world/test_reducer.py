@@ -468,3 +468,9 @@ def test_alerts_are_kept_until_they_are_deleted(subject):
     assert subject.apply(wrong, 8) is Outcome.INVALID
     subject.apply(deletion(alert("pump", "air", 1), at=9), 9)
     assert not subject.snapshot().alerts
+
+
+def test_result_of_a_model_is_its_newest_one(subject):
+    assert subject.result("j-2", "forecaster") is None
+    subject.apply_batch([inference(at=2), inference(at=1), inference("j-3", at=3)], S)
+    assert subject.result("j-2", "forecaster").clock == clock(2)

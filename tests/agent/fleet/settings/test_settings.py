@@ -6,12 +6,14 @@ import json
 import pytest
 
 from flockmq_agent.cli.commands.model.history import _conflict
-from flockmq_agent.contract.errors import SettingError
+from flockmq_agent.contract.errors import NoDevice, SettingError
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, NeighbourConfig
+from flockmq_agent.core.signed_documents import retained
 from flockmq_agent.device import Device
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
 from flockmq_agent.inference.models.publishing.node_access import NodeAccess
 from flockmq_broker.base.errors import SecretUnusable
+from tests.broker.node.fleet import start
 from tests.support.waiting import until
 
 SPEED = "flock/v1/town/setting/speed"
@@ -188,3 +190,11 @@ async def test_setting_is_an_event_in_the_history(tmp_path):
         await until(
             lambda: "a program set speed to 5" in [each.text for each in events], "the event"
         )
+
+
+async def test_missing_report_of_a_node_in_this_process_names_the_node(tmp_path, monkeypatch):
+    monkeypatch.setattr(retained, "WAIT_S", 0.01)
+    node = await start("bare", tmp_path)
+    with pytest.raises(NoDevice, match="the broker on bare has published no report"):
+        await publish_setting(NodeAccess(node, None), SettingChange("speed", "5", None, ""))
+    await node.stop()

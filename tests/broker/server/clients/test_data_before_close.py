@@ -17,7 +17,7 @@ from flockmq_broker.mqtt import packets
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.transport.lost_transport import LostTransport
-from flockmq_broker.server.transport.sockets import has_closed
+from flockmq_broker.server.transport.sockets import has_closed, peer_address
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.broker.security.identity.nodes import client_context
 from tests.broker.server.clients.clients import UPGRADE
@@ -158,6 +158,26 @@ async def test_device_stops_while_a_lost_client_waits(tmp_path, slices, transpor
         await node.broker.shutdown()
         await ended(node)
         assert WILL not in node.published
+
+
+@pytest.mark.parametrize("reason_sent", [False, True])
+async def test_lost_client_that_waits_can_be_disconnected(tmp_path, slices, reason_sent) -> None:
+    async with device(tmp_path, "tcp") as (node, open_connection):
+        pump = await open_connection()
+        address = pump.socket.getsockname()
+        await lose_while_writing(node, pump, slices, 1500)
+        (stream,) = node.broker._connections.open
+        await until(lambda: isinstance(stream._transport, LostTransport), "the loss")
+        assert peer_address(stream._transport) == address[0]
+        assert stream._transport.get_extra_info("socket") is None, (
+            "its descriptor may be in use again"
+        )
+        if reason_sent:
+            stream.close("a test", reason_sent=True)
+        else:
+            stream.drop("a test")
+        slices(node, FEW_PACKETS_S)
+        await ended(node)
 
 
 @pytest.mark.interpreted

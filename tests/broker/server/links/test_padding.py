@@ -158,6 +158,16 @@ async def test_what_waits_is_written_before_the_connection_closes():
     assert b"last" in data
 
 
+async def test_steady_transport_describes_its_connection_and_cannot_close_one_side():
+    """A half-close would overtake what waits for the next beat."""
+    transport = Transport()
+    transport.get_extra_info = {"peername": ("127.0.0.1", 1)}.get
+    link = steady(transport)
+    assert link.get_extra_info("peername") == ("127.0.0.1", 1)
+    assert link.can_write_eof() is False
+    link.abort()
+
+
 # What the mesh gives to such a link.
 
 
