@@ -54,10 +54,16 @@ def report(*arguments, **options):
 
 
 def test_a_few_seeds_have_no_violations():
-    done = report("--sweep", 0, "--seeds", 3, "--faults", "stop,slow,clock,hub,hubcut")
+    done = report("--sweep", 0, "--seeds", 3, "--seconds", 12, "--faults", WITHOUT_HISTORY)
     assert done["failed"] == []
     assert done["counts"]["moved"]
     assert done["counts"]["received"] > 100
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("first", range(100, 200, 20))
+def test_a_hundred_seeds_have_no_violations(first):
+    assert report("--sweep", 0, "--seed", first, "--seeds", 20)["failed"] == []
 
 
 @pytest.mark.slow
