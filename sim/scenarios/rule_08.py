@@ -8,13 +8,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sim.faults.plants import PLANTS
+from flockmq_broker.mesh.repair import repair
+from sim.faults.plants import PlantedBug
 
 if TYPE_CHECKING:
     from sim.scene import Scene
 
 RULE = "digests have the passed position and the floor; a gap is given up only after a while"
-BUG = PLANTS["gap-given-up-early"]
+BUG = PlantedBug(
+    "a gap that no neighbour can fill is given up at once",
+    "",
+    repair,
+    "GAP_TIMEOUT_AWAY_MS",
+    lambda _: 0,
+)
 
 
 def run(scene: Scene) -> None:
@@ -32,7 +39,7 @@ def run(scene: Scene) -> None:
     network.boot("b")
     network.cut.discard(("b", "d"))
     network.connect(("b", "d"))
-    network.run(4_000)
+    network.run(12_000)
     scene.expect_equal(network.devices["d"].gaps, [], "gaps while no neighbour holds the messages")
     network.heal()
     network.run(4_000)
