@@ -171,7 +171,7 @@ class CutRequest(Struct, array_like=True, tag=4):
     vector: VersionVector
     compared: RetainedVersions = {}
     """The retained values matching the session's filters that the destination recently received by reconciliation.
-    For a merge: the deletions that it knows."""
+    For a merge also the deletions that it knows."""
 
 
 class SessionState(Struct, array_like=True):

@@ -295,3 +295,20 @@ async def test_two_clients_are_told_apart_although_replicas_follow_their_epochs(
     await site.client().connect("b")
     await asyncio.sleep(5)
     assert site.sessions("a").duplicates == ("c on b",)
+
+
+@pytest.mark.parametrize("newer", [b"new", b""])
+async def test_client_that_got_an_older_value_across_a_split_ends_with_the_newer_one(site, newer):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    site.cut("a")
+    await asyncio.sleep(3)
+    await site.publish("b", [b"old"], retained=True)
+    await site.publish("a", [newer], retained=True)
+    for device in "ba":
+        await client.leave()
+        assert await client.connect(device)
+        await asyncio.sleep(0.1)
+    assert client.got == [newer, b"old"]
+    await site.heal()
+    assert client.got[-1] == newer

@@ -16,7 +16,6 @@ from flockmq_broker.server.clients.sessions.migration_interface import is_transf
 from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.limits import CALL_S, PAGE_BYTES, PAGE_MESSAGES
 from flockmq_broker.server.migration.merging.filter_offers import add_filters
-from flockmq_broker.server.migration.merging.history import matches_any
 from flockmq_broker.server.migration.merging.selection import MergeSelection
 from flockmq_broker.server.migration.tap import collected_filters
 from flockmq_broker.server.migration.transfer.fetch import check_room
@@ -79,8 +78,8 @@ class BacklogMerge:
             is_same_lineage=request.line == held.name.line,
         )
         self._other = _Cursor(fetched.reader)
-        self._values: dict[str, bytes] = {}
-        """By topic with a retained value: the payload of the last message that was taken."""
+        self._outdated: dict[str, None] = {}
+        """The topics on which an older message was taken, or whose current value the other session had not sent."""
         self.taken = 0
         """The number of messages that were taken from the other session."""
 
@@ -112,17 +111,27 @@ class BacklogMerge:
 
     async def _select_page(self) -> None:
         """Read the other backlog up to the next messages that are taken."""
-        other, retained = self._other, self._host.mesh.retained
+        other = self._other
         while not other.page and other.has_more:
             entries = await other.read()
             await self._settle()
             vector = self._host.vector()
-            other.page.extend(each for each in entries if self._selection.takes(each, vector))
+            for entry in entries:
+                if is_taken := self._selection.takes(entry, vector):
+                    other.page.append(entry)
+                self._note_value(entry, is_taken=is_taken)
             self.taken += len(other.page)
-            for entry in other.page:
-                # A queued message has lost its RETAIN flag.
-                if (entry.retained or not entry.origin) and retained.get(entry.topic) is not None:
-                    self._values[entry.topic] = entry.payload
+
+    def _note_value(self, entry: LogEntry, *, is_taken: bool) -> None:
+        """Record whether the client may end up with an outdated value on the topic of a message."""
+        value = self._host.mesh.retained.get(entry.topic)
+        # A queued message has lost its RETAIN flag.
+        if value is None or (entry.origin and not entry.retained):
+            return
+        if is_taken and value.payload == entry.payload:
+            self._outdated.pop(entry.topic, None)
+        elif is_taken or value.payload == entry.payload:
+            self._outdated[entry.topic] = None
 
     async def _settle(self) -> None:
         await self._host.catch_up_to({}, CALL_S)
@@ -157,18 +166,12 @@ class BacklogMerge:
                 log.append([merged], min(pages, key=lambda page: _clock(page[0])).popleft())
 
     def _repeat_current_values(self) -> None:
-        """Append the retained values and deletions that the client may lack, or that a taken message has outdated."""
+        """Append the retained values and deletions that the client may lack, or may have got an older value after."""
         host, retained = self._host, self._host.mesh.retained
-        values = {
+        values = self._fetched.state.unsure | {
             topic: (value.clock, bool(value.payload))
-            for topic, payload in self._values.items()
-            if (value := retained.get(topic)) is not None and value.payload != payload
-        }
-        # A subscription has brought the current value, but not a deletion.
-        values |= {
-            topic: (clock, has_payload)
-            for topic, (clock, has_payload) in self._fetched.state.unsure.items()
-            if not (has_payload and matches_any(self._filters, topic))
+            for topic in self._outdated
+            if (value := retained.get(topic)) is not None
         }
         for entry in host.compared.entries(values):
             if is_transferable(entry.topic):

@@ -104,8 +104,10 @@ class SessionFetch:
         title = f"session {request.name} from {self._source} ({opened.loan:x})"
         reader = host.log.open(ReaderKind.ARRIVING, title, stored=False)
         try:
-            values = host.compared.recent if request.merge is None else host.compared.deletions
-            cut = CutRequest(opened.loan, host.vector(), values(tap.matches))
+            values = host.compared.recent(tap.matches)
+            if request.merge is not None:
+                values |= host.compared.deletions(tap.matches)
+            cut = CutRequest(opened.loan, host.vector(), values)
             snapshot: CutResponse = await self._channel.call(
                 self._source, cut, CutResponse, CATCH_UP_S + CALL_S
             )
