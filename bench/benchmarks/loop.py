@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from bisect import bisect
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from bench.common.figures import median, percentile, ratio
@@ -25,10 +26,12 @@ from bench.common.processes import BenchFailed, Processes, free_port
 from bench.common.result import BenchResult
 from bench.loop.roles import COMMAND_TOPIC
 from bench.loop.scene import ACCELERATIONS, COLUMNS, NEAREST, STEP_M, model_file
+from bench.systems.flockmq import FlockmqCompiled
 from bench.systems.mosquitto import Mosquitto, start_brokers
 from bench.systems.zenoh import Zenoh
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
     from pathlib import Path
 
     from bench.common.processes import RoleProcess
@@ -36,6 +39,7 @@ if TYPE_CHECKING:
 __all__ = ["run"]
 
 ROLES: Final = "bench.loop.roles:"
+COMPILED: Final = FlockmqCompiled.name
 ROUNDS: Final = 5
 ROUND_S: Final = 12.0
 SETTLING_PROBES: Final = 10
@@ -53,8 +57,13 @@ class _Row(NamedTuple):
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
     """Measure all systems that are installed, or those in `only`."""
     result, rounds, seconds = BenchResult("loop"), 1 if quick else ROUNDS, 3.0 if quick else ROUND_S
-    starts = {"flockmq": _start_flockmq, "zenoh": _start_zenoh, "mosquitto": _start_mosquitto}
-    missing = {each.name: each.missing() for each in (Zenoh(), Mosquitto())}
+    starts: dict[str, Callable[[Processes], Awaitable[_Row]]] = {
+        "flockmq": _start_flockmq,
+        COMPILED: partial(_start_flockmq, compiled=True),
+        "zenoh": _start_zenoh,
+        "mosquitto": _start_mosquitto,
+    }
+    missing = {each.name: each.missing() for each in (FlockmqCompiled(), Zenoh(), Mosquitto())}
     async with Processes() as processes:
         rows = {}
         for name, start in starts.items():
@@ -76,12 +85,13 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         result.add(name, **figures[name], probes=len(all_ms))
         if missed := len(all_ms) - len(came_ms):
             result.problems.append(f"{name}: {missed} sightings caused no command")
-    ours = figures.pop("flockmq", None)
-    for figure in ("p50_ms", "p99_ms") if ours and figures else ():
-        fastest = min(each[figure] for each in figures.values())
-        result.ratios[f"{figure[:3]}_vs_hand_written"] = ratio(
-            ours[figure] if ours else None, fastest
-        )
+    by_hand = [figures[name] for name in ("zenoh", "mosquitto") if name in figures]
+    for name, prefix in (("flockmq", ""), (COMPILED, "compiled_")):
+        for figure in ("p50", "p99") if name in figures and by_hand else ():
+            fastest = min(each[f"{figure}_ms"] for each in by_hand)
+            result.ratios[f"{prefix}{figure}_vs_hand_written"] = ratio(
+                figures[name][f"{figure}_ms"], fastest
+            )
     return result
 
 
@@ -102,7 +112,7 @@ async def _round(row: _Row, seconds: float) -> list[float | None]:
     return latencies
 
 
-async def _start_flockmq(processes: Processes) -> _Row:
+async def _start_flockmq(processes: Processes, *, compiled: bool = False) -> _Row:
     folder = processes.directory("model")
     await _pack(folder)
     devices: list[RoleProcess] = []
@@ -127,7 +137,8 @@ async def _start_flockmq(processes: Processes) -> _Row:
                 "unsigned": True,
             }
             config["command"] = [{"topic": COMMAND_TOPIC, "min": 0, "max": 100, "fallback": 0}]
-        devices.append(await processes.start_role(name, ROLES + "FlockmqDevice", config=config))
+        role = ROLES + "FlockmqDevice"
+        devices.append(await processes.start_role(name, role, compiled=compiled, config=config))
     port = devices[-1].opened
     await _flockmq(
         "model", "publish", str(folder / "speed-1"), "--port", str(port), "--wait-for", "1"
