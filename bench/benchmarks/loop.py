@@ -7,10 +7,19 @@ by hand on zenoh and on three bridged Mosquittos, with the same tracker and the 
 The systems take turns, so that each meets the same machine. The first probes of a round are left out, while the
 observers agree on their ids. A probe whose command never comes is a problem.
 
-The target is missed by what the hand-written programs leave out. By a trace of single probes, the worker process that
-isolates the model's runtime costs about 0.6 ms, the three turns of the mesh 0.8 ms, checking the scan and its report
-0.5 ms, and updating the world's obstacles and publishing the lease 0.5 ms. Tracking and fusion, which all share, take
-about 2 ms.
+The target is missed by what the hand-written programs leave out. In a trace of a median of 5.6 ms, the time went to:
+
+    0.3 ms    checking and placing the sightings
+    1.3 ms    tracking, which all systems share
+    0.4 ms    publishing the report, until the first device has sent it
+    0.5 ms    the relay
+    0.3 ms    waiting for one of two cores, while the first two devices update their worlds and make obstacle events
+    0.8 ms    receiving and validating the report on the robot, until the model's task runs
+    0.6 ms    the model's input, most of it fusion, which all systems share
+    0.8 ms    the worker process that isolates the model's runtime
+    0.4 ms    the command and its lease, until the client has it
+
+No single function has more than a few per cent. Each step follows a pause, and takes about twice as long as in a loop.
 """
 
 from __future__ import annotations
