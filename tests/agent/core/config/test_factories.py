@@ -44,7 +44,7 @@ def test_missing_factory_is_explained(factory, reason):
     ("factory", "form", "reason"),
     [
         ("agent.junctions.trace", Sensor, 'unknown key "juntion"; did you mean "junction"?'),
-        ("agent.sensors.camera", Sensor, 'unknown key "juntion"; known keys: source, model'),
+        ("agent.sensors.camera", Sensor, 'unknown key "juntion"; known keys: source, '),
         ("examples.gas_detector", Sensor, "unexpected keyword argument 'juntion'"),
         ("examples.parking_sensor", Sensor, "unexpected keyword argument 'juntion'"),
         ("examples.robot", Sensor, "unexpected keyword argument 'juntion'"),

@@ -296,7 +296,10 @@ def publish(via: RequiredVia, backbone: ToBackbone = False, directory: Directory
 
 @ca_app.command()
 def keep(via: RequiredVia, backbone: ToBackbone = False, directory: Directory = CA) -> None:
-    """Keep certificates valid: renew and publish those that are due, every hour until Ctrl-C."""
+    """Keep certificates valid until Ctrl-C.
+
+    Every hour, the certificates that are due are renewed and published.
+    """
     from flockmq_agent.cli.commands.ca import authority as ca
 
     if not backbone:
