@@ -20,6 +20,7 @@ The target is missed by what the hand-written programs leave out. In a trace of 
     0.4 ms    the command and its lease, until the client has it
 
 No single function has more than a few per cent. Each step follows a pause, and takes about twice as long as in a loop.
+The compiled message path does not help at this rate: it receives a single message in 0.35 ms instead of 0.28 ms.
 """
 
 from __future__ import annotations
