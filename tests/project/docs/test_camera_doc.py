@@ -36,8 +36,8 @@ def here(tmp_path, monkeypatch):
     for name in re.findall(r'"(\S+\.tflite)"', PAGE):
         shutil.copy(DATA / "models" / "detector.tflite", name)
     Path("coco_labels.txt").write_text("person\ncar\ntruck\nbus\nmotorcycle\nbicycle")
-    Path("yolox_s.onnx").write_bytes(yolox())
-    Path("coco.txt").write_text("person\ncar\ndog")
+    Path("yolox_nano.onnx").write_bytes(yolox())
+    Path("coco.names").write_text("person\ncar\ndog")
     film("street.avi", [None] * 20)
     return tmp_path
 
