@@ -183,6 +183,22 @@ def test_waiting_jobs_reach_a_later_worker_whatever_the_clocks_show(run, skews_s
     run(story, 0, 2)
 
 
+def test_jobs_that_a_returning_device_gets_by_repair_reach_a_worker_that_joined_meanwhile(run):
+    async def story(fleet):
+        away, other = fleet.devices
+        fleet.worker(away, clean=False)
+        await asyncio.sleep(2)
+        away.crash()
+        await work(fleet, 10)
+        await asyncio.sleep(5)
+        fleet.worker(other)
+        await asyncio.sleep(5)
+        away.start()
+        await end(fleet)
+
+    run(story, 0, 2)
+
+
 def test_only_messages_too_large_for_a_notice_are_not_handed_over(run):
     async def story(fleet):
         old = fleet.worker(fleet.devices[0])

@@ -351,6 +351,9 @@ class SharedSubscriptions:
         origin, clock, late = source
         message = SharedMessage((origin, clock), flags, topic_field, payload, passed_on)
         message.arrived = self._clock()
+        if late:  # a device that has joined since it was published lacks it
+            message.arrived = min(message.arrived, clock)
+            group.copied_before = min(group.copied_before, message.arrived)
         group.offer(message, late=late)
         self._limit_held()
 
