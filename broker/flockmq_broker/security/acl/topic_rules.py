@@ -20,7 +20,7 @@ from enum import Flag
 from typing import Final, NamedTuple
 
 from flockmq_broker.base.errors import UsersUnusable
-from flockmq_broker.mqtt.topic_filters import is_well_formed, levels_overlap
+from flockmq_broker.mqtt.topic_filters import covers, is_well_formed, levels_overlap
 
 __all__ = ["Access", "Acl", "TopicRules"]
 
@@ -61,6 +61,16 @@ class TopicRules(NamedTuple):
                 continue
             if levels_overlap(rule.levels, levels):
                 return rule.access is not Access.DENY
+        return False
+
+    def may_read_some(self, topic_filter: str) -> bool:
+        """Return False if the client may certainly read no topic that matches a filter."""
+        levels = topic_filter.split("/")
+        for rule in self.rules:
+            if rule.access is Access.DENY and covers("/".join(rule.levels), topic_filter):
+                return False
+            if rule.access & Access.READ and levels_overlap(rule.levels, levels):
+                return True
         return False
 
     @property

@@ -1,7 +1,8 @@
 """Decides which topics one client may use, by the rules in the users file and by topic-access plugins.
 
 Decides: rules and plugins must both allow an access. As in Mosquitto, rules allow every subscription, and filter the
-messages instead. Decisions are cached until the client reconnects or rights change; a full cache evicts the oldest.
+messages instead; `may_share` is the exception. Decisions are cached until the client reconnects or rights change; a
+full cache evicts the oldest.
 Assumes: `ask` raises `PluginFailedError` if no plugin can decide. On failure: the client is disconnected, since a
 message must neither be lost nor reach a client that may not see it.
 """
@@ -80,6 +81,13 @@ class TopicAccess:
             assert self._ask is not None, "only plugins leave a decision open"
             decision = self._remember(action, topic, decision=await self._ask(action, topic))
         return decision
+
+    def may_share(self, topic_filter: str) -> bool:
+        """Return whether the rules let the client join a shared subscription to this filter.
+
+        A member that may read nothing would use up the messages that wait for absent members.
+        """
+        return self.rules is None or self.rules.may_read_some(topic_filter)
 
     def forget_decisions(self) -> None:
         """Empty the cache and take the current rules, since the rights have changed."""

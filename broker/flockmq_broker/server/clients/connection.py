@@ -618,7 +618,7 @@ class Connection(ByteStream):
             denied = {
                 topic_filter
                 for topic_filter, _ in client_packets.read_subscribe(body, mqtt5=session.mqtt5)
-                if not await access.decide(SUBSCRIBE, matched_filter(live_filter(topic_filter)))
+                if not await _may_subscribe(access, live_filter(topic_filter))
             }
         except MalformedPacket as error:
             self._close_malformed(error)
@@ -745,3 +745,10 @@ class Connection(ByteStream):
             if will is not None:
                 self._router.wills.discard(will)
         self.close("the client disconnected")
+
+
+async def _may_subscribe(access: TopicAccess, topic_filter: str) -> bool:
+    """Return whether ACL and plugins allow a subscription. Raises PluginFailedError."""
+    matched = matched_filter(topic_filter)
+    is_shared = matched != topic_filter
+    return (not is_shared or access.may_share(matched)) and await access.decide(SUBSCRIBE, matched)

@@ -124,6 +124,37 @@ async def test_rules_hold_for_retained_values_system_topics_and_wills(tmp_path):
         assert node.broker.counters.forbidden == 1
 
 
+@pytest.mark.parametrize("qos", [0, 1])
+async def test_shared_subscription_skips_a_member_that_may_not_read_a_topic(tmp_path, qos):
+    async with (
+        flockmq(tmp_path, ACL) as node,
+        client(node, "admin", **login("admin")) as admin,
+        client(node, "one", **login("bob")) as one,
+        client(node, "two", **login("bob")) as two,
+    ):
+        for member in (one, two):
+            assert await member.subscribe("$share/all/boards/#") == 0
+        for number in range(1, 5):
+            admin.send(
+                packets.publish_frame(qos << 1, packets.string_field(OWN), b"", qos * number)
+            )
+        await admin.rest()
+        assert (len(await one.messages()), await two.messages()) == (4, [])
+
+
+@pytest.mark.parametrize(("user", "topic"), [("bob", HOME), ("anna", ALARM), ("anna", NEWS)])
+async def test_client_that_may_read_no_job_cannot_use_up_those_of_others(tmp_path, user, topic):
+    jobs = f"$share/workers/{topic}"
+    async with flockmq(tmp_path, ACL) as node, client(node, "admin", **login("admin")) as admin:
+        async with client(node, "worker", clean=False, **login("admin")) as worker:
+            await worker.subscribe(jobs, 1)
+        async with client(node, "other", **login(user)) as other:
+            assert await other.subscribe(jobs, 1) == packets.SUBACK_REFUSED
+            assert await passed(admin, other, [topic]) == set()
+            async with client(node, "worker", clean=False, **login("admin")) as worker:
+                assert [each for _, each, _ in await worker.messages()] == [topic]
+
+
 async def test_operator_is_exempt_and_a_viewer_still_writes_nothing(tmp_path):
     users = f"olga operator {MOSQUITTO_7}", f"vera viewer {MOSQUITTO_7}"
     async with flockmq(tmp_path, ACL, *users) as node:

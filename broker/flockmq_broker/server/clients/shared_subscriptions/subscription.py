@@ -386,7 +386,7 @@ class SharedSubscription:
             if not session.takes_shared and (message.qos or not isinstance(session, ProgramMember)):
                 continue  # busy; only a program accepts QoS 0 anyway, since it has a queue
             access = session.access
-            if message.qos and access is not None:
+            if access is not None and (message.qos or not access.asks_plugins):
                 following = (other.topic_field for other in self._ready)
                 if not access.may_receive(message.topic_field, following):
                     if access.is_asking:
