@@ -154,15 +154,16 @@ async def test_quota_that_is_used_up_for_a_long_time_loses_nothing(tmp_path, hab
     monkeypatch.setattr(deferrals, "PASSED_OVER_MAX", 2)
     async with bridged(tmp_path, habits) as (broker, _, node):
         for topic in ("out/a", "out/b"):
-            await publish(node, topic, [b"first"])
+            await publish(node, topic, [b"x"])  # shorter than the next
         await drained(node)
         broker.answer = lambda *_: habits.over_rate
         for topic in ("out/a", "out/b"):
-            await publish(node, topic, numbers(30))
+            await publish(node, topic, numbers(30)[::-1])
         await asyncio.sleep(120)
         broker.answer = lambda *_: None
         await drained(node)
-        assert broker.payloads("out/a") == broker.payloads("out/b") == [b"first", *numbers(30)]
+        for topic in ("out/a", "out/b"):
+            assert broker.payloads(topic) == [b"x", *numbers(30)[::-1]]
 
 
 @pytest.mark.parametrize("seed", range(6))

@@ -19,7 +19,8 @@ MQTT 3.1.1 brokers cannot reject a message: they disconnect. To find such a pois
 at a time once the broker has disconnected SUSPECT_HANG_UPS times with the same message in flight. A message counts as
 rejected after REJECTED_HANG_UPS disconnections in all. It is removed, and so are all queued and future messages on its
 topic that are at least as large. A restarting broker disconnects only once, so nothing is lost then. If the broker has
-accepted a message of that size on that topic before, the cause is rather a quota, and the message is deferred.
+accepted a message on that topic before, and this one is short or no larger, the cause is rather a quota, and the
+message is deferred.
 
 If a retained value is rejected, the broker's previous value is outdated, and is deleted there. This module does no I/O.
 """
@@ -364,7 +365,9 @@ class SendQueue:
             return None
         (packet_id,) = suspects
         message = self._in_flight[packet_id]
-        if len(message.payload) <= self._accepted_bytes.get(message.topic, -1):
+        accepted_bytes = self._accepted_bytes.get(message.topic)
+        is_short = len(message.payload) < TOO_LONG_BYTES
+        if accepted_bytes is not None and (is_short or len(message.payload) <= accepted_bytes):
             if not self.on_deferred(packet_id, Refusal.OVERLOADED, now_ms):
                 return None
             del self._accepted_bytes[message.topic]  # the broker's rules have changed
