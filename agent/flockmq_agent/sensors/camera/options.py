@@ -73,8 +73,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """Time without a detection until an object no longer counts in readings: one missed frame at five a second."""
     frames_per_s: Annotated[float, Meta(gt=0, le=240)] = 5.0
     """Maximum frames per second that the model processes."""
-    rest_ms: Annotated[int, Meta(ge=0, le=20_000)] = 5_000
-    """Maximum time for which the model rests while nothing moves; 0: it examines every frame."""
+    rest_ms: Annotated[int, Meta(ge=0, le=20_000)] | None = None
+    """Maximum time for which the model rests while nothing moves; 0: it examines every frame. See `rest_ns`."""
     deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 1_000
     """Maximum age of a frame when the model becomes free; older frames are skipped."""
     approaches: Annotated[
@@ -105,6 +105,12 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """Threads of the runtime."""
     ttl_ms: Annotated[int, Meta(ge=1_000, le=3_600_000)] = 10_000
     """How long other devices keep an obstacle that is not reported again."""
+
+    @property
+    def rest_ns(self) -> int:
+        """How long the model may rest. By default it does not on a floor, where robots rely on what it sees."""
+        default_ms = 0 if self.floor else 5_000
+        return (default_ms if self.rest_ms is None else self.rest_ms) * 1_000_000
 
 
 def read_camera_options(options: Mapping[str, Any]) -> Options:

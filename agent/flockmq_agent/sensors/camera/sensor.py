@@ -139,7 +139,7 @@ class CameraSensor:
             from flockmq_agent.sensors.camera.best_images import CameraImages  # noqa: PLC0415 - OpenCV: 40 MB
 
             self.pictures = CameraImages(options)
-        self._gate = MotionGate(options.rest_ms * 1_000_000)
+        self._gate = MotionGate(options.rest_ns)
         self._rate = FrameRate(options.frames_per_s)
         self._loop: InferenceLoop[Frame] = InferenceLoop(
             self._detector,

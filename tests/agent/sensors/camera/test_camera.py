@@ -113,6 +113,13 @@ async def test_standing_thing_is_an_obstacle_until_it_leaves(labels):
     await watch(sensor, story)
 
 
+def test_model_rests_on_a_floor_only_if_that_is_set():
+    floor = [[0, 0, 0, 0], [1, 0, 4, 0], [1, 1, 4, 4], [0, 1, 0, 4]]
+    assert options().rest_ns == 5_000_000_000
+    assert options(floor=floor).rest_ns == 0
+    assert options(floor=floor, rest_ms=200).rest_ns == 200_000_000
+
+
 async def test_model_rests_while_nothing_moves_and_nobody_is_forgotten():
     yard = Yard((1, 0, RED))
     sensor = CameraSensor(options(gone_ms=0, rest_ms=20_000), yard.source.open)
