@@ -312,3 +312,17 @@ async def test_client_that_got_an_older_value_across_a_split_ends_with_the_newer
     assert client.got == [newer, b"old"]
     await site.heal()
     assert client.got[-1] == newer
+
+
+async def test_owner_that_absorbs_its_incomplete_replica_awaits_nothing(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await site.publish("b", [b"0"])
+    await site.kill("b")
+    site.cut("a")
+    await site.boot("b", 4)
+    for device in "ba":
+        await client.leave()
+        assert await client.connect(device)
+    await site.heal()
+    assert (site.holders(), site.sessions("a").unmerged, site.lost("a")) == (["a"], (), [])

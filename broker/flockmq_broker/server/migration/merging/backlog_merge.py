@@ -64,7 +64,7 @@ class BacklogMerge:
         self._host, self._held, self._fetched = host, held, fetched
         held.tracker.note_filled()
         own, gaps = held.tracker.history, request.merge.gaps if request.merge else ()
-        self._is_repair = bool(gaps)
+        self._is_repair, self._awaited = bool(gaps), other.awaited
         ended = frozenset(
             each for each in fetched.filters if own.has_ended(each, fetched.state.epoch)
         )
@@ -98,6 +98,11 @@ class BacklogMerge:
                 self._repeat_current_values()
                 history = held.tracker.history
                 self._selection.commit(history, has_lost=state.lost > 0, is_repair=self._is_repair)
+                # What the other session awaits in this lineage, this one has or awaits itself.
+                awaited = {
+                    line: owner for line, owner in self._awaited.items() if line != held.name.line
+                }
+                history.awaited = awaited | history.awaited
                 held.on_merged()
         finally:
             host.router.resume(held.session)

@@ -78,7 +78,6 @@ class MergeSelection:
         """
         other = self._other
         own.merges += 1
-        own.awaited = other.awaited | own.awaited
         own.add_acknowledged(other.acknowledged)
         if not has_lost:
             own.add_collected(self._other_spans)
