@@ -172,12 +172,14 @@ async def test_named_devices_form_a_ring(tmp_path):
 
 
 async def test_next_one_takes_the_place_of_one_that_does_not_answer(tmp_path, monkeypatch):
+    monkeypatch.setattr(neighbourhood, "AWAY_S", 50)  # a busy machine makes no other device away
+    monkeypatch.setattr(neighbourhood, "ON_MESH_S", 600)  # or d and e are dialled as a split part
     async with running([config(tmp_path, name) for name in "bcdef"]) as others:
         mine = config(tmp_path, "a", kind="ring", neighbours=others)
         async with running([mine]) as [device]:
             await until(lambda: established(device.node) == {"b", "f"}, "the two beside it")
             with monkeypatch.context() as patch:
-                patch.setattr(neighbourhood, "AWAY_S", 0.3)
+                patch.setattr(device.node.links, "absent_s", lambda name: 50 * (name == "b"))
                 device.node.fault_switch.silence({"b"})
                 await until(
                     lambda: "c" in device._parts.get("network").neighbourhood._dialled,

@@ -47,7 +47,7 @@ def test_entry_of_a_gateway_or_a_sensor_is_read():
 @pytest.mark.parametrize(
     ("notes", "found"),
     [
-        ([["barn", [1, 2], [3, 4], AT_MS, 1]], [("barn", (1, 2), (3, 4), AT_MS, 1)]),
+        ([["barn", [1, 2], [3, 4], AT_MS, 1]], [("barn", (1, 2), (3, 4), AT_MS, 1, [])]),
         (["damaged"], []),
     ],
 )
