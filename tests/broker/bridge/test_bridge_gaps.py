@@ -208,6 +208,7 @@ async def test_gateway_that_ends_within_a_gap_is_followed_with_few_repeats(tmp_p
         if goes_on == "a":
             await site.start("a")
         await site.sent(goes_on)
+        await until(lambda: 719 in site.received, "the readings behind the gap")
         assert [*dict.fromkeys(site.received)] == [*range(720)]
         repeated = gaps.STORE_READINGS if goes_on == "a" else UNREPORTED_MAX
         assert len(site.received) <= 720 + repeated + 2 * IN_FLIGHT_MAX

@@ -71,9 +71,8 @@ def test_devices_share_obstacles_and_run_the_published_model(fleet):
     fleet.run("docker compose run --rm operator forecaster-2")
     for device in DEVICES:
         until_models(fleet, device, "2")
-    assert "forecaster  2     2            active" in fleet.run(
-        "docker compose exec j-1-1 flockmq model status"
-    )
+    shown = fleet.run("docker compose exec j-1-1 flockmq model status")
+    assert "forecaster 2 2 active" in " ".join(shown.split())
     fleet.run(
         "docker compose run --rm --entrypoint flockmq operator model rollback forecaster --host j-1-1 "
         "--identity /var/lib/flockmq/identity"

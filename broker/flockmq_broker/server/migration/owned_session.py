@@ -102,7 +102,8 @@ class OwnedSession:
         """The vector up to which no message waits in the log."""
         self._in_log, self._in_queue = Checkpoints(), Checkpoints()
         """Checkpoints, numbered by log position and by journal serial respectively."""
-        session.uses_log |= session.output is None  # see `SessionOwner.on_left`
+        # See `SessionOwner.on_left`. An unclaimed session keeps its queue, which an earlier release can read.
+        session.uses_log |= session.output is None and not self.is_unclaimed
         self.store()
         self.tracker.store()
 
