@@ -87,10 +87,11 @@ export class CameraDialog {
     field?.select();
     clearTimeout(this.timer);
     this.copy.disabled = true;
-    const mine = (this.timer = setTimeout(async () => {
+    const mine = setTimeout(async () => {
       const answer = await settingsOf(shapes);
       if (mine === this.timer) this.showSettings(answer);
-    }, CHECK_MS));
+    }, CHECK_MS);
+    this.timer = mine;
   }
 
   row(shape) {

@@ -33,7 +33,8 @@ export class CameraView {
   /** Start or stop asking for frames. The device encodes and sends none while nobody asks. */
   async watch(isWatched) {
     if (isWatched === Boolean(this.watching)) return;
-    const mine = (this.watching = isWatched && {});
+    const mine = isWatched && {};
+    this.watching = mine;
     this.heard = performance.now();
     while (mine && this.watching === mine) {
       let pause = this.everyMs;
