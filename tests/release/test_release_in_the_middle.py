@@ -157,6 +157,7 @@ async def test_release_skips_the_padding_of_steady_links(release, tmp_path):
         for number in range(9):  # more beats than the bad frames that would close the link
             await a.publish("t", b"%d" % number, qos=1)
             await until(lambda wanted=b"%d" % number: wanted in received.payloads("t"), "a message")
+        await until(lambda: ("t", b"8") in client.received, "the last message at the old device")
         client.close()
         assert lost == []
         assert [payload for topic, payload in client.received if topic == "t"] == received.payloads(
