@@ -57,7 +57,7 @@ class Scene:
         self.crossed: Counter[tuple[str, int]] = Counter()
         """The number of crossings since the start, by (line, direction)."""
         self._crossed_by_kind: Counter[Crossing] = Counter()
-        """The same for each kind. The model's classes limit its size."""
+        """The number of crossings for each kind of object. The model's classes limit its size."""
         self._wanted: tuple[str, ...] = ()
         """Kinds that readings always count."""
         self._kinds: EvictionPolicy = EvictionPolicy(KINDS_MAX)

@@ -50,7 +50,7 @@ class Pace:
         self._busy_until_s = 0.0
         """When all messages so far would have been sent at the permitted rate."""
         self._fresh_until_s = 0.0
-        """The same for QoS 0 messages alone, at half the rate."""
+        """When the QoS 0 messages so far would have been sent at half the permitted rate."""
         self._slowed_s = -math.inf
         self._slowed_to = math.inf
         """The messages a second that were permitted at `_slowed_s`."""

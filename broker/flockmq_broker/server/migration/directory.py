@@ -58,7 +58,7 @@ class SessionDirectory:
         self._heard_from: set[str] = set()
         """The devices that have sent a notice since the start. Bounded by the number of names in the mesh."""
         self._not_merging: set[str] = set()
-        """Those of them that run release 0.4.0."""
+        """The devices in `_heard_from` that run release 0.4.0."""
         self._count = 0
         self._changed: dict[int, DirectoryRow] = {}
         self._is_whole_due = self._asks = self._is_scheduled = False
