@@ -13,7 +13,7 @@ device sets its own threshold (`tune_gc`)."""
 def main() -> None:
     """Run the command. Skipping garbage collection during imports and at exit saves 30 ms (measured)."""
     gc.set_threshold(OBJECTS_MAX)
-    from flockmq_agent.cli.start import main as run  # noqa: PLC0415 - its imports take most of the time
+    from flockmq_agent.cli.start import main as run  # noqa: PLC0415 - the threshold must be set before the imports
 
     try:
         run()

@@ -363,19 +363,19 @@ class Device(Startable):
 
     @cached_property
     def _streams(self) -> MessageStreams:
-        from flockmq_agent.core.program_api.streams import MessageStreams  # noqa: PLC0415 - see above
+        from flockmq_agent.core.program_api.streams import MessageStreams  # noqa: PLC0415 - only Python programs need it
 
         return self._close_with_device(MessageStreams(self.node))
 
     @cached_property
     def _link_watch(self) -> LinkWatch:
-        from flockmq_agent.core.program_api.link_watch import LinkWatch  # noqa: PLC0415 - see above
+        from flockmq_agent.core.program_api.link_watch import LinkWatch  # noqa: PLC0415 - only Python programs need it
 
         return self._close_with_device(LinkWatch(self.node))
 
     @cached_property
     def _changes(self) -> WorldChanges:
-        from flockmq_agent.world.changes import WorldChanges  # noqa: PLC0415 - see above
+        from flockmq_agent.world.changes import WorldChanges  # noqa: PLC0415 - only Python programs need it
 
         return self._close_with_device(WorldChanges(self.world, self.node.subscribe))
 

@@ -29,7 +29,7 @@ class GasDetector:
 
     def read_ppm(self) -> int:
         """Return the concentration of methane."""
-        return random.randint(0, 2 * self._alarm_ppm)  # noqa: S311 - no secret
+        return random.randint(0, 2 * self._alarm_ppm)  # noqa: S311 - simulated values are no secrets
 
     async def observations(self) -> AsyncIterator[Observation]:
         """Yield a concentration once per period.

@@ -26,7 +26,7 @@ class ParkingSensor:
     def __init__(self, seed: int, period_s: float = 1.0) -> None:
         if not 0 < float(period_s) < math.inf:
             raise ValueError(f"period_s is {period_s}; write seconds above 0")
-        self._random = random.Random(seed)  # noqa: S311 - no secret
+        self._random = random.Random(seed)  # noqa: S311 - simulated values are no secrets
         self._period_s = float(period_s)
         self._taken = [PLACES, 0, 0, 0]
 

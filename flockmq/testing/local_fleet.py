@@ -144,7 +144,7 @@ class LocalFleet(Startable):
                 other machines' brokers: identity, neighbours, discovery, hubs and bridges.
             sensor: As for `Device`.
         """
-        from flockmq_agent.device import Device  # noqa: PLC0415 - it takes a while, and many tests need only nodes
+        from flockmq_agent.device import Device  # noqa: PLC0415 - the import is slow, and many tests need only nodes
 
         self._check_runs()
         given = config if isinstance(config, Config) else load(config)

@@ -1,1 +1,1 @@
-"""What a device does with its knowledge: rules with their commands and webhooks, and Home Assistant's entities."""
+"""The actions of a device: rules with their commands and webhooks, and Home Assistant's entities."""

@@ -49,7 +49,7 @@ def main() -> None:
 def _run_command(arguments: list[str]) -> None:
     """Run any command through typer."""
     from flockmq_agent.cli.connection.defaults import use_defaults  # noqa: PLC0415 - a device needs none
-    from flockmq_agent.cli.program import program  # noqa: PLC0415 - typer
+    from flockmq_agent.cli.program import program  # noqa: PLC0415 - `flockmq run` starts without typer
 
     if (
         arguments[-1:] == ["-h"] and "--" not in arguments
@@ -63,7 +63,7 @@ def _run(config: str) -> None:
     """Run a device until it is stopped."""
     path = expanded(config)
     start_early_fork_server(path)
-    from flockmq_agent.cli.commands.device.serve import run_device  # noqa: PLC0415 - after the fork
+    from flockmq_agent.cli.commands.device.serve import run_device  # noqa: PLC0415 - the fork server must not inherit these modules
 
     run_device(path)
     sys.exit(0)
@@ -74,7 +74,7 @@ def _report_full_disk(error: OSError) -> None:
 
     An error without a file name concerns standard output.
     """
-    from flockmq_broker.api.runtime import is_disk_fault  # noqa: PLC0415 - its imports
+    from flockmq_broker.api.runtime import is_disk_fault  # noqa: PLC0415 - the module is slow to import
 
     if not is_disk_fault(error):
         raise error

@@ -1,1 +1,1 @@
-"""What all parts of a device share: configuration, interfaces, the part framework, reports and problems."""
+"""The code that all parts share: configuration, interfaces, the part framework, reports and problems."""

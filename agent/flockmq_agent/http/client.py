@@ -30,13 +30,13 @@ class HttpClient(NamedTuple):
 
     @property
     def is_confined(self) -> bool:
-        """Whether the ACL gives the client only some topics. HTTP and gRPC, which show all, are then closed to it."""
+        """Whether the ACL limits the client's topics. HTTP and gRPC show all topics, so they refuse such a client."""
         access = self.admitted.access
         return access is not None and access.rules is not None and not access.rules.allow_everything
 
     @property
     def limit(self) -> str:
-        """Says what the client is limited to, for a request that it lacks the right for."""
+        """The message that tells the client what it may do, for a request that it lacks the right for."""
         if self.is_confined:
             return f"{self.name} may only use its topics in the ACL, over MQTT"
         return f"{self.name} may only read"

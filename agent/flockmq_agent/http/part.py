@@ -1,6 +1,6 @@
 """The part that serves health, metrics, the live page and the routes of other parts over HTTP."""
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 

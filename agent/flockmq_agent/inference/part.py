@@ -1,6 +1,6 @@
 """The inference part: a device's own model, the model versions that it tracks, and offloading."""
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 

@@ -5,7 +5,7 @@ set one camera would remove the obstacles of another. A sensor that fails is res
 disturbing the others. A program that publishes scans (`floor/scans.py`) becomes a sensor with its first scan.
 """
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 __all__ = ["SensorsPart"]
 
 SCAN_NAME_CHARACTERS_MAX: Final = 15
-"""As for the name of a sensor, which must leave room for the ids of its obstacles."""
+"""Maximum length of a scan's name. Like a sensor's name, it must leave room for the ids of its obstacles."""
 SILENCE_CHECK_S: Final = 5.0
 """Interval between `SilentReadingsEvent`s; equal to the interval at which sensor states are published."""
 

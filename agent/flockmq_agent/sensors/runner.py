@@ -85,7 +85,7 @@ class SensorRunner:
         self._device = device
         self._sensor = sensor
         self.source = type(sensor).__module__
-        """What the status names as the source of a sensor that has no report of its own."""
+        """The source that the status shows for a sensor without a report of its own."""
         self._take = take
         self._has_name = has_name
         self._loop_share = SensorThrottle(device)

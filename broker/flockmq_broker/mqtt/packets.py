@@ -33,7 +33,7 @@ from flockmq_broker.mqtt.reason_codes import (
 )
 
 OVERSIZED: Final = 0
-"""Not an MQTT type: a PUBLISH that was too long to keep. Its body has only the topic and the packet id."""
+"""A pseudo packet type for a PUBLISH that was too long to keep. Its body has only the topic and the packet id."""
 CONNECT: Final = 1
 CONNACK: Final = 2
 PUBLISH: Final = 3

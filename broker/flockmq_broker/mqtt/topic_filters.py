@@ -36,7 +36,7 @@ def is_valid_filter(topic_filter: str) -> bool:
 def covers(wide: str, narrow: str) -> bool:
     """Return whether each topic that matches the second filter also matches the first."""
     if wide.startswith("$") or narrow.startswith("$"):
-        return wide == narrow  # a shared subscription gets messages of its own
+        return wide == narrow  # a shared subscription gets its own copies
     left = iter(narrow.split("/"))
     for level in wide.split("/"):
         if level == "#":

@@ -112,7 +112,7 @@ class TrustStatistics(NamedTuple):
 
 
 class Trust:
-    """What one device trusts: the fleet's authority, its own certificate, and the revocation list.
+    """The trust store of one device: the fleet's authority, its own certificate, and the revocation list.
 
     Args:
         directory: The device's identity folder.

@@ -180,7 +180,7 @@ class CredentialUpdater:
 
     def is_signed(self, topic: str, payload: bytes) -> bool:
         """Return whether a message on a topic that `needs_signature` is signed by an operator."""
-        rank = place(topic, payload, 1, True).rank  # noqa: FBT003 - as `place` is called everywhere
+        rank = place(topic, payload, 1, True).rank  # noqa: FBT003 - `place` takes its arguments by position
         device = self._node.device
         return self._authenticator is not None and self._authenticator.may_publish(
             device, topic, payload, rank

@@ -35,7 +35,7 @@ class Delivered(msgspec.Struct, frozen=True, gc=False):
     made_ns: int = 0
     """When it was published, on this device's monotonic clock; 0 if it does not expire."""
     properties: bytes = b""
-    """Its MQTT 5 properties for subscribers, encoded (flockmq_broker/mqtt/properties.py)."""
+    """The message's MQTT 5 properties for subscribers, encoded (flockmq_broker/mqtt/properties.py)."""
 
     @property
     def qos(self) -> int:

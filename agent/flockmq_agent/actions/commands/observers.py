@@ -76,7 +76,7 @@ class RequiredObservers:
         ]
 
     def _ends_ns(self, name: str) -> Iterator[int]:
-        """Yield until when each source that answers to a name counts."""
+        """Yield, for each source that matches a name, the time until which it counts as present."""
         device, _, sensor = name.partition("/")
         observers = self._observers(name)
         for each in filter(self._sees, observers):

@@ -4,7 +4,7 @@ Each command that leaves the device also has a will with its fallback. Devices o
 fall back when a lease ends; the will reaches the subscribers of earlier releases.
 """
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ __all__ = ["CommandsPart"]
 LASTS_S: Final = 3.0
 """A fallback is a problem once it has lasted this long. A shorter one, as when a radio stalls, is only counted."""
 START_S: Final = 10.0
-"""The same after the start, while the model loads and the observers are found."""
+"""The time that replaces LASTS_S after the start, while the model loads and the observers are found."""
 ANNOUNCE_S: Final = 0.25
 """Minimum time between two `Resources` messages that a switch to or from a fallback causes."""
 WILL_KEEP_ALIVE_S: Final = 1

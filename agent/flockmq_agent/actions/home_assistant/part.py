@@ -9,7 +9,7 @@ templates are fixed, and `values.py` escapes field names.
 Source: https://www.home-assistant.io/integrations/mqtt/#mqtt-discovery
 """
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 
@@ -288,7 +288,7 @@ def _machine() -> str:
 
 def _page_url(http: HttpConfig | None) -> str | None:
     """Return the URL of the device's live page; None if it is unknown or other machines cannot reach it."""
-    everywhere = ("0.0.0.0", "::", "")  # noqa: S104 - compared only
+    everywhere = ("0.0.0.0", "::", "")  # noqa: S104 - the address is compared, not bound
     if http is None or not http.port or is_loopback(http.host):
         return None
     host = _own_address() if http.host in everywhere else http.host

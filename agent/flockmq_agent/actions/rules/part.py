@@ -5,7 +5,7 @@ rules, and one that may lead to an action causes an evaluation at once. So does 
 on a budget. While a flood has used that up, messages are not checked, and the rules are evaluated every `FLOOD_S`.
 """
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ FLOOD_S: Final = 0.2
 CHECKS_PER_S: Final = 1_000
 """The budget, and the largest burst. A check takes about 3 us, so this is 0.3 % of a core."""
 EVALUATION_CHECKS: Final = 25
-"""What an evaluation takes from the budget."""
+"""The fixed cost of one evaluation, in checks of the budget CHECKS_PER_S."""
 DEBT_MAX: Final = CHECKS_PER_S * FLOOD_S
 """Messages that are not checked count too, so that a lasting flood is never checked. This debt is repaid in the first
 quiet interval."""

@@ -46,7 +46,7 @@ OPERATOR: Final = "j-1-0"
 """The device through which an operator publishes model version 2."""
 KILLED: Final = "j-1-2"
 CUT_OFF: Final = frozenset({"j-1-0", "j-2-1", "j-1-2"})
-"""One side of the partition."""
+"""The devices on one side of the network partition."""
 TTL_MS: Final = 60_000
 """Lifetime of an obstacle, in wall time."""
 SITE: Final = "city"

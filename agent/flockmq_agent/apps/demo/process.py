@@ -1,4 +1,4 @@
-"""What every demo does as a process: it stops at a signal, and turns errors into one line and an exit status.
+"""Runs a demo as a process, which stops at a signal, and turns errors into one line and an exit status.
 
 A problem that the user can fix has status 2; a device that exits or does not answer has status 1.
 """

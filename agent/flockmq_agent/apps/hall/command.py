@@ -37,7 +37,7 @@ __all__ = ["HallOptions", "demo"]
 HEADLESS_OPENING_S: Final = 40.0
 """The default time before the first fault in a headless run. The robots cross the walkway ten times in it."""
 LIVE_OPENING_S: Final = 20.0
-"""The same in a live demo: long enough to open the page."""
+"""The default time before the first fault in a live demo: long enough to open the page."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""What a sensor sees: shelves and walls end every line of sight."""
+"""Computes a sensor's field of view, in which shelves and walls end every line of sight."""
 
 from __future__ import annotations
 

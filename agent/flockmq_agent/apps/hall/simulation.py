@@ -78,7 +78,7 @@ class Person(NamedTuple):
 
 
 FIRST_PERSON: Final = Person(4.6, -1.3)
-"""The same for every seed: this person steps into the lane of robot-1 just as the robot would pass at full speed."""
+"""A person who, with every seed, steps into the lane of robot-1 just as the robot would pass at full speed."""
 
 
 @dataclass(slots=True)
@@ -93,7 +93,7 @@ class Robot:
     speed_mps: float = 0.0
     driven_m: float = 0.0
     _turn_rad: float = 0.0
-    """What is left of a turn."""
+    """The angle by which the robot still has to turn."""
 
     @property
     def pose(self) -> Pose:
@@ -127,13 +127,13 @@ class Hall:
     """
 
     def __init__(self, seed: int) -> None:
-        random = Random(seed)  # noqa: S311 - no secret
+        random = Random(seed)  # noqa: S311 - simulated values are no secrets
         round_m = 2 * (WALKWAY.east - WALKWAY.west + WALKWAY.north - WALKWAY.south)
         self._people = [FIRST_PERSON] + [
             Person(random.uniform(0, round_m), random.uniform(*WALKING_MPS) * (-1) ** number)
             for number in range(PEOPLE - 1)
         ]
-        self._noise = {name: Random(f"{seed} {name}") for name in DEVICES}  # noqa: S311 - no secret
+        self._noise = {name: Random(f"{seed} {name}") for name in DEVICES}  # noqa: S311 - simulated values are no secrets
         self._fixed_outlines = {name: self.view(name).outline() for name in CAMERAS}
         self.robots = {name: Robot(x, LANES[name], to) for name, (x, to) in STARTS.items()}
         self.time_s = 0.0

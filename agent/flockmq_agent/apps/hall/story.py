@@ -44,7 +44,7 @@ CUT_S: Final = 6.0
 CHECK_S: Final = 0.05
 KILLED: Final = "robot-2"
 CUT_OFF: Final = ("camera-2", "robot-3")
-"""One side of the partition. Each side lacks a camera."""
+"""The devices on one side of the network partition. Each side lacks a camera."""
 OBJECTS: Final = f"local/flockmq/floor/{SITE}/objects"
 
 

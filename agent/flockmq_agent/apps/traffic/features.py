@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from flockmq_agent.contract.payloads.junction import APPROACHES as APPROACHES  # noqa: PLC0414 - exported
+from flockmq_agent.contract.payloads.junction import APPROACHES as APPROACHES  # noqa: PLC0414 - the alias re-exports the name
 
 PHASES: Final = 4
 HISTORY_S: Final = 64  # a little more than one signal cycle

@@ -68,7 +68,7 @@ WAIT_S: Final = 10.0
 UNIDENTIFIED_WAIT_S: Final = 3.0
 """Timeout for the report if the broker has not identified itself. Release 0.1.0 sends its report immediately."""
 LIMITED_HINT: Final = "; if an ACL or a plugin hides the device's topics, connect as an operator"
-"""Ends the message about a broker that sends nothing: a client cannot tell that from missing rights."""
+"""Advice for a broker that sends nothing, since a client cannot tell an idle broker from missing rights."""
 _UNSUPPORTED_VERSION: Final = 132
 _WRONG_PASSWORD: Final = 134
 _NOT_AUTHORIZED: Final = 135
@@ -145,7 +145,7 @@ def target_of(
         raise ConfigError("--expect is checked by TLS; add --identity with your identity folder")
     is_other_user = "FLOCKMQ_USER" in os.environ and not is_default("user", user)
     if is_other_user and is_default("password_file", password_file):
-        password_file = None  # it has the default user's password
+        password_file = None  # the default file has the default user's password
     login = None
     if user is not None or password_file is not None:
         from flockmq_agent.cli.connection.password import read_login
@@ -176,7 +176,7 @@ async def connect(
         NotAcceptedError: `mqtt5_for` is given, and the device does not support MQTT 5.
     """
 
-    def client(mqtt5: bool, password: str | None) -> DeviceClient:  # noqa: FBT001 - as called below
+    def client(mqtt5: bool, password: str | None) -> DeviceClient:  # noqa: FBT001 - the callback is called by position
         return DeviceClient(
             target.host,
             target.port,
@@ -215,7 +215,7 @@ async def listen(
     if session.expiry_s not in {None, NEVER_S}:
         mqtt5_for = "--session-expiry-interval"
 
-    def client(mqtt5: bool, password: str | None) -> AbstractAsyncContextManager[ListeningClient]:  # noqa: FBT001 - as called below
+    def client(mqtt5: bool, password: str | None) -> AbstractAsyncContextManager[ListeningClient]:  # noqa: FBT001 - the callback is called by position
         return listening(
             mqtt5=mqtt5,
             hostname=target.host,

@@ -44,8 +44,8 @@ def use_defaults(path: Path | None = None) -> None:
     path = path or expanded(os.environ.get("XDG_CONFIG_HOME") or "~/.config") / FILE
     if not exists(path):
         return
-    from flockmq_agent.core.config.error_messages import ValidationExplainer  # noqa: PLC0415 - many people have no such file
-    from flockmq_agent.core.config.file import read_table  # noqa: PLC0415 - the same
+    from flockmq_agent.core.config.error_messages import ValidationExplainer  # noqa: PLC0415 - many people have no defaults file
+    from flockmq_agent.core.config.file import read_table  # noqa: PLC0415 - many people have no defaults file
 
     try:
         defaults = msgspec.convert(whole_numbers(read_table(path)), _Defaults)

@@ -70,8 +70,8 @@ class _Line:
 
     def show(self) -> None:
         """Show the line until it is removed."""
-        from rich.console import Console  # noqa: PLC0415 - most commands are done before they need it
-        from rich.live import Live  # noqa: PLC0415 - as above
+        from rich.console import Console  # noqa: PLC0415 - most commands end before they need rich
+        from rich.live import Live  # noqa: PLC0415 - most commands end before they need rich
 
         self._live = Live(
             console=Console(file=self._stream),
@@ -89,9 +89,9 @@ class _Line:
             self._live.stop()
 
     def _render(self) -> RenderableType:
-        from rich.progress_bar import ProgressBar  # noqa: PLC0415 - as above
-        from rich.table import Table  # noqa: PLC0415 - as above
-        from rich.text import Text  # noqa: PLC0415 - as above
+        from rich.progress_bar import ProgressBar  # noqa: PLC0415 - most commands end before they need rich
+        from rich.table import Table  # noqa: PLC0415 - most commands end before they need rich
+        from rich.text import Text  # noqa: PLC0415 - most commands end before they need rich
 
         text, share = self._describe()
         passed_s = time.monotonic() - self._began_s

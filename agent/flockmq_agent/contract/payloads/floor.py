@@ -151,7 +151,7 @@ class Landmark(Payload, frozen=True):
 
 
 class FloorLayout(Payload, frozen=True, omit_defaults=True):
-    """What one device's `[floor]` says about a frame. Every device knows the zones of all."""
+    """A frame's layout, from the `[floor]` of one device. Every device knows the zones of all devices."""
 
     frame: Frame
     zones: Annotated[dict[Id, Polygon], Meta(max_length=ZONES_MAX)] = msgspec.field(

@@ -25,7 +25,7 @@ Label: TypeAlias = Annotated[str, Meta(min_length=1, max_length=LABEL_CHARACTERS
 
 
 class LabelMean(msgspec.Struct, frozen=True, gc=False):
-    """What a device has learnt about one label."""
+    """The mean that a device has learnt from the examples of one label."""
 
     examples: Annotated[int, Meta(ge=1, le=EXAMPLES_MAX)]
     """The number of examples."""

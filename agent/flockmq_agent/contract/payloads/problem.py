@@ -40,7 +40,7 @@ class Problem(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     kind: Short
     """The category, in one word, such as `sensor`."""
     what: Text
-    """What is wrong."""
+    """The symptom: what is wrong."""
     level: Short = BAD
     """`failing`, `bad` or `note`."""
     device: Short = ""
@@ -50,6 +50,6 @@ class Problem(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     why: Text = ""
     """The reason, as far as it is known."""
     do: Text = ""
-    """What to do."""
+    """The remedy: what an operator should do."""
     for_s: Annotated[int, Meta(ge=0, le=FOR_S_MAX)] = 0
     """How long the problem has existed, in seconds."""

@@ -1,4 +1,4 @@
-"""The states of a model version, as sentences have them."""
+"""Phrases that describe the state of a model version in a sentence."""
 
 from typing import Final
 

@@ -17,7 +17,7 @@ _ENCRYPTED: Final = {
     **dict.fromkeys(("mqtts", "ssl", "tls", "https"), True),
 }
 """Whether each URL scheme implies TLS."""
-_SHORT: Final = {"127.1": "127.0.0.1", "0": "0.0.0.0"}  # noqa: S104 - compared only
+_SHORT: Final = {"127.1": "127.0.0.1", "0": "0.0.0.0"}  # noqa: S104 - the address is compared, not bound
 """Accepted abbreviations of IPv4 addresses. Others are mostly typing errors: 192.168.10 would mean 192.168.0.10."""
 _SHOWN_MAX: Final = 80
 """Maximum characters of an invalid address quoted in an error message."""

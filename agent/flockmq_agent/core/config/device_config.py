@@ -465,7 +465,7 @@ def _loop_problem(config: Config) -> str:
         where = f"[[bridge]] {host}:{port}"
         if name := neighbours.get((_numeric(host), port)):
             return f"{where} is [[neighbour]] {name} as well; remove one"
-        everywhere = ("0.0.0.0", "::", "") if is_loopback(host) else ()  # noqa: S104 - compared only
+        everywhere = ("0.0.0.0", "::", "") if is_loopback(host) else ()  # noqa: S104 - the address is compared, not bound
         for address in (_numeric(host), *everywhere):
             if key := own.get((address, port)):
                 return f"{where} is this device itself ({key}); change one of the ports"

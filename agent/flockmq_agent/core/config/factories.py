@@ -110,6 +110,7 @@ def _import(name: str) -> ModuleType:
         return importlib.import_module(name)
     except ModuleNotFoundError as error:
         current = current_name(name)
-        if current == name or not f"{name}.".startswith(f"{error.name}."):  # it lacks another one
+        # The error stands if the module was not renamed, or if one of its own imports is missing.
+        if current == name or not f"{name}.".startswith(f"{error.name}."):
             raise
     return importlib.import_module(current)

@@ -83,7 +83,7 @@ class ModelRejected(InferenceError):
 
 
 class NoRoom(InferenceError):
-    """Not enough memory for the model or its tensors; retry later."""
+    """There is not enough memory for the model or its tensors; retry later."""
 
 
 class LoadTimeoutError(InferenceError):

@@ -27,7 +27,7 @@ __all__ = [
 ]
 
 ImageAccess: TypeAlias = Literal["device", "fleet"]
-"""Who may see images: only this device, or the whole fleet."""
+"""The audience that may see images: only this device, or the whole fleet."""
 
 
 class BestImage(NamedTuple):
@@ -44,7 +44,7 @@ Points: TypeAlias = tuple[tuple[float, float], ...]
 
 
 class Geometry(msgspec.Struct, frozen=True):
-    """What a camera's owner has drawn into its image: the options with these names."""
+    """The shapes that are drawn into a camera's image. Each field has the camera option of the same name."""
 
     zones: dict[str, Points] = {}
     lines: dict[str, Points] = {}
@@ -61,11 +61,11 @@ class SeenObject(msgspec.Struct, frozen=True):
     box: tuple[float, float, float, float]
     """Left, top, right and bottom, as shares of the image."""
     lost: bool
-    """Whether the object was missed for so long that it does not count."""
+    """Whether the object has gone undetected for so long that it is no longer counted."""
 
 
 class SensorView(msgspec.Struct, frozen=True):
-    """What a sensor has made of one frame."""
+    """A sensor's results for one frame, as a live view shows them."""
 
     frame: int
     """The frame's capture time in milliseconds of the sensor's monotonic clock, which tells frames apart."""

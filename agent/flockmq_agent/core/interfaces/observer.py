@@ -25,7 +25,7 @@ class Observer:
             published_ns: The time just before the event was published.
         """
 
-    def obstacle_applied(self, origin: str, key: str, applied_ns: int, rebuild: bool) -> None:  # noqa: FBT001 - by position, as all of them
+    def obstacle_applied(self, origin: str, key: str, applied_ns: int, rebuild: bool) -> None:  # noqa: FBT001 - observers are called by position
         """Called when the world has applied another device's obstacle event."""
 
     def decided(self, latency_ns: int) -> None:
@@ -37,5 +37,5 @@ class Observer:
     def model_active(self, name: str, version: str, sha256: str) -> None:
         """Called when a model version starts to run."""
 
-    def link_changed(self, peer: str, up: bool, at_ns: int) -> None:  # noqa: FBT001 - by position, as all of them
+    def link_changed(self, peer: str, up: bool, at_ns: int) -> None:  # noqa: FBT001 - observers are called by position
         """Called when a link to a neighbour goes up or down."""

@@ -93,7 +93,7 @@ class FloorDetection(NamedTuple):
 
 
 class FloorScan(NamedTuple):
-    """What a sensor knows about a scan besides its sightings. All coordinates are on the floor."""
+    """The details of a scan besides its sightings. All coordinates are on the floor."""
 
     pose: tuple[float, float, float] | None = None
     """The sensor's x, y and heading in radians during the scan; default: from `[floor]`."""
@@ -112,7 +112,7 @@ class FloorScan(NamedTuple):
 
 
 class Observation(NamedTuple):
-    """What a sensor measured at one moment."""
+    """A sensor's measurement at one moment."""
 
     captured_ns: int
     """The time of the measurement, from `time.monotonic_ns()`."""

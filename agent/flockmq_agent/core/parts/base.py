@@ -67,7 +67,7 @@ class Part:
         """
         return {}
 
-    def current(self, topic_filter: str) -> CurrentValues:  # noqa: ARG002 - for those that override it
+    def current(self, topic_filter: str) -> CurrentValues:  # noqa: ARG002 - subclasses use the argument
         """Return topic, payload and QoS of the messages that a new subscriber receives besides retained values."""
         return ()
 

@@ -121,7 +121,7 @@ class ModelActiveEvent(PartEvent, frozen=True):
 
 
 class ResourcesChangedEvent(PartEvent, frozen=True):
-    """What a part adds to `Resources` has changed, such as the models that it serves, so they are published at once."""
+    """A part's fields in `Resources`, such as the models that it serves, have changed and must be published now."""
 
 
 class NoteEvent(PartEvent, frozen=True):

@@ -102,7 +102,7 @@ class _Guard:
             began_s = time.monotonic()
             try:
                 return await run()
-            except Exception as error:  # noqa: BLE001 - whatever it is, the others go on
+            except Exception as error:  # noqa: BLE001 - one part's failure must not stop the others
                 self.note(error)
             has_worked = time.monotonic() - began_s > PAUSE_S_MAX
             pause_s = PAUSE_S if has_worked else min(max(PAUSE_S, 2 * pause_s), PAUSE_S_MAX)
@@ -145,7 +145,7 @@ class PartSupervisor:
         for guard in self._guards.values():
             try:
                 await guard.start()
-            except Exception as error:  # noqa: BLE001 - whatever it is, the others go on
+            except Exception as error:  # noqa: BLE001 - one part's failure must not stop the others
                 guard.note(error)
                 guard.spawn(guard.name, partial(guard.repeat, guard.start, PAUSE_S))
 
@@ -181,7 +181,7 @@ class PartSupervisor:
             for guard, listener in listeners.get(classify(message.topic).name, ()):
                 try:
                     listener(message, outcome)
-                except Exception as error:  # noqa: BLE001 - `with` would cost two calls for each message
+                except Exception as error:  # noqa: BLE001 - the guard records it; `with` would cost two calls per message
                     guard.note(error)
 
     def emit(self, event: object) -> None:
@@ -189,7 +189,7 @@ class PartSupervisor:
         for guard, listener in self._listeners.get(type(event), ()):
             try:
                 listener(event)
-            except Exception as error:  # noqa: BLE001 - as above
+            except Exception as error:  # noqa: BLE001 - the guard records it; `with` would cost two calls per event
                 guard.note(error)
 
     def has_listeners(self, event: type) -> bool:

@@ -350,10 +350,10 @@ class NodeReport(msgspec.Struct, frozen=True):
     last_problem: str = ""
     last_problem_ago_s: float | None = None
     defects: dict[str, str] = {}
-    """By task that has failed because of a bug: its exception."""
+    """The exception of each task that has failed because of a bug, by task name."""
     name_problem: str = ""
     missing: dict[str, int] = {}
-    """By origin: how many messages are missing at least, and are delivered if they turn up."""
+    """A lower bound of the number of missing messages, by origin. They are still delivered if they turn up."""
     last_loss: str = ""
     retained: RetainedUse = RetainedUse()
     dial_failures: dict[str, str] = {}

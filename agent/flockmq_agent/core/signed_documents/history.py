@@ -79,7 +79,7 @@ class FailedManifest(msgspec.Struct, frozen=True):
 
     sha256: str
     state: Literal["failed", "rolled-back"]
-    """As published on `model-status/`."""
+    """The version's state, as published on `model-status/`."""
     reason: str
 
 

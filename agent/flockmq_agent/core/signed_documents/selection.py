@@ -46,7 +46,7 @@ VALUE_CHARACTERS: Final = 100
 """Maximum length of a setting's value in its history."""
 _UNSIGNED: Final = "nobody"
 _UNVERIFIED: Final = "an operator (not checked)"
-"""The signer of a signed document if there is no identity with which to verify it."""
+"""The value of `Document.signer` for a signed document if there is no identity with which to verify it."""
 
 
 class DocumentRefusedError(Exception):
@@ -98,7 +98,7 @@ class Document(NamedTuple):
 
     @property
     def publisher(self) -> str:
-        """Who has published the document, as the subject of a sentence."""
+        """The publisher's name for the start of a message: "operator NAME", or "someone else" if it is unverified."""
         return "someone else" if self.signature is None else self.signer
 
 

@@ -295,7 +295,7 @@ class HistoryFile:
         summaries: defaultdict[int, defaultdict[int, list[ValueSummary]]]
         summaries = defaultdict(lambda: defaultdict(list))
         columns = "low, mean, high" if by_hour else "content"
-        block = f"SELECT {columns} FROM block WHERE id = ?"  # noqa: S608 - one of two constants
+        block = f"SELECT {columns} FROM block WHERE id = ?"  # noqa: S608 - `columns` is one of two constants
         hours = "SELECT id, at FROM hour WHERE at > ? AND at <= ?"
         for hour, start in self._connection.execute(hours, (since - HOUR, until)).fetchall():
             for slot in slots:

@@ -1,6 +1,6 @@
 """The part that keeps a device's history: events and latencies for the live page, and readings with `[history]`."""
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 

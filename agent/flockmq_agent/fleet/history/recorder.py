@@ -194,7 +194,7 @@ class HistoryRecorder:
 
     # On the event loop.
 
-    def _claim_slot(self, path: str, is_item: bool = False) -> bool:  # noqa: FBT001, FBT002 - a private helper
+    def _claim_slot(self, path: str, is_item: bool = False) -> bool:  # noqa: FBT001, FBT002 - only this class calls the method
         if path in self._paths:
             return True
         if len(self._paths) < (ITEMS_UNTIL if is_item else VALUES_MAX):
@@ -268,7 +268,7 @@ class HistoryRecorder:
         paths: Collection[str],
         since: int,
         until: int,
-        by_hour: bool,  # noqa: FBT001 - an executor passes no names
+        by_hour: bool,  # noqa: FBT001 - an executor passes no keywords
     ) -> dict[str, dict[int, ValueSummary]]:
         try:
             return self._opened().read(paths, since, until, by_hour=by_hour)

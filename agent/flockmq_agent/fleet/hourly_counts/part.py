@@ -6,7 +6,7 @@ sighting, because a missing result would reveal that nobody was there. The only 
 all relevant sensors were silent. That decision depends on the sensors' state, never on the count.
 """
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 

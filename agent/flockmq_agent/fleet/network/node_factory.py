@@ -48,7 +48,7 @@ def identity_from(config: Config) -> TlsAt | None:
     tls = config.tls
     if tls is None:
         return None
-    from flockmq_broker.api.security import load_device_identity  # noqa: PLC0415 - only with an identity
+    from flockmq_broker.api.security import load_device_identity  # noqa: PLC0415 - only devices with an identity need it
 
     folder, strength = Path(tls.identity), TagStrength(tls.tags)
     return load_device_identity(

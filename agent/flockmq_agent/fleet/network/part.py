@@ -1,6 +1,6 @@
 """The part that discovers neighbours, answers traces, and applies the fleet authority's credential updates."""
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class NetworkPart(Part):
         self.trust = tls.trust if tls is not None else None
         self.credentials: CredentialUpdater | None = None
         if tls is not None:
-            from flockmq_broker.api.security import CredentialUpdater  # noqa: PLC0415 - only with an identity
+            from flockmq_broker.api.security import CredentialUpdater  # noqa: PLC0415 - only devices with an identity need it
 
             self.credentials = CredentialUpdater(context.node, tls.trust, config.site, tls.seals)
         host = config.broker.host if config.tls is None else config.tls.host

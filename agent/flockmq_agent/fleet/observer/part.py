@@ -1,6 +1,6 @@
 """The part that forwards a device's events to a program's `Observer`, such as the demo's."""
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 

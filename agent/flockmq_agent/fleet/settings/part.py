@@ -1,6 +1,6 @@
 """The part that handles a device's settings. It loads them lazily, because most fleets have none."""
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 

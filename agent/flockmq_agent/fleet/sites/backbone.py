@@ -420,7 +420,7 @@ class BackboneConnection:
         except Refused as error:  # the next connection delivers it again
             logger.warning("%s: backbone message not published: %s", self._node.device, error)
 
-    def _listen(self, topic_filter: str, start: bool) -> None:  # noqa: FBT001 - a callback
+    def _listen(self, topic_filter: str, start: bool) -> None:  # noqa: FBT001 - the callback is called by position
         """Subscribe to a filter at the backbone, or unsubscribe."""
         self._execute([Subscribe([topic_filter]) if start else Unsubscribe([topic_filter])])
 
@@ -460,4 +460,4 @@ class BackboneConnection:
 
 def _rank(topic: str, payload: bytes) -> int:
     """Return the counter of a signed document."""
-    return place(topic, payload, 1, True).rank  # noqa: FBT003 - as `place` is called everywhere
+    return place(topic, payload, 1, True).rank  # noqa: FBT003 - `place` takes its arguments by position

@@ -4,7 +4,7 @@ Only gateways may deliver messages of remote sites (`flockmq_broker/node/site_fi
 package are imported only when the device has a remote subscription or is a gateway.
 """
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 

@@ -128,13 +128,13 @@ class RemoteSiteView:
                 continue
             kind = classify(topic).name
             if kind == "model":
-                # These manifests are addressed to the site, and may be older than what its devices report.
+                # The manifests on `model/` are addressed to the site, and may be older than what its devices report.
                 continue
             is_heard = is_heard or kind == "heartbeat"
             self.received += 1
             origin = parse(topic).get("device", "")
             is_state = _is_state(topic, payload)
-            batch.append(Delivered(origin, 0, self.received, 0, topic, payload, is_state, False))  # noqa: FBT003 - as the mesh makes them
+            batch.append(Delivered(origin, 0, self.received, 0, topic, payload, is_state, False))  # noqa: FBT003 - `Delivered` is built by position, as in the mesh
         if is_heard:
             self._note_heartbeat(now_ns)
         (self._next or self._world).apply_batch(batch, now_ns)
@@ -157,4 +157,4 @@ class RemoteSiteView:
 
 def _is_state(topic: str, payload: bytes) -> bool:
     """Return whether a message is retained."""
-    return place(topic, payload, 1, True).retained  # noqa: FBT003 - as `place` is called everywhere
+    return place(topic, payload, 1, True).retained  # noqa: FBT003 - `place` takes its arguments by position

@@ -1,6 +1,6 @@
 """The part that collects the reports and problems of all parts, and publishes them for `flockmq status`."""
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 

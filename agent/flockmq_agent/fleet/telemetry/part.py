@@ -1,6 +1,6 @@
 """The part that publishes a device's periodic messages: heartbeat, presence, counts, links and resources."""
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The part that serves the Open Inference Protocol: over HTTP, and over gRPC if `grpc_port` is set."""
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 
@@ -74,8 +74,8 @@ def _grpc_server(context: PartContext, service: OpenInference) -> GrpcServer | N
     # Without this setting, gRPC logs a line for each process that the device starts.
     os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "False")
     try:
-        from flockmq_agent.http.kserve.grpc_access import MemberAccess, ProgramAccess  # noqa: PLC0415 - takes 24 MB
-        from flockmq_agent.http.kserve.grpc_server import GrpcServer  # noqa: PLC0415 - as above
+        from flockmq_agent.http.kserve.grpc_access import MemberAccess, ProgramAccess  # noqa: PLC0415 - gRPC takes 24 MB
+        from flockmq_agent.http.kserve.grpc_server import GrpcServer  # noqa: PLC0415 - gRPC takes 24 MB
     except ImportError as error:
         raise ConfigError(
             f"grpc_port in [http] needs gRPC, which is not installed ({error}); pip install grpcio protobuf"

@@ -32,8 +32,8 @@ async def send_camera_settings(request: web.Request) -> web.Response:
 
 def _settings(drawn: Geometry) -> dict[str, Any]:
     """Check a drawing, which may take a tenth of a second."""
-    from flockmq_agent.sensors.camera.geometry.homography import floor_grid  # noqa: PLC0415 - it needs numpy
-    from flockmq_agent.sensors.camera.options import Options, check_geometry  # noqa: PLC0415 - it needs numpy
+    from flockmq_agent.sensors.camera.geometry.homography import floor_grid  # noqa: PLC0415 - devices without a camera need not load numpy
+    from flockmq_agent.sensors.camera.options import Options, check_geometry  # noqa: PLC0415 - devices without a camera need not load numpy
 
     try:
         check_geometry(Options(source=0, **msgspec.structs.asdict(drawn)))

@@ -137,7 +137,7 @@ class LiveFeed:
 
     def _open(self, page: _PageQueue) -> None:
         if not self._pages:
-            self._on_watched(True)  # noqa: FBT003 - as the callbacks of the node
+            self._on_watched(True)  # noqa: FBT003 - the callback is called by position
             self._view = self._new_view()
             self._task = start_task(self._run(), "live pages")
         self._pages[page] = None
@@ -149,7 +149,7 @@ class LiveFeed:
         if not self._pages and self._task is not None:
             self._task.cancel()
             self._full = None
-            self._on_watched(False)  # noqa: FBT003 - as above
+            self._on_watched(False)  # noqa: FBT003 - the callback is called by position
 
     async def _run(self) -> None:
         while True:

@@ -72,7 +72,7 @@ class SiteQueries:
         """Whether a page is open, so that topics are being collected."""
         return self._topics.is_watched
 
-    def watch(self, watched: bool) -> None:  # noqa: FBT001 - a callback
+    def watch(self, watched: bool) -> None:  # noqa: FBT001 - the callback is called by position
         """Start collecting when the first page opens, or stop when the last one closes."""
         self._cache.clear()
         self._topics.watch(watched)

@@ -57,7 +57,7 @@ class RemoteSitePage:
         self.answers = SiteQueries(self._site.snapshot, TopicTree(self._site))
         self.live = LiveFeed(self._site, clock, self._journal, self._watch)
 
-    def _watch(self, watched: bool) -> None:  # noqa: FBT001 - a callback
+    def _watch(self, watched: bool) -> None:  # noqa: FBT001 - the callback is called by position
         self.answers.watch(watched)
         if watched:
             self._site.begin()

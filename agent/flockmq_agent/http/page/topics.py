@@ -69,7 +69,7 @@ class TopicTree:
         self._clear()
         node.subscribe(self._on_messages)
 
-    def watch(self, watched: bool) -> None:  # noqa: FBT001 - a callback
+    def watch(self, watched: bool) -> None:  # noqa: FBT001 - the callback is called by position
         """Start collecting values, or stop and discard them."""
         self.is_watched = watched
         self._clear()
@@ -90,7 +90,7 @@ class TopicTree:
             if slash:
                 after = bisect_left(topics, prefix + name + _AFTER_SLASH, at, end)
             if after - at > 1:
-                shared = commonprefix([topics[at], topics[after - 1]])  # noqa: RUF071 - cut at a slash below
+                shared = commonprefix([topics[at], topics[after - 1]])  # noqa: RUF071 - the prefix is cut at a slash below
                 branch = shared[len(prefix) : shared.rindex("/") + 1]
                 rows.append({"name": branch, "topics": after - at})
             else:

@@ -438,7 +438,7 @@ class Learner:
 
     async def _aggregate(self) -> None:
         """Aggregate and test all labels, yielding after each: one label takes milliseconds in a large fleet."""
-        while self._votes.refresh():  # noqa: ASYNC110 - it computes
+        while self._votes.refresh():  # noqa: ASYNC110 - the loop computes, and does not poll
             await asyncio.sleep(0)
         for _ in self._own.test(self._votes):
             await asyncio.sleep(0)

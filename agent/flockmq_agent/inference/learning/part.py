@@ -1,6 +1,6 @@
 """The part that lets people teach labels to a device. Without `[learn]`, it answers requests with an error."""
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 

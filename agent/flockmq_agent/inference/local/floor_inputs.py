@@ -42,7 +42,7 @@ NEAREST_MAX: Final = 256
 GRID_SIDE_MAX: Final = 128
 """Maximum rows or columns of a grid. A grid is computed for each decision, on the device's event loop."""
 COLUMNS: Final = ("x", "y", "vx", "vy", "distance", "bearing", "error", "age", "present")
-"""What `of` may name."""
+"""The columns that the option `of` may name."""
 DEFAULT_COLUMNS: Final = ["x", "y", "vx", "vy", "present"]
 NEAREST_EXAMPLE: Final = '{ nearest = 4, kinds = ["person"], of = ["x", "y", "present"] }'
 GRID_EXAMPLE: Final = "{ grid = [32, 32], cell_m = 0.25 }"
@@ -171,7 +171,7 @@ class FloorReader:
 
 
 def _check_detectable(setting: str, kinds: frozenset[str], floor: Floor) -> None:
-    """Raise InputRefused if all observers list their kinds, and none lists any of these."""
+    """Raise InputRefused if every observer lists the kinds that it detects, and none detects a wanted kind."""
     coverages = floor.coverages
     if kinds and len(coverages) == len(floor.observers) and all(each.kinds for each in coverages):
         detected = {kind for each in coverages for kind in each.kinds}

@@ -323,7 +323,7 @@ class OwnModel:
                 measured: Any = self._features.outcome(observation)
                 if measured is not None:  # a number, a list or an array
                     outcome = np.ravel(measured).astype(float).tolist()
-        except Exception as error:  # noqa: BLE001 - that must not stop the sensor
+        except Exception as error:  # noqa: BLE001 - a failure must not stop the sensor
             self._loop.refuse_nowait(self._features_failed(error))
             return
         if outcome is not None:

@@ -307,7 +307,7 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     labels_file: Content | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="labels")
     """See `labels`."""
     cases: Annotated[tuple[Case, ...], Meta(max_length=CASES_MAX)] = ()
-    """What the version must do. A manifest also has the cases that it inherits from the manifest before it."""
+    """The test cases that the version must pass, including those that the manifest inherits from its predecessor."""
 
     def __post_init__(self) -> None:
         """Refuse contradictions."""

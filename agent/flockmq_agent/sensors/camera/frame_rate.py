@@ -15,10 +15,10 @@ from flockmq_agent.core.problems.finding import ProblemFinding
 __all__ = ["FrameRate"]
 
 COUNTING_MIN: Final = 1.5
-"""Frames per second below which walkers move too far between two frames to keep their ids. Two a second, which a
-snapshot address almost reaches, still count well (docs/camera.md)."""
+"""Frames per second below which walkers move too far between two frames to keep their ids. Counting still works well at
+two frames a second, which a camera that is polled for snapshots almost reaches (docs/camera.md)."""
 SAMPLES: Final = 9
-"""The number of recent durations whose median counts, so that an outage or a slow first inference does not."""
+"""The number of recent durations of which the median is taken, to ignore an outage or a slow first inference."""
 
 
 class FrameRate:

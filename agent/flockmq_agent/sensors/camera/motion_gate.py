@@ -20,7 +20,8 @@ __all__ = ["MotionGate"]
 CELL: Final = 8
 """The side of a cell, in pixels of the model's input: the stride of detectors' finest grid."""
 CHANGE_MIN: Final = 10
-"""How much a colour of a cell must change, of 255. Noise of 10 in each pixel, as at night, changes no cell by 9."""
+"""The change of a cell's mean colour, out of 255, that counts as motion. Noise of 10 in each pixel, as at night,
+changes no cell by as much as 9."""
 
 
 class MotionGate:

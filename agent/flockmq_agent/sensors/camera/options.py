@@ -56,7 +56,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     detector: Annotated[str, Meta(pattern=ID_PATTERN)] | None = None
     """Name of a detection model that other devices share. `model` is the fallback if no device answers."""
     edge_tpu_model: str = ""
-    """The same model compiled for an Edge TPU; empty: none is used."""
+    """The file of `model` that is compiled for an Edge TPU; empty: no Edge TPU is used."""
     labels: str = ""
     """Path of the file with the class names; empty: the names in `model`, or else `class-0` and so on."""
     kinds: tuple[str, ...] = ()

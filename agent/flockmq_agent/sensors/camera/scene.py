@@ -37,7 +37,7 @@ KINDS_MAX: Final = 100
 
 
 class Scene:
-    """What one camera sees.
+    """The tracked objects, zone counts and line crossings of one camera.
 
     Args:
         options: The keys of `[sensor]`.

@@ -136,7 +136,7 @@ class CameraSensor:
         self._masks = Masks(options.masks)
         self.pictures: CameraImages | None = None
         if options.pictures != "off":
-            from flockmq_agent.sensors.camera.best_images import CameraImages  # noqa: PLC0415 - OpenCV: 40 MB
+            from flockmq_agent.sensors.camera.best_images import CameraImages  # noqa: PLC0415 - OpenCV takes 40 MB
 
             self.pictures = CameraImages(options)
         self._gate = MotionGate(options.rest_ns)

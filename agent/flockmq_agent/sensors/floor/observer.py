@@ -37,7 +37,8 @@ DETECTOR: Final = (3, 0.3)
 """Scans until a track counts, and seconds until it is hidden, for a camera. Its detector sees things that are not
 there, and rarely misses the same object twice."""
 PROGRAM: Final = (1, 0.8)
-"""The same for other sensors and programs, whose word is taken at once."""
+"""Scans until a track counts, and seconds until it is hidden, for other sensors and programs. Their first sighting is
+trusted."""
 STANDING_ACCELERATION_MPS2: Final = 0.2
 """The default for the kinds in `remember`, which move only when they are carried."""
 
@@ -48,7 +49,7 @@ class TrackedScan(NamedTuple):
     placed: PlacedScan
     tracks: tuple[Track, ...] = ()
     floor: Floor | None = None
-    """What the tracker has known; None if the scan was blind."""
+    """The view of the floor that the tracker used for this scan; None if the scan was blind."""
 
 
 class FloorObserver:
@@ -87,7 +88,7 @@ class FloorObserver:
     ) -> TrackedScan:
         """Track one scan and publish its report. Pass the result to `follow_up` before the next scan."""
         placed = self._placer.place(sightings, scan, captured_ns)
-        if placed.is_blind:  # its last objects expire, but its view is unwatched at once
+        if placed.is_blind:  # the last objects expire, but the coverage ends at once
             self._publish_report(self._pacer.without_coverage(time.monotonic_ns()))
             return TrackedScan(placed)
         tracker = self._tracker = self._tracker or self._new_tracker(is_camera=placed.is_camera)

@@ -4,7 +4,7 @@ It runs on every device, since any device can be asked for the objects. While th
 expires each track report on time, so that a dead observer's zones stop counting as watched.
 """
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ ANSWER_S: Final = 0.1
 POSE_S: Final = 0.04
 """Minimum time between two reports of a robot's pose, in which it moves a few centimetres."""
 STANDING_S: Final = 0.3
-"""The same while the pose does not change."""
+"""Minimum time between two reports of a robot's pose while the pose does not change."""
 START_S: Final = 10.0
 """How long a robot's software may take to publish its first pose, or another device its first report."""
 

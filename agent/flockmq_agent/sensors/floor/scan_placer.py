@@ -43,16 +43,17 @@ class PlacedScan(NamedTuple):
     pose: Pose | None
     covers: Coverage | None
     detections: Sequence[FloorDetection]
-    """What the tracker gets."""
+    """The placed detections, which are the tracker's input."""
     sightings: list[Sighting]
-    """What becomes obstacle events: the placed sightings that have an id, and those that are not on this floor."""
+    """The sightings that become obstacle events: the placed ones that have an id, and those that are not on this
+    floor."""
     is_camera: bool
     is_partial: bool
-    """Whether something was left out."""
+    """Whether a part of the scan was left out."""
 
     @property
     def is_blind(self) -> bool:
-        """Whether something was left out, and nothing is left."""
+        """Whether a part of the scan was left out, and no detection remains."""
         return self.is_partial and not self.detections
 
 
@@ -154,7 +155,7 @@ class ScanPlacer:
             except PlacementError as error:
                 self._reject("sighting", str(error))
                 if sighting.id and sighting.frame not in ("", self._frame):
-                    placed.append(sighting)  # it is still an obstacle, in its own frame
+                    placed.append(sighting)  # the sighting is an obstacle in its own frame
                 continue
             detections.append(detection)
             if sighting.id:

@@ -50,7 +50,8 @@ BIAS_M: Final = 0.1
 GATE: Final = 16.0
 """The squared Mahalanobis distance up to which a detection may belong to an object: four standard deviations."""
 OWN_GATE: Final = 2.0
-"""The squared Mahalanobis distance up to which a detection continues this observer's track, whatever others claim."""
+"""The squared Mahalanobis distance up to which a detection continues this observer's own track, even if other
+observers' objects compete for it."""
 NEW_OBJECT_COST: Final = GATE + 8
 """The cost of starting a new object, which is above that of almost every pair within the gate."""
 JOIN_COST: Final = 2.0
@@ -69,7 +70,7 @@ CROWD_MAX: Final = 64
 """Maximum objects of one other device that are considered per square of REACH_M, whose cost is quadratic. That is seven
 people per square metre."""
 CELLS_MAX: Final = 1_024
-"""Maximum squares of REACH_M whose neighbours are cached: a floor of 100 by 100 m, in 0.5 MB."""
+"""Maximum cells of the spatial index (squares of REACH_M) whose neighbours are cached: 100 by 100 m, in 0.5 MB."""
 GAP_S_MAX: Final = 1.0
 """The longest time for which the uncertainty of an object in sight is assumed to have grown."""
 NUMBER_MAX: Final = 10**12 - 1
@@ -79,11 +80,12 @@ ACCELERATION_MPS2: Final = 0.5
 SPEED_PER_ACCELERATION_S: Final = 2.0
 """The unknown speed of a new object is assumed to be what its acceleration gives in this time."""
 _ROWS: Final = 1e8
-"""More than the squares of REACH_M that `Coordinate` spans, and so few that a float holds a square's number exactly."""
+"""The factor that combines a cell's two indices into one number. It exceeds the cells that `Coordinate` spans, and is
+small enough for a float to hold that number exactly."""
 
 
 class TrackerSettings(NamedTuple):
-    """What differs between observers."""
+    """The tracker's settings that differ between observers."""
 
     scans_min: int
     """Consecutive detections before a track counts, unless another observer already has the object."""
@@ -310,7 +312,7 @@ class FloorTracker:
         )
         if in_sight:
             gap_s = self._gap_s
-            # Another device's new track cannot keep objects apart, since it does not make them count either.
+            # Another device's unconfirmed track does not make an object count, so it must not prevent a merge either.
             observers = {
                 each.observer
                 for each in cluster
@@ -422,7 +424,7 @@ class FloorTracker:
             velocity = 0.0, 0.0, noise * SPEED_PER_ACCELERATION_S**2
             if known is not None:
                 variance = known.estimate.velocity_variance + noise * self._gap_s
-                if track is not None and detection.is_tracked:  # it is faster than was assumed
+                if track is not None and detection.is_tracked:  # the object is faster than assumed
                     jump_m = math.hypot(x - track.filter.x, y - track.filter.y)
                     variance += min(jump_m / max(self._gap_s, 0.01), SPEED_MPS_MAX) ** 2
                 velocity = known.estimate.vx, known.estimate.vy, variance

@@ -41,7 +41,7 @@ class LiveRequest(msgspec.Struct, frozen=True):
 
 
 class LiveFrame(msgspec.Struct, frozen=True):
-    """An image, with what the camera has made of it."""
+    """A live view's image, with the camera's results for that frame."""
 
     view: SensorView
     jpeg: bytes
@@ -60,7 +60,7 @@ class LiveFrames:
 
     def __init__(self) -> None:
         self._views: dict[Hashable, _SharedView] = {}
-        """At most HEARD_MAX, the least recently used first."""
+        """The last frame of at most HEARD_MAX views, the least recently used first."""
 
     async def get(
         self, key: Hashable, make: Callable[[LiveFrame | None], Awaitable[LiveFrame | None]]

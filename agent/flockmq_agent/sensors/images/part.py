@@ -7,7 +7,7 @@ camera also answers the calls of other devices whose page shows its live view (`
 If encoding or writing fails, the image is lost, and `flockmq status` shows why.
 """
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 
@@ -235,7 +235,7 @@ class ImagesPart(Part):
 
 
 def _jpeg(picture: npt.NDArray[np.uint8], side_max: int, bytes_max: int) -> bytes:
-    from flockmq_agent.sensors.images.jpeg import jpeg_of  # noqa: PLC0415 - OpenCV: 40 MB
+    from flockmq_agent.sensors.images.jpeg import jpeg_of  # noqa: PLC0415 - OpenCV takes 40 MB
 
     return jpeg_of(picture, side_max, bytes_max)
 

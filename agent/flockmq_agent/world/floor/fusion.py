@@ -38,7 +38,7 @@ class Member(msgspec.Struct, frozen=True, gc=False):
     device: str
     sensor: str
     observer: str
-    """`device` or `device/sensor`."""
+    """The observer's name: `device` or `device/sensor`."""
     track: Track
     at_ns: int
     """When the observer made the scan, on this device's monotonic clock."""

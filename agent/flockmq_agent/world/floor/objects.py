@@ -47,7 +47,7 @@ class FloorObject(msgspec.Struct, frozen=True, gc=False):
     error_m: float
     """The standard deviation of the position, in the direction in which it is least certain."""
     observers: tuple[str, ...]
-    """Who sees the object, as `device` or `device/sensor`, sorted. Empty if the object is only remembered."""
+    """The observers that see the object, as `device` or `device/sensor`, sorted; empty if it is only remembered."""
     at_ns: int
     """The monotonic time for which the position holds: that of the newest scan, or of a landmark's arrival."""
 
@@ -115,7 +115,7 @@ def _fuse(object_id: str, frame: str, members: Sequence[Member]) -> dict[str, Fl
     seen, at_ns, due_ns = _seen(members)
     if not seen:
         return objects
-    # An observer that has died leaves tracks that go straight on. They still attest the object, but do not place it.
+    # A dead observer's tracks are extrapolated in a straight line. They count as evidence, but not for the position.
     punctual = seen
     if due_ns < at_ns:
         punctual = [each for each in seen if each.due_ns >= at_ns] or seen
@@ -129,7 +129,7 @@ def _fuse(object_id: str, frame: str, members: Sequence[Member]) -> dict[str, Fl
 
 
 def _seen(members: Sequence[Member]) -> tuple[list[Member], int, int]:
-    """Return the tracks that are detected, the newest of their scans, and the earliest time at which one is due."""
+    """Return the detected tracks, the time of their newest scan, and the earliest time at which a report is due."""
     seen: list[Member] = []
     at_ns = due_ns = 0
     for each in members:

@@ -46,7 +46,7 @@ def is_on_floor(event: Obstacle) -> bool:
 
 
 class FloorState:
-    """What one device holds about all frames.
+    """One device's state of all floor frames.
 
     Args:
         obstacles: The snapshots' view of obstacles. An obstacle in it has the position of its observer's newest track,

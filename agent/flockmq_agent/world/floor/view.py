@@ -85,7 +85,7 @@ class FloorInputs(NamedTuple):
     layouts: dict[str, FloorLayout]
     """By device."""
     fusions: FusionCache | None = None
-    """Shared by the successive views of the frame."""
+    """The cache of fused objects, which the successive views of the frame share."""
 
 
 class Zone(msgspec.Struct, frozen=True):
@@ -96,7 +96,7 @@ class Zone(msgspec.Struct, frozen=True):
     objects: tuple[FloorObject, ...]
     """The objects that are known to be inside. There may be more unless the zone is watched."""
     coverages: tuple[Coverage, ...]
-    """What the floor's living observers cover."""
+    """The areas that the floor's living observers cover."""
 
     def is_watched(self, kind: str = "") -> bool:
         """Return whether living observers would detect a kind in all of the zone; without one, at least one kind."""
@@ -192,7 +192,7 @@ class Floor:
 
     @cached_property
     def coverages(self) -> tuple[Coverage, ...]:
-        """What the living observers cover."""
+        """The areas that the living observers cover."""
         return tuple(each.report.covers for each in self.observers if each.report.covers)
 
     def is_watched(self, x_m: float, y_m: float, kind: str = "") -> bool:

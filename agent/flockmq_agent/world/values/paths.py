@@ -88,7 +88,7 @@ class PathMatch(NamedTuple):
     name: str
     """The name of the reading, model, neighbour or count. For status and resources, the name of that kind."""
     value: Any
-    """As in JSON: number, text, boolean, array or object."""
+    """The value, with one of JSON's types: number, text, boolean, array or object."""
     age_ns: int | None
     """Time since the message arrived; None for a retained value, which is valid until it is replaced."""
 

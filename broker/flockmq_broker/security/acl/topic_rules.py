@@ -26,7 +26,7 @@ __all__ = ["Access", "Acl", "TopicRules"]
 
 
 class Access(Flag):
-    """What a rule allows. The names are those in the file."""
+    """The access that a rule allows, named as in the ACL file."""
 
     DENY = 0
     READ = 1
@@ -120,7 +120,7 @@ class Acl:
                     self._patterns.append(_read_rule(rest))
                 elif keyword and not keyword.startswith("#"):
                     # The line is not quoted, since it may be a user's hash in the wrong place.
-                    raise ValueError("is not `user NAME`, `topic ...` or `pattern ...`")  # noqa: TRY301 - one message for all
+                    raise ValueError("is not `user NAME`, `topic ...` or `pattern ...`")  # noqa: TRY301 - the handler adds the file and line to every error
             except ValueError as error:
                 raise UsersUnusable(f"line {number} of {where} {error}") from None
         for rules in (*self._topics.values(), self._patterns):

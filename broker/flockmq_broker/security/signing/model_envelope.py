@@ -14,7 +14,7 @@ import msgspec
 from msgspec import Meta
 
 from flockmq_broker.topics.contract import COUNTER_MAX
-from flockmq_broker.topics.topic_names import Id  # noqa: TC001 - msgspec reads the types of what came
+from flockmq_broker.topics.topic_names import Id  # noqa: TC001 - msgspec reads the annotations
 
 __all__ = [
     "ENVELOPE_BYTES_MAX",

@@ -33,7 +33,7 @@ from flockmq_broker.security.signing.model_envelope import (
     read_envelope,
 )
 from flockmq_broker.topics.contract import COUNTER_MAX, classify, parse
-from flockmq_broker.topics.topic_names import Id  # noqa: TC001 - msgspec reads the types of what came
+from flockmq_broker.topics.topic_names import Id  # noqa: TC001 - msgspec reads the annotations
 
 if TYPE_CHECKING:
     from flockmq_broker.security.identity.certificates import PublicKey

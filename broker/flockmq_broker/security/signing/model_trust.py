@@ -72,7 +72,7 @@ class ModelTrust:
         """
         result = self._check(topic, payload)
         if isinstance(result, ManifestSignatureError):
-            # Not the cached error itself, which would collect a traceback each time.
+            # Raise a copy, since the cached error would collect a traceback each time.
             raise ManifestSignatureError(result.reason, result.detail)
         if self.is_revoked(result.serial):
             raise ManifestSignatureError("operator revoked", result.operator)

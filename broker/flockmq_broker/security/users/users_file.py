@@ -79,7 +79,7 @@ ANYBODY: Final = User("", Role.VIEWER)
 
 
 class Anonymous(StrEnum):
-    """What clients without TLS and without a user name may do if the device has users."""
+    """The rights of clients without TLS and without a user name, on a device that has users."""
 
     REFUSED = "refused"
     VIEWER = "viewer"

@@ -74,12 +74,12 @@ class _PluginContext(BrokerContext):  # type: ignore[misc]  # amqtt ships no typ
         self._publish = publish
 
     async def broadcast_message(self, topic: str, data: bytes, qos: int | None = None) -> None:
-        self._publish(topic, bytes(data), qos or 0, False)  # noqa: FBT003 - a callback's
+        self._publish(topic, bytes(data), qos or 0, False)  # noqa: FBT003 - the callback is called by position
 
     async def retain_message(
         self, topic_name: str, data: bytes | bytearray | None, qos: int | None = None
     ) -> None:
-        self._publish(topic_name, bytes(data or b""), qos or 0, True)  # noqa: FBT003 - as above
+        self._publish(topic_name, bytes(data or b""), qos or 0, True)  # noqa: FBT003 - the callback is called by position
 
     async def add_subscription(self, client_id: str, topic: str | None, qos: int | None) -> None:
         raise NotImplementedError(
@@ -131,7 +131,7 @@ class Plugins:
         ).start()
         self._loop = await asyncio.wrap_future(running)
 
-        def publish(topic: str, payload: bytes, qos: int, retained: bool) -> None:  # noqa: FBT001 - a callback
+        def publish(topic: str, payload: bytes, qos: int, retained: bool) -> None:  # noqa: FBT001 - the callback is called by position
             main_loop.call_soon_threadsafe(self._publish, topic, payload, qos, retained)
 
         async def start() -> PluginManager:

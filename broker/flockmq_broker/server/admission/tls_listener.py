@@ -136,7 +136,7 @@ class TlsListener:
         if not self._connections.has_room(address, neighbour=neighbour):
             connection.close()
             return
-        connection.setblocking(False)  # noqa: FBT003 - the socket module's own
+        connection.setblocking(False)  # noqa: FBT003 - `setblocking` takes no keyword
         descriptor = connection.fileno()
         deadline = Deadline(
             self._loop, self._limits.handshake_s, partial(self._on_timeout, descriptor)

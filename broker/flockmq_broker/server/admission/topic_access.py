@@ -100,7 +100,7 @@ class TopicAccess:
         return not self.asks_plugins and (self.rules is None or self.rules.allow_everything)
 
     def refuser(self, action: str, topic: str) -> str:
-        """Name what has refused an access, for messages."""
+        """Return the name of the check that has refused an access, the ACL or a plugin, for messages."""
         return "a plugin" if self._rules_allow(action, topic) else "the ACL in the users file"
 
     def _known(self, action: str, topic: str) -> bool | None:

@@ -189,7 +189,7 @@ class DialledPipe(PacketConnection):
             if not standing.is_accepted:
                 self.abort()
 
-    def packet(self, kind: int, flags: int, body: bytes) -> None:  # noqa: ARG002 - as in the base class
+    def packet(self, kind: int, flags: int, body: bytes) -> None:  # noqa: ARG002 - the base class defines the signature
         """Handle an answer of the neighbour's broker."""
         if kind == packets.CONNACK and len(body) == 2:
             if body[1]:

@@ -232,7 +232,7 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
             limit_reads(READ_BYTES)
         self._set_deadline(self._limits.connect_timeout_s, self._on_connect_timeout)
 
-    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 - asyncio's name
+    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 - asyncio defines the signature
         """Return the shared buffer."""
         return self._connections.read_buffer
 

@@ -107,7 +107,7 @@ class Proxies:
             elif pending in self.pending:
                 connection.recv(len(data))
 
-        connection.setblocking(False)  # noqa: FBT003 - the socket module's own
+        connection.setblocking(False)  # noqa: FBT003 - `setblocking` takes no keyword
         loop.add_reader(connection, on_readable)
         pending = _PendingHeader(self, address, connection.getsockname()[0], abort)
 
@@ -133,7 +133,7 @@ class _PendingHeader:
             asyncio.get_running_loop(), limits.connect_timeout_s, self._time_out
         )
         if len(proxies.pending) >= limits.proxy_headers_max:
-            next(iter(proxies.pending))._time_out()  # noqa: SLF001 - of the same class
+            next(iter(proxies.pending))._time_out()  # noqa: SLF001 - the other object has the same class
         proxies.pending[self] = None
 
     def feed(self, data: bytes) -> ProxyHeader | None:
@@ -197,7 +197,7 @@ class _HeaderProtocol(asyncio.Protocol):
         if rest and not self._transport.is_closing():
             self._protocol.data_received(rest)
 
-    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - asyncio's name
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - asyncio defines the signature
         if self._pending is not None:
             self._pending.forget()
 

@@ -13,7 +13,8 @@ from flockmq_broker.base.errors import MalformedPacket
 __all__ = ["HEADER_BYTES_MAX", "SIGNATURES", "ProxyHeader", "parse_address", "parse_header"]
 
 HEADER_BYTES_MAX: Final = 4096
-"""Maximum size of a header. With all extensions that HAProxy and cloud load balancers send, it has a few hundred."""
+"""Maximum size of a header. With all extensions that HAProxy and cloud load balancers send, a header has a few hundred
+bytes."""
 
 _V1_SIGNATURE: Final = b"PROXY "
 _V1_BYTES_MAX: Final = 107

@@ -24,7 +24,7 @@ from flockmq_broker.mesh.wire.frame import PROTOCOL
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.client_packets import REFUSED_NOT_AUTHORIZED
 from flockmq_broker.security.identity.tls import NOT_ADMITTED_HINT, PORTS_MIXED_UP_HINT, explain
-from flockmq_broker.topics.topic_names import Id  # noqa: TC001 - msgspec reads the types of what came
+from flockmq_broker.topics.topic_names import Id  # noqa: TC001 - msgspec reads the annotations
 
 if TYPE_CHECKING:
     from flockmq_broker.base.runtime.host_lookup import HostLookup

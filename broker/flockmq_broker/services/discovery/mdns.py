@@ -319,7 +319,7 @@ async def own_addresses(host: str) -> list[str]:
         OSError: There is none.
         ValueError: The host name is invalid.
     """
-    if host == "0.0.0.0" or is_any_ipv6(host):  # noqa: S104 - compared with, not bound to
+    if host == "0.0.0.0" or is_any_ipv6(host):  # noqa: S104 - the address is compared, not bound
         addresses = [ip for adapter in ifaddr.get_adapters() for ip in adapter.ips if ip.is_IPv4]
         found = {str(ip.ip) for ip in addresses} - {"127.0.0.1"}
     else:

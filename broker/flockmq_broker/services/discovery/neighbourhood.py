@@ -168,7 +168,7 @@ class Neighbourhood:
 
     # Events.
 
-    def _on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - called by the node
+    def _on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - the node calls it by position
         entry = self._book.get(peer)
         if entry is not None and up:
             entry.answered = True
@@ -271,8 +271,8 @@ class Neighbourhood:
             entry.measured_s = time.monotonic()
 
     async def _start_mdns(self) -> None:
-        from flockmq_broker.services.discovery.client_names import ClientEndpoints  # noqa: PLC0415 - as the next
-        from flockmq_broker.services.discovery.mdns import Mdns, OwnService  # noqa: PLC0415 - 5 MB that few devices need
+        from flockmq_broker.services.discovery.client_names import ClientEndpoints  # noqa: PLC0415 - zeroconf takes 5 MB, and few devices need it
+        from flockmq_broker.services.discovery.mdns import Mdns, OwnService  # noqa: PLC0415 - zeroconf takes 5 MB, and few devices need it
 
         node, settings, clients = self._node, self._settings, None
         service = OwnService(

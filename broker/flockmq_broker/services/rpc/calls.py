@@ -432,7 +432,7 @@ class Calls:
         elif self._awaits(sender, call):
             self._on_reply(sender, call, body, binary=True)
 
-    def _on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - a callback of the node
+    def _on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - the node calls it by position
         for waiting in [] if up else self._waiting.values():
             if waiting.direct and waiting.to == peer and not waiting.answer.done():
                 waiting.answer.set_exception(_LinkBroke())

@@ -12,7 +12,7 @@ import msgspec
 
 from flockmq_broker.base.multipart import BodyInvalid
 from flockmq_broker.mesh.wire.compression import DecompressionError, compress, decompress
-from flockmq_broker.topics.topic_names import Id  # noqa: TC001 - msgspec reads the types of what came
+from flockmq_broker.topics.topic_names import Id  # noqa: TC001 - msgspec reads the annotations
 
 __all__ = ["DirectMessage", "decode_message", "encode_message"]
 

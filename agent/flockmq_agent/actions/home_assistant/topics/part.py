@@ -1,6 +1,6 @@
 """The part that deletes Home Assistant topics left over from an earlier configuration."""
 
-# ruff: noqa: D102 - `Part` describes them
+# ruff: noqa: D102 - `Part` documents the overridden methods
 
 from __future__ import annotations
 
@@ -49,5 +49,5 @@ class StaleTopicCleaner(Part):
             if all(deleted) and not was_joining:
                 return
             await asyncio.sleep(AGAIN_S)
-            while node.joining:  # noqa: ASYNC110 - only the mesh knows
+            while node.joining:  # noqa: ASYNC110 - the mesh has no event for the end of joining
                 await asyncio.sleep(AGAIN_S)

@@ -65,7 +65,7 @@ class DeviceProcess:
         self._stop_requested = False
         self._closed = False
         with log.open("ab") as errors:
-            self._process = subprocess.Popen(  # noqa: S603 - our own module
+            self._process = subprocess.Popen(  # noqa: S603 - the command runs flockmq's own module
                 [
                     sys.executable,
                     "-P",

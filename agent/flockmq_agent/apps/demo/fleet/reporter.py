@@ -74,7 +74,7 @@ class Reporter(Observer):
         """Report an obstacle event of this device, which the mesh has acknowledged."""
         self.add(EventPublished(key, published_ns, time.monotonic_ns()))
 
-    def obstacle_applied(self, origin: str, key: str, applied_ns: int, rebuild: bool) -> None:  # noqa: FBT001 - as in Observer
+    def obstacle_applied(self, origin: str, key: str, applied_ns: int, rebuild: bool) -> None:  # noqa: FBT001 - `Observer` defines the signature
         """Report another device's obstacle event."""
         self.add(EventReceived(origin, key, applied_ns, rebuild))
 
@@ -90,6 +90,6 @@ class Reporter(Observer):
         """Report the model version in use."""
         self.add(ModelActive(name, version, sha256))
 
-    def link_changed(self, peer: str, up: bool, at_ns: int) -> None:  # noqa: FBT001 - as in Observer
+    def link_changed(self, peer: str, up: bool, at_ns: int) -> None:  # noqa: FBT001 - `Observer` defines the signature
         """Report a link that went up or down."""
         self.add(LinkChanged(peer, up, at_ns))

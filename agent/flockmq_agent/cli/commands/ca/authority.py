@@ -87,7 +87,7 @@ RENEW_RETRY_S: Final = 10.0
 
 def init(directory: Path, fleet: str, device: str | None = None) -> None:
     """Create the authority of a new fleet, and a first device on this machine if `device` names one."""
-    from flockmq_agent.cli.commands.ca.own_device import check_own_device, make_own_device  # noqa: PLC0415 - 0.1 s
+    from flockmq_agent.cli.commands.ca.own_device import check_own_device, make_own_device  # noqa: PLC0415 - the import takes 0.1 s
 
     if device is not None:
         check_own_device(device)

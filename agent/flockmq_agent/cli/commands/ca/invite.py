@@ -211,7 +211,7 @@ async def _addresses_to_show(host: str) -> list[str]:
     try:
         addresses = await own_addresses(host)
     except (OSError, ValueError):  # there is no network, or no IPv4
-        return ["127.0.0.1" if host == "0.0.0.0" else host]  # noqa: S104 - compared with
+        return ["127.0.0.1" if host == "0.0.0.0" else host]  # noqa: S104 - the address is compared, not bound
     default = _default_route_address()
     return sorted(addresses, key=lambda address: address != default)
 

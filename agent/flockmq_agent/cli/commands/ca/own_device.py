@@ -50,7 +50,7 @@ def make_own_device(directory: Path, name: str) -> None:
     """
     now_ms = wall_ms()
     try:
-        hosts = asyncio.run(own_addresses("0.0.0.0"))  # noqa: S104 - asks for all addresses
+        hosts = asyncio.run(own_addresses("0.0.0.0"))  # noqa: S104 - the address selects all interfaces; nothing is bound
     except OSError:
         hosts = []  # there is no network yet
     with Authority.at(directory, now_ms) as authority:

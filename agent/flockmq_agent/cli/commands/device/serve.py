@@ -65,7 +65,7 @@ class Server(Protocol):
         """Stop serving."""
 
     def reload(self) -> None:
-        """Read the users and the certificate again."""
+        """Read the users file and the certificate again."""
 
 
 def exit_on_signals() -> None:
@@ -77,7 +77,7 @@ def exit_on_signals() -> None:
     faulthandler.enable(2)  # the file descriptor, since `sys.stderr` may be replaced
     for number in STOP_SIGNALS:
         signal.signal(number, lambda *_: sys.exit(0))
-    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # the files are about to be read anyway
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # the start reads the users and certificate
 
 
 def set_up_logging() -> None:
@@ -105,7 +105,7 @@ async def serve(
     stopped = asyncio.Event()
 
     def on_hangup() -> None:
-        if not all(map(os.isatty, terminals)):  # a closed terminal is none any more
+        if not all(map(os.isatty, terminals)):  # `isatty` is false once a terminal is closed
             stopped.set()
         elif not stopped.is_set():
             server.reload()

@@ -42,7 +42,7 @@ __all__ = ["TrialModel", "configured_models", "try_accelerators"]
 RUNS: Final = 20
 """Number of timed inferences: enough for a median, and within ten seconds on the slowest known CPU."""
 COMPILED_SUFFIX: Final = "_edgetpu.tflite"
-"""How `edgetpu_compiler` and model packages name the compiled file of `NAME.tflite`."""
+"""The name that `edgetpu_compiler` and model packages give to the compiled file of `NAME.tflite`."""
 BOARD_NAME: Final = Path("/proc/device-tree/model")
 
 
@@ -54,7 +54,7 @@ class TrialModel(NamedTuple):
 
     @classmethod
     def of(cls, compiled: Path) -> TrialModel:
-        """Return a compiled file with the file beside it that it was made from."""
+        """Return a compiled file together with the CPU's file in the same folder, from which it was compiled."""
         source = compiled.with_name(compiled.name.removesuffix(COMPILED_SUFFIX) + ".tflite")
         return cls(compiled, source if source.is_file() else None)
 

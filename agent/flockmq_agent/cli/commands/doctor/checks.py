@@ -110,7 +110,7 @@ def findings(config_path: Path | None) -> Iterator[Finding]:
     yield _message_path()
     yield from _runtimes()
     config = None
-    with contextlib.suppress(ConfigError):  # `check_device_toml` reports it
+    with contextlib.suppress(ConfigError):  # `check_device_toml` reports the error
         config = None if config_path is None else load(config_path)
     yield from check_edge_tpus(_library_of(config))
     yield from check_wifi()

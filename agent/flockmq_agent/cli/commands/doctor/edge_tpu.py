@@ -18,7 +18,8 @@ __all__ = ["check_connection", "check_edge_tpus", "library_package"]
 
 USB_3_MBIT_S: Final = 5_000
 FORK_MARK: Final = "tf"
-"""The maintained builds of libedgetpu name their TensorFlow in the version, as in 16.0tf2.19.1. Google's do not."""
+"""Matches the TensorFlow version that maintained builds of libedgetpu state, as in 16.0tf2.19.1. Google's builds state
+none."""
 
 
 def check_edge_tpus(library: str) -> Iterator[Finding]:

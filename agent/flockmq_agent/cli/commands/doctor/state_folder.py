@@ -58,7 +58,7 @@ def check_state_folder(state: Path) -> Iterator[Finding]:
 
 
 def _is_in_memory(folder: Path) -> bool:
-    """Return whether what is written to a folder ends in memory. An overlay writes to its upper folder."""
+    """Return whether a folder's files are stored in RAM. An overlay file system writes to its upper folder."""
     file_system, options = _mount_of(folder)
     if file_system == "overlay" and (upper := re.search(r"upperdir=([^,]+)", options)):
         file_system, _ = _mount_of(Path(upper[1]))

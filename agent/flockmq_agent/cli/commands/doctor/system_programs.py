@@ -10,7 +10,7 @@ from typing import Final
 __all__ = ["output_of"]
 
 ADMIN_FOLDERS: Final = ("/usr/sbin", "/sbin")
-"""Debian keeps `iw` here, and leaves these folders out of an ordinary user's PATH."""
+"""The folders in which Debian keeps `iw`. They are missing from an ordinary user's PATH."""
 TIMEOUT_S: Final = 10.0
 """Time-out of a program. They need milliseconds; the margin is for a busy SD card."""
 

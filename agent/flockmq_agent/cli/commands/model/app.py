@@ -149,7 +149,7 @@ def pack(
             help="Name of each stage, and what it needs: sensor, edgetpu, gpu, memory=200.",
         ),
     ] = None,
-    format: DetectorFormat = "",  # noqa: A002 - the option's name
+    format: DetectorFormat = "",  # noqa: A002 - typer names the option after the parameter
     labels: Labels = None,
     size: ImageSizeOption = None,
     examples: Examples = None,

@@ -37,7 +37,7 @@ class OutputRange(msgspec.Struct):
 
 
 class VersionSummary(msgspec.Struct):
-    """What one version decided."""
+    """A summary of one model version's decisions."""
 
     package: str
     version: str

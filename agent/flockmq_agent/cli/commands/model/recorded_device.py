@@ -42,7 +42,7 @@ time in a file must not cost years of inferences."""
 
 
 class Decision(NamedTuple):
-    """What one version made of one moment. Inputs and outputs are empty if there is a `problem`."""
+    """One version's result for one recorded moment. Inputs and outputs are empty if there is a `problem`."""
 
     inputs: Mapping[str, Array]
     outputs: Mapping[str, Array]
@@ -56,7 +56,7 @@ class Moment(NamedTuple):
     at_s: float
     """Seconds since the recording's first message."""
     decisions: list[Decision]
-    """One for each version."""
+    """The decision of each version."""
 
 
 class RecordedDevice:

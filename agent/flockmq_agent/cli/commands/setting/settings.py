@@ -31,7 +31,7 @@ def set_for_all(
     Raises:
         FlockmqError: The setting was not published.
     """
-    from flockmq_agent.fleet.settings import publishing  # noqa: PLC0415 - what signs takes 0.1 s to import
+    from flockmq_agent.fleet.settings import publishing  # noqa: PLC0415 - the signing code takes 0.1 s to import
 
     if sites:
         done = asyncio.run(publishing.publish_setting_to_sites(target.at_backbone(), change, sites))

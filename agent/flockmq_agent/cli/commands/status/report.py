@@ -26,8 +26,8 @@ async def status(target: Target, *, as_json: bool, only_check: bool = False) -> 
     if as_json:
         print_line(payload.decode())
     else:
-        from flockmq_agent.cli.commands.status.summary import render, render_problems  # noqa: PLC0415 - rich takes 60 ms
-        from flockmq_agent.cli.output.tables import console_for_tables  # noqa: PLC0415 - the same
+        from flockmq_agent.cli.commands.status.summary import render, render_problems  # noqa: PLC0415 - rich takes 60 ms to import
+        from flockmq_agent.cli.output.tables import console_for_tables  # noqa: PLC0415 - rich takes 60 ms to import
 
         (render_problems if only_check else render)(report, console_for_tables())
     return int(only_check and bool(report_problems(report)))

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.cli.commands.top.topic_rates import TopicRow  # noqa: TC001 - msgspec reads it at run time
-from flockmq_agent.contract.payloads.problem import Problem  # noqa: TC001 - as above
+from flockmq_agent.cli.commands.top.topic_rates import TopicRow  # noqa: TC001 - msgspec reads the annotations
+from flockmq_agent.contract.payloads.problem import Problem  # noqa: TC001 - msgspec reads the annotations
 from flockmq_agent.core.problems.report_problems import report_problems
 from flockmq_agent.fleet.history.fleet_statistics import Pair, pair_of, pairs_up, second_of
 

@@ -20,7 +20,7 @@ class StoreConfig(ConfigTable, frozen=True):
     """`[store]`: what this device stores, and how safely."""
 
     durability: Literal["power", "process"] = "power"
-    """What an acknowledged publish survives: a power cut, or only the end of the process."""
+    """The failure that an acknowledged publish survives: a power cut, or only the end of the process."""
     relay_log: Literal["memory", "disk"] = "memory"
     """Where other devices' bundles are stored for devices that missed them. On disk they survive a restart."""
     keep: str | int | float | None = None

@@ -123,7 +123,7 @@ class VersionImporter:
     async def _fetch(self, content: Content) -> bytes:
         chunks = self._chunks[content.sha256] = dict.fromkeys(range(content.count), b"")
         topic_filter = f"{FILES_PREFIX}{content.sha256}/+"
-        self._listen(topic_filter, True)  # noqa: FBT003 - a callback
+        self._listen(topic_filter, True)  # noqa: FBT003 - the callback is called by position
         try:
             async with asyncio.timeout(FILE_S_MAX):
                 while not all(chunks.values()):
@@ -136,7 +136,7 @@ class VersionImporter:
                 f"the backbone has {received} of {content.count} parts of a file; publish the version again"
             ) from None
         finally:
-            self._listen(topic_filter, False)  # noqa: FBT003 - a callback
+            self._listen(topic_filter, False)  # noqa: FBT003 - the callback is called by position
             del self._chunks[content.sha256]
         data = b"".join(chunks.values())
         if sha256_of(data) != content.sha256:

@@ -37,12 +37,12 @@ class SiteMessage(NamedTuple):
     @property
     def qos(self) -> int:
         """The QoS with which the message is delivered: 0 for readings, which may be lost, and at most 1."""
-        return min(1, place(self.topic, self.payload, 1, True).qos)  # noqa: FBT003 - as `place` is called everywhere
+        return min(1, place(self.topic, self.payload, 1, True).qos)  # noqa: FBT003 - `place` takes its arguments by position
 
     @property
     def is_best_effort(self) -> bool:
         """Whether the message may be lost, because the next one on its topic soon replaces it, as with readings."""
-        placed = place(self.topic, self.payload, 1, True)  # noqa: FBT003 - as `place` is called everywhere
+        placed = place(self.topic, self.payload, 1, True)  # noqa: FBT003 - `place` takes its arguments by position
         return not (placed.qos or placed.retained)
 
 
@@ -72,7 +72,7 @@ class ConflatingOutbox:
 
     def put(self, message: SiteMessage, now_ns: int) -> None:
         """Add a message."""
-        placed = place(message.topic, message.payload, 1, True)  # noqa: FBT003 - as `place` is called everywhere
+        placed = place(message.topic, message.payload, 1, True)  # noqa: FBT003 - `place` takes its arguments by position
         lane = self._lanes[placed.priority]
         expires_ns = now_ns + placed.lifetime_ms * MS if placed.lifetime_ms else 0
         waiting = lane.setdefault(message.topic, [])

@@ -244,9 +244,8 @@ class Gateway:
             and device != self._device
             and device not in self.claims.others(now_ns)
         ):
-            self._resend_ns = (
-                now_ns + JOIN_MS * MS
-            )  # that gateway has started, or a split has ended
+            # The claiming gateway has just started, or a network partition has ended.
+            self._resend_ns = now_ns + JOIN_MS * MS
         self.claims.on_claim(device, payload, now_ns)
         self._update_role(now_ns)
 

@@ -62,7 +62,7 @@ class LastValueCache:
     def put(self, message: SiteMessage, now_ns: int) -> bool:
         """Cache a message. Return False if it is a duplicate, out of date, or no longer subscribed to."""
         topic, payload, clock = message
-        placed = place(topic, payload, 1, True)  # noqa: FBT003 - as `place` is called everywhere
+        placed = place(topic, payload, 1, True)  # noqa: FBT003 - `place` takes its arguments by position
         if not (placed.retained or placed.qos):
             return True
         before, (order, is_live) = self._entries.get(topic), _read(message, placed)

@@ -59,7 +59,7 @@ export class Editor {
     return this.choose(null);
   }
 
-  /** Remove a point of a shape, or the whole shape if it cannot spare one. */
+  /** Remove a point of a shape, or the whole shape if too few points would remain. */
   remove(shape = this.chosen, point = this.point) {
     this.remember();
     const stays = point != null && shape.points.length > POINTS_MIN[shape.type];
@@ -149,7 +149,7 @@ export class Editor {
     return this.changed(shape);
   }
 
-  /** Handle a key outside of text fields. Return whether it had a meaning. */
+  /** Handle a key outside of text fields. Return whether the editor used the key. */
   key({ key, ctrlKey, metaKey, shiftKey, target }) {
     const { chosen, point } = this;
     const isDelete = key === "Delete" || key === "Backspace";

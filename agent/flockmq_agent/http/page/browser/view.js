@@ -22,7 +22,7 @@ export class CameraView {
   constructor(camera, everyMs, small = false) {
     this.question = { device: camera.device, sensor: camera.sensor, small };
     this.everyMs = everyMs;
-    this.seen = null; // what the camera has made of the frame
+    this.seen = null; // the camera's results for the frame
     this.image = h("img", { alt: "", draggable: "false" });
     this.layer = svg("svg", { "aria-hidden": "true" });
     this.note = h("p", { role: "status", text: "Waiting for the camera" });
@@ -90,7 +90,7 @@ export class CameraView {
   }
 
   object({ id, kind, score, lost, box: [left, top, right, bottom] }) {
-    const [cx, cy] = this.pixels([(left + right) / 2, bottom]); // the point that zones and lines look at
+    const [cx, cy] = this.pixels([(left + right) / 2, bottom]); // the foot point, which counts for zones and lines
     const number = id.replace("seen-", "#");
     const words = this.width < NARROW ? number : `${kind} ${number} ${lost ? "lost" : `${Math.round(100 * score)}%`}`;
     return svg("g", { class: lost ? "object lost" : "object" },
@@ -114,7 +114,7 @@ export class CameraView {
       this.label(crossed ? `${name}: ${crossed[0]} in, ${crossed[1]} out` : name, [x, y - 6]));
   }
 
-  /** Return words on a coloured ground above a point, moved into the view if necessary. */
+  /** Return a label with a coloured background above a point, moved into the view if necessary. */
   label(words, [x, y]) {
     const width = words.length * LETTER + 8;
     const at = [Math.max(0, Math.min(x, this.width - width)), Math.max(0, y - 17)];

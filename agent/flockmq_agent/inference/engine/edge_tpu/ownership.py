@@ -40,7 +40,7 @@ class Owner(Protocol):
     name: str
     """The model's name in messages."""
     rank: tuple[Priority, int]
-    """The lower rank wins. The number orders models of the same priority."""
+    """The model's priority and a number that orders models of the same priority. The lower rank wins."""
     accelerator: Accelerator | None
     """The accelerator that the model has open."""
 

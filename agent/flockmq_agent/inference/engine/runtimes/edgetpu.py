@@ -36,7 +36,7 @@ LIBRARY_REMEDY: Final = (
 OPERATOR: Final = b"edgetpu-custom-op"
 """The operator into which `edgetpu_compiler` turns the parts of a model that the accelerator runs."""
 CRASH: Final = re.compile(r"killed by (SIGSEGV|SIGBUS|SIGILL)")
-"""The ends of a worker whose library does not fit the runtime. After a USB error the signal is SIGABRT instead."""
+"""Matches the exit of a worker whose library does not fit the runtime. After a USB error the signal is SIGABRT."""
 
 
 class EdgeTpu(NamedTuple):

@@ -30,7 +30,7 @@ class ShapeNotCompiledError(InputRefused):
 
 
 class CompiledOrder(NamedTuple):
-    """Where the tensors of the CPU's file are in the compiled file."""
+    """The positions that the tensors of the CPU's file have in the compiled file."""
 
     inputs: tuple[int, ...]
     outputs: tuple[int, ...]

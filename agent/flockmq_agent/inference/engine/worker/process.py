@@ -134,7 +134,7 @@ class WorkerProcess:
     def kill(self, reason: str) -> None:
         """Kill the process, and mark it as lost for this reason."""
         if not self.lost.is_set():
-            with contextlib.suppress(ProcessLookupError):  # it has just ended
+            with contextlib.suppress(ProcessLookupError):  # the process has just ended
                 self._process.kill()
             self._disconnect(reason, 0)
 

@@ -80,7 +80,7 @@ class PackageFolder:
         """Return whether a variant or delta with this digest is here."""
         if sha256 not in self._contents:
             try:
-                self._contents = self._scan()  # it may have been added since
+                self._contents = self._scan()  # the file may be newer than the last scan
             except ModelMissing as error:
                 logger.warning("ignored packages: %s", error)
         return sha256 in self._contents

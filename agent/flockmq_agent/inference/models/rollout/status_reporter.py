@@ -87,7 +87,7 @@ class ModelStatusReporter:
         reason: str = "",
         level: int = logging.WARNING,
     ) -> None:
-        """Publish the state of an accepted manifest, and log its reason at this level, or else that it runs."""
+        """Publish the state of an accepted manifest. Log the reason at `level`, or else that the version runs."""
         manifest = accepted.manifest
         if reason:
             logger.log(level, "model %s version %s: %s", manifest.name, manifest.version, reason)

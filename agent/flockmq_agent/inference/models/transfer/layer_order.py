@@ -61,7 +61,7 @@ class LayerOrder(NamedTuple):
     stride: int
     """Length of a row."""
     levels: bytes
-    """One byte for each row, the last of which may be short, then one for each column."""
+    """The levels as one byte for each row, the last of which may be short, and then one byte for each column."""
 
     def order(self) -> Positions:
         """Return the original position of each byte in the sorted layer."""

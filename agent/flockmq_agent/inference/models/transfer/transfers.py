@@ -196,7 +196,7 @@ class Transfers:
             del self._pulls[content.sha256]
             self._store.release(partial)
             for other in self._pulls.values():
-                self._schedule(other)  # it may have been queued behind this fetch
+                self._schedule(other)  # `other` may have been queued behind this fetch
 
     def _step(self, pull: _Pull) -> None:
         """Send what the fetch needs now, and schedule the next step."""
@@ -336,7 +336,7 @@ class Transfers:
         except DiskFailed as error:
             pull.fail(error)
 
-    def _on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - the node's callback
+    def _on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - the node calls it by position
         now_ns = time.monotonic_ns()
         for pull in self._pulls.values():
             if up:

@@ -73,7 +73,7 @@ class SecondWorker:
                         self._client.retire(loaded)
                     loaded = version
             elif wanted is not None:
-                self.running = wanted  # the same file, perhaps in another version
+                self.running = wanted  # the loaded file may now belong to another version
             await asyncio.sleep(pause_s)
 
     async def _load(self, wanted: AcceptedManifest, late_tries: int) -> LoadedVersion:

@@ -135,7 +135,7 @@ async def answer_with_fallback(
     remote = asyncio.ensure_future(remote_request)
     remote.add_done_callback(_log_defect)
     if not query.own_ms:
-        query.own()  # its run time is unknown, so start the fallback now
+        query.own()  # the fallback's run time is unknown, so start it now
     try:
         left_s = fallback_start_s(query) - time.monotonic()
         await asyncio.wait({remote}, timeout=max(0.0, left_s))

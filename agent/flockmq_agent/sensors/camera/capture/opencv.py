@@ -64,7 +64,7 @@ THREADS_MAX: Final = 4
 """Decoder threads for all cameras together, though each camera gets at least one. Four threads decode 4K on small
 boards. An estimate."""
 THREAD_PIXELS_PER_S: Final = 40e6
-"""What one decoder thread is trusted with: 1080p at 19 frames a second. An estimate for a Raspberry Pi 4."""
+"""The pixel rate that one decoder thread handles: 1080p at 19 frames a second. An estimate for a Raspberry Pi 4."""
 SINGLE_THREADED: Final = cv2.VideoWriter.fourcc(*"MJPG")
 """The codec of snapshots and MJPEG streams, which FFmpeg decodes in one thread."""
 M_TRIM_THRESHOLD: Final = -1

@@ -37,8 +37,9 @@ __all__ = ["ClassSelection", "DetectionModel"]
 logger = get_logger(__name__)
 
 NORMALISED_MAX: Final = 3
-"""If no coordinate of any detection exceeds this, a YOLO gives fractions of its input instead of pixels, as most TFLite
-exports do to suit 8-bit outputs. In pixels, all objects would lie within the top left three."""
+"""The largest coordinate of normalised boxes. If no detection exceeds it, a YOLO gives fractions of its input instead
+of pixels, as most TFLite exports do to suit 8-bit outputs. As pixels, such coordinates would put all objects within
+three pixels of the top left corner."""
 
 
 class ClassSelection(NamedTuple):
@@ -178,7 +179,7 @@ class DetectionModel:
         if not 0 < as_given.max(initial=0) <= NORMALISED_MAX:
             return
         if self.format is Format.YOLO_END2END and not _has_colours_last(takes):
-            # These exports give pixels. An RT-DETR has the same shape, and gives fractions of another meaning.
+            # Channels-first exports give pixels. An RT-DETR has the same shape, but gives fractions in another format.
             self._warn_once(
                 "the model finds objects that are smaller than a pixel, so it is probably an RT-DETR; set format = "
                 '"rtdetr"'

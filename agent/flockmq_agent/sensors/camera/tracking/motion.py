@@ -23,7 +23,7 @@ X_ERROR: Final = 0.14
 """Standard deviation of a detection's centre, as a fraction of its width. This and the next two errors are those of
 small detection models against boxes that were drawn by hand."""
 Y_ERROR: Final = 0.07
-"""The same, as a fraction of its height."""
+"""Standard deviation of a detection's centre in the vertical, as a fraction of its height."""
 SIZE_ERROR: Final = 0.15
 """Relative standard deviation of a detection's width and height."""
 FIRST_SPEED: Final = 1.0
@@ -31,7 +31,7 @@ FIRST_SPEED: Final = 1.0
 SPEED_CHANGE: Final = 0.3
 """Standard deviation of the change of velocity within a second, in box sizes per second. An estimate."""
 GROWTH_CHANGE: Final = 0.1
-"""The same for the relative growth per second. An estimate."""
+"""Standard deviation of the change of a box's relative growth rate (per second) within a second. An estimate."""
 HORIZON_S: Final = 2.0
 """How far beyond the last detection a box is predicted. By then its error is about its own size."""
 SIDE_MIN: Final = 1e-4

@@ -156,7 +156,7 @@ def _update_crossing(
     top, left, bottom, right = track.box
     distance, is_right = _nearest(foot, line, (right - left, bottom - top))
     if is_right != (passed > 0):
-        return 0  # it went back around the end of the line
+        return 0  # the object went back around the end of the line
     direction = 1 if is_right else -1
     is_away = distance >= AWAY_MIN and track.confirmed
     if frames + 1 >= FRAMES and is_away:

@@ -53,7 +53,7 @@ UNMATCHED_COST: Final = 30.0
 DOUBT_COST: Final = 4.0
 """Added for a track that is unconfirmed, and for one of another kind: as much as two deviations. An estimate."""
 VOTE_DECAY: Final = 0.9
-"""What remains of a vote for a kind at each further detection, so that about the last ten decide."""
+"""The factor by which the votes for a kind decay at each further detection, so that about the last ten decide."""
 VOTE_MIN: Final = 0.01
 """Smaller votes are forgotten, which limits the kinds that a track remembers."""
 MAJORITY: Final = 2.0

@@ -42,7 +42,7 @@ def start_early_fork_server(config: Path) -> None:
     """Fork the fork server if device.toml has a model. Otherwise the first request for a worker starts it."""
     if not _has_model(config):
         return
-    import numpy as np  # noqa: F401, PLC0415 - shared with the fork server
+    import numpy as np  # noqa: F401, PLC0415 - imported before the fork, to share its memory
 
     if (
         len([*THREADS.iterdir()]) > 1
@@ -90,11 +90,11 @@ def _become_fork_server(device: socket.socket, errors: int) -> NoReturn:
             os.dup2(descriptor, stream)
         os.close(devnull)
         os.close(errors)
-        from flockmq_agent.inference.engine.worker.fork_server.main import serve  # noqa: PLC0415 - not for the device
+        from flockmq_agent.inference.engine.worker.fork_server.main import serve  # noqa: PLC0415 - only the forked child needs it
 
         serve(device)
         status = 0
-    except BaseException:  # noqa: BLE001 - the device reads it from standard error
+    except BaseException:  # noqa: BLE001 - the device reads the traceback from standard error
         traceback.print_exc()
     finally:
         os._exit(status)

@@ -119,7 +119,7 @@ class ForkServer:
                 os.close(pidfd)
             worker.run(settings, channel, memory, find_runtime)
             status = 0
-        except BaseException:  # noqa: BLE001 - the device reads it from standard error
+        except BaseException:  # noqa: BLE001 - the device reads the traceback from standard error
             traceback.print_exc()
         finally:
             os._exit(status)
