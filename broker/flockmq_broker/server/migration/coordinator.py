@@ -22,6 +22,7 @@ from flockmq_broker.server.migration.host import wait_until
 from flockmq_broker.server.migration.keys import session_key
 from flockmq_broker.server.migration.limits import MEET_S, NAMED_MAX, START_S
 from flockmq_broker.server.migration.merging.conflicts import ConflictResolver
+from flockmq_broker.server.migration.merging.expiry_losses import ExpiryLosses
 from flockmq_broker.server.migration.merging.filter_offers import accept_offer
 from flockmq_broker.server.migration.merging.merger import SessionMerger
 from flockmq_broker.server.migration.owner import SessionOwner
@@ -62,8 +63,11 @@ class SessionMigration:
         self._host = host
         channel = MigrationChannel(host, self._serve)
         directory = self.directory = SessionDirectory(host)
-        owner = self.holder = SessionOwner(host, channel, directory, self._reported)
-        self.replica_holder = ReplicaHolder(host, channel, directory, owner.lineages.__contains__)
+        expiries = self._expiries = ExpiryLosses(host)
+        owner = self.holder = SessionOwner(host, channel, directory, expiries, self._reported)
+        self.replica_holder = ReplicaHolder(
+            host, channel, directory, expiries, owner.lineages.__contains__
+        )
         search = SourceSearch(host, channel)
         self._merger = SessionMerger(host, channel, directory, search)
         self._conflicts = ConflictResolver(host, channel, directory, owner, self._merger)
@@ -76,6 +80,7 @@ class SessionMigration:
         """Whether neighbours may choose this device as their replica holder."""
         directory.on_notice = self._on_notice
         self.on_filter, self.on_removed = owner.on_filter, owner.on_removed
+        self.on_expired = owner.on_expired
         self.defers_reply, self.on_compared = owner.defers_reply, host.compared.note
 
     # Called by the node.
@@ -227,6 +232,7 @@ class SessionMigration:
     def _on_notice(self, sender: str, notice: DirectoryNotice) -> None:
         self._conflicts.on_notice(sender, notice)
         self.replica_holder.on_notice(sender, notice)
+        self._expiries.on_notice(notice)
 
     async def _serve(self, sender: str, request: MigrationRequest) -> object:
         source = self._transfer_source

@@ -79,9 +79,9 @@ DRAIN_S: Final = 1.0
 """How long a device that shuts down waits for its clients' acknowledgements. The value is an estimate."""
 HAND_OVER_S: Final = 3.0
 """How long a device that shuts down waits for exact replicas, after DRAIN_S. Docker kills it after 10 s."""
-ENDED_FILTERS_MAX: Final = 256
-"""Unsubscribed filters that a session remembers, so that the other side of a network partition does not restore them.
-The value is an estimate."""
+FILTER_CHANGES_MAX: Final = 256
+"""How many of its newest subscriptions, and of its ended ones, a session remembers for a merge. A merge may undo the
+UNSUBSCRIBE of any other filter. The value is an estimate."""
 RELEASED_MAX: Final = 4_096
 """Maximum packet ids to release after a kill: a full window, plus what a fast client gets between two reports."""
 

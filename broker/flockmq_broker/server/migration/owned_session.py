@@ -116,6 +116,12 @@ class OwnedSession:
         )
 
     @property
+    def keys(self) -> list[int]:
+        """The session's key, and the keys of its client's sessions from before an upgrade or a change of role."""
+        former = self.tracker.history.former_key
+        return [self.name.key, unclaimed_key(self.session.client_id), *(former or ())[:1]]
+
+    @property
     def version(self) -> int:
         """The hash of the session's filters."""
         if self._version is None:

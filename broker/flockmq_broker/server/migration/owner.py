@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.channel import MigrationChannel
     from flockmq_broker.server.migration.directory import SessionDirectory
     from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.merging.expiry_losses import ExpiryLosses
 
 __all__ = ["SessionOwner"]
 
@@ -56,6 +57,7 @@ class SessionOwner:
         host: The device's services.
         channel: Sends requests to other devices.
         directory: The directory in which the sessions are listed.
+        expiries: Remembers the losses that were named when sessions expired.
         reported: Returns the sessions that may currently be reported to the replica holder.
     """
 
@@ -64,6 +66,7 @@ class SessionOwner:
         host: MigrationHost,
         channel: MigrationChannel,
         directory: SessionDirectory,
+        expiries: ExpiryLosses,
         reported: Callable[[], list[OwnedSession]],
     ) -> None:
         self.sessions: dict[str, OwnedSession] = {}
@@ -73,6 +76,7 @@ class SessionOwner:
         """Whether the device is shutting down."""
         self.reports = ProgressReporter(host, channel, directory, reported)
         self._host, self._channel, self._directory = host, channel, directory
+        self._expiries = expiries
         self._by_key: dict[int, OwnedSession] = {}
         self._are_sorted: bool = dict(host.take_stored("sorted", bool)).get("", False)
         """Whether the stored sessions without an identity are known to stay on this device."""
@@ -97,7 +101,7 @@ class SessionOwner:
         host.spawn(self.reports.run(lambda: bool(self.sessions)))
 
     def with_key(self, key: int) -> OwnedSession | None:
-        """Return the session with a key, or the one that would claim an unclaimed session with it."""
+        """Return the session that has a key among its `keys`."""
         return self._by_key.get(key)
 
     def hold(self, held: OwnedSession) -> None:
@@ -179,10 +183,11 @@ class SessionOwner:
         if not _may_move(session):
             key = None
         if held is not None and held.name.key != key:
-            if key is None and not held.is_unclaimed:
-                self._keep_here(held)
-            else:
+            if held.is_unclaimed:
                 self._forget(held, RowKind.END)
+            else:
+                self._leave_lineage(held)
+                history.former_key = held.name.key, self.epoch_for(held.name.key, held.name.epoch)
             held = None
         if key is None:
             return
@@ -220,7 +225,7 @@ class SessionOwner:
         if (held := self.sessions.get(session.client_id)) is None:
             return
         if _is_local(topic_filter):
-            self._keep_here(held)
+            self._leave_lineage(held)
         else:
             held.on_filter(topic_filter)
             self.reports.wake()
@@ -229,6 +234,13 @@ class SessionOwner:
         """Return whether a SUBACK or UNSUBACK must wait for the replica. If so, the callback sends it later."""
         held = self.sessions.get(session.client_id)
         return held is not None and self.reports.defers_reply(held, answer)
+
+    def on_expired(self, session: Session) -> None:
+        """Record that a session has expired, before it is removed."""
+        held = self.sessions.get(session.client_id)
+        # No other session collects the messages without a stamp, so their loss is final.
+        if held is not None and not held.tracker.unstamped:
+            self._expiries.add(session.client_id, held.row, session.unacknowledged)
 
     def on_removed(self, session: Session) -> None:
         """Record that a session has ended."""
@@ -255,7 +267,7 @@ class SessionOwner:
     def _add(self, held: OwnedSession) -> None:
         self.sessions[held.session.client_id] = held
         self.lineages[held.name.line] = held
-        self._by_key[held.name.key] = self._by_key[unclaimed_key(held.session.client_id)] = held
+        self._by_key.update(dict.fromkeys(held.keys, held))
         self._directory.put(held.row)
         self.reports.wake()
 
@@ -264,8 +276,8 @@ class SessionOwner:
         held.store()
         self._directory.put(held.row)
 
-    def _keep_here(self, held: OwnedSession) -> None:
-        """Let a session stay on this device without ending its lineage, which may go on across a partition."""
+    def _leave_lineage(self, held: OwnedSession) -> None:
+        """Take a session out of its lineage without ending that, since it may go on across a partition."""
         holder = self._directory.replica_holder
         is_released = self._directory.can_merge(holder)
         self._forget(held, RowKind.NOTHING if is_released else RowKind.END)
@@ -279,8 +291,9 @@ class SessionOwner:
 
     def _unlist(self, held: OwnedSession, kind: RowKind) -> None:
         name = held.name
-        del self.sessions[held.session.client_id], self.lineages[name.line], self._by_key[name.key]
-        self._by_key.pop(unclaimed_key(held.session.client_id), None)
+        del self.sessions[held.session.client_id], self.lineages[name.line]
+        for key in held.keys:
+            self._by_key.pop(key, None)
         # Raise the epoch by only one. A stale session that expires must not end a migration that this device has not
         # learnt of yet.
         self._directory.put(

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.storage.delivery_log.back_pressure import FEW_BYTES, PublisherThrottle
@@ -205,14 +206,18 @@ class DeliveryLog:
             del self.losses[next(expired, 0)]
         self._has_lost = self.entries.is_changed = True
 
-    def withdraw_loss(self, kind: ReaderKind, name: str, cause: LossCause) -> None:
-        """Delete the records of a reader's losses for one cause, since the messages have arrived after all."""
-        withdrawn = kind.value, name, cause.value
-        for loss in [
-            each for each in self.losses if (each.kind, each.name, each.cause) == withdrawn
-        ]:
-            self.losses.remove(loss)
-            self._has_lost = self.entries.is_changed = True
+    def withdraw_loss(
+        self, kind: ReaderKind, name: str, cause: LossCause, messages: int | None = None
+    ) -> None:
+        """Take back a reader's losses for one cause, all or this many messages, since they have arrived after all."""
+        for index, loss in reversed(list(enumerate(self.losses))):
+            if (loss.kind, loss.name, loss.cause) == (kind, name, cause) and messages != 0:
+                if messages is not None and messages < loss.messages:
+                    self.losses[index] = replace(loss, messages=loss.messages - messages)
+                else:
+                    del self.losses[index]
+                messages = None if messages is None else max(0, messages - loss.messages)
+                self._has_lost = self.entries.is_changed = True
 
     def on_freed(self, freed: list[tuple[int, bytes, int]]) -> None:
         """Shorten the backlogs that have entries whose payloads were dropped; see `SegmentFiles.drop_expired`."""

@@ -5,6 +5,9 @@ import asyncio
 import pytest
 
 from flockmq_broker.mqtt import packets
+from flockmq_broker.security.identity.member import Role
+from flockmq_broker.security.users.users_file import User
+from flockmq_broker.server.admission.admitted_client import AdmittedClient
 from flockmq_broker.server.migration.keys import session_key
 from flockmq_broker.server.migration.merging.backlog_merge import BacklogMerge
 from flockmq_broker.server.migration.owned_session import SessionIdentity
@@ -40,6 +43,92 @@ async def test_filter_that_was_ended_once_and_subscribed_again_elsewhere_survive
     await site.heal(6)
     await site.publish("b", [b"later"], "u")
     assert (client.got, site.lost("a"), site.lost("b")) == ([b"waits", b"later"], [], [])
+
+
+@pytest.mark.parametrize("subscribes_again", [False, True])
+async def test_unsubscribe_on_the_other_side_holds_unless_the_client_subscribes_again(
+    site, subscribes_again
+):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await client.subscribe("u", 1)
+    await asyncio.sleep(1)
+    site.cut("a")
+    await asyncio.sleep(3)
+    await unsubscribe(client, "u")
+    await client.leave()
+    assert await client.connect("b")
+    if subscribes_again:
+        await client.subscribe("u", 1)
+    await site.heal(6)
+    await site.publish("a", [b"u"], "u")
+    await site.publish("a", [b"t"])
+    assert (client.got, site.holders()) == ([b"u"] * subscribes_again + [b"t"], ["b"])
+
+
+async def test_stale_unsubscribe_does_not_end_a_later_subscription(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await client.subscribe("u", 1)
+    await unsubscribe(client, "u")
+    await asyncio.sleep(1)
+    site.cut("a")
+    await client.subscribe("u", 1)
+    await asyncio.sleep(3)
+    for device in "ba":
+        await client.leave()
+        assert await client.connect(device)
+    await site.heal(6)
+    await site.publish("b", [b"u"], "u")
+    assert (client.got, site.holders()) == ([b"u"], ["a"])
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(("first", "second"), ["ab", "ba"])
+async def test_session_from_before_a_change_of_role_is_merged(site, first, second):
+    def give_role(role):
+        admitted = AdmittedClient(user=User("ann", role))
+        for name in "ab":
+            site[name].clients._authenticator.admit = lambda *_: asyncio.sleep(0, admitted)
+
+    await site.boot("ab")
+    give_role(Role.OPERATOR)
+    client = await site.subscribed("a")
+    site.cut("a")
+    await asyncio.sleep(3)
+    await client.leave()
+    assert await client.connect(first)
+    await client.subscribe("u", 1)
+    await client.leave()
+    await site.publish(first, [b"waits"], "u")
+    assert await client.connect(second)
+    await client.leave()
+    give_role(Role.VIEWER)
+    assert await client.connect(second)
+    await site.heal(6)
+    assert (client.got, site.holders("c@user:ann")) == ([b"waits"], [second])
+    assert (site.lost("a"), site.lost("b")) == ([], [])
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(("device", "other"), ["ab", "ba"])
+async def test_expiry_across_a_split_is_no_loss_if_the_session_has_continued(
+    site, device, other, restarts
+):
+    await site.boot("ab")
+    client = await site.subscribed("a", expiry_s=10)
+    site.cut("a")
+    await asyncio.sleep(3)
+    await client.leave()
+    assert await client.connect(device)
+    await site.publish(other, [b"0"])
+    await asyncio.sleep(12)
+    if restarts:
+        await site.stop(other)
+        await site.boot(other)
+    assert site.lost(other) == [(1, LossCause.EXPIRED)]
+    await site.heal(6)
+    assert (client.got, site.lost("a"), site.lost("b")) == ([b"0"], [], [])
 
 
 @pytest.mark.interpreted

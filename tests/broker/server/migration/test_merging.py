@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from flockmq_broker.mqtt import packets
+from flockmq_broker.server.migration.merging.queued_stamps import SAVE_S
 from tests.broker.server.migration.site import numbers
 from tests.broker.server.migration.stories import second_session
 
@@ -326,3 +327,34 @@ async def test_owner_that_absorbs_its_incomplete_replica_awaits_nothing(site):
         assert await client.connect(device)
     await site.heal()
     assert (site.holders(), site.sessions("a").unmerged, site.lost("a")) == (["a"], (), [])
+
+
+async def test_messages_that_arrive_during_a_slow_migration_are_not_taken_again(site):
+    await site.boot("abc")
+    client = await site.subscribed("a")
+    old = client._wire
+    client.vanish()
+    end_delay = site.delay("c", "b")
+    await site.publish("c", [b"late"])
+    connecting = asyncio.ensure_future(client.connect("b"))
+    await asyncio.sleep(4)
+    await site.publish("a", [b"meanwhile"])
+    await asyncio.gather(connecting, return_exceptions=True)
+    await asyncio.sleep(2)
+    assert await client.connect("b")
+    end_delay()
+    await asyncio.sleep(6)
+    old.abort()
+    await asyncio.sleep(3)
+    assert (client.got, site.holders()) == ([b"late", b"meanwhile"], ["b"])
+
+
+async def test_acknowledgement_is_stored_by_the_time_that_a_stamp_would_be(site):
+    await site.boot("abc")
+    client = await site.subscribed("a")
+    await site.publish("a", [b"0"])
+    await asyncio.sleep(SAVE_S)
+    await site.kill("a")
+    await site.boot("a")
+    assert site["a"].clients.sessions["c"].unacknowledged == 0
+    assert client.got == [b"0"]

@@ -28,5 +28,9 @@ class DeliveryTracker(ABC):
         """Note that the session has lost messages which another session of its client may have."""
 
     @abstractmethod
+    def on_subscribed(self, topic_filter: str) -> None:
+        """Note a SUBSCRIBE to a filter, even if the session had that filter already."""
+
+    @abstractmethod
     def on_queued(self, serial: int, stamp: Stamp | None) -> None:
         """Record the journal serial of a message that has entered the session's queue or window."""

@@ -57,6 +57,9 @@ class MigrationHooks(Protocol):
     def defers_reply(self, session: Session, answer: Callable[[], None]) -> bool:
         """Return whether a SUBACK or UNSUBACK must wait for another device. If so, the callback sends it later."""
 
+    def on_expired(self, session: Session) -> None:
+        """Record that a session has expired. `on_removed` follows."""
+
     def on_removed(self, session: Session) -> None:
         """Note that a persistent session has ended."""
 

@@ -585,6 +585,8 @@ class Router:
     def _on_expired(self, session: Session) -> None:
         logger.info("the session of %s has expired", session.client_id)
         messages, times_ms = session.unacknowledged, self._waiting_times_ms(session)
+        if self.migration is not None:
+            self.migration.on_expired(session)
         self.remove_session(session)
         if messages:
             self.log.lose(
@@ -661,6 +663,8 @@ class Router:
             self.journal.record("subscribe", session.client_id, topic_filter, options)
             if self.migration is not None:
                 self.migration.on_filter(session, topic_filter)
+        if session.tracker is not None:
+            session.tracker.on_subscribed(topic_filter)
         self._add_filter(session, topic_filter, options)
         self.on_subscribed(topic_filter)
         if topic_filter.startswith(PREFIX):

@@ -51,7 +51,10 @@ class _Cursor:
 
 
 class BacklogMerge:
-    """One merge. Run it right after the fetch, without an `await` in between, or new filters miss messages."""
+    """Merges one fetched session into a local one.
+
+    Run it right after the fetch, without an `await` in between, or the added filters miss messages.
+    """
 
     def __init__(
         self,
@@ -64,7 +67,7 @@ class BacklogMerge:
         self._host, self._held, self._fetched = host, held, fetched
         held.tracker.note_filled()
         own, gaps = held.tracker.history, request.merge.gaps if request.merge else ()
-        self._is_repair, self._awaited = bool(gaps), other.awaited
+        self._is_repair, self._other_history = bool(gaps), other
         ended = frozenset(
             each for each in fetched.filters if own.has_ended(each, fetched.state.epoch)
         )
@@ -90,6 +93,7 @@ class BacklogMerge:
         try:
             if not self._is_repair:
                 self._add_filters()
+                self._remove_ended_filters()
             await self._select_page()
             if self._other.page:
                 await self._rewrite_backlog()
@@ -99,9 +103,8 @@ class BacklogMerge:
                 history = held.tracker.history
                 self._selection.commit(history, has_lost=state.lost > 0, is_repair=self._is_repair)
                 # What the other session awaits in this lineage, this one has or awaits itself.
-                awaited = {
-                    line: owner for line, owner in self._awaited.items() if line != held.name.line
-                }
+                awaited = dict(self._other_history.awaited)
+                awaited.pop(held.name.line, None)
                 history.awaited = awaited | history.awaited
                 held.on_merged()
         finally:
@@ -113,6 +116,14 @@ class BacklogMerge:
             add_filters(self._host, self._held, self._fetched.filters, self._fetched.state.epoch)
         except MigrationError:
             self._host.lose(self._held.session.client_id, 0, LossCause.SUBSCRIPTIONS_LEFT)
+
+    def _remove_ended_filters(self) -> None:
+        """Remove the subscriptions that the client has ended in the other session."""
+        session, history = self._held.session, self._held.tracker.history
+        for topic_filter in list(session.subscriptions):
+            if (epoch := history.ended_in(self._other_history, topic_filter)) is not None:
+                self._host.router.unsubscribe(session, topic_filter)
+                history.on_unsubscribed(topic_filter, epoch)
 
     async def _select_page(self) -> None:
         """Read the other backlog up to the next messages that are taken."""

@@ -160,7 +160,7 @@ class ConflictResolver:
         for name, held in self._owner.sessions.items():
             history = held.tracker.history
             for line in [line for line, owner in history.awaited.items() if owner == device]:
-                rows = self._directory.rows(held.name.key, line)
+                rows = [row for key in held.keys for row in self._directory.rows(key, line)]
                 if all(row.has is not RowKind.SESSION or row == held.row for _, row in rows):
                     history.stop_awaiting(line)
                     held.tracker.store()

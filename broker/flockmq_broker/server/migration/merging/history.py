@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from flockmq_broker.mesh.wire.bundle import START, Position, Stream
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.server.migration.checkpoints import VersionVector, covers
+from flockmq_broker.server.migration.limits import FILTER_CHANGES_MAX
 from flockmq_broker.topics.topic_names import topic_matcher
 
 if TYPE_CHECKING:
@@ -146,6 +147,11 @@ class SessionHistory(Struct, array_like=True):
     """Whether the session is older than its history, since it came from an earlier release."""
     unrepaired: tuple[StreamGap, ...] = ()
     """The gaps whose messages the session's replica may have, and has not been asked for."""
+    subscription_tags: dict[int, int] = {}
+    """By hash of a filter: a random tag of the last SUBSCRIBE to it. As in an observed-remove set, an UNSUBSCRIBE in
+    another session ends only the subscription with the tag that it has seen."""
+    former_key: tuple[int, int] | None = None
+    """The key that the session had before its client's role changed, and the epoch of that change."""
 
     def has_collected(self, topic: str, stamp: Stamp) -> bool:
         """Return whether a message is in the session, is done, or will be collected when it arrives."""
@@ -186,6 +192,22 @@ class SessionHistory(Struct, array_like=True):
     def has_ended(self, topic_filter: str, after_epoch: int) -> bool:
         """Return whether the client has unsubscribed from a filter since its session had an epoch."""
         return self.unsubscribed.get(text_hash(topic_filter), -1) > after_epoch
+
+    def on_subscribed(self, topic_filter: str, tag: int) -> None:
+        """Record a SUBSCRIBE under a new tag."""
+        self.subscription_tags = _with_newest(self.subscription_tags, text_hash(topic_filter), tag)
+        self.unsubscribed = _without(self.unsubscribed, text_hash(topic_filter))
+
+    def on_unsubscribed(self, topic_filter: str, epoch: int) -> None:
+        """Record an UNSUBSCRIBE that came while the session had an epoch."""
+        self.unsubscribed = _with_newest(self.unsubscribed, text_hash(topic_filter), epoch)
+
+    def ended_in(self, other: SessionHistory, topic_filter: str) -> int | None:
+        """Return the epoch at which another session has ended this session's subscription to a filter, or None."""
+        hashed = text_hash(topic_filter)
+        tag = self.subscription_tags.get(hashed)
+        is_same = tag is not None and tag == other.subscription_tags.get(hashed)
+        return other.unsubscribed.get(hashed) if is_same else None
 
     def fill(self, filters: frozenset[str], filled: Iterable[StreamGap]) -> None:
         """Record that a session with these filters has got the messages of gaps after all."""
@@ -243,6 +265,16 @@ class SessionHistory(Struct, array_like=True):
     def add_acknowledged(self, spans: Iterable[Span]) -> None:
         """Record that the client has acknowledged the messages of closed spans."""
         self.acknowledged = _limited([*self.acknowledged, *spans])
+
+
+def _without(changes: dict[int, int], hashed: int) -> dict[int, int]:
+    """Return a copy without one filter. The copies of a history share its dicts, so these are never changed."""
+    return {each: value for each, value in changes.items() if each != hashed}
+
+
+def _with_newest(changes: dict[int, int], hashed: int, value: int) -> dict[int, int]:
+    """Return a copy with a new value for one filter, and with only the FILTER_CHANGES_MAX newest values."""
+    return dict([*_without(changes, hashed).items(), (hashed, value)][-FILTER_CHANGES_MAX:])
 
 
 def _limited(spans: list[Span]) -> tuple[Span, ...]:

@@ -80,6 +80,9 @@ class SessionMerger:
         if not (held.is_separate or held.tracker.history.clean_epoch):
             unclaimed = sources_of(directory, unclaimed_key(held.session.client_id))
             sources += [each for each in unclaimed if each.row.has is RowKind.SESSION]
+        if not held.is_separate and (former := held.tracker.history.former_key) is not None:
+            key, changed_epoch = former
+            sources += [s for s in sources_of(directory, key) if s.row.epoch < changed_epoch]
         return [
             source
             for source in sources

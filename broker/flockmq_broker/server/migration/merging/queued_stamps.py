@@ -1,7 +1,7 @@
 """The stamps of the messages in a session's queue and window, which have no room for them.
 
-A stamp is stored if its message is still unfinished after SAVE_S, so a client that keeps up causes no writes. A message
-whose stamp is lost with its device may be repeated after a merge.
+A stamp is stored if its message is still unfinished after SAVE_S, so none is stored for a client that keeps up. A
+message whose stamp is lost with its device may be repeated after a merge.
 """
 
 from __future__ import annotations
@@ -64,8 +64,9 @@ class QueuedStamps:
             self._timer = asyncio.get_running_loop().call_later(SAVE_S, self.save)
 
     def save(self) -> None:
-        """Store the new stamps whose messages are unfinished."""
+        """Store the new stamps whose messages are unfinished, and the acknowledgements of the others."""
         self._cancel_timer()
+        self._host.router.ingress.request_flush()
         self.drop_finished()
         stamps = self.by_serial
         if new := list(takewhile(self._saved_serial.__lt__, reversed(stamps))):

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import math
+import secrets
 import time
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.server.clients.sessions.delivery_tracker import DeliveryTracker
 from flockmq_broker.server.migration.limits import (
-    ENDED_FILTERS_MAX,
     MEET_S,
     PAUSE_S_MAX,
 )
@@ -76,14 +75,10 @@ class SessionTracker(DeliveryTracker):
 
     def on_filter(self, topic_filter: str, epoch: int) -> None:
         """Record that a subscription was added, changed or removed while the session had an epoch."""
-        ended = dict(self.history.unsubscribed)
-        ended.pop(text_hash(topic_filter), None)
         is_subscribed = topic_filter in self._session.subscriptions
         if not is_subscribed:
-            ended[text_hash(topic_filter)] = epoch
-            if len(ended) > ENDED_FILTERS_MAX:
-                del ended[next(iter(ended))]
-        self.history.unsubscribed, self._holes = ended, ()
+            self.history.on_unsubscribed(topic_filter, epoch)
+        self._holes = ()
         self._follow_filters()
         self._subscribed_s = time.monotonic() if is_subscribed else -math.inf
 
@@ -151,6 +146,11 @@ class SessionTracker(DeliveryTracker):
         self._repaired_s = now_s
         if now_s + MEET_S < self._repair_began_s + PAUSE_S_MAX:
             self.pause(MEET_S)
+
+    def on_subscribed(self, topic_filter: str) -> None:
+        """Give a subscription a new tag, so that an earlier UNSUBSCRIBE in another session does not end it."""
+        self.history.on_subscribed(topic_filter, secrets.randbits(32))
+        self.store_soon()
 
     def on_lost(self) -> None:
         """Begin the history anew, since it must not claim the messages that the session has lost."""

@@ -70,9 +70,10 @@ class ReplicaRecord(Struct, array_like=True):
 
 
 class SessionReplica:
-    """One session replica. Its initial backlog must be in the log already, for the reader named `record.title`.
+    """The replica of one session, which collects that session's messages from the mesh.
 
-    The first `in_order` messages of that backlog are in the same order as on the owner.
+    Its initial backlog must be in the log already, for the reader named `record.title`. The first `in_order`
+    messages of that backlog are in the same order as on the owner.
     """
 
     def __init__(

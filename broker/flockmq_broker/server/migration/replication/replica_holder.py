@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.migration.checkpoints import VersionVector
     from flockmq_broker.server.migration.directory import SessionDirectory
     from flockmq_broker.server.migration.host import MigrationHost
+    from flockmq_broker.server.migration.merging.expiry_losses import ExpiryLosses
     from flockmq_broker.server.migration.wire import (
         DirectoryNotice,
         ProgressReport,
@@ -58,9 +59,10 @@ class ReplicaHolder:
         host: MigrationHost,
         channel: MigrationChannel,
         directory: SessionDirectory,
+        expiries: ExpiryLosses,
         is_owned: Callable[[int], bool],
     ) -> None:
-        self._is_owned = is_owned
+        self._expiries, self._is_owned = expiries, is_owned
         self.replicas: dict[int, SessionReplica] = {}
         """The replicas by lineage."""
         self.fetching: set[int] = set()
@@ -275,6 +277,7 @@ class ReplicaHolder:
                     self._host.lose(
                         record.name, replica.waiting, LossCause.EXPIRED, replica.reader.since_ms
                     )
+                self._expiries.add(record.name, replica.row, replica.waiting)
                 self.remove(replica)
                 # An owner that is still alive uses a higher epoch, so this tombstone does not end its session.
                 epoch = min(replica.state.epoch + 1, NUMBER_MAX)

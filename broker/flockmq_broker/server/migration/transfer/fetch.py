@@ -70,7 +70,7 @@ class FetchedSession(NamedTuple):
 
 
 class SessionFetch:
-    """One attempt to fetch a session from a source."""
+    """Makes one attempt to fetch a session from a source device."""
 
     def __init__(
         self,
@@ -99,7 +99,7 @@ class SessionFetch:
         check_filters(host.router, opened.filters, 0.5 if is_replica else 1.0)
         on_opened(opened.filters)
         await host.catch_up_to(opened.vector, REPEATS_S)
-        gaps = host.gaps()
+        gaps, was_joining = host.gaps(), host.is_joining
         tap = FilterTap(host.router, opened.filters, self._stage)
         title = f"session {request.name} from {self._source} ({opened.loan:x})"
         reader = host.log.open(ReaderKind.ARRIVING, title, stored=False)
@@ -136,7 +136,8 @@ class SessionFetch:
         if state.history is not None and not is_seamless and request.merge is None:
             # Closed spans keep the session from getting the source's messages again when they arrive here.
             state.history.collected = state.history.up_to(snapshot.vector)
-            state.history.follow(collected_filters(opened.filters), host.vector(), extends=False)
+            staged_after = host.vector() if has_gap or was_joining else cut.vector
+            state.history.follow(collected_filters(opened.filters), staged_after, extends=False)
         return FetchedSession(
             opened.filters, state, reader, self._in_flight, withheld, snapshot.vector, in_order
         )

@@ -1,4 +1,4 @@
-"""One session transfer on its source: sends a session or its replica to another device.
+"""Source side of one session transfer: sends a session or its replica to another device.
 
 The source keeps the session. From its start, a transfer records which messages the session receives, so that the
 destination can remove these from the messages that it stages itself. At the cut, the transfer takes a snapshot of the
