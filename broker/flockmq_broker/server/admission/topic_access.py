@@ -85,7 +85,7 @@ class TopicAccess:
     def may_share(self, topic_filter: str) -> bool:
         """Return whether the rules let the client join a shared subscription to this filter.
 
-        A member that may read nothing would use up the messages that wait for absent members.
+        A member that may read nothing would only delay the messages that are assigned to its device.
         """
         return self.rules is None or self.rules.may_read_some(topic_filter)
 
@@ -137,13 +137,17 @@ class TopicAccess:
         Also returns False if the decision is not cached. The plugins are then asked about this topic and the first few
         of the `following` ones, and `is_asking` is true until `on_decided` is called.
         """
+        return self.receive_decision(topic_field, following) or False
+
+    def receive_decision(self, topic_field: bytes, following: Iterable[bytes]) -> bool | None:
+        """Do the same as `may_receive`, but return None if the decision is not cached."""
         topic = topic_field[2:].decode()
         decision = self._known(RECEIVE, topic)
         if decision is None and self._asking is None:
             others = {field[2:].decode() for field in islice(following, _ASKED_AT_ONCE)}
             loop = asyncio.get_running_loop()
             self._asking = loop.create_task(self._decide_all({topic, *others}))
-        return decision or False
+        return decision
 
     def close(self) -> None:
         """Cancel pending requests to the plugins, since the client has disconnected."""

@@ -29,6 +29,8 @@ class Site:
         self.folder, self.network = folder, Network()
         self.nodes, self.edges = self.network.nodes, None
         self.clients = []
+        self.users = lambda: None
+        """Returns the `users` of a device that boots."""
         self._linking = asyncio.create_task(self._link())
 
     def __getitem__(self, name):
@@ -37,7 +39,9 @@ class Site:
     async def boot(self, names, wait_s=1.0):
         for name in names:
             store = Store(self.folder / name)
-            node = Node(name, store, port=0, durability=Durability.PROCESS, seed=1)
+            node = Node(
+                name, store, port=0, durability=Durability.PROCESS, seed=1, users=self.users()
+            )
             await node.start()
             self.nodes[name] = node
         self._connect()

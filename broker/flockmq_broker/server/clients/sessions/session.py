@@ -236,9 +236,7 @@ class Session:
             and self.window.has_room
             and self.access is None
         ):
-            self._ready.append(self.window.send(flags, topic_field, payload))
-            if self.tracker is not None:
-                self.tracker.on_queued(self.window.serials[self.window.last_id], stamp)
+            self.send_now(flags, topic_field, payload, stamp)
             return
         self.queue.add(flags, topic_field, payload)
         if self.tracker is not None:
@@ -247,6 +245,14 @@ class Session:
             self.uses_log = True
         if not self._is_lagging and self.reader is None and self.queue.backlog() > 1:
             self._set_lagging(lagging=True)
+
+    def send_now(
+        self, flags: int, topic_field: bytes, payload: bytes, stamp: "Stamp | None" = None
+    ) -> None:
+        """Put a QoS 1 or 2 message in flight. The window must have room, and the client must be allowed to read it."""
+        self._ready.append(self.window.send(flags, topic_field, payload))
+        if self.tracker is not None:
+            self.tracker.on_queued(self.window.serials[self.window.last_id], stamp)
 
     @property
     def takes_shared(self) -> bool:

@@ -27,7 +27,7 @@ class ReplicationQueue:
     def plan(self, due_s: float, *, at_once: bool) -> None:
         """Plan to replicate all messages for a device that has joined.
 
-        This happens at `due_s`, when that device's completion reports are known, and with `checked_increase` also
+        This happens at `due_s`, when that device's completion reports are known, and with `at_once` also
         immediately.
         """
         self._is_due, self._due_s = self._is_due or at_once, due_s

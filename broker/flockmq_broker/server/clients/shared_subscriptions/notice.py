@@ -1,12 +1,23 @@
 """Wire format of the notices about shared subscriptions, which are identified by hashes of their names."""
 
-from typing import Annotated
+from typing import Annotated, Final
 
 import msgspec
 
 from flockmq_broker.server.clients.shared_subscriptions.members import MemberHistory
 
-__all__ = ["DeviceMembers", "MessageIds", "MessageSource", "MovedMessage", "ShareNotice"]
+__all__ = [
+    "REFUSERS_MAX",
+    "DeviceMembers",
+    "MessageIds",
+    "MessageSource",
+    "MovedMessage",
+    "Refusal",
+    "ShareNotice",
+]
+
+REFUSERS_MAX: Final = 512
+"""Maximum members in a `Refusal`, which then takes 11 KB and fits into a notice beside the largest message."""
 
 MessageSource = tuple[str, int, bool]
 """A message's origin, its hybrid clock, and whether it arrived by repair and so may be late."""
@@ -29,6 +40,17 @@ class MovedMessage(msgspec.Struct, array_like=True):
     """Milliseconds until the message expires; 0 if it does not, and always 0 from release 0.2.0."""
 
 
+class Refusal(msgspec.Struct, array_like=True):
+    """A device's report about messages that none of its connected members may read."""
+
+    refusers: Annotated[frozenset[int], msgspec.Meta(max_length=REFUSERS_MAX)]
+    """The hashes of the session names of the persistent members, on any device, that may not read the messages."""
+    keeps: bool
+    """Whether the sender has an absent member that is not among the `refusers`."""
+    was_accepted: bool
+    """Whether the messages have waited for a member or were sent to one, so that dropping them is a loss."""
+
+
 class ShareNotice(msgspec.Struct, omit_defaults=True):
     """A notice that one device broadcasts to all others."""
 
@@ -47,3 +69,6 @@ class ShareNotice(msgspec.Struct, omit_defaults=True):
     given: dict[str, MessageIds] = {}
     """By device: the `moved` messages that it is to hand out. If the notice also has `taken`, `moved` are replicas for
     devices that joined later, and the messages not listed here stay with the sender."""
+    refusal: Refusal | None = None
+    """The report about the messages that are `given` to `ANYBODY`. Releases up to 0.4.0 ignore it, and assign these
+    messages anew when no device claims them."""

@@ -23,6 +23,7 @@ class ProgramMember:
     """
 
     # The attributes of `Session` that shared subscriptions read.
+    client_id: Final = ""
     clean: Final = False  # the program may restart, and then gets its unfinished messages
     output: Final = "a program"
     access: Final = None

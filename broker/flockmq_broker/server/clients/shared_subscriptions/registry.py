@@ -43,12 +43,14 @@ from flockmq_broker.server.clients.shared_subscriptions.notice import (
     MessageIds,
     MessageSource,
     MovedMessage,
+    Refusal,
     ShareNotice,
 )
 from flockmq_broker.server.clients.shared_subscriptions.partitioning import Divisions
-from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
+from flockmq_broker.server.clients.shared_subscriptions.shared_message import ANYBODY, SharedMessage
 from flockmq_broker.server.clients.shared_subscriptions.subscription import (
     LATE_S,
+    MOVED_MAX,
     HeldTotal,
     SharedSubscription,
 )
@@ -280,12 +282,23 @@ class SharedSubscriptions:
             group.client_left(session)
         self._members_changed(self._groups)
 
+    def on_rights_changed(self) -> None:
+        """Offer the refused messages to the connected members again."""
+        for group in self._groups.values():
+            group.recheck_refused()
+
+    def on_denied(self, topic_filters: Iterable[str]) -> None:
+        """Note that a member is about to lose these filters for lack of rights, so that lost messages are counted."""
+        for key in self._groups.keys() & map(_key, topic_filters):
+            self._groups[key].has_lost_rights = True
+
     def _members_changed(self, keys: Iterable[str]) -> None:
         """Recount this device's members of these subscriptions."""
         has_others = self._has_neighbours()
         clock = self._clock()
         for key in keys:
             group = self._groups[key]
+            group.recheck_refused()
             count = sum(session in self._connected for session in group.sessions)
             if not count and self._is_finishing(key, group):
                 continue
@@ -370,8 +383,12 @@ class SharedSubscriptions:
                 continue
             largest = max(self._groups.values(), key=lambda each: each.size_bytes)
             largest.drop_oldest()
-            self._counters.dropped_offline += 1
-            self._counters.last_dropped_offline = largest.name
+            self._count_dropped(largest, 1)
+
+    def _count_dropped(self, group: SharedSubscription, messages: int) -> None:
+        if messages:
+            self._counters.dropped_offline += messages
+            self._counters.last_dropped_offline = group.name
 
     def hand_out(self) -> None:
         """Give waiting messages to members that may receive them now."""
@@ -429,8 +446,12 @@ class SharedSubscriptions:
             group.on_done(message_id)
         for group, message_id in self._reported(notice.taken):
             group.on_taken(message_id, device, notice.clock)
-        if notice.taken and notice.clock < self._lost.get(device, 0):
-            return  # stale: other devices have since taken over these messages
+        is_stale = notice.clock < self._lost.get(device, 0)
+        if notice.refusal is not None:
+            self._on_refusal(notice, notice.refusal, device, is_stale=is_stale)
+            return
+        if notice.taken and is_stale:
+            return  # other devices have since taken over these messages
         given = set(self._reported(notice.given.get(self._device, {})))
         for moved in notice.moved:
             self._on_moved(moved, given)
@@ -442,6 +463,17 @@ class SharedSubscriptions:
             if self._groups:
                 self._changed = True
                 self._tick_soon()
+
+    def _on_refusal(
+        self, notice: ShareNotice, report: Refusal, device: str, *, is_stale: bool
+    ) -> None:
+        """Apply a report about refused messages. The copies in a stale report may have been done here meanwhile."""
+        refused = self._reported(notice.given.get(ANYBODY, {}))
+        given = set() if is_stale else set(refused)
+        for moved in notice.moved:
+            self._on_moved(moved, given)
+        for group, message_id in refused:
+            group.on_refused(message_id, device, report)
 
     def _set_members(self, device: str, members: dict[str, DeviceMembers], due_s: float) -> None:
         _, former = self._others.get(device, (0.0, {}))
@@ -522,6 +554,8 @@ class SharedSubscriptions:
         has_room = self.report()
         for key, group in self._groups.items():
             self._share_backlog(key, group)
+            has_more |= self._report_refused(key, group) and group.refused.has_due_reports
+            self._count_unreadable(key, group)
             if group.sessions and not self._steps.get(key):
                 self._copy_for_absent(key, group)
         for key in list(self._left_s):
@@ -605,6 +639,33 @@ class SharedSubscriptions:
             for message_id in message_ids:
                 group.on_given(message_id, new_owner, now)
 
+    def _report_refused(self, key: str, group: SharedSubscription) -> bool:
+        """Send the next report about refused messages, with copies of them. Return whether one was sent."""
+        due = group.refused.next_report(MOVED_BYTES_MAX, MOVED_MAX)
+        if due is None:
+            return False
+        report, batch = due
+        notice = ShareNotice(
+            clock=self._clock(),
+            moved=[_moved(key, each) for each in batch if each.size_bytes <= MOVABLE_BYTES_MAX],
+            given={ANYBODY: _by_origin({key: [each.message_id for each in batch]})},
+            refusal=report,
+        )
+        if not self._notify(notice, 1):
+            return False
+        for message in batch:
+            group.on_refused(message.message_id, self._device, report)
+        return True
+
+    def _count_unreadable(self, key: str, group: SharedSubscription) -> None:
+        """Count the messages that no member may read. All holders drop them, so only the first by name counts."""
+        if not group.unreadable:
+            return
+        holders = (name for name, (_, members) in self._others.items() if key in members)
+        is_first = all(self._device < name for name in holders)
+        self._count_dropped(group, sum(is_first or each.is_local for each in group.unreadable))
+        group.unreadable.clear()
+
     def _copy_for_absent(self, key: str, group: SharedSubscription) -> None:
         """Replicate the backlog of absent local members to the devices that joined later.
 
@@ -634,12 +695,11 @@ class SharedSubscriptions:
         left_s = time.monotonic() - self._left_s[key]
         holders = [members[key][0] for _, members in self._others.values() if key in members]
         if holders and not group.is_empty:
-            if left_s < LATE_S:  # reports may be on the way
+            if left_s < LATE_S or group.refused.is_needed_here:  # reports may be on the way
                 return
             moved = group.only_here(min(holders), MOVED_BYTES_MAX)
             if moved and moved[0].size_bytes > MOVABLE_BYTES_MAX:
-                self._counters.dropped_offline += 1
-                self._counters.last_dropped_offline = group.name
+                self._count_dropped(group, 1)
                 group.drop(moved)
                 return
             if moved:
@@ -651,7 +711,10 @@ class SharedSubscriptions:
                 return
         elif not group.is_empty and left_s < ALONE_S:
             return
+        held = group.unfinished
         group.drop()
+        if group.has_lost_rights and not holders:
+            self._count_dropped(group, held - group.unfinished)
         if group.is_empty:
             self._trie.remove(_filter(group.name), group)
             del self._groups[key], self._left_s[key]

@@ -16,10 +16,12 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
     from flockmq_broker.storage.store.session_journal import StoredMessage
 
-__all__ = ["UNASSIGNED", "SharedMessage"]
+__all__ = ["ANYBODY", "UNASSIGNED", "SharedMessage"]
 
 UNASSIGNED: Final = "?"
 """Placeholder for the responsible device while none has been chosen."""
+ANYBODY: Final = "*"
+"""Placeholder for the responsible device of a refused message, which any device may claim (`refusals.py`)."""
 _CLOCK_BYTES: Final = 8
 
 
@@ -32,6 +34,7 @@ class SharedMessage:
         "check_s",
         "claimed",
         "flags",
+        "held_s",
         "is_local",
         "is_offered",
         "message_id",
@@ -41,7 +44,7 @@ class SharedMessage:
         "responsible",
         "serial",
         "topic_field",
-        "was_refused",
+        "was_accepted",
     )
 
     def __init__(
@@ -66,9 +69,8 @@ class SharedMessage:
         self.is_offered = False  # whether that device was given it, and has not claimed it yet
         self.reported = 0  # the hybrid clock at which this device last claimed it
         self.attempt = 0  # the number of devices that were chosen and failed to hand it out
-        self.was_refused = (
-            False  # whether the rights of all members here have kept it from them once
-        )
+        self.was_accepted = False  # whether it has waited for a member, or was sent to one
+        self.held_s = 0.0  # the monotonic time since which this device holds it
         self.check_s = 0.0  # when to check it again; 0: not planned
         self.serial = 0  # journal serial; 0: not stored
         # The arrival time by this device's hybrid clock, which may differ from the origin's; 0: before the last start.

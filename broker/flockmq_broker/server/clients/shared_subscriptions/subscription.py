@@ -5,6 +5,8 @@ out (`members.py`, `partitioning.py`), and claims it by reporting it as `taken`.
 does not claim the message within UNCLAIMED_S, the next device takes over. So a message can be processed twice after a
 failure, and is lost only if all devices that hold it fail.
 
+A message that none of the responsible device's connected members may read is left to all devices (`refusals.py`).
+
 A message on a topic that stays on its device, such as `local/jobs`, waits for the local members. It is neither
 replicated nor reported.
 """
@@ -34,7 +36,9 @@ from flockmq_broker.server.clients.shared_subscriptions.members import (
     MemberRing,
 )
 from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
+from flockmq_broker.server.clients.shared_subscriptions.refusals import RefusedMessages
 from flockmq_broker.server.clients.shared_subscriptions.shared_message import (
+    ANYBODY,
     UNASSIGNED,
     SharedMessage,
 )
@@ -44,11 +48,12 @@ if TYPE_CHECKING:
 
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
+    from flockmq_broker.server.clients.shared_subscriptions.notice import Refusal
     from flockmq_broker.server.clients.shared_subscriptions.partitioning import Divisions
     from flockmq_broker.server.limits import Limits
     from flockmq_broker.storage.store.session_journal import Change, SessionJournal
 
-__all__ = ["LATE_S", "SharedSubscription"]
+__all__ = ["LATE_S", "MOVED_MAX", "SharedSubscription"]
 
 UNCLAIMED_S: Final = 6.0
 """How long another device may take to claim a message. It claims after CLAIM_S, or LATE_S later if the message reached
@@ -62,6 +67,8 @@ TAKE_OVER_S: Final = 0.5
 RETRY_S: Final = 1.0
 """Retry delay for a message that a program has handed back, unless another device gets it at the next tick. A message
 that always fails then causes little load. The value is an estimate."""
+ACCEPTED_S: Final = 5.0
+"""Time after which a message that waits behind others counts as accepted. Waiting for reports takes less."""
 CHECKED_MAX: Final = 500
 """Maximum messages assigned in one batch, which takes 2 ms."""
 MOVED_MAX: Final = 500
@@ -127,6 +134,11 @@ class SharedSubscription:
         self.done: list[MessageId] = []
         self.taken: list[MessageId] = []
         """The completions (`done`) and claims (`taken`) that have yet to be reported to the other devices."""
+        self.refused = RefusedMessages(device)
+        self.unreadable: list[SharedMessage] = []
+        """The accepted messages that were dropped since no member may read them, and have yet to be counted."""
+        self.has_lost_rights = False
+        """Whether a member was removed for lack of rights, and no member has joined since."""
         self._device = device
         self._limits = limits
         self._total = total
@@ -153,6 +165,8 @@ class SharedSubscription:
         self._replication = ReplicationQueue()
         self._early: OrderedDict[MessageId, tuple[int, str]] = OrderedDict()
         """Reports that arrived before their messages: `_DONE`, or the clock and device of a claim."""
+        self._has_member_changes = False
+        """Whether local members or their rights have changed since the refused messages were last checked."""
 
     # Members.
 
@@ -163,6 +177,8 @@ class SharedSubscription:
         if isinstance(session, ProgramMember):
             session.hand_out = self.hand_out
         self.sessions[session] = options
+        self.has_lost_rights = False
+        self.recheck_refused()
         if not session.clean and not self._is_stored:
             self._is_stored = True
             for message in self._held.values():
@@ -174,6 +190,10 @@ class SharedSubscription:
             self._round_robin.remove(session)
             if self.sessions:  # with no members left, keep storing: the last one may return
                 self._is_stored = any(not each.clean for each in self.sessions)
+
+    def recheck_refused(self) -> None:
+        """Have the next `check` look at the refused messages again, since members or their rights have changed."""
+        self._has_member_changes = True
 
     def client_left(self, session: Session | ProgramMember) -> None:
         """Redeliver the unacknowledged messages of a disconnected member to other members."""
@@ -219,6 +239,8 @@ class SharedSubscription:
     def _on_new_holder(self, holds: int) -> None:
         """Date all held messages before `holds`, since the new holder may lack them whatever its clock shows."""
         self._known_holds.append(holds)
+        self.refused.on_new_holder()
+        self.recheck_refused()
         self.copied_before = min(self.copied_before, holds - 1)
         for message in self._held.values():
             message.arrived = min(message.arrived, holds - 1)
@@ -254,6 +276,8 @@ class SharedSubscription:
         now_s = time.monotonic()
         if early is not None:
             message.claimed, message.responsible = early
+            if message.responsible == ANYBODY:
+                self.refused.add(message, now_s)
         settles_s = 0.0 if self._divisions.of(message_id) else self.settles_s
         waits = now_s < settles_s or self._divisions.waits(message_id, now_s)
         if late or early is not None or waits:
@@ -280,10 +304,12 @@ class SharedSubscription:
     def restore(self, messages: Iterable[SharedMessage]) -> None:
         """Restore the messages that were stored before the last start."""
         for message in messages:
+            message.was_accepted = True
             self._count(message, 1)
             self._check_at(message, time.monotonic() + LATE_S)
 
     def _hold(self, message: SharedMessage) -> None:
+        message.held_s = time.monotonic()
         self._count(message, 1)
         if self._is_stored:
             self._store(message)
@@ -357,6 +383,8 @@ class SharedSubscription:
             self._unclaimed[message.message_id] = time.monotonic()
         elif message.responsible:
             self._check_at(message, time.monotonic() + UNCLAIMED_S)
+        else:
+            message.was_accepted = True
 
     def hand_out(self) -> None:
         """Give waiting messages to members that are free."""
@@ -379,38 +407,43 @@ class SharedSubscription:
 
     def _hand_to_next(self, message: SharedMessage) -> bool:
         """Give a message to the next free member, round-robin. Return False if no member accepts it now."""
-        refused = 0
+        is_refused = is_awaited = False
         for _ in range(len(self._round_robin)):
             session = self._round_robin[0]
             self._round_robin.rotate(-1)
-            if not session.takes_shared and (message.qos or not isinstance(session, ProgramMember)):
-                continue  # busy; only a program accepts QoS 0 anyway, since it has a queue
-            access = session.access
-            if access is not None and (message.qos or not access.asks_plugins):
-                following = (other.topic_field for other in self._ready)
-                if not access.may_receive(message.topic_field, following):
-                    if access.is_asking:
-                        return False
-                    refused += 1
-                    continue
-            self._deliver(message, session)
-            self._wrote(session)
-            return True
-        if refused and refused == sum(session.output is not None for session in self._round_robin):
-            self._on_refused(message)
-            return True
-        return False
+            if session.output is None:
+                continue
+            may_read = _may_read(session, message, self._ready)
+            if may_read is None and message.qos:  # at QoS 0, the session waits for the plugins
+                return False
+            if may_read is False:
+                is_refused = True
+            # A busy program accepts QoS 0 anyway, since it has a queue.
+            elif session.takes_shared or (not message.qos and isinstance(session, ProgramMember)):
+                self._deliver(message, session)
+                self._wrote(session)
+                return True
+            else:
+                is_awaited = True
+        if is_awaited or not is_refused:
+            return False
+        if message.qos:
+            self._leave_to_anybody(message, is_own=True)
+        return True
 
-    def _on_refused(self, message: SharedMessage) -> None:
-        """Pass a message that no member here may receive to the next device. Drop it if it comes back."""
-        if message.was_refused or len(self.members) <= 1:
-            self._finish(message)
-        else:
-            message.was_refused = True
-            self._check_at(message, time.monotonic() + RETRY_S)
-            self._replication.pass_on(message.message_id)
+    def _leave_to_anybody(self, message: SharedMessage, *, is_own: bool) -> None:
+        """Mark a message as refused. `is_own` means that this device has refused it."""
+        now_s = time.monotonic()
+        message.was_accepted |= now_s > message.held_s + ACCEPTED_S
+        # An unassigned message may be waiting for the reports that are repaired together with it.
+        at_s = max(now_s, message.check_s if message.responsible == UNASSIGNED else 0.0)
+        message.responsible, message.is_offered, message.attempt = ANYBODY, False, 0
+        self._unclaimed.pop(message.message_id, None)
+        self.refused.add(message, now_s, is_own=is_own)
+        self._check_at(message, at_s)
 
     def _deliver(self, message: SharedMessage, session: Session | ProgramMember) -> None:
+        message.was_accepted = True
         if isinstance(session, ProgramMember):
             if message.qos:
                 self._handed_out[message.message_id] = session
@@ -432,7 +465,7 @@ class SharedSubscription:
             session.deliver_shared(flags, message.topic_field, content, acknowledged)
             return
         if qos:  # from now on the session must complete the delivery (4.8.2-4)
-            session.deliver_qos12(flags, message.topic_field, content)
+            session.send_now(flags, message.topic_field, content)
         else:
             field = message.topic_field
             session.deliver_qos0(encode_queued(flags, field, content, 0, mqtt5=session.mqtt5))
@@ -478,6 +511,7 @@ class SharedSubscription:
         if message is None:
             return False
         self._count(message, -1)
+        self.refused.remove(message_id)
         self._unclaimed.pop(message_id, None)
         if message.serial:
             self._journal.record("done", self.stored_as, message.serial)
@@ -501,11 +535,29 @@ class SharedSubscription:
         elif (clock, device) < (message.reported, self._device):
             return  # this device's later claim wins
         elif (clock, device) > (message.claimed, message.responsible):
+            self.refused.remove(message_id)
             message.claimed, message.responsible, message.is_offered = clock, device, False
             self._unclaimed.pop(message_id, None)
             self._check_at(message, time.monotonic() + LATE_S)
         elif device == message.responsible:
             message.is_offered = False
+
+    def on_refused(self, message_id: MessageId, device: str, report: Refusal) -> None:
+        """Apply a device's report that its members may not read a message, unless another device has claimed that."""
+        message = self._held.get(message_id)
+        if message is None:
+            if self._early.get(message_id, (0, device))[1] == device:
+                self._note_early(message_id, (0, ANYBODY))
+            return
+        if message.responsible != ANYBODY:
+            is_claimed = message.claimed or message.responsible == self._device
+            if (is_claimed and message.responsible != device) or message_id in self._handed_out:
+                return
+            self._leave_to_anybody(message, is_own=False)
+        now_s = time.monotonic()
+        self.refused.on_report(message_id, device, report, now_s)
+        if not message.check_s:
+            self._check_at(message, now_s)
 
     def on_reported(self, message_ids: Iterable[MessageId], clock: int) -> None:
         """Record that this device's claims of these messages were sent."""
@@ -517,17 +569,24 @@ class SharedSubscription:
     def check(self) -> bool:
         """Assign the messages that are due, and collect the claims to report. Return whether more work is due."""
         now_s = time.monotonic()
+        if self._has_member_changes:
+            self._has_member_changes = False
+            self.refused.set_members(self.sessions)
+            for each in self.refused.messages():
+                if not each.check_s:
+                    self._check_at(each, now_s)
         for _ in range(CHECKED_MAX):
             if not self._checks or self._checks[0][0] > now_s:
                 break
             at_s, message_id = heapq.heappop(self._checks)
             message = self._held.get(message_id)
-            if (
-                message is not None
-                and message.check_s == at_s
-                and message_id not in self._handed_out
-            ):
+            if message is None or message.check_s != at_s or message_id in self._handed_out:
+                continue
+            if message.responsible != ANYBODY:
                 self._check(message, now_s)
+            elif not self._check_refused(message, now_s):
+                self._check_at(message, at_s)
+                break
         for message_id, since_s in self._unclaimed.items():
             if since_s > now_s - CLAIM_S or len(self.taken) >= CLAIMED_MAX:
                 break
@@ -622,6 +681,41 @@ class SharedSubscription:
             message.attempt += 1
         self._assign(message)
 
+    def _check_refused(self, message: SharedMessage, now_s: float) -> bool:
+        """Claim, keep or drop a refused message. Return False if topic-access plugins must answer first."""
+        if has_expired(message.flags):
+            self._forget(message.message_id)
+            return True
+        for session in self.sessions:
+            if session.output is None:
+                continue
+            following = (self._held[each] for _, each in self._checks if each in self._held)
+            may_read = _may_read(session, message, following)
+            if may_read is None:
+                return False
+            if may_read:
+                self._claim_refused(message, now_s)
+                return True
+        next_s = self.refused.review(message.message_id, now_s)
+        if next_s:
+            self._check_at(message, next_s)
+        elif next_s is None and self.sessions:  # without members, winding up decides
+            if message.was_accepted:
+                self.unreadable.append(message)
+            self._forget(message.message_id)
+        else:
+            message.check_s = 0.0
+        return True
+
+    def _claim_refused(self, message: SharedMessage, now_s: float) -> None:
+        self.refused.remove(message.message_id)
+        message.responsible = self._device
+        if message.is_local:
+            self._ready.append(message)
+        else:
+            self.taken.append(message.message_id)
+            self._check_at(message, now_s + TAKE_OVER_S)
+
     # Winding up.
 
     @property
@@ -633,6 +727,11 @@ class SharedSubscription:
     def is_empty(self) -> bool:
         """Whether there is nothing left to hold or report."""
         return not self._held and not self.done
+
+    @property
+    def unfinished(self) -> int:
+        """The number of messages that are held."""
+        return len(self._held)
 
     @property
     def has_local_messages(self) -> bool:
@@ -658,3 +757,13 @@ class SharedSubscription:
         for message in list(self._held.values()) if messages is None else messages:
             if message.message_id not in self._handed_out:
                 self._forget(message.message_id)
+
+
+def _may_read(
+    member: Session | ProgramMember, message: SharedMessage, following: Iterable[SharedMessage]
+) -> bool | None:
+    """Return whether a connected member may read a message; None while plugins decide about it and the `following`."""
+    access = member.access
+    if access is None:
+        return True
+    return access.receive_decision(message.topic_field, (each.topic_field for each in following))

@@ -1,0 +1,182 @@
+"""Tracks the refused messages of a shared subscription: those that the responsible device's members may not read.
+
+The responsible device reports such a message, and any device with a connected member that may read it claims it. So a
+message is never passed to a device that would refuse it again.
+
+Rights can only be checked while a client is connected. A device with an absent member therefore keeps the message,
+unless some device has reported that this member may not read it. Each device reports when it begins or ceases to keep a
+message, and all devices hold the message while any of them keeps it.
+
+A message that no device claims or keeps is dropped, but never reported as done, since a device that is cut off may have
+a member that may read it.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.wire.hashes import text_hash
+from flockmq_broker.server.clients.shared_subscriptions.notice import REFUSERS_MAX, Refusal
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from flockmq_broker.server.clients.sessions.session import Session
+    from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
+    from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
+    from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
+
+__all__ = ["RefusedMessages"]
+
+REPORT_AFTER_S: Final = 3.0
+"""How long other devices may take to claim a message before this device adds a report of its own."""
+DROP_AFTER_S: Final = 10.0
+"""How long a message that nobody keeps is held after the last report. The devices that keep it report well before."""
+
+
+class _Refused:
+    """What the devices have reported about one refused message."""
+
+    __slots__ = ("is_unreported", "keepers", "message", "refusers", "reported_s")
+
+    def __init__(self, message: SharedMessage, reported_s: float) -> None:
+        self.message = message
+        self.refusers: frozenset[int] = frozenset()
+        """The hashes of the persistent members that may not read the message."""
+        self.keepers: frozenset[str] = frozenset()
+        """The devices that keep the message for an absent member."""
+        self.is_unreported = False
+        """Whether this device must report the message even if nothing about it has changed."""
+        self.reported_s = reported_s
+        """The monotonic time of the last report of any device."""
+
+
+class RefusedMessages:
+    """The refused messages of one shared subscription on this device."""
+
+    def __init__(self, device: str) -> None:
+        self._device = device
+        self._refused: dict[MessageId, _Refused] = {}
+        self._due: dict[MessageId, Refusal] = {}
+        """The reports that this device has yet to send."""
+        self._connected: frozenset[int] = frozenset()
+        self._absent: frozenset[int] = frozenset()
+        """The hashes of the persistent local members that are connected, and of those that are absent."""
+
+    def messages(self) -> list[SharedMessage]:
+        """Return the refused messages."""
+        return [each.message for each in self._refused.values()]
+
+    def set_members(self, members: Iterable[Session | ProgramMember]) -> None:
+        """Record which local members are connected."""
+        hashes = [
+            (_hash(each.client_id), each.output is None) for each in members if not each.clean
+        ]
+        self._connected = frozenset(each for each, is_absent in hashes if not is_absent)
+        self._absent = frozenset(each for each, is_absent in hashes if is_absent)
+
+    def add(self, message: SharedMessage, now_s: float, *, is_own: bool = False) -> None:
+        """Add a message. If `is_own`, this device has refused it, and reports it after the first review."""
+        reported_s = now_s - REPORT_AFTER_S if is_own else now_s
+        refused = self._refused[message.message_id] = _Refused(message, reported_s)
+        refused.is_unreported = is_own
+
+    def remove(self, message_id: MessageId) -> None:
+        """Remove a message that was claimed or is no longer held, if it was refused."""
+        if self._refused.pop(message_id, None) is not None:
+            self._due.pop(message_id, None)
+
+    def on_report(self, message_id: MessageId, device: str, report: Refusal, now_s: float) -> None:
+        """Apply a device's report about a refused message. The device may be this one."""
+        refused = self._refused[message_id]
+        refused.refusers = _merged(refused.refusers, report.refusers)
+        refused.keepers = _with_keeper(refused.keepers, device, keeps=report.keeps)
+        refused.message.was_accepted |= report.was_accepted
+        refused.reported_s = now_s
+        if device == self._device:
+            refused.is_unreported = False
+            del self._due[message_id]
+
+    def on_new_holder(self) -> None:
+        """Report the messages again that this device keeps, so that a device which has joined gets them."""
+        for refused in self._refused.values():
+            refused.is_unreported |= self._device in refused.keepers
+
+    def review(self, message_id: MessageId, now_s: float) -> float | None:
+        """Decide about a message that no connected local member may read, and queue a report if one is needed.
+
+        Returns the time of the next review, 0 if the message waits until members change, or None if it may be dropped.
+        """
+        refused = self._refused[message_id]
+        if refused.keepers and now_s > refused.reported_s + DROP_AFTER_S:
+            refused.message.was_accepted = True  # it has waited for an absent member
+        refusers = _merged(refused.refusers, self._connected)
+        report = Refusal(refusers, not self._absent <= refusers, refused.message.was_accepted)
+        if refused.message.is_local:
+            refused.message.was_accepted |= report.keeps
+            refused.refusers = report.refusers
+            return 0.0 if report.keeps else None
+        if (
+            report.refusers != refused.refusers
+            or report.keeps != (self._device in refused.keepers)
+            or refused.is_unreported
+            or message_id in self._due
+        ):
+            if now_s < (report_s := refused.reported_s + REPORT_AFTER_S):
+                return report_s
+            self._due[message_id] = report
+            return now_s + REPORT_AFTER_S
+        if refused.keepers:
+            return 0.0
+        drop_s = refused.reported_s + DROP_AFTER_S
+        return drop_s if now_s < drop_s else None
+
+    def next_report(
+        self, bytes_max: int, messages_max: int
+    ) -> tuple[Refusal, list[SharedMessage]] | None:
+        """Return the next report with its messages: at most `bytes_max`, or a single message. None if none is due."""
+        if not self._due:
+            return None
+        report = next(iter(self._due.values()))
+        batch: list[SharedMessage] = []
+        for message_id, its_report in self._due.items():
+            message = self._refused[message_id].message
+            bytes_max -= message.size_bytes
+            if batch and (bytes_max < 0 or len(batch) == messages_max or its_report != report):
+                break
+            batch.append(message)
+        return report, batch
+
+    @property
+    def has_due_reports(self) -> bool:
+        """Whether `next_report` would return a report."""
+        return bool(self._due)
+
+    @property
+    def is_needed_here(self) -> bool:
+        """Whether other devices rely on this one: it has yet to report a message, or that it keeps one no longer."""
+        return any(
+            (each.is_unreported and not each.message.is_local) or self._device in each.keepers
+            for each in self._refused.values()
+        )
+
+
+def _hash(name: str) -> int:
+    """Return the hash of a member's session name. The member that stands in for a replica is "of NAME at DEVICE"."""
+    if name.startswith("of "):
+        name = name.removeprefix("of ").rpartition(" at ")[0] or name
+    return text_hash(name)
+
+
+# The following two functions are cached so that the messages of one report share their sets.
+
+
+@lru_cache(16)
+def _merged(known: frozenset[int], added: frozenset[int]) -> frozenset[int]:
+    return frozenset(sorted(known | added)[:REFUSERS_MAX])
+
+
+@lru_cache(16)
+def _with_keeper(keepers: frozenset[str], device: str, *, keeps: bool) -> frozenset[str]:
+    return keepers | {device} if keeps else keepers - {device}
