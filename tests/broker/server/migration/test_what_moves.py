@@ -138,7 +138,7 @@ async def test_worker_without_the_right_to_read_destroys_no_jobs(site):
     await site.boot("ab")
     barred = await site.subscribed("a", topic_filter="$share/g/t", name="barred")
     worker = await site.subscribed("b", topic_filter="$share/g/t")
-    rules = SimpleNamespace(is_asking=False, may_receive=lambda *_: False, close=lambda: None)
+    rules = SimpleNamespace(is_asking=False, receive_decision=lambda *_: False, close=lambda: None)
     site["a"].clients.sessions["barred"].access = rules
     await asyncio.sleep(2)
     await site.publish("a", numbers(0, 10))
