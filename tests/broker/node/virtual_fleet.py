@@ -67,7 +67,7 @@ class Program:
         """Lose the connection, if there is one. The device notices that later."""
         if self.device:
             self.device = ""
-            asyncio.get_running_loop().call_later(SILENT_S, self._output.end)
+            asyncio.get_running_loop().call_later(SILENT_S, self._output.end, SILENT_S)
 
 
 class _Output:
@@ -78,14 +78,17 @@ class _Output:
         self._node = program._node
         self.held = None
 
-    def end(self, *, lost=True):
+    def end(self, silent_s=0.0, *, lost=True):
         """Note that the connection has ended, unless that is known or the device has ended, too."""
         held, self.held = self.held, None
         if held is None or self._node._turn.closed:
             return
         router = self._node._broker._router
         router.release_session(router.sessions[held.session], self)
-        (router.wills.client_lost if lost else router.wills.discard)(held)
+        if lost:
+            router.wills.client_lost(held, silent_s=silent_s)
+        else:
+            router.wills.discard(held)
         self._node.request_flush()
 
     def is_heard_since(self, since_s):

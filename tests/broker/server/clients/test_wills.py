@@ -120,7 +120,8 @@ async def test_own_answer_from_before_a_restart_does_not_drop_a_restored_will() 
         (held,) = node.broker.wills.known()
         again = await restarted(node)
         try:
-            again.broker.wills.on_notice(ClientNotice(here=[held.key]), again.broker.router.device)
+            source = again.broker.router.device, 0, True
+            again.broker.wills.on_notice(ClientNotice(here=[held.key]), source)
             assert again.broker.wills.size_bytes
             await again.until(lambda: again.published)
             assert again.published == [PUBLISHED]
@@ -141,7 +142,7 @@ async def test_device_answers_for_a_client_that_is_or_soon_will_be_connected() -
             assert client_notices(other) == []  # the same client id, and another will
             async with client(other, "pump", will=WILL):
                 await other.until(lambda: client_notices(other))
-                assert client_notices(other) == [{"here": question["gone"]}]
+                assert [each["here"] for each in client_notices(other)] == [question["gone"]]
                 other.broker.route(CLIENTS_TOPIC, json.dumps(question).encode(), 1)
                 await other.until(lambda: len(client_notices(other)) == 2)
 

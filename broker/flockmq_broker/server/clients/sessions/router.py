@@ -196,7 +196,7 @@ class Router:
         targets, field = self.trie.match(topic, named)
         if not targets:
             if topic == CLIENTS_TOPIC:
-                self._on_notice(payload, source[0] if source is not None else "")
+                self._on_notice(payload, source or ("", 0, False))
             return
         frame: bytes | None = None  # the QoS 0 packet, encoded once per MQTT version
         frame5: bytes | None = None
@@ -291,13 +291,14 @@ class Router:
         if readers:
             self.log.append(readers, entry)
 
-    def _on_notice(self, payload: bytes, sender: str) -> None:
+    def _on_notice(self, payload: bytes, source: MessageSource) -> None:
+        sender = source[0]
         if payload.startswith((MIGRATION_RPC_PREFIX, DIRECTORY_PREFIX)):
             if self.migration is not None and sender not in {"", self.device}:
                 self.migration.on_message(payload, sender)
             return
         notice = read_notice(payload)
-        self.wills.on_notice(notice, sender)
+        self.wills.on_notice(notice, source)
         if notice.shares is not None and sender:
             self.shares.on_notice(notice.shares, sender)
 

@@ -1,10 +1,23 @@
 """Notices between devices about their clients, as JSON on a topic that clients can neither read nor write."""
 
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
 from flockmq_broker.server.clients.shared_subscriptions.notice import ShareNotice
+
+_Milliseconds = Annotated[int, msgspec.Meta(ge=0, le=1 << 53)]
+
+
+class LostConnection(msgspec.Struct, array_like=True):
+    """The connection that has left a will. It is described by durations, since the devices' clocks may differ."""
+
+    number: int
+    """The will's id."""
+    silent_ms: _Milliseconds
+    """The time since its client was last heard, or less if that is not known exactly."""
+    age_ms: _Milliseconds | None
+    """The time since its client connected; None if that is not known."""
 
 
 class ClientNotice(msgspec.Struct, omit_defaults=True):
@@ -14,8 +27,14 @@ class ClientNotice(msgspec.Struct, omit_defaults=True):
     """A query: the will keys of clients that the sender has lost, and that may be connected to another device."""
     wills: list[tuple[int, int]] = []
     """For each entry of `gone`: the hashes of the client id and of the will topic."""
+    lost: list[LostConnection] = []
+    """For each entry of `gone`: the lost connection. Empty up to release 0.4.0."""
+    query: int = 0
+    """The id of the query in `gone`."""
     here: list[str] = []
     """An answer: the will keys of clients that are connected to the sender."""
+    answered: list[tuple[int, int]] = []
+    """For each entry of `here`: the ids of the will and of the query (`answers.py`). Empty up to release 0.4.0."""
     published: list[int] = []
     """The ids of wills that the sender has published because their clients' device is lost."""
     resumed: list[tuple[str, str]] = []

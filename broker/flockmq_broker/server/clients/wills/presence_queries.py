@@ -9,6 +9,10 @@ Decides: when two connections are the same client.
 - A board with a random id is the same client if it has just connected, has a retained will on that topic, and has
   published the topic's value.
 
+A connection that is older than the lost one may be half open. It counts only once its client has shown a sign of life.
+A connection that began after the lost client was last heard counts even if it has ended: its client has said goodbye
+here, or has left a newer will.
+
 A client that moves may take a moment to connect and publish, so a query stays open until the querying device publishes
 the will.
 
@@ -17,28 +21,42 @@ device can recognise a will whose client is connected here.
 """
 
 import asyncio
-from collections import OrderedDict
-from collections.abc import Callable, Container, Mapping
+import time
+from collections import OrderedDict, deque
+from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.server.clients.sessions.session import Session
-from flockmq_broker.server.clients.wills.client_notice import ClientNotice
+from flockmq_broker.server.clients.wills.answers import FOR_GOOD
+from flockmq_broker.server.clients.wills.client_notice import ClientNotice, LostConnection
+from flockmq_broker.server.clients.wills.will import HeldWill
 from flockmq_broker.server.ingress import Ingress
 from flockmq_broker.server.limits import QUESTION_WILLS_MAX, Limits
 
 _CHECKS: Final = 4
 """How many times an open query is checked for its client. The value is an estimate."""
+_OPEN_MAX: Final = 8 * QUESTION_WILLS_MAX
+"""Maximum open queries (3 MB): all neighbours of a lost device ask at once, and 15 of them for 512 clients fit."""
+_CONNECTS_MAX: Final = 4_096
+"""Maximum clients whose last connect is remembered (0.7 MB): eight times as many as can be connected."""
+_UNKNOWN: Final = LostConnection(0, 0, None)
+"""Stands for the lost connection in a query of release 0.4.0 or earlier."""
 
 
 class _Query(NamedTuple):
     """A query about one client."""
 
+    key: str
+    number: int
+    """The id of the query."""
+    lost: LostConnection
     client_hash: int
     """The hash of the client id; 0 if the querying device runs an earlier release."""
     topic_hash: int
-    until_s: float
+    received_s: float
+    """The monotonic time at which the query arrived."""
 
 
 class WillQueries:
@@ -48,9 +66,9 @@ class WillQueries:
         ingress: The node.
         limits: The broker's limits.
         sessions: The sessions of the device's clients.
-        wills: The keys of the connected clients' wills.
+        wills: The connected clients' wills, by key.
         newcomers: Returns the will topic hashes of clients that may have reconnected with another id.
-        answer: Called with the will keys of the clients that are connected here.
+        answer: Called with each notice that answers queries.
     """
 
     def __init__(
@@ -58,9 +76,9 @@ class WillQueries:
         ingress: Ingress,
         limits: Limits,
         sessions: Mapping[str, Session],
-        wills: Container[str],
+        wills: Mapping[str, HeldWill],
         newcomers: Callable[[], set[int]],
-        answer: Callable[[list[str]], None],
+        answer: Callable[[ClientNotice], None],
     ) -> None:
         self._ingress = ingress
         self._limits = limits
@@ -68,7 +86,9 @@ class WillQueries:
         self._wills = wills
         self._newcomers = newcomers
         self._answer = answer
-        self._open: dict[str, _Query] = {}
+        self._open: deque[_Query] = deque(maxlen=_OPEN_MAX)
+        self._connects: OrderedDict[str, float] = OrderedDict()
+        """By will key: the monotonic time at which a client last connected here, even if it has left."""
         self._lost: OrderedDict[tuple[int, int], None] = OrderedDict()
         """The (client id, will topic) hashes of recent queries, whether open or not."""
         self._timer: asyncio.TimerHandle | None = None
@@ -79,20 +99,21 @@ class WillQueries:
 
     def on_notice(self, notice: ClientNotice) -> None:
         """Register and answer another device's queries."""
-        loop = asyncio.get_running_loop()
-        until_s = loop.time() + self._limits.will_answer_s
+        now_s = time.monotonic()
         for at, key in enumerate(notice.gone):
             hashes = notice.wills[at] if at < len(notice.wills) else (0, 0)
-            self._open.pop(key, None)
-            self._open[key] = _Query(*hashes, until_s)
+            lost = notice.lost[at] if at < len(notice.lost) else _UNKNOWN
+            self._open.append(_Query(key, notice.query, lost, *hashes, now_s))
             self._lost[hashes] = None
             self._lost.move_to_end(hashes)
             if len(self._lost) > QUESTION_WILLS_MAX:
                 self._lost.popitem(last=False)
-        while len(self._open) > QUESTION_WILLS_MAX:
-            del self._open[next(iter(self._open))]
-        if self._open:
-            loop.call_soon(self._check)  # answer in a later turn than the query
+        # The answer is sent in a later turn than the query.
+        asyncio.get_running_loop().call_soon(self._check)
+
+    def has_connected_since(self, key: str, since_s: float) -> bool:
+        """Return whether a client has connected here with this will key since a monotonic time."""
+        return key in self._connects and self._connects[key] > since_s
 
     def has_moved_here(self, client_hash: int, topic_hash: int) -> bool:
         """Return whether another device's client is connected here, with a different will or none."""
@@ -111,40 +132,65 @@ class WillQueries:
         ]
 
     def client_connected(self, key: str) -> None:
-        """Answer an open query about the client that has just registered the will with this key."""
-        if key in self._open:
+        """Record that a client has just registered the will with this key, and answer open queries about it."""
+        self._connects[key] = time.monotonic()
+        self._connects.move_to_end(key)
+        if len(self._connects) > _CONNECTS_MAX:
+            self._connects.popitem(last=False)
+        if any(query.key == key for query in self._open):
             self._check()
 
     def _check(self) -> None:
         """Answer the queries whose clients are connected here, and schedule another check for the rest."""
-        loop = asyncio.get_running_loop()
-        now_s = loop.time()
-        self._open = {key: each for key, each in self._open.items() if each.until_s > now_s}
-        if here := self._find_here():
-            for key in here:
-                del self._open[key]
-            self._answer(here)
+        answer_s, notice = self._limits.will_answer_s, ClientNotice()
+        queries = [each for each in self._open if each.received_s + answer_s > time.monotonic()]
+        self._open.clear()
+        changed = self._with_other_will(queries)
+        for query in queries:
+            if self.has_connected_since(query.key, query.received_s - query.lost.silent_ms / 1000):
+                notice.answered.append((query.lost.number, FOR_GOOD))
+            elif query.key in changed or self._is_alive_here(query):
+                notice.answered.append((query.lost.number, query.number))
+            else:
+                self._open.append(query)
+                continue
+            notice.here.append(query.key)
+            if len(notice.here) == QUESTION_WILLS_MAX:
+                self._answer(notice)
+                notice = ClientNotice()
+        if notice.here:
+            self._answer(notice)
         if self._timer is not None:
             self._timer.cancel()
         self._timer = None
         if self._open:
-            self._timer = loop.call_later(self._limits.will_answer_s / _CHECKS, self._check)
+            self._timer = asyncio.get_running_loop().call_later(answer_s / _CHECKS, self._check)
 
-    def _find_here(self) -> list[str]:
-        here = [key for key in self._open if key in self._wills]
+    def _is_alive_here(self, query: _Query) -> bool:
+        """Return whether a query's client is connected here with the same will topic. An older connection is probed."""
+        held, age_ms = self._wills.get(query.key), query.lost.age_ms
+        if held is None:
+            return False
+        if age_ms is None or self.has_connected_since(query.key, query.received_s - age_ms / 1000):
+            return True
+        waited_s = time.monotonic() - query.received_s
+        since_s = asyncio.get_running_loop().time() - waited_s
+        return held.output is None or held.output.is_heard_since(since_s)
+
+    def _with_other_will(self, queries: list[_Query]) -> set[str]:
+        """Return the keys of the queries whose clients are connected here with another will or another id."""
+        published = self._ingress.known_wills.published
         moved = [
-            key
-            for key, query in self._open.items()
-            if key not in self._wills and self._ingress.known_wills.published(query.topic_hash)
+            each for each in queries if each.key not in self._wills and published(each.topic_hash)
         ]
         if not moved:
-            return here
+            return set()
         connected, newcomers = self._connected(), self._newcomers()
-        return here + [
-            key
-            for key in moved
-            if self._open[key].client_hash in connected or self._open[key].topic_hash in newcomers
-        ]
+        return {
+            each.key
+            for each in moved
+            if each.client_hash in connected or each.topic_hash in newcomers
+        }
 
     def _connected(self) -> set[int]:
         """Return the hashes of the connected clients' ids, as they sent them."""

@@ -4,6 +4,7 @@ Decides: when a will is published. A client that ends without DISCONNECT may hav
 with neighbours queries the mesh whether the same client id with the same will topic is connected to another device, and
 publishes the will unless a device answers within `will_answer_s`. The answering device publishes its own will when it
 loses the client. Nothing is sent when clients connect, and one query covers all clients that are lost together.
+`presence_queries.py` answers queries, and `answers.py` decides to which wills an answer applies.
 
 Wills are stored with the sessions, since power may fail for device and client together. After a start, a client has one
 and a half times its keep-alive to reconnect before its will is due. So a device that shuts down leaves its wills to its
@@ -19,18 +20,21 @@ moved is treated as lost, as on any broker. Malformed notices are ignored.
 """
 
 import asyncio
+import time
 from collections.abc import Callable, Container, Iterable, Mapping
 from functools import partial
 from typing import Final
 
 from flockmq_broker.base.errors import NotBelieved, Refused
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.clock import LOGICAL_BITS, wall_ms_of
 from flockmq_broker.mesh.events import ValueReplaced
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.mqtt.client_packets import NEVER_S, Will
 from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.server.clients.sessions.session import Session
+from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
+from flockmq_broker.server.clients.wills.answers import Answers
 from flockmq_broker.server.clients.wills.client_notice import ClientNotice, encode_notice
 from flockmq_broker.server.clients.wills.presence_queries import WillQueries
 from flockmq_broker.server.clients.wills.replaced_values import ReplacedValues
@@ -39,7 +43,12 @@ from flockmq_broker.server.ingress import Ingress
 from flockmq_broker.server.limits import QUESTION_WILLS_MAX, Limits
 from flockmq_broker.server.statistics import Counters
 from flockmq_broker.server.transport.deadlines import Deadline
-from flockmq_broker.storage.store.session_journal import Change, SessionJournal, StoredSession
+from flockmq_broker.storage.store.session_journal import (
+    FIRST_SERIAL,
+    Change,
+    SessionJournal,
+    StoredSession,
+)
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 
 logger = get_logger(__name__)
@@ -80,13 +89,11 @@ class Wills:
         self._due: dict[str, HeldWill] = {}  # wills of clients that may be lost, by session
         self._delays: dict[str, asyncio.TimerHandle] = {}  # running will delays, by session
         self._to_ask: list[HeldWill] = []
-        self._asked: set[str] = (
-            set()
-        )  # keys of the taken-over wills about which this device has queried the mesh
+        self._asked: dict[str, int] = {}  # the ids of the queries about due wills, by session
         self.on_change: Callable[[str, HeldWill | None], None] = lambda *_: None
         """Called with the key and will of each local client, and with None once that will is published or discarded."""
-        self.on_found: Callable[[str], None] = lambda _: None
-        """Called with the will key of each client that some device reports as connected."""
+        self.on_found: Callable[[Answers], None] = lambda _: None
+        """Called with the answers in each notice that reports clients as connected."""
         self.on_resumed: Callable[[str, str], None] = lambda *_: None
         """Called with the former device and the name of each session that has continued from its replica."""
         self.has_met_others = False
@@ -99,7 +106,7 @@ class Wills:
             sessions,
             self._held_by_key,
             self._newcomers,
-            lambda here: self._notify_mesh(ClientNotice(here=here)),
+            self._notify_mesh,
         )
         self._closed = False
 
@@ -120,11 +127,20 @@ class Wills:
         output: SessionOutput | None = None,
     ) -> HeldWill:
         """Hold the will of a client that has connected, until `client_lost` or `discard`."""
-        serial = self._journal.next_serial()
-        number, now = self._will_id(session, serial), self._ingress.clock()
+        now, now_s = self._ingress.clock(), time.monotonic()
         held = HeldWill(
-            session, client_id, will, keep_alive_s, serial, number, output=output, connected=now
+            session,
+            client_id,
+            will,
+            keep_alive_s,
+            self._journal.next_serial(),
+            output=output,
+            connected=now,
+            connected_s=now_s,
+            heard_s=now_s,
+            salt=wall_ms_of(now) % FIRST_SERIAL,  # it is stored in place of a serial
         )
+        held = self._with_id(held)
         self._held[session] = self._held_by_key[held.key] = held
         self.size_bytes += will.size_bytes
         self._journal.record("queue", *held.stored)
@@ -183,7 +199,9 @@ class Wills:
         released = None if self._closed else self._release(held)
         if released is None:
             return
-        self._due[held.session] = held = released._replace(lost=self._clock_before(silent_s))
+        heard_s = max(released.heard_s, time.monotonic() - silent_s)
+        held = released._replace(lost=self._clock_before(silent_s), heard_s=heard_s)
+        self._due[held.session] = held
         if delay_s := min(held.will.delay_s, session_s):
             loop = asyncio.get_running_loop()
             self._delays[held.session] = loop.call_later(delay_s, self._delay_passed, held)
@@ -226,9 +244,11 @@ class Wills:
             del self._held_by_key[held.key]
         return present
 
-    def _will_id(self, session: str, serial: int) -> int:
-        """Return a unique will id, by which devices recognise duplicate publishes."""
-        return text_hash(f"{self._device}\0{session}\0{serial}") >> 1
+    def _with_id(self, held: HeldWill) -> HeldWill:
+        """Return a will with its unique id, by which devices recognise duplicate publishes."""
+        salt = f"\0{held.salt}" if held.salt else ""  # releases up to 0.4.0 have stored none
+        text = f"{self._device}\0{held.session}\0{held.serial}{salt}"
+        return held._replace(number=text_hash(text) >> 1)
 
     def _clock_before(self, seconds: float) -> int:
         return self._ingress.clock() - (int(seconds * 1000) << LOGICAL_BITS)
@@ -240,10 +260,8 @@ class Wills:
         if self._closed or self._due.get(held.session) is not held:
             return
         if not self._ingress.has_neighbours():
-            if (
-                self.has_met_others
-            ):  # after a partition, others check the query against their clients
-                self._notify_mesh(ClientNotice(gone=[held.key], wills=[held.hashes]))
+            if self.has_met_others:
+                self.search([held])  # after a partition, others check it against their clients
             self._publish(held)
             return
         self._to_ask.append(held)
@@ -256,8 +274,8 @@ class Wills:
         asked, self._to_ask = self._to_ask, []
         asked = [held for held in asked if self._due.get(held.session) is held]
         if asked and not self._closed:
-            self._asked.update(held.key for held in asked if held.neighbour)
-            self.search(asked)
+            query = self.search(asked)
+            self._asked.update((held.session, query) for held in asked)
             answered = partial(self._publish_unanswered, asked)
             Deadline(asyncio.get_running_loop(), self._limits.will_answer_s, answered)
 
@@ -335,11 +353,11 @@ class Wills:
     def _finish(self, held: HeldWill) -> None:
         if self._due.get(held.session) is held:
             del self._due[held.session]
+            self._asked.pop(held.session, None)
         if (timer := self._delays.pop(held.session, None)) is not None:
             timer.cancel()
         self.size_bytes -= held.will.size_bytes
         self._journal.record("done", held.stored_as, held.serial)
-        self._asked.discard(held.key)
         if not held.neighbour:
             self.on_change(held.key, None)
         self._ingress.request_flush()
@@ -351,7 +369,8 @@ class Wills:
         if self._closed or any(held.key == each.key for each in self._due.values()):
             return
         session = f"{neighbour}\0{held.number}\0{held.session}"
-        if held.key in self._held_by_key or not self.has_room(session, held.will):
+        has_moved_here = self._queries.has_connected_since(held.key, held.heard_s)
+        if has_moved_here or held.key in self._held_by_key or not self.has_room(session, held.will):
             return
         serial, lost = self._journal.next_serial(), self._clock_before(lost_s)
         held = held._replace(session=session, serial=serial, lost=lost)
@@ -383,7 +402,7 @@ class Wills:
 
     def _defer_to_neighbour(self, held: HeldWill) -> None:
         """Defer to another neighbour of the lost device, and query again if it does not publish the will in time."""
-        self._asked.discard(held.key)
+        self._asked.pop(held.session, None)
         self._due[held.session] = held = held._replace()  # a new object voids the pending query
         wait_s = self._limits.will_answer_s + _YIELD_S
         asyncio.get_running_loop().call_later(wait_s, self._ask_or_publish, held)
@@ -417,8 +436,9 @@ class Wills:
 
     # The mesh.
 
-    def on_notice(self, notice: ClientNotice, sender: str) -> None:
+    def on_notice(self, notice: ClientNotice, source: MessageSource) -> None:
         """Handle a device's notice about clients. This device receives its own, too."""
+        sender, clock, is_late = source
         for device, session in notice.resumed:
             self.on_resumed(device, session)
         due = {held.key: held for held in self._due.values()}
@@ -430,18 +450,24 @@ class Wills:
                 held for held in self._held_by_key.values() if held.number in notice.published
             ]:
                 self._renew(held, asyncio.get_running_loop().time())
-        for key in notice.here:
-            self.on_found(key)
-            # An own answer may predate this start, and then says nothing about the client of a restored will.
-            if key in due and not (due[key].restored and sender == self._device):
-                logger.info("client %s has moved to another device", due[key].client_id)
-                self._finish(due.pop(key))
+        # An own answer of an earlier release predates this start, and says nothing about a restored will.
+        if notice.here and (notice.answered or sender != self._device):
+            late_s = wall_ms_of(self._ingress.clock() - clock) / 1000 if is_late else None
+            self._on_answers(Answers(notice, late_s))
+            due = {held.key: held for held in self._due.values()}
         for key in notice.gone:
             taken_over = key in due and due[key].neighbour and sender != self._device
-            if taken_over and (key not in self._asked or sender < self._device):
+            if taken_over and (due[key].session not in self._asked or sender < self._device):
                 self._defer_to_neighbour(due[key])
         if notice.gone and sender != self._device and not self._closed:
             self._queries.on_notice(notice)
+
+    def _on_answers(self, answers: Answers) -> None:
+        self.on_found(answers)
+        for held in list(self._due.values()):
+            if answers.cancel(held, self._asked.get(held.session)):
+                logger.info("client %s has moved to another device", held.client_id)
+                self._finish(held)
 
     def _has_newer_value(self, held: HeldWill) -> bool:
         """Return whether a local client's retained value is newer than the replica of its will that was published."""
@@ -455,8 +481,7 @@ class Wills:
         if held.output is not None and not held.output.is_heard_since(since_s):
             asyncio.get_running_loop().call_later(_RETRY_S, self._renew, held, since_s)
             return
-        serial = self._journal.next_serial()
-        renewed = held._replace(serial=serial, number=self._will_id(held.session, serial))
+        renewed = self._with_id(held._replace(serial=self._journal.next_serial()))
         self._held[held.session] = self._held_by_key[held.key] = renewed
         self._journal.record("done", held.stored_as, held.serial)
         self._journal.record("queue", *renewed.stored)
@@ -474,8 +499,8 @@ class Wills:
     def restore(self, stored: StoredSession) -> None:
         """Restore a will as it was stored."""
         for held in read_stored(stored):
-            number = held.number or self._will_id(held.session, held.serial)
-            self._due[held.session] = held._replace(number=number)
+            numbered = held if held.number else self._with_id(held)
+            self._due[held.session] = numbered._replace(heard_s=time.monotonic())
             self.size_bytes += held.will.size_bytes
 
     def start(self, sessions: Container[str]) -> None:
@@ -487,12 +512,16 @@ class Wills:
             wait_s = (wait_s or self._limits.reconnect_s) + delay_s
             Deadline(loop, wait_s, partial(self._ask_or_publish, held))
 
-    def search(self, wills: list[HeldWill]) -> None:
-        """Query the mesh for the clients of these wills. `on_found` is called for each answer."""
+    def search(self, wills: list[HeldWill]) -> int:
+        """Query the mesh for the clients of these wills, and return the query's id. `on_found` gets the answers."""
+        now_s = time.monotonic()
+        query = text_hash(f"{self._device}\0{self._ingress.clock()}") >> 1
         for at in range(0, len(wills), QUESTION_WILLS_MAX):
             batch = wills[at : at + QUESTION_WILLS_MAX]
             keys, hashes = [held.key for held in batch], [held.hashes for held in batch]
-            self._notify_mesh(ClientNotice(gone=keys, wills=hashes))
+            lost = [held.connection(now_s) for held in batch]
+            self._notify_mesh(ClientNotice(gone=keys, wills=hashes, lost=lost, query=query))
+        return query
 
     def close(self) -> None:
         """Stop publishing wills. The next start restores them."""

@@ -12,6 +12,7 @@ device, once that is back. Malformed messages are ignored.
 """
 
 import asyncio
+import time
 from collections.abc import Iterable
 from typing import Annotated, Final, NamedTuple
 
@@ -22,6 +23,7 @@ from flockmq_broker.mesh.limits import FRAME_BYTES_MAX, LINK_TIMEOUT_MS
 from flockmq_broker.mesh.wire.bundle import INTEGER_MAX
 from flockmq_broker.mqtt.client_packets import Will
 from flockmq_broker.security.acl.permissions import client_may_publish
+from flockmq_broker.server.clients.wills.answers import Answers
 from flockmq_broker.server.clients.wills.registry import Wills
 from flockmq_broker.server.clients.wills.will import HeldWill
 from flockmq_broker.server.ingress import LinkIngress
@@ -83,6 +85,10 @@ class _Neighbour:
         self.timers: dict[str, asyncio.TimerHandle] = {}
         """By will key, while the link is down: the timer that takes the will over."""
         self.size_bytes = 0
+        self.heard_s = 0.0
+        """The monotonic time of the neighbour's last message about wills or, if later, of its link's last frame."""
+        self.query: int | None = None
+        """The id of the query that was sent when the link last went down."""
 
     def put(self, key: str, copy: WillReplica) -> None:
         """Add a replica, replacing any with the same key."""
@@ -167,13 +173,18 @@ class WillReplicator:
             if key not in neighbour.timers:
                 timer = loop.call_later(copy.wait_s, self._take_over, peer, key)
                 neighbour.timers[key] = timer
-        self._wills.search(list(map(self._held, neighbour.copies.values())))
+        neighbour.heard_s = max(neighbour.heard_s, time.monotonic() - LINK_TIMEOUT_MS / 1000)
+        wills = [self._held(neighbour, copy) for copy in neighbour.copies.values()]
+        neighbour.query = self._wills.search(wills)
 
-    def _on_found(self, key: str) -> None:
-        """Drop the replicas of a will whose client was found. Its device's current neighbours have their own."""
+    def _on_found(self, answers: Answers) -> None:
+        """Drop the replicas of wills whose clients were found. Their device's current neighbours have their own."""
         for name, neighbour in self._neighbours.items():
-            if name not in self._has_full_list:
-                neighbour.drop(key)
+            if name in self._has_full_list:
+                continue
+            for key in answers.keys & neighbour.copies.keys():
+                if answers.cancel(self._held(neighbour, neighbour.copies[key]), neighbour.query):
+                    neighbour.drop(key)
 
     def _on_resumed(self, device: str, session: str) -> None:
         """Drop the will that a client left on a device, since it has resumed its session on another."""
@@ -256,10 +267,10 @@ class WillReplicator:
         if changes.everything and is_known and neighbour.boot == boot:
             # The neighbour has not restarted, so any will that its full list omits is no longer needed.
             changes.settled.extend((*neighbour.copies, *self._wills.taken_over_from(peer)))
-        neighbour.boot = boot
+        neighbour.boot, neighbour.heard_s = boot, time.monotonic()
         for key in changes.settled:
             neighbour.drop(key)
-        held = [self._held(copy) for copy in changes.held]
+        held = [self._held(neighbour, copy) for copy in changes.held]
         self._wills.give_back(peer, {*changes.settled, *(will.key for will in held)})
         for will, copy in zip(held, changes.held, strict=True):
             neighbour.drop(will.key)
@@ -269,9 +280,17 @@ class WillReplicator:
             if self._may_publish(peer, copy):
                 neighbour.put(will.key, copy)
 
-    def _held(self, copy: WillReplica) -> HeldWill:
+    def _held(self, neighbour: _Neighbour, copy: WillReplica) -> HeldWill:
         will = Will(copy.topic, copy.payload, copy.qos, copy.retained, copy.properties)
-        return HeldWill(copy.session, copy.client_id, will, int(copy.wait_s), 0, copy.number)
+        return HeldWill(
+            copy.session,
+            copy.client_id,
+            will,
+            int(copy.wait_s),
+            0,
+            copy.number,
+            heard_s=neighbour.heard_s,
+        )
 
     def _may_publish(self, peer: str, copy: WillReplica) -> bool:
         """Return whether a program may publish a will, both on the neighbour and on this device."""
@@ -285,10 +304,13 @@ class WillReplicator:
         )
 
     def _take_over(self, peer: str, key: str) -> None:
-        copy = self._neighbours[peer].drop(key)
+        neighbour = self._neighbours[peer]
+        copy = neighbour.drop(key)
         if copy is not None:
             # Add the link timeout: the neighbour had been silent for that long when the link went down.
-            self._wills.take_over(peer, self._held(copy), copy.wait_s + LINK_TIMEOUT_MS / 1000)
+            self._wills.take_over(
+                peer, self._held(neighbour, copy), copy.wait_s + LINK_TIMEOUT_MS / 1000
+            )
 
 
 def _size_bytes(copy: WillReplica) -> int:

@@ -10,6 +10,7 @@ from flockmq_broker.mqtt.packets import FLAG_RETAIN, string_field
 from flockmq_broker.mqtt.properties import take_block, with_length
 from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES
 from flockmq_broker.server.clients.sessions.output import SessionOutput
+from flockmq_broker.server.clients.wills.client_notice import LostConnection
 from flockmq_broker.storage.store.session_journal import StoredSession
 
 _DELAY_SHIFT: Final = 8
@@ -33,6 +34,9 @@ class HeldWill(NamedTuple):
     )
     connected: int = 0  # the hybrid clock when its client connected
     lost: int = 0  # the hybrid clock when the client was last seen; 0: before the start
+    connected_s: float | None = None  # the monotonic time when its client connected here
+    heard_s: float = 0.0  # a monotonic time after which the client was not heard on its connection
+    salt: int = 0  # part of the will's id, since serials start again after a restart
 
     @property
     def key(self) -> str:
@@ -44,6 +48,11 @@ class HeldWill(NamedTuple):
     def hashes(self) -> tuple[int, int]:
         """The hashes of the client id and of the will topic."""
         return text_hash(self.client_id), text_hash(self.will.topic)
+
+    def connection(self, now_s: float) -> LostConnection:
+        """Describe the will's connection for a query."""
+        age_ms = None if self.connected_s is None else int((now_s - self.connected_s) * 1000)
+        return LostConnection(self.number, int((now_s - self.heard_s) * 1000), age_ms)
 
     @property
     def neighbour(self) -> str:
@@ -64,14 +73,22 @@ class HeldWill(NamedTuple):
             flags |= HAS_PROPERTIES
             content = with_length(will.properties) + content
         topic_field = string_field(will.topic)
-        return self.stored_as, self.serial, self.keep_alive_s, 0, flags, topic_field, content
+        return (
+            self.stored_as,
+            self.serial,
+            self.keep_alive_s,
+            self.salt,
+            flags,
+            topic_field,
+            content,
+        )
 
 
 def read_stored(stored: StoredSession) -> Iterator[HeldWill]:
     """Yield the single will of a stored pseudo-session. Only wills of neighbours' clients are stored with an id."""
     session, _, client_id = stored.client_id.rpartition("\0")
     number = int(session.split("\0")[1]) if "\0" in session else 0
-    for serial, keep_alive_s, flags, topic_field, payload, _ in stored.messages:
+    for serial, keep_alive_s, flags, topic_field, payload, salt in stored.messages:
         passed_on, start = take_block(payload, 0) if flags & HAS_PROPERTIES else (b"", 0)
         will = Will(
             topic_field[2:].decode(),
@@ -81,4 +98,6 @@ def read_stored(stored: StoredSession) -> Iterator[HeldWill]:
             passed_on,
             flags >> _DELAY_SHIFT,
         )
-        yield HeldWill(session, client_id, will, keep_alive_s, serial, number, restored=True)
+        yield HeldWill(
+            session, client_id, will, keep_alive_s, serial, number, restored=True, salt=salt
+        )

@@ -1,0 +1,40 @@
+"""Decides to which wills an answer applies: another device has said that a client is, or was, connected to it.
+
+An answer can arrive minutes late, by repair after a partition, when its client has since connected here and died. So it
+names the will that it is about, and also the query unless it holds for good. Neither depends on a device's wall clock.
+
+Releases up to 0.4.0 name only the client. Such an answer is ignored if it came by repair, and its stamp is older than
+the last sign of life of the lost client.
+"""
+
+import time
+from math import inf
+from typing import Final
+
+from flockmq_broker.server.clients.wills.client_notice import ClientNotice
+from flockmq_broker.server.clients.wills.will import HeldWill
+
+FOR_GOOD: Final = 0
+"""Replaces the query's id if the client has connected since it was last heard on the connection that left the will."""
+
+
+class Answers:
+    """The answers in one notice.
+
+    Args:
+        notice: The notice.
+        late_s: The age of the notice by its sender's clock if it came by repair; otherwise None.
+    """
+
+    def __init__(self, notice: ClientNotice, late_s: float | None) -> None:
+        self.keys = frozenset(notice.here)
+        self._answered = frozenset(notice.answered)
+        self._sent_s = inf if late_s is None else time.monotonic() - late_s
+
+    def cancel(self, held: HeldWill, query: int | None) -> bool:
+        """Return whether the answers cancel a will. `query` is this device's pending query about it, if any."""
+        if held.key not in self.keys:
+            return False
+        if not self._answered:
+            return query is not None and self._sent_s >= held.heard_s
+        return not self._answered.isdisjoint({(held.number, FOR_GOOD), (held.number, query)})
