@@ -23,7 +23,7 @@ Row = tuple[float, str, tuple[float, float]]
 
 
 class Scan(NamedTuple):
-    """What one observer has found at one time."""
+    """The detections of one observer at one time."""
 
     time_s: float
     found: list[dict[str, str]]

@@ -58,7 +58,7 @@ class Fault(NamedTuple):
     """A fault that is planned."""
 
     name: str
-    """Its kind and number, such as `kill.2`."""
+    """The fault's kind and number, such as `kill.2`."""
     at_s: float
     length_s: float
     machines: tuple[str, ...]

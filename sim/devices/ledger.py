@@ -1,4 +1,4 @@
-"""What happened in a run, as clients and faults saw it. `checks.py` judges it. All times are virtual seconds."""
+"""The ledger of a run: its messages, connections and faults, which `checks.py` judges. Times are virtual seconds."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Visit:
     has_session: bool
     will: bytes
     release: str
-    """What the device ran."""
+    """The release that the device ran."""
     ended_s: float = inf
     goodbye_s: float = inf
     """When the device read the client's DISCONNECT."""

@@ -51,7 +51,7 @@ class Release:
         )
         self.logger = "flockmq" if name == PRESENT else self._package
         self.has_log = name not in {"0.2.0", "0.3.0"}
-        """Whether it has a delivery log, with which sessions move and bridges keep their backlogs."""
+        """Whether the release has a delivery log, with which sessions move and bridges keep their backlogs."""
 
     def _module(self, present: str, earlier: str) -> Any:
         return import_module(f"{self._package}.{present if self.name == PRESENT else earlier}")

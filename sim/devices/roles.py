@@ -37,14 +37,14 @@ class Role:
     """How long it takes for each message, as long as there are faults."""
     is_at_hub: bool = False
     is_behind_balancer: bool = False
-    """Whether it shares its address with others, and a load balancer keeps its dead connections open."""
+    """Whether the client shares its address with others, and a load balancer keeps its dead connections open."""
     will_delay_s: int | None = None
     """None: it has no will."""
     dies: bool = False
-    """Whether it loses power for good in the midst of the faults."""
+    """Whether the client loses power for good in the midst of the faults."""
     expiry_s: int = DAY_S
     clean_every: int = 1 << 30
-    """It asks for a clean start at each so many attempts to connect."""
+    """The client asks for a clean start once in this many attempts to connect."""
     shared_id: str = ""
     """A client id that another client has, too."""
 

@@ -51,7 +51,7 @@ class Device:
     def __init__(self, site: Site, machine: Machine, folder: Path) -> None:
         self.name, self.machine, self.disk = machine.name, machine, Disk(folder)
         self.release = release(PRESENT)
-        """What the next process runs."""
+        """The release that the device runs from its next start."""
         self.neighbours: list[Machine] = []
         self.hub: Machine | None = None
         self.node: Node | None = None

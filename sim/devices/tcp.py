@@ -34,7 +34,7 @@ RESEND_S: Final = 0.2
 RESEND_S_MAX: Final = 1.6
 """Linux goes up to two minutes. That would only make each cut longer than it was drawn."""
 KERNEL_BYTES: Final = 64 * 1024
-"""What the kernels of both ends take before the sender's transport has to buffer."""
+"""The bytes that the kernels of both ends take before the sender's transport has to buffer."""
 _NO_DESCRIPTOR: Final = 1 << 30
 """A descriptor that no process has, so that system calls fail as for a closed socket."""
 _ESTABLISHED, _CLOSE_WAIT = 1, 8
@@ -105,7 +105,7 @@ class Network:
 
 
 class _Listener:
-    """What `create_server` returns."""
+    """A listening socket, as `create_server` returns it."""
 
     def __init__(self, process: Process, protocol: Callable[[], Any]) -> None:
         self.process, self.protocol = process, protocol

@@ -108,7 +108,7 @@ def simulate(options: Options) -> Result:
 
 
 class Simulation:
-    """One run."""
+    """The state of one simulated mesh during a run."""
 
     def __init__(self, options: Options, mix: FaultMix) -> None:
         self.options = options

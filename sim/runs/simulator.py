@@ -1,4 +1,4 @@
-"""What shrinking, sweeps and the command line need of a kind of simulation: of meshes, or of whole devices."""
+"""The interface through which shrinking, sweeps and the command line run meshes or whole devices."""
 
 from __future__ import annotations
 

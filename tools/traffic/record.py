@@ -29,7 +29,7 @@ FREE_SPEED_MPS = 13.9  # reported as mean speed where there is no vehicle
 
 @dataclass(frozen=True)
 class Sight:
-    """What one camera sees in one second; lists are by approach: north, east, south, west.
+    """One camera's observations in one second; lists are by approach: north, east, south, west.
 
     Attributes:
         phase: 0 north-south green, 1 north-south clearing, 2 east-west green, 3 clearing.

@@ -308,7 +308,7 @@ class Session:
 
     @property
     def wants_more(self) -> bool:
-        """Whether its client is ready for more messages from the log."""
+        """Whether the client is ready for more messages from the log."""
         if self.pasts:
             return not self._replay
         return self.uses_log and self.output is not None and self.queue.is_short and not self.pauses
