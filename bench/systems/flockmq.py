@@ -146,7 +146,7 @@ class Flockmq:
 
 
 class FlockmqCompiled:
-    """The same row with the message path as machine code."""
+    """flockmq's row of a benchmark, with the message path compiled to machine code."""
 
     name = "flockmq, compiled"
 

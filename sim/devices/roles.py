@@ -24,22 +24,22 @@ class Role:
     is_persistent: bool = True
     filters: tuple[str, ...] = ()
     later_filter: str = ""
-    """A filter that it subscribes to in the midst of the faults."""
+    """A filter that the client subscribes to in the midst of the faults."""
     topics: tuple[str, ...] = ()
-    """Where it publishes. Values below `state/` are retained."""
+    """The topics on which the client publishes. Values below `state/` are retained."""
     rate: float = 0.0
-    """How often it publishes in a second."""
+    """The client's messages per second."""
     stay_s: tuple[float, float] | None = (2, 14)
-    """The range of the time after which it goes to another device; None: it keeps to one device."""
+    """The range of the time after which the client goes to another device; None: it keeps to one device."""
     away_s: tuple[float, float] = (0.02, 1)
     """The range of the time between two connections."""
     work_s: float = 0.0
-    """How long it takes for each message, as long as there are faults."""
+    """The client's time for each message, as long as there are faults."""
     is_at_hub: bool = False
     is_behind_balancer: bool = False
     """Whether the client shares its address with others, and a load balancer keeps its dead connections open."""
     will_delay_s: int | None = None
-    """None: it has no will."""
+    """The delay of the client's will; None if it has no will."""
     dies: bool = False
     """Whether the client loses power for good in the midst of the faults."""
     expiry_s: int = DAY_S
@@ -50,7 +50,7 @@ class Role:
 
     @property
     def is_judged(self) -> bool:
-        """Whether the invariants hold for it. The others make trouble with their sessions, which must affect nobody."""
+        """Whether the invariants hold for the client. The others only make trouble, which must affect nobody."""
         return self.expiry_s == DAY_S and not self.shared_id
 
 
