@@ -43,7 +43,7 @@ from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.bridge.client.mqtt_client import reconnect_forever
 from flockmq_broker.bridge.dialler import BridgeDialler, MqttVersion, end_session
 from flockmq_broker.bridge.election.claim_topics import ClaimTopics
-from flockmq_broker.bridge.election.claims import CLAIM_MS, CLAIMS_MAX, GatewayElection
+from flockmq_broker.bridge.election.claims import CLAIM_MS, CLAIMS_MAX, RETURN_MS, GatewayElection
 from flockmq_broker.bridge.filters import BridgeFilters, Filter
 from flockmq_broker.bridge.inbound.receiver import InwardForwarder, InwardOwner
 from flockmq_broker.bridge.outbound.backlog import Backlog
@@ -87,7 +87,7 @@ STORE_SENT_S: Final = 600.0
 """Interval for storing this gateway's sent ranges, which change constantly and only avoid duplicates. The value is an
 estimate."""
 REJECTED_S: Final = 3600.0
-"""Interval after which the bridge forgets rejections and tries similar messages again. The value is an estimate."""
+"""Interval after which the bridge forgets rejections, and may send rejected values again. The value is an estimate."""
 
 
 class BridgeAt(NamedTuple):
@@ -114,7 +114,7 @@ class BridgeStatistics(NamedTuple):
     state: str
     """`active`; `standby` if another device is active, or none is yet; `away` if disconnected."""
     last_failure: str
-    """Why the bridge is disconnected. Otherwise a warning, the last rejected message, or what slows the bridge."""
+    """Why the bridge is disconnected. Otherwise a warning, or what the broker refuses."""
     knows_bridges: bool
     """Whether the broker suppresses echoes of this device's messages, through MQTT 5 or the bridge bit."""
     waiting: int
@@ -219,6 +219,8 @@ class Bridge:
         self._was_replaced = True
         """Whether another device may have been active since this device last was."""
         self._role_changes = 0
+        self._keeps_role_until_ns = 0
+        """Until when this device stays active while it reconnects, because the broker has hung up on a message."""
         self._terms: dict[str, tuple[str, tuple[int, int] | None]] = {}
         """The state and the term in the last claim of each other gateway."""
         self._last_failure = "not tried yet"
@@ -285,6 +287,7 @@ class Bridge:
             state=state if self._client is not None else "away",
             last_failure=self._last_failure
             or self._warning
+            or self._outward.held_up_by
             or self._outward.last_rejected
             or self._outward.slowed_by,
             knows_bridges=self._dialler.version is not MqttVersion.MQTT311,
@@ -317,6 +320,7 @@ class Bridge:
             await client.closed
             self._log_failure(client.failure)
         except (OSError, ValueError, OverflowError) as error:
+            self._keeps_role_until_ns = 0
             self._dialler.on_failure(error)
             self._log_failure(error_text(error))
 
@@ -335,7 +339,7 @@ class Bridge:
             return
         self._client, client.on_received = client, self._on_received
         client.pause(paused=self._inward.is_full)
-        self._last_failure = ""
+        self._last_failure, self._keeps_role_until_ns = "", 0
         version = self._dialler.version
         if not client.session_present or self._subscribed is not version:
             self._subscribed = None
@@ -393,6 +397,10 @@ class Bridge:
     def lost(self) -> None:
         """Stop exchanging messages, since the connection has closed."""
         if self._client is not None:
+            is_refusal = self._client.closed_by_broker and bool(self._outward.queue.sent_ids())
+            if is_refusal and self._claims.active:
+                # Another gateway would meet the same refusal, and begin anew to collect evidence about it.
+                self._keeps_role_until_ns = time.monotonic_ns() + RETURN_MS * MS
             self._sync.on_lost(self._client)
             self._outward.close(
                 by_broker=self._client.closed_by_broker, code=self._client.disconnected_for
@@ -437,7 +445,8 @@ class Bridge:
         """Start or stop exchanging messages, depending on the claims."""
         now_ns = time.monotonic_ns()
         client = self._client
-        has_changed = self._claims.update(now_ns, connected=client is not None)
+        is_attached = client is not None or now_ns < self._keeps_role_until_ns
+        has_changed = self._claims.update(now_ns, connected=is_attached)
         self._role_changes += has_changed
         others = () if self._claims.active else self._claims.others(now_ns).values()
         active = next((claim for claim in others if claim.state == "active"), None)
@@ -449,11 +458,11 @@ class Bridge:
             self._sync.on_other_gateway()
             if client is not None and not self._outward.is_open:
                 self._outward.open(client)
-        if not has_changed or client is None:
+        if client is None:
             return
-        if self._claims.active:
+        if self._claims.active and self._syncing is None:
             self._activate(client)
-        else:
+        elif has_changed:
             self._deactivate()
             client.close("another device is active for this bridge")
 

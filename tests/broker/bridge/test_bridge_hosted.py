@@ -1,24 +1,17 @@
 """Tests bridges against the limits of hosted brokers, with prefixes, and in split meshes. All run on virtual time."""
 
 import asyncio
-import contextlib
 from collections import Counter
 from dataclasses import replace
 from random import Random
 
 import pytest
 
-from flockmq.testing.network import Network
-from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
-from flockmq_broker.bridge.connection import BridgeAt
 from flockmq_broker.bridge.filters import Filter
-from flockmq_broker.bridge.outbound import deferrals
 from flockmq_broker.bridge.outbound.pace import RateLimits
 from flockmq_broker.bridge.prefixes import TopicPrefixes
 from flockmq_broker.bridge.retained import sync
 from flockmq_broker.mqtt import reason_codes as codes
-from flockmq_broker.storage.delivery_log.losses import LossCause
-from flockmq_broker.storage.store.commits import Durability
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 from tests.broker.bridge.brokers import (
     AWS,
@@ -28,15 +21,23 @@ from tests.broker.bridge.brokers import (
     RABBITMQ,
     Disconnect,
     Habits,
-    HostedBroker,
 )
-from tests.broker.node.fleet import Listener, established, start
+from tests.broker.bridge.hosted_site import (
+    add_standby,
+    bridged,
+    drained,
+    last_copies,
+    losses,
+    numbers,
+    publish,
+    status,
+    values,
+)
+from tests.broker.node.fleet import Listener
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual_time
 
-IN = (Filter("in/#", 1), Filter("both/#", 1))
-OUT = (Filter("out/#", 1), Filter("both/#", 1))
 HOSTED = pytest.mark.parametrize("habits", [AWS, EMQX, RABBITMQ], ids=["aws", "emqx", "rabbitmq"])
 REFUSALS = {
     "puback": Habits(),
@@ -45,95 +46,6 @@ REFUSALS = {
     "silence": Habits(over_rate=DISCARD),
     "hang-up": Habits(mqtt5=False, over_rate=HANG_UP),
 }
-
-
-class Site:
-    """Gateways of one bridge, with links in memory."""
-
-    def __init__(self, directory, broker, inward=IN, outward=OUT, **options):
-        address = BrokerAddress("127.0.0.1", broker.port)
-        self.at = BridgeAt("cloud", "home", address, inward, outward, **options)
-        self._directory = directory
-        self._network = Network()
-        self.nodes = self._network.nodes
-
-    async def start(self, name):
-        at = self.at._replace(memory=self._directory / f"{name}.json")
-        node = await start(name, self._directory, bridges=[at], durability=Durability.PROCESS)
-        self.nodes[name] = node
-        return node
-
-    async def stop(self, name):
-        node = self.nodes[name]
-        self._network.remove(name, is_silent=False)
-        await node.stop()
-
-    def split(self):
-        self._network.parts.update({name: n for n, name in enumerate(self.nodes, start=1)})
-
-    async def heal(self):
-        self._network.parts.clear()
-
-        def is_linked():
-            self._network.connect([("a", "b")])
-            return all(map(established, self.nodes.values()))
-
-        await until(is_linked, "the link")
-
-
-@contextlib.asynccontextmanager
-async def bridged(directory, habits, *filters, **options):
-    """Yield a broker, a site, and the site's active gateway `a`."""
-    async with HostedBroker(habits) as broker:
-        site = Site(directory, broker, *filters, **options)
-        try:
-            node = await site.start("a")
-            await until(lambda: status(node).state == "active", "the bridge")
-            await asyncio.sleep(1)  # the first comparison of retained values
-            yield broker, site, node
-        finally:
-            for name in list(site.nodes):
-                await site.stop(name)
-
-
-def status(node):
-    return node.statistics().bridges[0]
-
-
-def losses(node):
-    return [(each.cause, each.messages) for each in node.clients.log.losses]
-
-
-def numbers(count):
-    return [b"%d" % number for number in range(count)]
-
-
-def values(node):
-    return {topic: payload for topic, payload, _ in node.retained_matching("#") if payload}
-
-
-async def publish(node, topic, payloads, **options):
-    for payload in payloads:
-        node.publish_nowait(topic, payload, qos=1, **options)
-    await node.committed()
-
-
-async def drained(node, within_s=60):
-    await asyncio.sleep(0.2)
-    await until(lambda: not status(node).waiting, "an empty backlog", within_s)
-
-
-async def add_standby(site):
-    node = await site.start("b")
-    await site.heal()
-    await asyncio.sleep(10)
-    assert [status(each).state for each in site.nodes.values()] == ["active", "standby"]
-    return node
-
-
-def last_copies(payloads):
-    """Return the payloads in the order in which each came last."""
-    return list(dict.fromkeys(reversed(payloads)))[::-1]
 
 
 @pytest.mark.parametrize("habits", REFUSALS.values(), ids=REFUSALS)
@@ -146,24 +58,6 @@ async def test_backlog_slows_down_to_the_brokers_rate_and_loses_nothing(tmp_path
         assert broker.refusals <= 60
         assert not losses(node)
         assert "out_refused" not in status(node).counters
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("habits", [REFUSALS[name] for name in ("puback", "silence", "hang-up")])
-async def test_quota_that_is_used_up_for_a_long_time_loses_nothing(tmp_path, habits, monkeypatch):
-    monkeypatch.setattr(deferrals, "PASSED_OVER_MAX", 2)
-    async with bridged(tmp_path, habits) as (broker, _, node):
-        for topic in ("out/a", "out/b"):
-            await publish(node, topic, [b"x"])  # shorter than the next
-        await drained(node)
-        broker.answer = lambda *_: habits.over_rate
-        for topic in ("out/a", "out/b"):
-            await publish(node, topic, numbers(30)[::-1])
-        await asyncio.sleep(120)
-        broker.answer = lambda *_: None
-        await drained(node)
-        for topic in ("out/a", "out/b"):
-            assert broker.payloads(topic) == [b"x", *numbers(30)[::-1]]
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -181,34 +75,6 @@ async def test_newest_message_of_each_topic_comes_last_after_random_refusals(tmp
             assert last_copies(broker.payloads(topic)) == numbers(20)
         assert broker.retained == values(node) == {"both/value": b"19"}
         assert not losses(node)
-
-
-async def test_topic_that_stays_over_its_quota_is_given_up_and_named(tmp_path, monkeypatch):
-    """More messages follow than may pass an unfinished one, so the bridge would otherwise stop for good."""
-    monkeypatch.setattr(deferrals, "PASSED_OVER_MAX", 5)
-    monkeypatch.setattr("flockmq_broker.bridge.outbound.backlog.TAKEN_MAX", 40)
-    async with bridged(tmp_path, Habits()) as (broker, _, node):
-        broker.answer = lambda topic, _: codes.QUOTA_EXCEEDED if topic == "out/full" else None
-        await publish(node, "out/full", numbers(25))
-        await publish(node, "out/good", numbers(30))
-        await until(lambda: broker.payloads("out/good"), "the other topic")
-        assert not losses(node)
-        await drained(node)
-        assert broker.payloads("out/good") == numbers(30)
-        assert losses(node) == [(LossCause.REFUSED, 25)]
-        assert status(node).counters["out_refused"] == 25
-        assert "out_dropped" not in status(node).counters
-
-
-@pytest.mark.parametrize("code", [codes.NOT_AUTHORIZED, codes.UNSPECIFIED_ERROR])
-async def test_rejected_message_is_lost_alone_and_named(tmp_path, monkeypatch, code):
-    monkeypatch.setattr(deferrals, "UNEXPLAINED_MAX", 3)
-    async with bridged(tmp_path, Habits()) as (broker, _, node):
-        broker.answer = lambda _, payload: code if payload == b"bad" else None
-        await publish(node, "out/x", [b"1", b"bad", b"2"])
-        await drained(node)
-        assert last_copies(broker.payloads("out/x")) == [b"1", b"2"]
-        assert losses(node) == [(LossCause.REFUSED, 1)]
 
 
 @pytest.mark.parametrize("limits", [RateLimits(bytes_s=50_000), RateLimits(messages_s=50)])

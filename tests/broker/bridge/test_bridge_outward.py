@@ -208,7 +208,7 @@ def test_rejected_qos_0_message_is_found(monkeypatch):
             outward.on_acknowledged(number)
         else:
             break
-    assert "'picture'" in outward.last_rejected
+    assert list(outward.queue.refused_topics) == ["picture"]
     assert [topic for topic, *_ in came] == ["good"] * len(came)
 
 

@@ -18,9 +18,7 @@ from flockmq_broker.bridge.outbound.messages import OutgoingMessage
 from flockmq_broker.bridge.outbound.send_queue import (
     GROUP_MIN,
     IN_FLIGHT_MAX,
-    REJECTED_HANG_UPS,
     SUSPECT_HANG_UPS,
-    TOO_LONG_BYTES,
     PublishEncoder,
     SendQueue,
 )
@@ -221,94 +219,18 @@ def test_messages_in_flight_are_sent_again_first_and_in_order():
     assert len(queue) == IN_FLIGHT_MAX + 9
 
 
-def exchange(queue, rejects, *, breaks=lambda: False, connections=200):
-    """Send to a broker that disconnects on some messages; return the payloads that it accepted, and the rejected."""
-    taken, rejected = [], []
-    for _ in range(connections):
+def test_message_counts_as_refused_only_after_a_disconnection_with_it_alone_in_flight():
+    queue = queue_of(3)
+    for _ in range(SUSPECT_HANG_UPS):
         queue.on_connected(PublishEncoder())
-        while came := parsed(queue.next_packets(0)[1]):
-            for payload, number, _ in came:
-                if rejects(payload) or breaks():
-                    break
-                taken.append(payload)
-                queue.on_acknowledged(number)
-            else:
-                continue
-            break
-        if not len(queue):
-            break
-        rejected.append(queue.on_hang_up(0))
-    return taken, [message.payload for message in rejected if message is not None]
-
-
-def test_rejected_messages_are_found_and_the_others_arrive():
-    queue = queue_of(3 * IN_FLIGHT_MAX)
-    refused = {b"7", b"8", b"41"}
-    taken, rejected = exchange(queue, refused.__contains__)
-    assert set(rejected) == refused
-    assert taken == [b"%d" % n for n in range(3 * IN_FLIGHT_MAX) if b"%d" % n not in refused]
-    assert queue.rejected == 3
-    assert not queue.sends_singly
-
-
-def test_messages_like_a_rejected_one_are_dropped_until_that_is_forgotten():
-    queue = queue_of(1)
-    exchange(queue, lambda _: True)
-    queue.add(OutgoingMessage("t/0", b"5", retained=False))
-    assert (len(queue), queue.rejected) == (0, 2)
-    queue.add(OutgoingMessage("t/0", b"", retained=False))
-    assert len(queue) == 1, "the broker may accept a smaller message"
-    queue.forget_rejected()
-    queue.add(OutgoingMessage("t/0", b"5", retained=False))
-    assert len(queue) == 2
-
-
-def test_others_on_a_rejected_topic_are_removed_without_another_disconnection():
-    queue = SendQueue()
-    for number in range(2 * IN_FLIGHT_MAX):
-        queue.add(OutgoingMessage("bad topic", b"%d" % number, retained=False))
-    queue.add(OutgoingMessage("bad topic", b"", retained=False))
-    queue.add(OutgoingMessage("t", b"last", retained=False))
-    taken, rejected = exchange(queue, lambda payload: payload.isdigit())
-    assert (taken, rejected) == ([b"", b"last"], [b"0"])
-    assert queue.rejected == 2 * IN_FLIGHT_MAX
-
-
-def test_outdated_value_is_deleted_if_the_broker_rejects_a_long_one():
-    queue = SendQueue()
-    long = bytes(TOO_LONG_BYTES)
-    for payload in (b"short", long):
-        queue.add(OutgoingMessage("t", payload, retained=True))
-    assert exchange(queue, long.__eq__) == ([b"short", b""], [long])
-    queue.forget_rejected()
-    for payload in (long, b"newer"):
-        queue.add(OutgoingMessage("t", payload, retained=True))
-    assert exchange(queue, long.__eq__) == ([b"newer"], [long])
-    for payload in (long, b"small"):
-        queue.add(OutgoingMessage("t", payload, retained=True))
-    assert exchange(queue, long.__eq__) == ([b"", b"small"], [])
-
-
-@pytest.mark.parametrize("seed", range(20))
-def test_no_message_is_lost_when_the_broker_restarts_repeatedly(seed):
-    """The broker accepts some messages on each connection."""
-    chance = Random(seed)
-    queue = queue_of(200)
-    taken, rejected = exchange(queue, lambda _: False, breaks=lambda: chance.random() < 0.05)
-    assert rejected == []
-    assert sorted(taken) == sorted(b"%d" % n for n in range(200))
-
-
-def test_no_message_is_lost_when_the_broker_restarts_with_one_in_flight():
-    queue = queue_of(1)
-    for _ in range(REJECTED_HANG_UPS - 1):
-        queue.on_connected(PublishEncoder())
-        assert len(parsed(queue.next_packets(0)[1])) == 1
-        assert queue.on_hang_up(0) is None
-    assert queue.sends_singly is (REJECTED_HANG_UPS - 1 >= SUSPECT_HANG_UPS)
+        assert len(parsed(queue.next_packets(0)[1])) == 3
+        assert not queue.on_hang_up()
     queue.on_connected(PublishEncoder())
-    queue.next_packets(0)
-    assert queue.on_acknowledged(1) == OutgoingMessage("t/0", b"0", retained=False)
+    assert len(parsed(queue.next_packets(0)[1])) == 1
+    queue.on_acknowledged(1)
+    assert len(parsed(queue.next_packets(0)[1])) == 1
+    assert queue.on_hang_up() == 2
+    assert (len(queue), queue.rejected) == (2, 0)
 
 
 def test_topics_on_which_brokers_disconnect_do_not_cross():

@@ -346,7 +346,7 @@ async def test_retained_values_are_not_sent_again_to_a_broker_that_has_them(tmp_
 
 
 @pytest.mark.parametrize("kind", MOSQUITTOS)
-async def test_message_that_the_broker_rejects_is_dropped_and_reported(tmp_path, kind):
+async def test_message_over_the_size_limit_is_reported_and_holds_up_no_other_topic(tmp_path, kind):
     async with (
         foreign(kind, tmp_path, "max_packet_size 5000\n") as broker,
         bridged(tmp_path, broker.port) as node,
@@ -358,17 +358,16 @@ async def test_message_that_the_broker_rejects_is_dropped_and_reported(tmp_path,
         for number in range(5, 50):
             await node.publish("out/x", b"%d" % number, qos=1)
         await until(lambda: ("out/x", b"49") in outside.counts, "the last message")
-        status = node.statistics().bridges[0]
-        assert status.counters["out_refused"] == 1
-        reason = ": packet too large (0x95)" if kind == "mosquitto" else ""
-        assert status.last_failure == f"rejects 10000 bytes on 'out/picture'{reason}"
+        report = "rejects 10000 bytes on 'out/picture': packet too large (0x95)"
+        if kind != "mosquitto":
+            report = "keeps refusing 10000 bytes on 'out/picture': it disconnects without a reason"
+        await until(lambda: report in node.statistics().bridges[0].last_failure, "the report")
         await node.publish("out/picture", bytes(10_000), qos=1)
         await node.publish("out/x", b"50", qos=1)
         await until(
             lambda: ("out/x", b"50") in outside.counts,
             "the message after a second rejected one",
         )
-        assert node.statistics().bridges[0].state == "active"
         assert {topic for topic, _ in outside.counts} == {"out/x"}
         assert len(outside.counts) == 51
 

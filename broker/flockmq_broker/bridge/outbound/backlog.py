@@ -21,6 +21,7 @@ from itertools import islice, takewhile
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.bridge.outbound.evidence import WITNESSES_MAX
 from flockmq_broker.bridge.outbound.messages import SendTicket
 from flockmq_broker.bridge.outbound.send_queue import IN_FLIGHT_MAX
 from flockmq_broker.mesh.limits import MS
@@ -44,6 +45,9 @@ of it is left."""
 TAKEN_MAX: Final = 1_000
 """Messages that may stay in memory behind an unanswered message: two reads. The broker must answer in order. The same
 number of new messages may be buffered, so that a burst need not be read back from the log."""
+SEARCH_TAKEN_MAX: Final = 3 * WITNESSES_MAX
+"""The limit that replaces TAKEN_MAX while a refused message needs witnesses (`evidence.py`): room for those that rule
+out a byte quota, for the deferred messages, and for the witnesses of the rounds."""
 UNLOGGED_MAX: Final = 10_000
 UNLOGGED_BYTES_MAX: Final = 8 * 1024 * 1024
 """Limits of the buffer while the log accepts nothing: the bursts of a few seconds. Both are estimates."""
@@ -128,6 +132,11 @@ class Backlog:
         """The number of lost messages, except those that the broker has rejected."""
         return self.reader.lost - self._rejected
 
+    @property
+    def is_blocked(self) -> bool:
+        """Whether so many messages have passed an unanswered one that only witnesses may follow."""
+        return len(self.taken) >= TAKEN_MAX
+
     def behind_ms(self) -> int:
         """Return how long the oldest pending message has waited."""
         now_ms = self._log.entries.clock.now_ms()
@@ -139,10 +148,10 @@ class Backlog:
         taken_to = self._taken_to
         return taken_to < position and taken_to < self.reader.end
 
-    def peek(self) -> list[SendTicket]:
+    def peek(self, *, needs_witnesses: bool) -> list[SendTicket]:
         """Return some of the next messages that no gateway has sent; empty if none is available now."""
-        head = self.head
-        while head and (free_slots := TAKEN_MAX - len(self.taken)) > 0:
+        head, taken_max = self.head, SEARCH_TAKEN_MAX if needs_witnesses else TAKEN_MAX
+        while head and (free_slots := taken_max - len(self.taken)) > 0:
             position = head[0].entry.position
             if 0 < position < self.reader.position:
                 count = 1  # the log has already counted it as lost

@@ -1,12 +1,12 @@
 """Holds the messages that a broker has refused for the time being, and decides when they are tried again.
 
 A refusal pauses only its topic, so that the topic's messages stay in order and other topics go on. The pause doubles
-with each refusal in a row. A broker that is over its quota is tried for as long as it takes: the backlog waits in the
-delivery log, whose limits apply.
+with each refusal in a row. A message is tried for as long as it takes, unless `evidence.py` shows that the broker
+refuses it permanently. The backlog waits in the delivery log meanwhile, whose limits apply.
 
-Two rules keep a refusal that never ends from blocking the bridge. A topic is given up if the broker keeps refusing it
-while it accepts others. A single message is given up if the broker keeps refusing it without naming a cause. This
-module does no I/O.
+The deferred messages are in memory, so beyond a limit the bridge takes no more from its backlog. It then still takes
+what is needed to reach witnesses, since without them a permanent refusal would stop it for good. This module does no
+I/O.
 """
 
 from __future__ import annotations
@@ -15,45 +15,58 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.bridge.outbound.evidence import RefusalEvidence
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from flockmq_broker.bridge.outbound.messages import OutgoingMessage
 
-__all__ = ["Deferrals", "Refusal"]
+__all__ = ["SHORT_PAUSE_MS_MAX", "Deferrals", "Refusal", "RefusedTopic"]
 
 PAUSE_MS_MIN: Final = 250
-PAUSE_MS_MAX: Final = 10_000
+PAUSE_MS_MAX: Final = 60_000
 """The pause after the first refusal on a topic, and the longest pause. Both are estimates."""
-UNEXPLAINED_MAX: Final = 12
-"""Refusals without a cause until a message is given up: about a minute, in which a broker can restart a part."""
-PASSED_OVER_MAX: Final = 60
-"""Refusals of a topic, while the broker accepts others, until the topic is given up: about ten minutes."""
-TOPICS_MAX: Final = 20
+SHORT_PAUSE_MS_MAX: Final = 5_000
+"""The longest pause if the broker says that it is overloaded, or if other topics wait. It is also the time for which
+the other topics have the connection to themselves after a retry has ended it. The value is an estimate."""
+RETRY_EVERY_MS: Final = 100
+"""While the broker accepts none of the paused topics, at most one of them is tried in this time."""
 MESSAGES_MAX: Final = 500
-BYTES_MAX: Final = 8 * 1024 * 1024
-"""With this much deferred, the bridge takes no more from its backlog, which limits retries and memory. Estimates."""
+BYTES_MAX: Final = 2 * 1024 * 1024
+"""With this much deferred, the bridge takes no more from its backlog, except to reach witnesses. Both are estimates."""
+SEARCH_FACTOR: Final = 20
+"""How many times these limits may be deferred to reach witnesses: 10,000 messages or 40 MiB."""
+TOPICS_MAX: Final = 1_000
+"""With this many refused topics, the bridge takes nothing more from its backlog. The value is an estimate."""
 
 
 class Refusal(Enum):
-    """Why a broker has not accepted a message that it may accept later."""
+    """How a broker has refused a message that it may accept later."""
 
     OVERLOADED = auto()
     """The broker is busy or over a quota, or has discarded the message without an answer."""
-    UNEXPLAINED = auto()
-    """The broker names no cause, so the message itself may be at fault."""
+    AMBIGUOUS = auto()
+    """The broker's reason code may concern this message, or all messages."""
+    HANG_UP = auto()
+    """The broker has closed the connection while only this message was in flight."""
 
 
 @dataclass(slots=True)
-class _RefusedTopic:
+class RefusedTopic:
     """A topic on which the broker has accepted nothing since it refused a message."""
 
+    refusal: Refusal
+    size_bytes: int = 0
+    """The size of the payload that was refused last."""
+    reason: str = ""
+    """Describes the last refusal."""
     messages: list[OutgoingMessage] = field(default_factory=list)
-    """The messages that wait for the pause to end; empty while they are being tried."""
+    """The messages that wait for the pause to end."""
+    is_paused: bool = False
+    """False while the topic's messages are being tried."""
     retry_ms: int = 0
     pause_ms: int = PAUSE_MS_MIN
-    unexplained: int = 0
-    passed_over: int = 0
 
 
 class Deferrals:
@@ -62,82 +75,127 @@ class Deferrals:
     def __init__(self) -> None:
         self.count = 0
         """The number of messages that wait for a pause to end."""
+        self.topics: dict[str, RefusedTopic] = {}
+        self.evidence = RefusalEvidence()
         self._bytes = 0
-        self._topics: dict[str, _RefusedTopic] = {}
-        self._accepts_others = False
-        """Whether the broker refuses only particular topics, as far as its latest answers show."""
+        self._next_retry_ms = 0
+        """No topic is tried again before this time."""
 
     def __iter__(self) -> Iterator[OutgoingMessage]:
-        return (message for each in self._topics.values() for message in each.messages)
+        return (message for each in self.topics.values() for message in each.messages)
 
     @property
     def is_full(self) -> bool:
-        """Whether so much is deferred that no further message should be queued."""
-        return self.count > 0 and (
-            self.count >= MESSAGES_MAX
-            or self._bytes >= BYTES_MAX
-            or sum(bool(each.messages) for each in self._topics.values()) >= TOPICS_MAX
-        )
+        """Whether so much is deferred that further messages should be queued only to reach witnesses."""
+        return self._exceeds(1)
 
-    def is_refused(self, topic: str) -> bool:
-        """Return whether the broker's last answer on a topic was a refusal."""
-        return topic in self._topics
+    @property
+    def may_search(self) -> bool:
+        """Whether further messages may be queued to reach witnesses."""
+        return self.evidence.needs_witnesses and not self._exceeds(SEARCH_FACTOR)
+
+    def has_hung_up(self, topic: str) -> bool:
+        """Return whether the broker's last answer on a topic was to close the connection."""
+        return topic in self.topics and self.topics[topic].refusal is Refusal.HANG_UP
 
     def hold(self, message: OutgoingMessage) -> bool:
         """Take a new message if its topic is paused. Return whether it was taken."""
-        refused = self._topics.get(message.topic)
-        if refused is None or not refused.messages:
+        refused = self.topics.get(message.topic)
+        if refused is None or not refused.is_paused:
             return False
-        self._replace(refused, [*refused.messages, message])
+        refused.messages.append(message)
+        self.count += 1
+        self._bytes += len(message.payload)
         return True
 
-    def on_accepted(self, topic: str) -> None:
-        """Note that the broker has accepted a message."""
-        refused = self._topics.get(topic)
-        self._accepts_others = refused is None
+    def on_done(self, topic: str) -> None:
+        """Note that the broker has accepted the oldest message of a topic."""
+        refused = self.topics.get(topic)
         if refused is not None and not refused.messages:
-            del self._topics[topic]
+            del self.topics[topic]
+            self._next_retry_ms = 0
 
     def defer(
-        self, messages: list[OutgoingMessage], refusal: Refusal, now_ms: int
+        self,
+        messages: list[OutgoingMessage],
+        refusal: Refusal,
+        reason: str,
+        now_ms: int,
+        *,
+        is_blocking: bool,
     ) -> list[OutgoingMessage]:
-        """Pause a topic. `messages` are the refused message and those that follow it. Return those to give up."""
-        topic = messages[0].topic
-        if topic not in self._topics:
+        """Pause a topic, and return the messages that are given up.
+
+        Args:
+            messages: The refused message, and the queued messages that follow it on its topic.
+            refusal: How the broker has refused it.
+            reason: Describes the refusal.
+            now_ms: Monotonic time.
+            is_blocking: Whether a backlog can let no more messages pass the refused one.
+        """
+        topic, size_bytes = messages[0].topic, len(messages[0].payload)
+        if topic not in self.topics:
             self._forget_idle()
-            self._accepts_others = False
-        refused = self._topics.setdefault(topic, _RefusedTopic())
-        if not refused.messages:
-            self._count_refusal(refused, refusal, now_ms)
-        messages, given_up = messages + refused.messages, 0
-        if refused.passed_over >= PASSED_OVER_MAX:
-            given_up, refused.passed_over = len(messages), 0
-        elif refused.unexplained >= UNEXPLAINED_MAX:
-            given_up, refused.unexplained = 1, 0
-        self._replace(refused, messages[given_up:])
-        return messages[:given_up]
+        refused = self.topics.setdefault(topic, RefusedTopic(refusal))
+        self._replace(refused, messages + refused.messages)
+        if refused.is_paused:  # an earlier message that was still in flight
+            return []
+        refused.refusal, refused.size_bytes, refused.reason = refusal, size_bytes, reason
+        is_blocking = is_blocking or self.is_full
+        self._pause(refused, now_ms, is_short=is_blocking or refusal is Refusal.OVERLOADED)
+        # If the broker itself calls the refusal temporary, waiting topics are no reason to judge sooner.
+        is_urgent = is_blocking and refusal is not Refusal.OVERLOADED
+        given_up = self.evidence.on_refused(refused.messages, now_ms, is_blocking=is_urgent)
+        self._remove(given_up)
+        if is_blocking:
+            given_up += self._remove(self.evidence.shed(self, now_ms))
+        return given_up
 
     def take_due(self, now_ms: int) -> list[OutgoingMessage]:
-        """Remove and return the messages whose pause has ended."""
-        due: list[OutgoingMessage] = []
-        for refused in self._topics.values():
-            if refused.messages and refused.retry_ms <= now_ms:
-                due += refused.messages
-                self._replace(refused, [])
+        """Remove and return the messages of the topic whose pause ended first; empty if no retry is due."""
+        if now_ms < self._next_retry_ms:
+            return []
+        waiting = (each for each in self.topics.values() if each.messages)
+        refused = min(waiting, key=lambda each: each.retry_ms, default=None)
+        if refused is None or now_ms < refused.retry_ms:
+            return []
+        due, refused.is_paused = refused.messages, False
+        self._replace(refused, [])
+        self._next_retry_ms = now_ms + RETRY_EVERY_MS
         return due
 
-    def _count_refusal(self, refused: _RefusedTopic, refusal: Refusal, now_ms: int) -> None:
-        refused.passed_over += self._accepts_others
-        refused.unexplained += refusal is Refusal.UNEXPLAINED
-        refused.retry_ms = now_ms + refused.pause_ms
-        refused.pause_ms = min(2 * refused.pause_ms, PAUSE_MS_MAX)
+    def _remove(self, messages: list[OutgoingMessage]) -> list[OutgoingMessage]:
+        """Remove and return waiting messages. They are compared by identity, since equal ones may wait, too."""
+        identities = set(map(id, messages))
+        for topic in dict.fromkeys(each.topic for each in messages):
+            refused = self.topics[topic]
+            self._replace(refused, [m for m in refused.messages if id(m) not in identities])
+        return messages
+
+    def _pause(self, refused: RefusedTopic, now_ms: int, *, is_short: bool) -> None:
+        pause_ms = min(refused.pause_ms, SHORT_PAUSE_MS_MAX if is_short else PAUSE_MS_MAX)
+        refused.is_paused, refused.retry_ms = True, now_ms + pause_ms
+        refused.pause_ms = 2 * pause_ms
+        if refused.refusal is Refusal.HANG_UP:
+            self._next_retry_ms = now_ms + min(pause_ms, SHORT_PAUSE_MS_MAX)
+
+    def _exceeds(self, factor: int) -> bool:
+        """Return whether the deferred messages reach the limits multiplied by `factor`."""
+        return (
+            self.count >= factor * MESSAGES_MAX
+            or self._bytes >= factor * BYTES_MAX
+            or (self.count >= TOPICS_MAX and self._waiting_topics() >= TOPICS_MAX)
+        )
+
+    def _waiting_topics(self) -> int:
+        return sum(bool(each.messages) for each in self.topics.values())
 
     def _forget_idle(self) -> None:
         """Keep the table small: a topic stays in it if its messages were given up, or have expired."""
-        if len(self._topics) >= MESSAGES_MAX:
-            self._topics = {topic: each for topic, each in self._topics.items() if each.messages}
+        if len(self.topics) >= 2 * TOPICS_MAX:
+            self.topics = {topic: each for topic, each in self.topics.items() if each.messages}
 
-    def _replace(self, refused: _RefusedTopic, messages: list[OutgoingMessage]) -> None:
+    def _replace(self, refused: RefusedTopic, messages: list[OutgoingMessage]) -> None:
         self.count += len(messages) - len(refused.messages)
         self._bytes += _size_bytes(messages) - _size_bytes(refused.messages)
         refused.messages = messages

@@ -15,12 +15,9 @@ broker without QoS 1 gets all messages at QoS 0; the caller must then determine 
 expires before it is sent is dropped. An expired retained message is sent as a deletion, since it had replaced the
 previous value.
 
-MQTT 3.1.1 brokers cannot reject a message: they disconnect. To find such a poison message, the queue sends one message
-at a time once the broker has disconnected SUSPECT_HANG_UPS times with the same message in flight. A message counts as
-rejected after REJECTED_HANG_UPS disconnections in all. It is removed, and so are all queued and future messages on its
-topic that are at least as large. A restarting broker disconnects only once, so nothing is lost then. If the broker has
-accepted a message on that topic before, and this one is short or no larger, the cause is rather a quota, and the
-message is deferred.
+MQTT 3.1.1 brokers cannot refuse a message: they disconnect. To find the message in question, the queue sends one at a
+time once the broker has disconnected SUSPECT_HANG_UPS times with the same message in flight. If the broker disconnects
+once more, that message counts as refused. It is deferred like any other, and is alone in flight at each retry.
 
 If a retained value is rejected, the broker's previous value is outdated, and is deleted there. This module does no I/O.
 """
@@ -28,10 +25,11 @@ If a retained value is rejected, the broker's previous value is outdated, and is
 from __future__ import annotations
 
 from collections import Counter, deque
-from itertools import chain, takewhile
+from itertools import chain, islice, takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.bridge.outbound.deferrals import Deferrals, Refusal
+from flockmq_broker.bridge.outbound.evidence import TOO_LONG_BYTES
 from flockmq_broker.bridge.outbound.messages import OutgoingMessage
 from flockmq_broker.bridge.outbound.pace import NO_LIMITS, Pace
 from flockmq_broker.bridge.prefixes import NO_PREFIXES, TopicPrefixes
@@ -41,14 +39,13 @@ from flockmq_broker.mqtt.broker_packets import Connack
 from flockmq_broker.mqtt.properties import with_length
 
 if TYPE_CHECKING:
-    from collections.abc import KeysView
+    from collections.abc import KeysView, Mapping
 
+    from flockmq_broker.bridge.outbound.deferrals import RefusedTopic
     from flockmq_broker.bridge.outbound.pace import RateLimits
 
 __all__ = [
-    "ANY_BYTES",
     "IN_FLIGHT_MAX",
-    "REJECTED_HANG_UPS",
     "PublishEncoder",
     "SendQueue",
 ]
@@ -57,19 +54,10 @@ IN_FLIGHT_MAX: Final = 20
 """Maximum unacknowledged messages: by default, Mosquitto accepts no more from a client."""
 GROUP_MIN: Final = 5
 """Free slots that justify a write. With fewer, the writes cost more; with more, the broker idles (measured)."""
-ANY_BYTES: Final = 1 << 30
-"""A size larger than any payload."""
 SUSPECT_HANG_UPS: Final = 2
 """Disconnections with a message in flight before messages are sent one at a time; the first may be a restart."""
-REJECTED_HANG_UPS: Final = 5
-"""Disconnections until a message counts as rejected; during the last three it is alone in flight. An estimate."""
-TOO_LONG_BYTES: Final = 1024
-"""If a broker disconnects on a payload shorter than this, it rejects the topic itself, and has no value there. A
-deletion would only make it disconnect again. The value is an estimate."""
 REJECTED_TOPICS_MAX: Final = 1_000
 """Maximum remembered topics with a rejected message; beyond that, the oldest is forgotten. The value is an estimate."""
-ACCEPTED_TOPICS_MAX: Final = 10_000
-"""Maximum topics whose largest accepted payload is remembered, at 100 bytes each; beyond that, all are forgotten."""
 PATIENCE_MS_MIN: Final = 3_000
 PATIENCE_MS_MAX: Final = 60_000
 """A message counts as discarded if its PUBACK is missing for this long after the broker has read it. The time starts at
@@ -119,7 +107,7 @@ class SendQueue:
         self.pace = Pace(limits)
         self.acknowledged = 0
         self.rejected = 0
-        """Messages that were removed because the broker rejects them, or disconnects on them."""
+        """Messages that were removed because the broker refuses them permanently."""
         self.expired = 0
         """Messages that were removed because they had expired."""
         self._encoder = PublishEncoder()
@@ -133,16 +121,17 @@ class SendQueue:
         self._overtakers: set[int] = set()
         """Packet ids in flight that were acknowledged before an earlier message on their topic."""
         self._deferrals = Deferrals()
+        self._withdrawn: dict[int, OutgoingMessage] = {}
+        """Messages that were deferred with an earlier one while their own answer was outstanding, by packet id."""
         self._patience_ms = PATIENCE_MS_MIN
         self._overdue_id = 0
         """The packet id of the last message that counted as discarded."""
-        self._accepted_bytes: dict[str, int] = {}
-        """The size of the largest payload that the broker has accepted, by topic."""
         self._hang_ups: Counter[int] = Counter()
         """How often the broker disconnected with a message in flight, by packet id."""
-        self._rejected_bytes: dict[str, int] = {}
-        """Payload size of the last rejected message, by topic. ANY_BYTES if the broker rejected it without
-        disconnecting, so that later ones may be sent."""
+        self._blamed_id = 0
+        """The packet id of the oldest message that was unanswered when the broker last disconnected."""
+        self._rejected_topics: dict[str, None] = {}
+        """An ordered set of the topics on which the broker has accepted no value since it rejected a message."""
         self._retained: Counter[str] = Counter()
         """Number of retained values that wait or are in flight, by topic."""
         self._last_id = 0
@@ -153,9 +142,20 @@ class SendQueue:
     @property
     def free_slots(self) -> int:
         """How many messages the caller should add. Deferred messages leave their slots to other topics."""
+        queued = len(self._waiting) + len(self._in_flight)
         if self._deferrals.is_full:
-            return 0
-        return max(0, IN_FLIGHT_MAX - len(self._waiting) - len(self._in_flight))
+            return int(not queued and self._deferrals.may_search)
+        return max(0, IN_FLIGHT_MAX - queued)
+
+    @property
+    def refused_topics(self) -> Mapping[str, RefusedTopic]:
+        """The topics on which the broker has accepted nothing since it refused a message."""
+        return self._deferrals.topics
+
+    @property
+    def needs_witnesses(self) -> bool:
+        """Whether a deferred message cannot be judged until the broker accepts more other messages."""
+        return self.has_deferred and self._deferrals.evidence.needs_witnesses
 
     @property
     def has_deferred(self) -> bool:
@@ -174,13 +174,25 @@ class SendQueue:
 
     @property
     def sends_singly(self) -> bool:
-        """Whether messages are sent one at a time, to identify a message that the broker rejects."""
+        """Whether messages are sent one at a time, to identify a message that the broker refuses."""
         return bool(self._hang_ups) and max(self._hang_ups.values()) >= SUSPECT_HANG_UPS
+
+    @property
+    def is_probing(self) -> bool:
+        """Whether a message on a topic that has made the broker disconnect is in flight, or is the next to be sent."""
+        if not self._deferrals.topics:
+            return False
+        messages = chain(self._in_flight.values(), islice(self._waiting, 1))
+        return any(self._deferrals.has_hung_up(each.topic) for each in messages)
 
     @property
     def retained_topics(self) -> KeysView[str]:
         """Topics with a retained value that the broker has not acknowledged."""
         return self._retained.keys()
+
+    def is_in_flight(self, topic: str) -> bool:
+        """Return whether a message on this topic awaits the broker's answer."""
+        return any(each.topic == topic for each in self._in_flight.values())
 
     def count_without_ticket(self) -> int:
         """Return how many queued messages are not from the log."""
@@ -191,18 +203,12 @@ class SendQueue:
         """Return the packet ids of the messages that were sent on this connection and not acknowledged."""
         return list(self._sent_ids)
 
-    def is_rejected(self, topic: str, size_bytes: int = ANY_BYTES) -> bool:
-        """Return whether the broker has rejected a payload of this size, or a smaller one, on this topic."""
-        return size_bytes >= self._rejected_bytes.get(topic, ANY_BYTES + 1)
+    def is_rejected(self, topic: str) -> bool:
+        """Return whether the broker has rejected a message on this topic, and may therefore lack the mesh's value."""
+        return topic in self._rejected_topics
 
     def add(self, message: OutgoingMessage) -> None:
         """Queue a message."""
-        if self._rejected_bytes and self.is_rejected(message.topic, len(message.payload)):
-            self.rejected += 1
-            _finish(message, is_rejected=True)
-            if not message.retained or self._rejected_bytes[message.topic] < TOO_LONG_BYTES:
-                return
-            message = OutgoingMessage(message.topic, b"", retained=True)
         if not self._deferrals.hold(message):
             self._waiting.append(message)
         self.waiting_bytes += len(message.payload)
@@ -213,6 +219,7 @@ class SendQueue:
         """Start a connection: messages in flight are sent again."""
         self._encoder = encoder
         self._sent_ids.clear()
+        self._withdrawn.clear()
         self._overtakers.clear()
 
     def next_packets(
@@ -231,11 +238,11 @@ class SendQueue:
         parts: list[bytes] = []
         too_long: list[OutgoingMessage] = []
         encode, pace, now_s = self._encoder.encode, self.pace, now_ms / 1000
-        window = (
-            1 if self.sends_singly else min(IN_FLIGHT_MAX, self._encoder.limits.receive_maximum)
-        )
-        if self.has_deferred:
+        if self.has_deferred and not self.is_probing:
             self._waiting.extendleft(reversed(self._deferrals.take_due(now_ms)))
+        window = min(IN_FLIGHT_MAX, self._encoder.limits.receive_maximum)
+        if self.sends_singly or self.is_probing:
+            window = 1
         to_repeat = self._to_repeat()
         while (to_repeat or self._waiting) and len(self._sent_ids) < window and pace.is_free(now_s):
             is_repeated = bool(to_repeat)
@@ -279,6 +286,11 @@ class SendQueue:
         """Return the message that a PUBACK acknowledges, or None if that message is not in flight."""
         self._sent_ids.pop(packet_id, None)
         message = self._in_flight.get(packet_id)
+        if accepted := message or self._withdrawn.pop(packet_id, None):
+            self._deferrals.evidence.on_accepted(accepted)
+        if packet_id == self._blamed_id:
+            self._blamed_id = 0
+            self._deferrals.evidence.on_temporary_refusal()
         if message is None:
             if packet_id == self._overdue_id:
                 self._patience_ms = min(2 * self._patience_ms, PATIENCE_MS_MAX)
@@ -301,16 +313,11 @@ class SendQueue:
 
     def _accept(self, packet_id: int) -> None:
         message = self._take_in_flight(packet_id)
-        topic, size_bytes = message.topic, len(message.payload)
         self._on_removed(message)
         self.acknowledged += 1
-        self._deferrals.on_accepted(topic)
-        if self._rejected_bytes.get(topic) == ANY_BYTES and size_bytes:
-            del self._rejected_bytes[topic]
-        if size_bytes > self._accepted_bytes.get(topic, -1):
-            if len(self._accepted_bytes) >= ACCEPTED_TOPICS_MAX:
-                self._accepted_bytes.clear()
-            self._accepted_bytes[topic] = size_bytes
+        self._deferrals.on_done(message.topic)
+        if self._rejected_topics and message.payload:
+            self._rejected_topics.pop(message.topic, None)
 
     def overdue_ids(self, read_until_ms: int) -> list[int]:
         """Return the packet ids that the broker has discarded, given that it has read all sent before this time."""
@@ -320,30 +327,38 @@ class SendQueue:
             self._overdue_id = overdue[0]
         return overdue
 
-    def on_deferred(self, packet_id: int, refusal: Refusal, now_ms: int) -> list[OutgoingMessage]:
-        """Pause the topic of a message that the broker may accept later. Return the messages that are given up."""
+    def on_deferred(
+        self, packet_id: int, refusal: Refusal, reason: str, now_ms: int, *, is_blocking: bool
+    ) -> list[OutgoingMessage]:
+        """Pause the topic of a message that the broker may accept later. Return the messages that are given up.
+
+        `Deferrals.defer` explains the other arguments.
+        """
         self._sent_ids.pop(packet_id, None)
         if packet_id not in self._in_flight:
+            self._withdrawn.pop(packet_id, None)
             return []  # it was deferred with an earlier message
         topic, earlier = self._in_flight[packet_id].topic, self._sent_before(packet_id)
-        if not self._deferrals.is_refused(topic):
+        if topic not in self._deferrals.topics:
             self.pace.slow_down(now_ms / 1000)
         ids = [n for n, each in self._in_flight.items() if each.topic == topic and n not in earlier]
+        self._withdrawn.update((n, self._in_flight[n]) for n in ids if n in self._sent_ids)
         messages = [self._take_in_flight(each) for each in ids]
         self.waiting_bytes += sum(len(each.payload) for each in messages)
         messages += (each for each in self._waiting if each.topic == topic)
         self._waiting = deque(each for each in self._waiting if each.topic != topic)
-        given_up = self._deferrals.defer(messages, refusal, now_ms)
+        given_up = self._deferrals.defer(messages, refusal, reason, now_ms, is_blocking=is_blocking)
         for message in given_up:
             self.waiting_bytes -= len(message.payload)
             self._on_removed(message, is_rejected=True)
-            self.note_rejected(topic, ANY_BYTES)
-        for message in [each for each in given_up if each.retained][-1:]:
-            self._delete_outdated(message, earlier)
+            self.note_rejected(message.topic)
+        for value in {each.topic: each for each in given_up if each.retained}.values():
+            if len(value.payload) >= TOO_LONG_BYTES:  # otherwise a deletion would be refused, too
+                self._delete_outdated(value, earlier)
         return given_up
 
     def on_rejected(self, packet_id: int, *, for_topic: bool = False) -> OutgoingMessage | None:
-        """Remove and return a message that the broker rejected without disconnecting; None for an unknown packet id.
+        """Remove and return a message that the broker can never accept; None for an unknown packet id.
 
         Args:
             packet_id: The message's packet id.
@@ -352,33 +367,21 @@ class SendQueue:
         earlier = self._sent_before(packet_id)
         message = self._reject(packet_id)
         if message is not None:
-            self.note_rejected(message.topic, ANY_BYTES)
+            self.note_rejected(message.topic)
             if not for_topic:
                 self._delete_outdated(message, earlier)
         return message
 
-    def on_hang_up(self, now_ms: int) -> OutgoingMessage | None:
-        """Record a disconnection by the broker. Return the message that causes it, once that is certain."""
+    def on_hang_up(self) -> int:
+        """Record a disconnection by the broker. Return the packet id of the message that it refuses; 0 if unknown."""
         suspects = [packet_id for packet_id in self._sent_ids if packet_id in self._in_flight]
+        is_alone = len(suspects) == 1 and (self.sends_singly or self.is_probing)
         self._hang_ups.update(suspects)
-        if len(suspects) != 1 or self._hang_ups[suspects[0]] < REJECTED_HANG_UPS:
-            return None
-        (packet_id,) = suspects
-        message = self._in_flight[packet_id]
-        accepted_bytes = self._accepted_bytes.get(message.topic)
-        is_short = len(message.payload) < TOO_LONG_BYTES
-        if accepted_bytes is not None and (is_short or len(message.payload) <= accepted_bytes):
-            if not self.on_deferred(packet_id, Refusal.OVERLOADED, now_ms):
-                return None
-            del self._accepted_bytes[message.topic]  # the broker's rules have changed
-            return message
-        earlier = self._sent_before(packet_id)
-        self._reject(packet_id)
-        self.note_rejected(message.topic, len(message.payload))
-        self._remove_similar(message)
-        if len(message.payload) >= TOO_LONG_BYTES:
-            self._delete_outdated(message, earlier)
-        return message
+        if not suspects:
+            return 0
+        self._blamed_id = oldest = suspects[0]
+        is_known = self._deferrals.has_hung_up(self._in_flight[oldest].topic)
+        return oldest if is_alone and (is_known or self._hang_ups[oldest] > SUSPECT_HANG_UPS) else 0
 
     def _sent_before(self, packet_id: int) -> set[int]:
         """Return the packet ids in flight that were sent before `packet_id`."""
@@ -396,39 +399,24 @@ class SendQueue:
         if not any(m.retained and m.topic == rejected.topic for m in later):
             self.add(OutgoingMessage(rejected.topic, b"", retained=True))
 
-    def _remove_similar(self, rejected: OutgoingMessage) -> None:
-        """Remove messages that the broker would also reject, each of which would cost as many disconnections again."""
-        topic, size_bytes = rejected.topic, len(rejected.payload)
-        for packet_id, message in list(self._in_flight.items()):
-            is_similar = message.topic == topic and len(message.payload) >= size_bytes
-            if is_similar and self._reject(packet_id) is not None:
-                self.rejected += 1
-        waiting, self._waiting = self._waiting, deque()
-        for message in waiting:
-            if message.topic == topic and len(message.payload) >= size_bytes:
-                self.waiting_bytes -= len(message.payload)
-                self._on_removed(message, is_rejected=True)
-                self.rejected += 1
-            else:
-                self._waiting.append(message)
-
-    def note_rejected(self, topic: str, size_bytes: int) -> None:
-        """Count a rejected message. Later ones on its topic are dropped if their payload has at least this size."""
+    def note_rejected(self, topic: str) -> None:
+        """Count a rejected message."""
         self.rejected += 1
-        self._rejected_bytes.pop(topic, None)
-        if len(self._rejected_bytes) >= REJECTED_TOPICS_MAX:
-            del self._rejected_bytes[next(iter(self._rejected_bytes))]
-        self._rejected_bytes[topic] = size_bytes
+        self._rejected_topics.pop(topic, None)
+        if len(self._rejected_topics) >= REJECTED_TOPICS_MAX:
+            del self._rejected_topics[next(iter(self._rejected_topics))]
+        self._rejected_topics[topic] = None
 
     def forget_rejected(self) -> None:
-        """Forget past rejections, so that similar messages are accepted again."""
-        self._rejected_bytes.clear()
+        """Forget on which topics the broker has rejected messages."""
+        self._rejected_topics.clear()
 
     def clear(self) -> None:
         """Drop all messages, and leave their tickets unfinished: another device is active and sends them."""
         self._waiting.clear()
         self._in_flight.clear()
         self._sent_ids.clear()
+        self._withdrawn.clear()
         self._overtakers.clear()
         self._deferrals = Deferrals()
         self._hang_ups.clear()
@@ -439,6 +427,7 @@ class SendQueue:
         """Give up a message in flight, if there is one with this packet id."""
         self._sent_ids.pop(packet_id, None)
         if packet_id not in self._in_flight:
+            self._withdrawn.pop(packet_id, None)
             return None
         message = self._take_in_flight(packet_id)
         self._on_removed(message, is_rejected=True)
@@ -450,6 +439,8 @@ class SendQueue:
         self._overtakers.discard(packet_id)
         if self._hang_ups:
             self._hang_ups.pop(packet_id, None)
+            if packet_id == self._blamed_id:
+                self._blamed_id = 0
         return self._in_flight.pop(packet_id)
 
     def _next_id(self) -> int:

@@ -15,8 +15,9 @@ At a broker without QoS 1, the answer to a ping replaces PUBACKs. MQTT 5 brokers
 brokers cannot expire a retained value, so the bridge deletes it there when it expires. If the device was disconnected
 or off at that time, it first checks whether the broker has a newer value.
 
-A message that the broker rejects for good is removed, counted and logged. Any other refusal only slows the bridge down.
-The caller reconnects, and decides which device is active.
+A message is removed, counted and logged if the broker's reason code concerns the message itself, or if `evidence.py`
+shows that the refusal is permanent. Any other refusal only delays its topic, and slows the bridge down. The caller
+reconnects, and decides which device is active.
 """
 
 from __future__ import annotations
@@ -29,11 +30,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.bridge.echo import standby_mark
-from flockmq_broker.bridge.outbound.deferrals import Refusal
+from flockmq_broker.bridge.outbound.deferrals import SHORT_PAUSE_MS_MAX, Refusal
 from flockmq_broker.bridge.outbound.messages import OutgoingMessage
 from flockmq_broker.bridge.outbound.pace import NO_LIMITS
 from flockmq_broker.bridge.outbound.send_queue import (
-    ANY_BYTES,
     IN_FLIGHT_MAX,
     PublishEncoder,
     SendQueue,
@@ -43,9 +43,7 @@ from flockmq_broker.mesh.limits import MS, RETAINED_ENTRIES_MAX
 from flockmq_broker.mesh.wire.expiry import expiry_ms, read_lease
 from flockmq_broker.mqtt.packet_connection import UNSENT_HIGH_BYTES
 from flockmq_broker.mqtt.reason_codes import (
-    IMPLEMENTATION_ERROR,
     MESSAGE_RATE_TOO_HIGH,
-    NOT_AUTHORIZED,
     PACKET_IDENTIFIER_IN_USE,
     PACKET_TOO_LARGE,
     QUOTA_EXCEEDED,
@@ -54,7 +52,6 @@ from flockmq_broker.mqtt.reason_codes import (
     SERVER_UNAVAILABLE,
     SUCCESS,
     TOPIC_NAME_INVALID,
-    UNSPECIFIED_ERROR,
 )
 from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
 from flockmq_broker.mqtt.user_properties.timestamp import with_time
@@ -97,7 +94,7 @@ PENDING_MAX: Final = RETAINED_ENTRIES_MAX
 """Maximum topics whose values wait to be sent: as many as the mesh has entries. Beyond that, topics that the mesh has
 forgotten are removed."""
 REJECTED_LOG_S: Final = 10.0
-"""Shortest time between log lines about rejections by an MQTT 5 broker, which may reject every message. An estimate."""
+"""Shortest time between log lines about rejections, since a broker may reject every message. An estimate."""
 OVERLOADED: Final = frozenset(
     {
         MESSAGE_RATE_TOO_HIGH,
@@ -109,8 +106,11 @@ OVERLOADED: Final = frozenset(
     }
 )
 """Reason codes in PUBACK or DISCONNECT that mean "try again later"."""
-UNEXPLAINED: Final = frozenset({IMPLEMENTATION_ERROR, UNSPECIFIED_ERROR})
-"""Reason codes in PUBACK that brokers use both for their own trouble and for an unwanted message."""
+PAYLOAD_FORMAT_INVALID: Final = 0x99
+"""A reason code that only third-party brokers send, since devices do not validate payloads."""
+INVALID: Final = frozenset({PACKET_TOO_LARGE, PAYLOAD_FORMAT_INVALID, TOPIC_NAME_INVALID})
+"""Reason codes in PUBACK or DISCONNECT that concern the message itself, so that no retry can succeed. Other codes, even
+"not authorized", may also answer all messages for a while."""
 
 
 class OutwardOwner(Protocol):
@@ -193,7 +193,9 @@ class OutwardForwarder:
         """When the broker last disconnected."""
         self._upgrade_until_s = 0.0
         self._upgrades = False
-        """Whether QoS 0 messages are sent at QoS 1."""
+        """Whether QoS 0 messages are sent at QoS 1, to find the message on which the broker disconnects."""
+        self._upgrades_witnesses = False
+        """Whether they are sent at QoS 1 because that message is found, and their PUBACKs are needed to judge it."""
         self.conflicts: dict[str, None] = {}
         """Topics on which an inbound and an outbound value crossed, so that each side may now have the other's."""
         self.queue = SendQueue(limits)
@@ -223,6 +225,18 @@ class OutwardForwarder:
         is_slowed = self.queue.pace.is_slowed(time.monotonic()) or self.queue.has_deferred
         return f"slowed down by the broker: {self._last_deferral}" if is_slowed else ""
 
+    @property
+    def held_up_by(self) -> str:
+        """Describes a refusal that has outlasted several retries, and its remedy; empty if there is none."""
+        for topic, refused in self.queue.refused_topics.items():
+            is_lasting = refused.pause_ms > SHORT_PAUSE_MS_MAX
+            if is_lasting and (refused.messages or self.queue.is_in_flight(topic)):
+                return (
+                    f"the broker keeps refusing {refused.size_bytes} bytes on {topic!r}: {refused.reason}; messages "
+                    "wait and are tried again, so check its quota, access rules and size limit"
+                )
+        return ""
+
     def behind_ms(self) -> int:
         """Return how long the oldest message of the log has waited."""
         return max((backlog.behind_ms() for backlog in self._backlogs), default=0)
@@ -250,22 +264,28 @@ class OutwardForwarder:
             for packet_id in self.queue.sent_ids()[:1]:  # the broker has answered all before it
                 self._defer(packet_id, Refusal.OVERLOADED, reason_text(code))
         elif self._client is not None and by_broker:
-            self._on_hang_up()
+            self._on_hang_up(code)
         self._client = None
         self._acknowledged = None
 
-    def _on_hang_up(self) -> None:
+    def _on_hang_up(self, code: int | None) -> None:
         """Handle a disconnection whose cause may be a message, or the rate."""
         now_s = time.monotonic()
-        if now_s - self._hang_up_s < UPGRADE_S:
-            self._upgrade_until_s = now_s + UPGRADE_S
-            if self.queue.sent_ids():
-                self._last_deferral = "it disconnects repeatedly"
-                self.queue.pace.slow_down(now_s)
-        self._hang_up_s = now_s
-        rejected = self.queue.on_hang_up(_now_ms())
-        if rejected is not None:
-            self._log_rejected(rejected)
+        if not self.queue.is_probing:  # otherwise the cause is known
+            if now_s - self._hang_up_s < UPGRADE_S:
+                self._upgrade_until_s = now_s + UPGRADE_S
+                if self.queue.sent_ids():
+                    self._last_deferral = "it disconnects repeatedly"
+                    self.queue.pace.slow_down(now_s)
+            self._hang_up_s = now_s
+        if not (packet_id := self.queue.on_hang_up()):
+            return
+        if code is None:
+            self._defer(packet_id, Refusal.HANG_UP, "it disconnects without a reason")
+        elif code in INVALID:
+            self._reject(packet_id, code)
+        else:
+            self._defer(packet_id, Refusal.HANG_UP, reason_text(code))
 
     def update_role(self, active: Claim | None) -> None:
         """Send messages, or leave them to the gateway with the claim `active`. Called ten times a second."""
@@ -279,6 +299,9 @@ class OutwardForwarder:
         self._other_active = active
         now_s = time.monotonic()
         self._upgrades = now_s < self._upgrade_until_s or self.queue.sends_singly
+        self._upgrades_witnesses = self.queue.needs_witnesses and any(
+            each.refusal is Refusal.HANG_UP for each in self.queue.refused_topics.values()
+        )
         if self._recent_s:
             recent_s = {
                 topic: changed_s
@@ -340,18 +363,30 @@ class OutwardForwarder:
             message.made_ns // MS,
             retained=message.retained,
         )
-        queue = self.queue
-        has_room = len(queue) < UPGRADED_MESSAGES_MAX and queue.waiting_bytes < UPGRADED_BYTES_MAX
-        if self._upgrades and has_room:
-            queue.add(outgoing)
-        elif message.retained:
+        if not message.retained:
+            self._send_fresh(outgoing)
+        elif client is not None and self.queue.free_slots and not self._is_held(message.topic):
             # At QoS 0 it could be lost with the connection, and the broker would keep the old value.
-            if client is not None and queue.free_slots and not self._is_held(message.topic):
-                queue.add(outgoing)
-            else:
-                self.send_retained(message.topic)
-        elif client is not None and not self._upgrades and client.unsent_bytes <= UNSENT_HIGH_BYTES:
-            self._send_now(client, outgoing)
+            self.queue.add(outgoing)
+        else:
+            self.send_retained(message.topic)
+
+    def _send_fresh(self, message: OutgoingMessage) -> None:
+        """Send a message that does not wait in the log: at QoS 0, or at QoS 1 if the broker's answer is needed."""
+        client, queue = self._client, self.queue
+        has_room = len(queue) < UPGRADED_MESSAGES_MAX and queue.waiting_bytes < UPGRADED_BYTES_MAX
+        refused = queue.refused_topics.get(message.topic)
+        if refused is not None and refused.refusal is Refusal.HANG_UP:
+            # A message that would end the connection again is queued only as the topic's next retry.
+            may_send = not self._upgrades and len(message.payload) < refused.size_bytes
+            is_upgraded = not (may_send or refused.messages or queue.is_probing)
+        else:
+            may_send = not self._upgrades
+            is_upgraded = self._upgrades or (self._upgrades_witnesses and client is not None)
+        if is_upgraded and has_room:
+            queue.add(message)
+        elif client is not None and may_send and client.unsent_bytes <= UNSENT_HIGH_BYTES:
+            self._send_now(client, message)
         elif client is not None:
             self._counters["out_fresh_dropped"] += 1
 
@@ -379,19 +414,25 @@ class OutwardForwarder:
                 self._acknowledged.add(message.topic)
         elif code in OVERLOADED:
             self._defer(packet_id, Refusal.OVERLOADED, reason_text(code))
-        elif code in UNEXPLAINED:
-            self._defer(packet_id, Refusal.UNEXPLAINED, reason_text(code))
+        elif code in INVALID:
+            self._reject(packet_id, code)
         else:
-            for_topic = code in (NOT_AUTHORIZED, TOPIC_NAME_INVALID)
-            rejected = self.queue.on_rejected(packet_id, for_topic=for_topic)
-            if rejected is not None:
-                self._log_reason(rejected, reason_text(code))
+            self._defer(packet_id, Refusal.AMBIGUOUS, reason_text(code))
+
+    def _reject(self, packet_id: int, code: int) -> None:
+        rejected = self.queue.on_rejected(packet_id, for_topic=code == TOPIC_NAME_INVALID)
+        if rejected is not None:
+            self._log_rejected(rejected, reason_text(code))
 
     def _defer(self, packet_id: int, refusal: Refusal, reason: str) -> None:
         self._counters["out_deferred"] += 1
         self._last_deferral = reason
-        for given_up in self.queue.on_deferred(packet_id, refusal, _now_ms()):
-            self._log_reason(given_up, reason)
+        is_blocking = any(backlog.is_blocked for backlog in self._backlogs)
+        now_ms = _now_ms()
+        for lost in self.queue.on_deferred(
+            packet_id, refusal, reason, now_ms, is_blocking=is_blocking
+        ):
+            self._log_rejected(lost, reason)
 
     def flush(self) -> None:
         """Send waiting messages, and advance the log positions past all done messages."""
@@ -427,7 +468,7 @@ class OutwardForwarder:
         """Send as many queued messages as the in-flight window allows."""
         sent, data, too_long = self.queue.next_packets(_now_ms())
         for message in too_long:
-            self._log_reason(message, reason_text(PACKET_TOO_LARGE))
+            self._log_rejected(message, reason_text(PACKET_TOO_LARGE))
         for message in sent:
             self._on_sent(message.topic, message.payload)
         if data:
@@ -464,7 +505,9 @@ class OutwardForwarder:
         """Queue up to `window` messages of a backlog, skipping obsolete ones. Return whether any was taken."""
         active, count = self._other_active, 0
         may_follow = backlog.is_kept or backlog.follows_kept_to
-        for ticket in backlog.peek():
+        for ticket in backlog.peek(
+            needs_witnesses=backlog.is_blocked and self.queue.needs_witnesses
+        ):
             if active and not _was_missed_by(ticket, active):
                 break
             if self._is_skipped(ticket, backlog):
@@ -553,7 +596,7 @@ class OutwardForwarder:
                 self.flush()
 
     def forget_rejected(self) -> None:
-        """Forget past rejections, so that similar messages are tried again: the broker's settings may have changed."""
+        """Forget past rejections, so that rejected values are sent again: the broker's settings may have changed."""
         self.queue.forget_rejected()
         self.last_rejected = ""
 
@@ -679,25 +722,16 @@ class OutwardForwarder:
         packet = self._encoder.encode(message, _now_ms())
         others_wait = len(self.queue) > 0
         if packet is None:
-            self.queue.note_rejected(message.topic, ANY_BYTES)
-            self._log_reason(message, reason_text(PACKET_TOO_LARGE))
+            self.queue.note_rejected(message.topic)
+            self._log_rejected(message, reason_text(PACKET_TOO_LARGE))
         elif self.queue.pace.admit_fresh(len(packet), time.monotonic(), others_wait=others_wait):
             self._on_sent(message.topic, message.payload)
             client.write(packet)
         else:
             self._counters["out_fresh_dropped"] += 1
 
-    def _log_rejected(self, message: OutgoingMessage) -> None:
-        self.last_rejected = f"rejects {len(message.payload)} bytes on {message.topic!r}"
-        logger.warning(
-            "the broker disconnects whenever it receives a message of %d bytes on %r, so the message is dropped; check "
-            "the broker's log, access rules and size limit",
-            len(message.payload),
-            message.topic,
-        )
-
-    def _log_reason(self, message: OutgoingMessage, reason: str) -> None:
-        """Log a message that an MQTT 5 broker rejects without disconnecting."""
+    def _log_rejected(self, message: OutgoingMessage, reason: str) -> None:
+        """Log a message that is dropped because the broker refuses it permanently."""
         size_bytes = len(message.payload)
         self.last_rejected = f"rejects {size_bytes} bytes on {message.topic!r}: {reason}"
         now_s = time.monotonic()

@@ -220,8 +220,9 @@ class RetainedSync:
     ) -> None:
         """Send the mesh's values of these topics where the broker's answers differ."""
         async for topic in _in_slices(topics):
-            # Skip topics whose newer value is already queued, or was sent meanwhile.
-            if not self._outward.has_newer(topic) and self._differs(client, topic, answers):
+            # Skip topics whose newer value is already queued, was sent meanwhile, or was rejected.
+            is_skipped = self._outward.has_newer(topic) or self._outward.queue.is_rejected(topic)
+            if not is_skipped and self._differs(client, topic, answers):
                 self._outward.send_retained(topic)
         self._outward.flush()
 
