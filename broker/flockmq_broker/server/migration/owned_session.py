@@ -222,6 +222,7 @@ class OwnedSession:
 
     def on_merged(self) -> None:
         """Record that the session has absorbed another one."""
+        self.tracker.drop_acknowledged()
         self.tracker.store()
         self._restart_progress()
 

@@ -358,3 +358,25 @@ async def test_acknowledgement_is_stored_by_the_time_that_a_stamp_would_be(site)
     await site.boot("a")
     assert site["a"].clients.sessions["c"].unacknowledged == 0
     assert client.got == [b"0"]
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("expiry_s", [None, 1000], ids=["MQTT 3.1.1", "MQTT 5"])
+async def test_merge_drops_from_the_queue_what_the_client_has_had_on_the_other_side(site, expiry_s):
+    await site.boot("ab")
+    client = await site.subscribed("a", expiry_s=expiry_s)
+    await client.leave()
+    await site.publish("a", [b"value"], retained=True)
+    await site.publish("a", numbers(0, 300))
+    site.cut("a")
+    await asyncio.sleep(3)
+    assert await client.connect("a")
+    await asyncio.sleep(1)
+    await client.leave()
+    client.got.clear()
+    client.latency_s = 0.5
+    assert await client.connect("b")
+    await site.publish("b", [b"new"])
+    await site.heal(30)
+    assert client.got[-1] == b"new"
+    assert len(client.got) < 100  # the windows before the merge

@@ -65,7 +65,8 @@ async def test_return_to_another_device_ends_the_will_delay(site, fate, returns)
     assert watcher.got == [b"will"] * (not returns)
 
 
-async def test_progress_in_a_backlog_that_has_moved_outlasts_a_kill(site):
+@pytest.mark.parametrize("replica_holder_restarts", [False, True])
+async def test_progress_in_a_backlog_that_has_moved_outlasts_a_kill(site, replica_holder_restarts):
     await site.boot("ab")
     client = await site.subscribed("a")
     await client.leave()
@@ -74,7 +75,11 @@ async def test_progress_in_a_backlog_that_has_moved_outlasts_a_kill(site):
     router.limits = replace(router.limits, inflight_messages_max=1)
     client.latency_s = 0.005
     await client.connect("b")
-    await asyncio.sleep(4)
+    await asyncio.sleep(1)
+    if replica_holder_restarts:
+        await site.stop("a")
+        await site.boot("a", 0)
+    await asyncio.sleep(3)
     await site.kill("b")
     assert 300 < len(client.got) < 600
     await client.connect("a")

@@ -8,6 +8,8 @@ import secrets
 import time
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.mqtt.properties import take_block
+from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES
 from flockmq_broker.server.clients.sessions.delivery_tracker import DeliveryTracker
 from flockmq_broker.server.migration.limits import (
     MEET_S,
@@ -18,6 +20,7 @@ from flockmq_broker.server.migration.merging.queued_stamps import QueuedStamps
 from flockmq_broker.server.migration.tap import collected_filters
 
 if TYPE_CHECKING:
+    from flockmq_broker.server.clients.queues.message_queue import QueuedMessage
     from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
     from flockmq_broker.server.migration.host import MigrationHost
@@ -109,6 +112,23 @@ class SessionTracker(DeliveryTracker):
             self._holes = subtract(self._holes, filled)
             self.history.fill(collected_filters(self._session.subscriptions), filled)
             self.store_soon()
+
+    # Merges.
+
+    def drop_acknowledged(self) -> None:
+        """Drop the queued messages that the client has had on another device. The log skips its own when it is read."""
+        stamps = self.stamps.by_serial
+
+        def is_wanted(message: QueuedMessage) -> bool:
+            flags, topic_field, content, serial = message
+            if (stamp := stamps.get(serial)) is None:
+                return True
+            payload = content[take_block(content, 0)[1] :] if flags & HAS_PROPERTIES else content
+            if is_repeat := self.is_acknowledged(topic_field[2:].decode(), payload, stamp):
+                del stamps[serial]
+            return not is_repeat
+
+        self._session.queue.keep(is_wanted)
 
     # Called by the broker: see `DeliveryTracker`.
 

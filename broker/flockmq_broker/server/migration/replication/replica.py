@@ -14,6 +14,7 @@ import time
 from collections import deque
 from copy import copy
 from functools import partial
+from itertools import takewhile
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
@@ -62,6 +63,8 @@ class ReplicaRecord(Struct, array_like=True):
     state: SessionState
     is_logged: bool = True
     """Whether all of the replica's messages are in the delivery log, and none only in memory."""
+    ordered_end: Number = 0
+    """The log position before which the messages were fetched, and so are in the same order as on the owner."""
 
     @property
     def title(self) -> str:
@@ -72,13 +75,10 @@ class ReplicaRecord(Struct, array_like=True):
 class SessionReplica:
     """The replica of one session, which collects that session's messages from the mesh.
 
-    Its initial backlog must be in the log already, for the reader named `record.title`. The first `in_order`
-    messages of that backlog are in the same order as on the owner.
+    Its initial backlog must be in the log already, for the reader named `record.title`.
     """
 
-    def __init__(
-        self, host: MigrationHost, record: ReplicaRecord, filters: Filters, *, in_order: int = 0
-    ) -> None:
+    def __init__(self, host: MigrationHost, record: ReplicaRecord, filters: Filters) -> None:
         self.record, self.state = record, record.state
         self.filters, self.version = filters, filters_hash(filters)
         self.reader = host.log.open(ReaderKind.COPY, record.title)
@@ -97,7 +97,6 @@ class SessionReplica:
         self._recent_bytes = 0
         self._count = self.reader.waiting
         """The local sequence number of the newest message."""
-        self._in_order = in_order
         self._checkpointed = 0
         self._is_stored = True
         self._checkpoints = Checkpoints()
@@ -210,14 +209,14 @@ class SessionReplica:
     async def _drop_up_to_last_done(self) -> None:
         """Follow the client through the fetched backlog, which has no checkpoints."""
         stamp, self.last_done = self.last_done, None
-        position, left = self.reader.position, self._in_order - (self._count - self.waiting)
+        position, end = self.reader.position, self.record.ordered_end
         scanned: list[LogEntry] = []
-        while stamp is not None and len(scanned) < min(left, SCANNED_MAX):
-            batch = await self.reader.read(position, min(left - len(scanned), PAGE_MESSAGES))
+        while stamp is not None and position < end and len(scanned) < SCANNED_MAX:
+            batch = await self.reader.read(position, PAGE_MESSAGES)
             if self.is_closed or self.transfers or not batch.entries:
                 return
             position = batch.position
-            for entry in batch.entries:
+            for entry in takewhile(lambda each: each.position < end, batch.entries):
                 scanned.append(entry)
                 if entry.stamp == stamp:
                     self.reader.advance(scanned)

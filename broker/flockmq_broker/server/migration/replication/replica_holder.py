@@ -222,6 +222,7 @@ class ReplicaHolder:
             self.fetching.discard(request.line)
         if fetched is not None:
             record = ReplicaRecord(request.name, holder, request.key, request.line, fetched.state)
+            record.ordered_end = fetched.ordered_end
             self._install(record, fetched)
 
     def _install(self, record: ReplicaRecord, fetched: FetchedSession) -> None:
@@ -233,7 +234,7 @@ class ReplicaHolder:
             if old is not None:
                 self.remove(old)
         self._host.log.rename(fetched.reader, ReaderKind.COPY, record.title)
-        replica = SessionReplica(self._host, record, fetched.filters, in_order=fetched.in_order)
+        replica = SessionReplica(self._host, record, fetched.filters)
         replica.start_expiry()
         replica.checkpoint(self._host.vector())
         self._host.store("filters", record.title, fetched.filters)

@@ -65,8 +65,8 @@ class FetchedSession(NamedTuple):
     """The number of messages that were not allowed to leave the source."""
     vector: VersionVector = {}  # noqa: RUF012 - never changed
     """The source's version vector at the snapshot of its backlog."""
-    in_order: int = 0
-    """The number of leading messages that came from the source, in its order."""
+    ordered_end: int = 0
+    """The log position before which the messages came from the source, in its order."""
 
 
 class SessionFetch:
@@ -112,7 +112,7 @@ class SessionFetch:
                 self._source, cut, CutResponse, CATCH_UP_S + CALL_S
             )
             withheld = await self._read(opened.loan, reader, snapshot.state)
-            in_order = reader.waiting
+            ordered_end = host.log.entries.end
             is_caught_up = await host.catch_up_to(snapshot.vector, REPEATS_S)
             for entry in self._new_entries(snapshot):
                 if is_replica and host.compared.has(entry):
@@ -139,7 +139,7 @@ class SessionFetch:
             staged_after = host.vector() if has_gap or was_joining else cut.vector
             state.history.follow(collected_filters(opened.filters), staged_after, extends=False)
         return FetchedSession(
-            opened.filters, state, reader, self._in_flight, withheld, snapshot.vector, in_order
+            opened.filters, state, reader, self._in_flight, withheld, snapshot.vector, ordered_end
         )
 
     def _stage(self, entry: LogEntry) -> None:
