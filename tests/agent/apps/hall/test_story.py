@@ -6,9 +6,12 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from flockmq_agent.apps.demo.device_messages import FaultRequested
+from flockmq_agent.apps.demo.scenario import FaultInjection
 from flockmq_agent.apps.hall.layout import ROBOTS
 from flockmq_agent.apps.hall.simulation import Hall
 from flockmq_agent.apps.hall.story import FALLBACK_MPS, Story
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual_time
 
@@ -84,3 +87,17 @@ async def test_bad_model_that_has_run_for_a_moment_is_not_refused(has_run):
     stage.narrator.statuses = dict.fromkeys(ROBOTS, status)
     await stage.story.play_faults()
     assert ("bad-model-is-refused" in stage.failed) is has_run
+
+
+async def test_operator_can_kill_a_device_after_the_story_and_a_double_click_counts_once():
+    stage = Stage()
+    processes, killed = stage.fleet.processes, []
+    processes.crash = killed.append
+    for _ in range(2):
+        processes.drills.put_nowait(FaultRequested(FaultInjection.KILL, "robot-2"))
+    story = asyncio.create_task(stage.story.go_on())
+    await until(lambda: killed, "the kill")
+    processes.drills.put_nowait(FaultRequested(FaultInjection.KILL, "camera-1"))
+    await until(lambda: "camera-1" in killed, "the next kill")
+    story.cancel()
+    assert killed == ["robot-2", "camera-1"]

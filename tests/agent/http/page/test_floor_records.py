@@ -50,6 +50,16 @@ async def test_zone_loses_its_count_when_its_observer_falls_silent(tmp_path):
         assert await count() is None
 
 
+async def test_devices_with_a_pose_have_a_place_on_the_map(tmp_path):
+    async with served(tmp_path) as here:
+        here.node.publish_nowait(*layout("b", pose=(1.0, 2.0, 0.5)))
+        here.node.publish_nowait(*layout("c"))
+        await until(lambda: len(here.world.snapshot().layouts) == 2, "the layouts")
+        async with here.open() as feed:
+            (place,) = (await feed.receive_json())["fleet"]["places"].values()
+    assert (place["name"], place["pose"], place["fixed"]) == ("b", [1, 2, 0.5], True)
+
+
 async def test_caption_comes_and_goes_with_its_retained_value(tmp_path):
     async with served(tmp_path) as here, here.open() as feed:
         for payload, record in (

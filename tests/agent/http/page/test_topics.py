@@ -135,3 +135,13 @@ def test_hundred_thousand_topics(node, topics):
         node.send(f"t/{number % 100}/{number}", b"")
     assert len(topics.below("t/", 1_000)["rows"]) == 100
     assert topics.below("", 10)["full"]
+
+
+def test_payload_is_live_only_shortly_after_it_has_arrived(node):
+    now_ns = 10**12
+    topics = TopicTree(node, lambda: now_ns)
+    topics.watch(True)
+    node.send("motor", b"0.5")
+    assert (topics.live_payload("motor"), topics.live_payload("horn")) == (b"0.5", None)
+    now_ns += module.LIVE_NS + 1
+    assert topics.live_payload("motor") is None

@@ -144,6 +144,15 @@ async def test_live_view_stays_on_the_device_unless_pictures_may_leave_it(tmp_pa
         assert not heard
 
 
+async def test_page_gets_the_lines_for_a_drawing(tmp_path):
+    async with fleet(tmp_path, "device") as (shop, _, _), aiohttp.ClientSession() as browser:
+        url = f"{address_of(shop)}/page/camera-settings"
+        async with browser.post(url, json={"lines": {"door": [[0, 0], [1, 1]]}}) as answer:
+            assert (await answer.json())["toml"].startswith("lines.door = ")
+        async with browser.post(url, json={"lines": "door"}) as answer:
+            assert answer.status == 400
+
+
 def test_programs_may_not_call_for_live_frames():
     topic = call_topic(site="town", to="shop", service=live.SERVICE, sender="desk", call="1")
     assert right_for(topic, "desk") is None

@@ -227,6 +227,28 @@ async def test_incomplete_headers_are_limited_in_number_and_time():
         assert node.broker.counters.timed_out == 1
 
 
+@pytest.mark.parametrize(
+    ("sent", "malformed", "timed_out"),
+    [(v1("board"), 1, 0), (b"PROXY TCP4", 0, 1)],
+    ids=["invalid", "late"],
+)
+@pytest.mark.virtual_time
+async def test_tls_listener_closes_a_connection_with_a_bad_header(
+    tmp_path, sent, malformed, timed_out
+):
+    async with running(tls=FleetIdentities(tmp_path).tls("self"), proxies=HERE) as node:
+        reader, writer = await asyncio.open_connection("127.0.0.1", node.broker.link_port)
+        writer.write(sent)
+        with suppress(ConnectionResetError):  # the kernel resets a socket that has unread bytes
+            assert await reader.read() == b""
+        writer.transport.abort()
+        with suppress(OSError):
+            await writer.wait_closed()
+        counters = node.broker.counters
+        assert (counters.malformed, counters.timed_out) == (malformed, timed_out)
+        assert not node.broker._proxies.pending
+
+
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("haproxy") is None, reason="haproxy is not installed")
 @pytest.mark.parametrize("send", ["send-proxy", "send-proxy-v2 proxy-v2-options crc32c"])

@@ -12,6 +12,7 @@ from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.transfer.arrivals import Arrivals
 from flockmq_broker.server.migration.transfer.fetch import SessionFetch
 from tests.broker.server.migration.site import numbers
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual_time
 
@@ -131,3 +132,25 @@ async def test_replica_is_not_overwritten_before_it_has_filled_the_owners_gap(
     assert await client.connect("a")
     await asyncio.sleep(2)
     assert (site.lost("a"), len(set(client.got))) == ([], 40)
+
+
+@pytest.mark.interpreted
+async def test_hole_that_is_given_up_is_reported_and_stays_a_gap_of_the_session(site, monkeypatch):
+    """A later merge may still bring these messages, so the history must not count them as collected."""
+    monkeypatch.setattr("flockmq_broker.mesh.spread.log.LOG_BUNDLES_MAX", 10)
+    monkeypatch.setattr("flockmq_broker.mesh.repair.holes.HOLE_MS", 10_000)
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await client.leave()
+    await site.boot("c")
+    await site.publish("c", [b"first"])
+    site.cut("c")
+    await asyncio.sleep(3)
+    await site.publish("c", numbers(0, 40), each_s=0.01)
+    await site.heal(0)
+    await until(lambda: site["a"].statistics().lost_bundles, "the loss")
+    assert " or more messages of c on lane " in site["a"].statistics().last_gap
+    await asyncio.sleep(5)
+    assert await client.connect("b")
+    history = site["b"].clients.sessions["c"].tracker.history
+    assert [stream[0] for span in history.collected for stream, *_ in span.gaps] == ["c"]

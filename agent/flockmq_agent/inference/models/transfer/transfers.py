@@ -68,11 +68,6 @@ logger = get_logger(__name__)
 _S: Final = 1_000_000_000
 
 
-def _no_holders(sha256: str) -> Iterable[str]:
-    del sha256
-    return ()
-
-
 class FetchProgress(NamedTuple):
     """The progress of a fetch."""
 
@@ -119,7 +114,7 @@ class Transfers:
         calls: Calls,
         store: ContentStore,
         site: str,
-        holders: Callable[[str], Iterable[str]] = _no_holders,
+        holders: Callable[[str], Iterable[str]] = lambda _: (),
     ) -> None:
         self._node = node
         self._calls = calls
