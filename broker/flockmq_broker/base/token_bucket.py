@@ -38,7 +38,7 @@ class TokenBucket:
 
 
 class TokenBuckets:
-    """One token bucket per address, for example for new connections or wrong passwords.
+    """Limits a rate with a token bucket per address, for example that of new connections or wrong passwords.
 
     The table of addresses is bounded by LRU eviction; an evicted address starts again with a full bucket.
     """

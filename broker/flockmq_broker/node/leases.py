@@ -51,7 +51,7 @@ class _Held:
 
     def __init__(self, publisher: tuple[str, int]) -> None:
         self.publisher = publisher
-        """Its device and incarnation, whose clock `offset_ms` refers to."""
+        """The publisher's device and incarnation, whose clock `offset_ms` refers to."""
         self.payload = self.fallback = b""
         self.ends_ms = 0
         self.offset_ms = float("inf")

@@ -314,7 +314,7 @@ class Turn:
         )
         try:
             self._broker.flush(result)
-        except Exception as error:  # noqa: BLE001 - the same
+        except Exception as error:  # noqa: BLE001 - the turn's events are still handled
             self._on_defect("writing to clients", error)
         self.let_clients_run()
         messages = self._last_messages = self._messages

@@ -19,7 +19,7 @@ __all__ = ["StateFile"]
 
 
 class StateFile:
-    """One file of a device's state.
+    """Reads and writes a file of a device's state.
 
     Args:
         path: The file's path.

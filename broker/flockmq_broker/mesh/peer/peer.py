@@ -198,7 +198,7 @@ class PeerProgress:
 
 
 class Peer:
-    """One neighbour, from `link_up` to `link_down`."""
+    """Holds the state of a neighbour, from `link_up` to `link_down`."""
 
     def __init__(self, name: str, now_ns: int, steady_bytes: int = 0) -> None:
         self.name = name

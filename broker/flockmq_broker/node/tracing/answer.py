@@ -41,7 +41,7 @@ class ReasonKind(StrEnum):
 
 
 class TraceReason(msgspec.Struct, omit_defaults=True, frozen=True):
-    """One reason why a receiver does not get a message."""
+    """A reason why a receiver does not get a message."""
 
     why: str
     """A value of `ReasonKind`, or a value that a later release has added."""
@@ -62,7 +62,7 @@ class LastMessage(msgspec.Struct, frozen=True):
 
 
 class TraceAnswer(msgspec.Struct, frozen=True):
-    """One device's report on how it routes a topic."""
+    """The report of a device on how it routes a topic."""
 
     device: str
     gets: list[str]

@@ -1,4 +1,4 @@
-"""One reader of the delivery log: its position and its backlog.
+"""Tracks the position and the backlog of a reader of the delivery log.
 
 A reader knows how many entries are pending. If it finds fewer, the rest are recorded as lost to corruption.
 

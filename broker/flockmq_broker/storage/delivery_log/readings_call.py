@@ -25,7 +25,7 @@ class ReadingsRequest(msgspec.Struct, array_like=True):
 
 
 class ReadingsResponse(msgspec.Struct, array_like=True):
-    """One page of the requested readings."""
+    """The answer to a request for readings, which holds one page of them."""
 
     entries: list[LogEntry]
     position: int

@@ -67,7 +67,7 @@ _sync: Final = getattr(os, "fdatasync", os.fsync)
 
 
 class Segment(NamedTuple):
-    """One segment file."""
+    """Describes a segment file of the delivery log."""
 
     path: Path
     contents: SegmentIndex

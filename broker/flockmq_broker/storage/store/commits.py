@@ -64,7 +64,7 @@ ms (measured)."""
 
 
 class Durability(StrEnum):
-    """What a message survives once it is acknowledged."""
+    """The kind of failure that an acknowledged message survives."""
 
     POWER = "power"
     """A power cut: messages are acknowledged when the disk has synced."""

@@ -58,7 +58,7 @@ def _identifiers(options: tuple[int, ...]) -> bytes:
 
 
 class RoutedMessage:
-    """One message for this device's sessions.
+    """Encodes a message for each of this device's sessions, and delivers it.
 
     Args:
         topic_field: The encoded topic.
