@@ -184,9 +184,9 @@ def controls() -> dict[str, tuple[str, list[bytes]]]:
         "bundle-request": ("searches (6, 3) to (7, 41)", BundleRequest([("j-1-1", 5, 6, 3, 7, 41)], 16)),
         "ranges": ("one range as fingerprints, one as a list", Ranges(
             CLOCK, [(0, 0, sums)], [(1, 15, [(0xF << 60, 9, CLOCK, "j-1-1")])])),
-        "entries": ("a value with properties, and a deletion", Entries([
+        "entries": ("a value that expires, and a deletion", Entries([
             ("a/b", b"on", 1, 0, CLOCK, "j-1-1"), ("a/c", b"", 1, 9, CLOCK, "j-2-2")],
-            [("a/b", b"\x01\x01")])),
+            [("a/b", b"\x02\0\0\0\x3c")], [("a/b", 41_500)])),
         "entry-request": ("requests an unknown value and a newer one", EntryRequest(CLOCK, [2**64 - 1], [7])),
         "ihave": ("announces a kept and a fresh bundle", IHave([
             ("j-1-1", 5, 7, 41, 2), ("j-1-1", 6, 7, 12, frame.RESENT)])),

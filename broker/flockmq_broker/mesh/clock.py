@@ -9,7 +9,8 @@ than the current time of any neighbour. A clock that does not lag never follows 
 clock may be the wrong one. Stamps in messages never move a clock.
 
 When a lagging clock learns the time, `set_wall_clock` and `adopt` return how far it was behind, so that the stamps
-issued meanwhile can be corrected (`retained/restamp.py`).
+issued meanwhile can be corrected (`retained/restamp.py`). No forward step counts as time that has passed, not even one
+that happened while the process was down: `resume` returns it, and `clock_steps.py` applies it to what expires.
 
 Stamps only increase. After a small backward step of the wall clock they count on from the last stamp until the current
 time has caught up. After a large step (`is_set_back`) the mesh starts a new incarnation, whose stamps restart from the
@@ -87,6 +88,10 @@ class ClockOffset(NamedTuple):
     since: int
     """The first stamp that may be too early; 0 if the clock does not lag."""
 
+    def uptime_ms(self, stamp: int) -> int:
+        """Return the monotonic time at which a stamp was issued."""
+        return wall_ms_of(stamp) - self.offset_ms
+
 
 class HybridClock:
     """Issues a device's stamps.
@@ -107,6 +112,7 @@ class HybridClock:
         "_stored_offset",
         "_wall_offset_ms",
         "bound",
+        "lagged_before",
         "may_lag",
         "since",
     )
@@ -127,6 +133,8 @@ class HybridClock:
         self._stored_offset = stored_offset
         self.bound = bound
         self.may_lag = False
+        self.lagged_before = False
+        """Whether stamps from before the last reboot may be too early, too."""
         self.since = 0
         """The first stamp issued while the clock may lag. This stamp and later ones may be too early."""
 
@@ -158,12 +166,18 @@ class HybridClock:
         behind_ms = self._set_offset(offset_ms, now_ns)
         return behind_ms if lagged else 0
 
-    def resume(self, now_ns: int) -> None:
-        """Resume the clock after a boot. Call `set_wall_clock` first."""
+    def resume(self, now_ns: int, *, rebooted: bool = False) -> int:
+        """Resume the clock after a start, and return by how many ms it has stepped forward since the last stamp.
+
+        Call `set_wall_clock` first. `rebooted` says that the machine is known to have been restarted. The time for
+        which it was off counts as a step only if the clock may have lagged before, since the time is then unknown.
+        """
         now_ms, bound_ms = now_ns // MS, wall_ms_of(self.bound)
         stored, wall_offset_ms = self._stored_offset, self._wall_offset_ms
         is_old, since = self.may_lag, 0
-        if stored and now_ms + stored.offset_ms >= bound_ms - CLOCK_STEP_MS:
+        uptime_ms = stored.uptime_ms(self.bound) if stored else 0
+        is_same_boot = now_ms >= uptime_ms - CLOCK_STEP_MS
+        if stored and is_same_boot:
             # Only the process was restarted, not the machine. Any lag is detected when the clock is next set.
             known_offset_ms, since = stored.offset_ms, stored.since
             self.may_lag = is_old or since > 0
@@ -180,6 +194,12 @@ class HybridClock:
         elif 0 < self._last >= self._present:
             # Stamps just above the bound may already have been issued.
             self._last += BOUND_SLACK_MS << LOGICAL_BITS
+        if stored and is_same_boot and not rebooted:
+            step_ms = self._offset_ms - stored.offset_ms
+        else:
+            self.lagged_before = stored is not None and stored.since > 0
+            step_ms = self._offset_ms - bound_ms if self.lagged_before else 0
+        return step_ms if step_ms > CLOCK_STEP_MS else 0
 
     def is_set_back(self, now_ns: int) -> bool:
         """Return whether the last stamp is so far ahead that the current time would take too long to catch up."""

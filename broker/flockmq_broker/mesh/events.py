@@ -170,7 +170,7 @@ class RelayedBundle(NamedTuple):
 
 
 class Forgotten(NamedTuple):
-    """What remains of all forgotten origins; see `departures.py`."""
+    """A compact summary of all forgotten origins; see `departures.py`."""
 
     upto: int
     """No forgotten origin had used a newer stamp."""
@@ -215,6 +215,19 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     departed: list[str] = []
     """Origins whose stored rows are deleted, before the other changes are applied."""
     forgotten: Forgotten | None = None
+    retained_expiries: dict[str, int] = {}
+    """By topic: when the retained value expires, as a stamp of this device. A new value deletes the old expiry."""
+    postponed: int = 0
+    """The step to add to the expiry stamps of retained values and relayed bundles that are already stored."""
+
+    def postpone_expiries(self, step: int) -> None:
+        """Move all stored expiry stamps, and those in these changes, by a forward step of the clock."""
+        self.postponed += step
+        self.retained_expiries = {topic: at + step for topic, at in self.retained_expiries.items()}
+        self.relayed = [
+            each._replace(expires=each.expires + step) if each.expires else each
+            for each in self.relayed
+        ]
 
     def forget(self, origins: list[str], forgotten: Forgotten) -> None:
         """Delete everything about origins, except their retained values."""
@@ -230,6 +243,7 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
         """Store a retained value or its tombstone; None deletes the entry."""
         self.large.pop(topic, None)
         self.proofs.pop(topic, None)
+        self.retained_expiries.pop(topic, None)
         if entry is not None and is_large(entry.payload):
             self.large[topic] = entry
             entry = entry._replace(payload=b"", properties=b"")
@@ -242,6 +256,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
         if newer.known_since is not None:
             self.known_since = newer.known_since
         self.clock_run = newer.clock_run or self.clock_run
+        if newer.postponed:
+            self.postpone_expiries(newer.postponed)
         if newer.forgotten is not None:
             self.forget(newer.departed, newer.forgotten)
         if newer.activity:
@@ -264,6 +280,8 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
             for topic in newer.retained:
                 self.proofs.pop(topic, None)
                 self.large.pop(topic, None)
+                self.retained_expiries.pop(topic, None)
+            self.retained_expiries.update(newer.retained_expiries)
         if newer.proofs:
             self.proofs.update(newer.proofs)
         if newer.large:
@@ -312,6 +330,10 @@ class RestoredState:
     forgotten: Forgotten | None = None
     is_stored: bool = True
     """Whether the incarnation is persisted. False if the disk could not be written at boot."""
+    retained_expiries: dict[str, int] = field(default_factory=dict)
+    """By topic: the stamp at which the retained value expires. Releases up to 0.4.0 stored none."""
+    rebooted: bool = False
+    """Whether the machine, and not only the process, is known to have been restarted."""
 
 
 class MeshFullError(Exception):

@@ -5,8 +5,8 @@ just now. A bundle with an older stamp is older than the newest by the differenc
 makes no message look old, and delayed or replayed bundles are recognised.
 
 A forward step of the origin's clock shows as a stamp that is newer than the elapsed time allows. Stamps from before the
-step are then compared with the newest stamp from before the step. After a backward step the origin continues from its
-last stamp (`clock.py`).
+step are then compared with the newest stamp from before the step, also if the origin has restarted meanwhile. After a
+backward step the origin continues from its last stamp, or from an earlier one in a new incarnation (`clock.py`).
 
 Only the origin can create its stamps. Retained values may have stamps ahead of their origin's clock, so only bundles
 that expire are observed. Everything from an unknown origin counts as new.
@@ -14,7 +14,7 @@ that expire are observed. Everything from an unknown origin counts as new.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.limits import MS, REPLAY_MARGIN_MS, STREAMS_MAX
@@ -23,6 +23,9 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header
 
 __all__ = ["OriginClocks"]
+
+_STEPS_MAX: Final = 4
+"""How many forward steps of each origin are remembered. A boot causes one or two. The value is an estimate."""
 
 
 class _NewestStamp(NamedTuple):
@@ -41,6 +44,11 @@ class _NewestStamp(NamedTuple):
         if self.before is not None and clock < self.since:
             return self.before.age_ms(clock, now_ns)
         return (now_ns - self.arrived_ns) // MS + wall_ms_of(self.clock) - wall_ms_of(clock)
+
+    def with_steps(self, steps: int) -> _NewestStamp:
+        """Return a copy that remembers at most this many forward steps."""
+        before = self.before.with_steps(steps - 1) if steps and self.before is not None else None
+        return self._replace(before=before)
 
 
 class OriginClocks:
@@ -66,14 +74,15 @@ class OriginClocks:
         if newest is None:
             if len(self._newest) >= STREAMS_MAX:
                 del self._newest[next(iter(self._newest))]
-        elif incarnation <= newest.incarnation:
-            if clock <= newest.clock:
+        elif clock <= newest.clock:
+            if incarnation <= newest.incarnation:
                 return newest.age_ms(clock, now_ns)
+        else:
             if incarnation < newest.incarnation:
                 return 0
             since, before = newest.since, newest.before
             if newest.age_ms(clock, now_ns) < -REPLAY_MARGIN_MS:
-                since, before = clock, newest._replace(before=None)
+                since, before = clock, newest.with_steps(_STEPS_MAX - 1)
         self._newest[origin] = _NewestStamp(incarnation, clock, now_ns, since, before)
         self._unstored.add(origin)
         self.has_unstored = True

@@ -38,7 +38,7 @@ from flockmq_broker.mesh.repair.rebuild import HistoryFetcher
 from flockmq_broker.mesh.repair.repair import GapRepair
 from flockmq_broker.mesh.repair.vector import VersionVector
 from flockmq_broker.mesh.retained.horizon import TombstoneHorizon
-from flockmq_broker.mesh.retained.retained_map import Proof, RetainedMap
+from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry, RetainedMap
 from flockmq_broker.mesh.spread.log import BundleLog
 from flockmq_broker.mesh.spread.origin import BundleBuilder
 from flockmq_broker.mesh.spread.routes import Routes
@@ -128,7 +128,7 @@ class MeshState:
         self.origin = BundleBuilder(device, restored.incarnation, self.clock, authenticator)
         self.log = BundleLog()
         self.all_devices_alive = False
-        """Whether it is known that no device of the fleet is absent."""
+        """Whether all devices of the fleet are known to be present."""
         self.kept: dict[Stream, ReliableStream] = {}
         """Reliable streams (QoS 1 and 2): delivered in order, exactly once."""
         self.fresh: dict[Stream, BestEffortStream] = {}
@@ -203,6 +203,12 @@ class MeshState:
         for topic in self.retained_local.expire(now_ns):
             self.retained_local.drop(topic)  # no other device could bring the value back
 
+    def store_retained(self, topic: str, entry: RetainedEntry) -> None:
+        """Store the current value of a topic, and when it expires. Call it after the expiry is scheduled."""
+        self.changes.retain(topic, entry)
+        if entry.properties and (expires_ns := self.retained.expires_ns(topic)) is not None:
+            self.changes.retained_expiries[topic] = self.clock.read(expires_ns)
+
     def retained_lifetime(self, topic: str, properties: bytes, lifetime_ms: int, clock: int) -> int:
         """Return the bundle lifetime for a retained publish. The value's properties still hold its expiry.
 
@@ -215,16 +221,22 @@ class MeshState:
         is_ahead = clock > self.clock.last
         return 0 if is_ahead or (properties and needs_proof) else lifetime_ms
 
-    def made_ns(self, message: Message, now_ns: int) -> int:
-        """Return a message's publish time on the monotonic clock, derived from its stamp; 0 if it does not expire."""
-        if not expiry_ms(message.properties):
-            return 0
-        return now_ns + min(0, self.clock.ahead_ms(message.clock, now_ns)) * MS
+    def made_ns(self, message: Message, now_ns: int, left_ms: int | None = None) -> int:
+        """Return a message's publish time on the monotonic clock; 0 if it does not expire.
 
-    def has_expired(self, message: Message, now_ns: int) -> bool:
-        """Return whether the message expiry interval has passed since the stamp of a message."""
-        lifetime_ms = expiry_ms(message.properties)
-        return 0 < lifetime_ms <= -self.clock.ahead_ms(message.clock, now_ns)
+        The time follows from `left_ms`, the remaining lifetime. Only if that is unknown does it follow from the stamp,
+        which is right only if the origin's clock agrees with this device's.
+        """
+        if not (lifetime_ms := expiry_ms(message.properties)):
+            return 0
+        if left_ms is None:
+            left_ms = lifetime_ms + self.clock.ahead_ms(message.clock, now_ns)
+        return now_ns + min(0, left_ms - lifetime_ms) * MS
+
+    @staticmethod
+    def has_expired(message: Message, made_ns: int, now_ns: int) -> bool:
+        """Return whether the message expiry interval of a message has passed since `made_ns`."""
+        return 0 < expiry_ms(message.properties) <= (now_ns - made_ns) // MS
 
     def start_stream(self, stream: Stream, position: Position) -> None:
         """Start a stream at a position. Everything up to it is history, which is requested as `rebuild`."""

@@ -23,10 +23,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.mesh.clock_steps import follow_step
 from flockmq_broker.mesh.events import MeshChanges, MeshFullError, RestoredState
 from flockmq_broker.mesh.limits import (
     BEHIND_BYTES,
     CLIENTS_BLOCKED_BYTES,
+    CLOCK_STEP_MS,
     CONGESTED_BYTES,
     INCARNATION_KNOWN_MAX,
     JOIN_WAIT_MS,
@@ -145,7 +147,6 @@ class Mesh:
             now_ns,
         )
         self._state.clock.set_wall_clock(wall_ms, now_ns, synchronised=False)
-        self._state.clock.resume(now_ns)
         restore(self._state, guard, restored, now_ns)
         self._recall = HistoryLoader(self._state, self._intake, guard)
 
@@ -155,9 +156,14 @@ class Mesh:
         self, wall_ms: int, now_ns: int, *, synchronised: bool, slept_ms: int = 0
     ) -> None:
         """Set the wall clock; `slept_ms` is how long the machine was suspended since the last call."""
-        behind_ms = self._state.clock.set_wall_clock(
+        clock = self._state.clock
+        before = clock.read(now_ns)
+        behind_ms = clock.set_wall_clock(
             wall_ms, now_ns, synchronised=synchronised, slept_ms=slept_ms
         )
+        step_ms = -clock.ahead_ms(before, now_ns) - slept_ms
+        if step_ms > CLOCK_STEP_MS and not behind_ms:
+            follow_step(self._state, step_ms, now_ns)
         if slept_ms:
             self.retained.pass_time(slept_ms)
             self.retained_local.pass_time(slept_ms)

@@ -27,6 +27,7 @@ from flockmq_broker.node.statistics import NodeProgress, NodeStatistics, Retaine
 from flockmq_broker.node.turn import Turn, TurnSchedule
 from flockmq_broker.server.clients.broker import EmbeddedBroker
 from flockmq_broker.server.clients.client_list import list_clients, writers_of
+from flockmq_broker.server.clients.queues.queued_message import postpone_expiries
 from flockmq_broker.server.links.fault_switch import FaultSwitch
 from flockmq_broker.server.links.manager import Links
 from flockmq_broker.server.migration.coordinator import SessionMigration
@@ -59,7 +60,7 @@ __all__ = ["Delivered", "Node", "NodeStatistics", "RetainedStatistics"]
 
 
 class Node:
-    """One device on the mesh.
+    """Runs a device on the mesh: its links, its MQTT broker and its store.
 
     Args:
         device: This device's id.
@@ -121,6 +122,7 @@ class Node:
         self._publisher = Publisher(
             device, self._mesh, self._schedule.request, self._problems, authenticator
         )
+        step_ms = store.log.clock.step_ms if store.log.clock else 0
         self._broker = EmbeddedBroker(
             self._publisher,
             self.links,
@@ -132,9 +134,10 @@ class Node:
             users=users,
             plugins=plugins,
             proxies=proxies,
-            sessions=store.sessions,
+            sessions=(postpone_expiries(each, step_ms) for each in store.sessions),
             log=store.log,
         )
+        self._broker.log.on_clock_set = self._broker.on_clock_set
         self._upkeep = LogCompactor(self._broker.log, self._commits.saved, self.request_flush)
         self.border = SiteFilter(self._mesh.retained, self._broker, self.clock, self.request_flush)
         self._publisher.serve(self._broker)
@@ -151,7 +154,7 @@ class Node:
         self._moving = self._set_up_migration(store.log.values)
         if hubs or bridges:
             from flockmq_broker.bridge.connection import Bridge  # noqa: PLC0415 - most devices have none
-            from flockmq_broker.bridge.hubs.hub import Hub  # noqa: PLC0415 - the same
+            from flockmq_broker.bridge.hubs.hub import Hub  # noqa: PLC0415 - most devices have none
         self._hubs = [Hub(device, at, self.links, random) for at in hubs]
         self._bridges = [Bridge(device, at, self, random, secured=bool(tls)) for at in bridges]
         self.watch_links(self._on_link)
@@ -175,6 +178,7 @@ class Node:
             PortInUse: Another program listens on one of the addresses.
         """
         self._problems.defects = loop_defects()
+        self._broker.log.follow_clock()  # the clock may have been set while no process ran
         self.border.refresh(starts=True)
         self._moving.start()
         await self._broker.start()
@@ -185,7 +189,7 @@ class Node:
             self._spawn(hub.run(), "hub")
         for bridge in self._bridges:
             self._spawn(bridge.run(), "bridge")
-        self._spawn(keep_wall_clock(self._mesh, self._broker.on_clock_set), "clock")
+        self._spawn(keep_wall_clock(self._mesh, self._broker.log.follow_clock), "clock")
         self._spawn(self._commits.keep(), "disk")
         self._spawn(self._upkeep.keep(), "delivery log")
         self._spawn(self._broker.watch_users(), "users")

@@ -31,7 +31,7 @@ RENAME: Final = (
     "if the fleet has identities (`flockmq fleet enroll`)"
 )
 SAMPLED: Final = 20
-"""One in this many retained topics is sampled to find what fills the map: sorting 20,000 takes 5 ms."""
+"""The sample that shows what fills the map has one in this many retained topics: sorting 20,000 takes 5 ms."""
 LOG_S: Final = 60.0
 """Minimum time between log lines about values that did not fit, since a program may publish many."""
 

@@ -28,7 +28,7 @@ FIELDS = {
     6: ("full", "settled", "more", "vector_hash", "retained_hash", "floor", "entries"),
     7: ("ranges", "hops"),
     8: ("floor", "sums", "lists"),
-    9: ("entries", "properties"),
+    9: ("entries", "properties", "left_ms"),
     10: ("floor", "unknown", "newer"),
     12: ("entries",),
     13: ("grafts", "prunes"),

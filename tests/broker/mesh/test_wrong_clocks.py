@@ -13,6 +13,7 @@ from flockmq_broker.mesh.limits import MS, UNICAST_RESEND_FIRST_MS
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.control import Hello, encode_control
+from flockmq_broker.mesh.wire.expiry import with_expiry
 from flockmq_broker.mesh.wire.packing import unpack
 from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.storage.store.state_store import Store
@@ -229,6 +230,87 @@ def test_event_published_before_synchronisation_has_not_expired(fleet, tags, res
     network.heal()
     network.run(3_000)
     assert take_new(network) == {b"event", LARGE, b"later"}
+
+
+def step(network, name, by_ms):
+    skew_ms = network.devices[name].wall_skew_ms + by_ms
+    network.set_wall_clock(name, skew_ms=skew_ms, synchronised=True)
+    network.run(1_000)
+
+
+def publish_unheard_events(network):
+    """Let device a publish two events that no other device gets. One of them expires within a few seconds."""
+    network.publish("a", "beat", b"beat", lifetime_ms=3_000)
+    network.run(1_000)
+    take_new(network)
+    network.partition([("a", "r")])
+    network.publish("a", "short", b"short", qos=1, lifetime_ms=5_000)
+    network.run(100)
+    network.publish("a", "event", b"event", qos=1, lifetime_ms=60_000)
+    network.run(3_000)
+
+
+@pytest.mark.parametrize("steps_ms", [[90 * S_MS], [HOUR_MS], [HOUR_MS, DAY_MS], [DAY_MS, -DAY_MS]])
+@pytest.mark.parametrize("when", ["running", "down", "never restarted"])
+@pytest.mark.parametrize("tags", TAGS[:2])
+def test_event_outlives_steps_of_its_origins_clock(fleet, tags, when, steps_ms):
+    network = network_of(fleet, tags)
+    publish_unheard_events(network)
+    if when == "down":
+        network.kill("a")
+    for step_ms in steps_ms:
+        step(network, "a", step_ms)
+    for _ in range(0 if when == "never restarted" else 2):
+        if network.devices["a"].mesh is not None:
+            network.kill("a")
+        network.boot("a")
+        network.run(1_000)
+    network.run(2_000)
+    network.heal()
+    network.run(3_000)
+    is_known_to_be_over = min(steps_ms) > 0  # after a step back, a restart may renew a lifetime
+    assert {b"event"} <= take_new(network) <= {b"event", b"" if is_known_to_be_over else b"short"}
+
+
+@pytest.mark.parametrize("steps", [1, 3])
+def test_relayed_event_outlives_steps_and_restarts_of_its_origin(fleet, steps):
+    """The copy at r keeps its old stamp, while b has heard newer stamps from a itself."""
+    authenticators = {name: fleet.seals(name, TagStrength.MAC) for name in "arb"}
+    network = Network("arb", [("a", "r"), ("r", "b")], make_authenticator=authenticators.get)
+    network.run(4_000)
+    network.publish("a", "beat", b"beat", lifetime_ms=3_000)
+    network.run(1_000)
+    take_new(network)
+    network.partition([("r", "b")])
+    network.publish("a", "event", b"event", qos=1, lifetime_ms=60_000)
+    network.run(1_000)
+    clocks = network.devices["b"].running._state.origin_clocks
+    for _ in range(steps):
+        network.kill("a")
+        step(network, "a", HOUR_MS)
+        network.boot("a")
+        origin = network.devices["a"].running
+        clocks.observe("a", origin.incarnation, origin.clock(network.now_ns), network.now_ns)
+    network.kill("a")
+    network.heal()
+    network.run(3_000)
+    assert take_new(network) == {b"event"}
+
+
+@pytest.mark.parametrize(("name", "skew_ms"), [("a", -HOUR_MS), ("b", HOUR_MS), ("b", -HOUR_MS)])
+def test_reconciled_value_keeps_its_remaining_lifetime(fleet, name, skew_ms):
+    network = network_of(fleet, None)
+    for each in "arb":  # so that no clock is known to be wrong
+        step(network, each, DAY_MS + (skew_ms if each == name else 0))
+    network.kill("b", disk_lost=True)
+    properties = with_expiry(60)
+    network.publish("a", "door", b"open", retained=True, lifetime_ms=60_000, properties=properties)
+    network.run(20_000)
+    network.restart("b")
+    network.run(35_000)
+    assert values(network, "door") == dict.fromkeys("arb", b"open")
+    network.run(7_000)
+    assert not any(values(network, "door").values())
 
 
 @pytest.mark.parametrize("kind", [frame.UNICAST, frame.PACKED], ids=["plain", "packed"])

@@ -10,17 +10,18 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import time
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flockmq_broker.base.runtime.libc import libc
-from flockmq_broker.mesh.limits import CLOCK_SET_MS, CLOCK_STEP_MS
+from flockmq_broker.mesh.limits import CLOCK_SET_MS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_broker.mesh.state_machine import Mesh
 
-__all__ = ["is_synchronised", "keep_wall_clock", "set_wall_clock", "wall_ms"]
+__all__ = ["is_synchronised", "keep_wall_clock", "machine_boot", "set_wall_clock", "wall_ms"]
 
 _READ_INTERVAL_S = 1.0
 """How often the wall clock is read; for hybrid clocks only milliseconds matter."""
@@ -47,6 +48,14 @@ def is_synchronised() -> bool:
     return 0 <= state < _TIME_ERROR
 
 
+def machine_boot() -> str:
+    """Return the id that the kernel has given this boot of the machine; empty if it is unknown."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    except OSError:
+        return ""
+
+
 def _suspended_ms() -> int:
     """Return how long the machine was suspended since it booted."""
     since_boot = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
@@ -60,19 +69,12 @@ def set_wall_clock(mesh: Mesh, slept_ms: int = 0) -> None:
     )
 
 
-async def keep_wall_clock(mesh: Mesh, on_set: Callable[[], None] = lambda: None) -> None:
-    """Pass the wall clock to a mesh regularly, until cancelled. `on_set` is called after the clock was set."""
-    before_ms, offset_ms = _suspended_ms(), _offset_ms()
+async def keep_wall_clock(mesh: Mesh, on_read: Callable[[], None]) -> None:
+    """Pass the wall clock to a mesh regularly, until cancelled. `on_read` is called each time."""
+    before_ms = _suspended_ms()
     while True:
         await asyncio.sleep(_READ_INTERVAL_S)
-        suspended_ms, last_ms, offset_ms = _suspended_ms(), offset_ms, _offset_ms()
-        slept_ms = max(0, suspended_ms - before_ms)
-        set_wall_clock(mesh, slept_ms)
+        suspended_ms = _suspended_ms()
+        set_wall_clock(mesh, max(0, suspended_ms - before_ms))
         before_ms = suspended_ms
-        if abs(offset_ms - last_ms - slept_ms) > CLOCK_STEP_MS:
-            on_set()
-
-
-def _offset_ms() -> int:
-    """Return wall clock minus monotonic clock. This changes only if the clock is set or the machine is suspended."""
-    return (time.time_ns() - time.monotonic_ns()) // 1_000_000
+        on_read()

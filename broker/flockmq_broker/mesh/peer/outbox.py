@@ -377,7 +377,11 @@ class FrameBuilder:
             self._control_bytes -= len(record)
             return record
         if self._credit.sent_bytes >= self._credit.send_limit_bytes:
-            return self._parts.popleft() if self._parts else self._exchange.next_record(retained)
+            return (
+                self._parts.popleft()
+                if self._parts
+                else self._exchange.next_record(retained, now_ns)
+            )
         self._cycle_position = (self._cycle_position + 1) % _CYCLE
         ping_ns = self._pieces_ping_ns
         wait_ms = PIECES_NEAR_WAIT_MS if self._is_near else PIECES_WAIT_MS
@@ -398,7 +402,7 @@ class FrameBuilder:
             and (requested := self._next_resend(log, pieces=pieces)) is not None
         ):
             return self._bundle(requested, RESENT, now_ns)
-        if stored is None and (answer := self._exchange.next_record(retained)):
+        if stored is None and (answer := self._exchange.next_record(retained, now_ns)):
             return answer
         stored = stored or self._outbox.pop(_OTHER_PRIORITIES, now_ns, pieces=pieces)
         return None if stored is None else self._bundle(stored, stored.hops, now_ns)

@@ -5,6 +5,7 @@ retained map are restored at once. The device's own bundles return to the log, f
 relay log is on disk, so do the bundles of other devices, and the floors show how much of each stream is complete.
 
 - A stored bundle that does not decode is counted and skipped.
+- A step of the clock since the state was stored does not count as time that has passed (`clock_steps.py`).
 - Own bundles whose tags are missing or use an old key get new tags.
 - Pieces of an own message that was not complete when the device was killed are dropped.
 - The disk is trusted, except for data that other devices would refuse. Values stored before the fleet had identities
@@ -15,7 +16,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.clock_steps import follow_step
 from flockmq_broker.mesh.events import MeshChanges, OwnBundle, RelayedBundle, RestoredState
 from flockmq_broker.mesh.limits import MS, RECALL_MESSAGES_MAX
 from flockmq_broker.mesh.retained.retained_map import retained_message
@@ -36,7 +37,8 @@ __all__ = ["HistoryLoader", "restore"]
 
 
 def restore(state: MeshState, guard: BundleGuard, restored: RestoredState, now_ns: int) -> None:
-    """Fill a new mesh with the stored state."""
+    """Fill a new mesh with the stored state, and resume its clock."""
+    step_ms = state.clock.resume(now_ns, rebooted=restored.rebooted)
     for stream, position in restored.passed.items():
         state.start_stream(stream, position)
     # An incarnation that could not be stored at boot is added to the next commit.
@@ -47,7 +49,9 @@ def restore(state: MeshState, guard: BundleGuard, restored: RestoredState, now_n
             continue
         if state.retained.merge(topic, entry) and entry.payload:
             message = retained_message(topic, entry)
-            made_ns = state.made_ns(message, now_ns)
+            expires = restored.retained_expiries.get(topic)
+            left_ms = None if expires is None else state.clock.ahead_ms(expires, now_ns) + step_ms
+            made_ns = state.made_ns(message, now_ns, left_ms)
             state.retained.schedule_expiry(topic, made_ns)
             state.deliver(entry.origin, 0, [message], rebuild=True, made_ns=made_ns)
         if (proof := restored.proofs.get(topic)) is not None:
@@ -58,16 +62,20 @@ def restore(state: MeshState, guard: BundleGuard, restored: RestoredState, now_n
     if len(complete) < len(stored):
         state.changes.own_replaced, state.changes.own = True, complete
     for own in complete:
-        _restore_own(state, own, now_ns)
+        _restore_own(state, own, step_ms, now_ns)
     for lane in sorted({own.lane for own in complete}):
         state.log.lower_floor((state.device, lane))
-    streams = {_restore_relayed(state, relayed, now_ns) for relayed in restored.relayed}
+    streams = {_restore_relayed(state, relayed, step_ms, now_ns) for relayed in restored.relayed}
     for stream in sorted(stream for stream in streams if stream is not None):
         state.log.lower_floor(stream)
         state.vector.changed[stream] = None
+    if step_ms:
+        follow_step(state, step_ms, now_ns)
 
 
-def _restore_relayed(state: MeshState, relayed: RelayedBundle, now_ns: int) -> Stream | None:
+def _restore_relayed(
+    state: MeshState, relayed: RelayedBundle, step_ms: int, now_ns: int
+) -> Stream | None:
     """Return a relayed bundle to the log. Returns its stream, or None if the bundle is of no use."""
     try:
         header = decode_header(relayed.head)
@@ -87,7 +95,7 @@ def _restore_relayed(state: MeshState, relayed: RelayedBundle, now_ns: int) -> S
             )
     expires_ns = now_ns if not relayed.body else None
     if relayed.expires and relayed.body:
-        left_ms = wall_ms_of(relayed.expires) - wall_ms_of(state.clock.read(now_ns))
+        left_ms = state.clock.ahead_ms(relayed.expires, now_ns) + step_ms
         expires_ns = now_ns + min(left_ms, header.lifetime_ms) * MS
     stored = EncodedBundle(header, relayed.head, relayed.body, expires_ns, RESENT)
     stream = state.kept.get(header.stream)
@@ -99,7 +107,7 @@ def _restore_relayed(state: MeshState, relayed: RelayedBundle, now_ns: int) -> S
     return header.stream
 
 
-def _restore_own(state: MeshState, own: OwnBundle, now_ns: int) -> None:
+def _restore_own(state: MeshState, own: OwnBundle, step_ms: int, now_ns: int) -> None:
     try:
         header = decode_header(own.head)
         if own.body:  # it is empty if the bundle had expired when it was given a new position
@@ -109,7 +117,7 @@ def _restore_own(state: MeshState, own: OwnBundle, now_ns: int) -> None:
         return
     expires_ns = None if own.body else now_ns
     if header.lifetime_ms and own.body:
-        age_ms = max(0, -state.clock.ahead_ms(header.clock, now_ns))
+        age_ms = max(0, -state.clock.ahead_ms(header.clock, now_ns) - step_ms)
         expires_ns = now_ns + (header.lifetime_ms - age_ms) * MS
     head, authenticator = own.head, state.authenticator
     if own.body and authenticator is not None and not authenticator.is_current(header):

@@ -142,7 +142,7 @@ class MapExchange:
 
     # Queues.
 
-    def next_record(self, retained: RetainedMap) -> bytes | None:
+    def next_record(self, retained: RetainedMap, now_ns: int) -> bytes | None:
         """Return the next record to send, or None."""
         if self.ranges_due:
             return encode_control(self._ranges(retained))
@@ -151,6 +151,7 @@ class MapExchange:
             return encode_control(request)
         rows: list[EntryRow] = []
         properties: list[tuple[str, bytes]] = []
+        left_ms: list[tuple[str, int]] = []
         proven: list[tuple[str, bytes, bytes]] = []
         size = 0
         while self.entries_due and size < RECONCILE_RECORD_BYTES and len(proven) < RANGES_MAX:
@@ -168,10 +169,13 @@ class MapExchange:
                 rows.append((topic, entry.payload, entry.qos, *entry.version))
                 if entry.properties:
                     properties.append((topic, entry.properties))
+                    if (expires_ns := retained.expires_ns(topic)) is not None:
+                        left_ms.append((topic, max(0, expires_ns - now_ns) // MS))
+                        size += len(topic)
                 size += len(topic) + entry.size_bytes + _ROW_BYTES
         if proven:
             return encode_control(Proofs(proven))
-        return encode_control(Entries(rows, properties)) if rows else None
+        return encode_control(Entries(rows, properties, left_ms)) if rows else None
 
     def _ranges(self, retained: RetainedMap) -> Ranges:
         record = Ranges(retained.floor, [], [])

@@ -190,7 +190,7 @@ class MissingValues:
             return False
         if (proof := state.retained.proof(topic)) is not None:
             state.changes.proofs[topic] = proof  # the store drops the proof with the placeholder
-        if not is_known and not state.has_expired(value, now_ns):
+        if not is_known and not state.has_expired(value, made_ns, now_ns):
             state.deliver(held.origin, 0, [value], made_ns=made_ns)
         return True
 

@@ -175,9 +175,9 @@ class Reconciler:
                     peer, floor, [t for t in map(find, unknown) if t is not None], now_ns
                 )
                 enqueue(exchange.entries_due, [t for t in map(find, newer) if t is not None])
-            case Entries(entries=rows, properties=properties):
+            case Entries(entries=rows, properties=properties, left_ms=left_ms):
                 exchange.work.charge(len(rows), _WORK, now_ns)
-                self._receive_entries(peer, rows, dict(properties), now_ns)
+                self._receive_entries(peer, rows, dict(properties), dict(left_ms), now_ns)
             case Proofs(values=values):
                 exchange.work.charge(WORK_PROOF * len(values), _WORK, now_ns)
                 for topic, head, body in values:
@@ -213,7 +213,12 @@ class Reconciler:
         enqueue(exchange.unknown, comparison.only_there)
 
     def _receive_entries(
-        self, peer: Peer, rows: list[EntryRow], properties: dict[str, bytes], now_ns: int
+        self,
+        peer: Peer,
+        rows: list[EntryRow],
+        properties: dict[str, bytes],
+        left_ms: dict[str, int],
+        now_ns: int,
     ) -> None:
         for topic, payload, qos, rank, clock, origin in rows:
             if (
@@ -235,7 +240,9 @@ class Reconciler:
             if not self._guard.may_publish(origin, topic, payload, rank):
                 continue
             entry = RetainedEntry(rank, clock, origin, payload, qos, properties.get(topic, b""))
-            self._accept(peer, origin, retained_message(topic, entry), now_ns)
+            self._accept(
+                peer, origin, retained_message(topic, entry), now_ns, left_ms=left_ms.get(topic)
+            )
 
     def _receive_proof(self, peer: Peer, topic: str, head: bytes, body: bytes, now_ns: int) -> None:
         """Process a value that comes with its proof.
@@ -279,11 +286,16 @@ class Reconciler:
         message: Message,
         now_ns: int,
         stored: EncodedBundle | None = None,
+        left_ms: int | None = None,
     ) -> None:
-        """Accept a value from a neighbour. `stored` is the bundle that proves it, where a proof is needed."""
+        """Accept a value from a neighbour.
+
+        `stored` is the bundle that proves it, where a proof is needed. `left_ms` is its remaining lifetime, if the
+        neighbour has sent that.
+        """
         state, topic, clock = self._state, message.topic, message.clock
         before = state.retained.get(topic)
-        made_ns = state.made_ns(message, now_ns)
+        made_ns = state.made_ns(message, now_ns, left_ms)
         accepted = self._intake.retain(origin, message, made_ns, reconciled=True)
         if stored is not None:
             state.store_proofs(stored, [message])
@@ -293,7 +305,7 @@ class Reconciler:
                 pass  # the value is delivered once it arrives, or was delivered already
             elif before is not None and _has_same_content(before, state.retained.get(topic)):
                 self._intake.expect_duplicate(topic, clock)
-            elif not state.has_expired(message, now_ns):
+            elif not state.has_expired(message, made_ns, now_ns):
                 state.deliver(origin, 0, [message], made_ns=made_ns)
             self._forward(peer, topic, clock)
         self._dequeue(peer, topic, (message.rank, clock, origin))

@@ -3,7 +3,7 @@
 A Raspberry Pi has no battery for its clock, and boots with an old time. When it learns the correct time, its retained
 values and deletions since power-on get the stamps that they should have had. They then win against older values only. A
 corrected value is a new version with the same content. It is sent to neighbours, but not delivered again by devices
-that have the value (`reconcile.py`). Bundles that expire get new headers that show when they were created.
+that have the value (`reconcile.py`). Bundles that expire get new headers (`clock_steps.py`).
 
 The clock is assumed to have run at a constant rate since power-on. Earlier values keep their stamps, since it is
 unknown how long the device was off. A value whose proof was evicted keeps its stamp until it is published again.
@@ -14,10 +14,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
-from flockmq_broker.mesh.events import OwnBundle
+from flockmq_broker.mesh.clock_steps import follow_step
 from flockmq_broker.mesh.retained.map_exchange import enqueue
 from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry, retained_message
-from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START, decode_header, encode_body
+from flockmq_broker.mesh.wire.bundle import decode_header, encode_body
 from flockmq_broker.mesh.wire.pieces import digest_of, is_large, placeholder
 from flockmq_broker.mesh.wire.tags import with_tag
 
@@ -31,24 +31,11 @@ __all__ = ["restamp"]
 def restamp(state: MeshState, behind_ms: int, now_ns: int) -> None:
     """Correct all stamps since power-on by `behind_ms`."""
     first, correction = state.clock.since, behind_ms << LOGICAL_BITS
+    follow_step(state, behind_ms, now_ns, 0 if state.clock.lagged_before else first)
     last = state.clock.read(now_ns) - correction
     for topic, entry in list(state.retained.items()):
         if entry.origin == state.device and first <= entry.clock <= last:
             _correct_value(state, topic, entry._replace(clock=entry.clock + correction), now_ns)
-    bundles = [flight.stored for flight in state.flights.in_flight() if flight.stored is not None]
-    for lane in range(KEPT, 2 * PRIORITIES, 2):
-        if (own := state.kept.get((state.device, lane))) is not None:
-            bundles += state.log.between((state.device, lane), START, own.position)
-    for stored in bundles:
-        header = stored.header
-        if header.lifetime_ms and stored.body and first <= header.clock <= last:
-            header = header._replace(clock=header.clock + correction)
-            stored.replace_header(*with_tag(header, stored.body, state.authenticator))
-            if not header.to:
-                state.log.replace_header(stored)
-                state.changes.own.append(
-                    OwnBundle(header.lane, header.position, stored.head, stored.body)
-                )
 
 
 def _correct_value(state: MeshState, topic: str, entry: RetainedEntry, now_ns: int) -> None:
@@ -61,7 +48,7 @@ def _correct_value(state: MeshState, topic: str, entry: RetainedEntry, now_ns: i
         return
     state.retained.schedule_expiry(topic, state.made_ns(retained_message(topic, entry), now_ns))
     state.counters["restamped"] += 1
-    state.changes.retain(topic, entry)
+    state.store_retained(topic, entry)
     if proof is not None and state.retained.prove(topic, entry.version, proof):
         state.changes.proofs[topic] = proof
     for peer in state.peers.values():

@@ -190,7 +190,7 @@ class BundleIntake:
         held = state.retained.get(topic)
         if held is None or held.payload is message.payload:
             if held is not None:
-                state.changes.retain(topic, held)
+                state.store_retained(topic, held)
             return [message]
         # The value is superseded. Deliver it only if the newer value is this device's and is queued behind it, which a
         # small QoS 0 value is not. Any other newer value was delivered already.
@@ -377,7 +377,7 @@ class BundleIntake:
         first = messages[0]
         # A bundle that proves a retained value does not expire, but the value may.
         proves = len(messages) == 1 and stored.hops == RESENT and stored.expires_ns is None
-        if proves and state.has_expired(first, now_ns):
+        if proves and state.has_expired(first, state.made_ns(first, now_ns), now_ns):
             return []
         by_will = header.messages == 1 and first.clock != header.clock and is_will(first.clock)
         if by_will and not self.wills.is_new(first):
@@ -511,7 +511,7 @@ class BundleIntake:
             if message.properties:
                 state.retained.schedule_expiry(message.topic, made_ns)
             if complete:
-                state.changes.retain(message.topic, entry)
+                state.store_retained(message.topic, entry)
             if replaced is not None:
                 state.events.append(replaced)
             accepted = reconciled or not is_known

@@ -155,6 +155,8 @@ class Entries(msgspec.Struct, array_like=True, frozen=True):
         tuple[str, Annotated[bytes, msgspec.Meta(max_length=PROPERTIES_BYTES_MAX)]]
     ] = []
     """Topics and MQTT 5 properties of the values that have any. Release 0.1.0 ignores them."""
+    left_ms: list[tuple[str, Count]] = []
+    """Topics and remaining lifetimes of the values that expire. Releases up to 0.4.0 ignore them."""
 
 
 class EntryRequest(msgspec.Struct, array_like=True, frozen=True):

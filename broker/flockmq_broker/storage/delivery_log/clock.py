@@ -1,17 +1,30 @@
 """Timestamps of log entries, which stay correct when the wall clock is stepped.
 
 A Raspberry Pi boots with an old time, and learns the right time later. Entries are not rewritten then. Instead the log
-stores an offset for the entries written since the process started, and applies it when they are read.
+stores an offset for the entries written since the machine booted, and applies it when they are read.
+
+The log also stores the clock itself, as its distance from the time since boot. The next process continues with that
+clock, and so notices a step that happened while no process ran. The stored expiry times of the sessions' queues follow
+the same clock.
 """
 
 from __future__ import annotations
 
 import time
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
+import msgspec
+
+from flockmq_broker.base.runtime import wall_clock
 from flockmq_broker.mesh.limits import CLOCK_STEP_MS
 
-__all__ = ["LogClock", "Shift"]
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.events import RestoredState
+
+__all__ = ["CLOCK", "LogClock", "Shift", "StoredClock", "resumed_clock"]
+
+CLOCK: Final = "clock"
+"""The name of the `StoredClock` among the log's values."""
 
 Shift = tuple[int, int, int]
 """A time correction: first position, end position (exclusive), and the milliseconds to add to these entries."""
@@ -28,19 +41,66 @@ def _running_ms() -> int:
     return time.clock_gettime_ns(_SINCE_BOOT) // 1_000_000
 
 
+def _system_offset_ms() -> int:
+    return time.time_ns() // 1_000_000 - _running_ms()
+
+
+class StoredClock(msgspec.Struct, array_like=True, frozen=True):
+    """The wall clock by which the stored times were written."""
+
+    boot: str
+    """The kernel's id of the boot in which `offset_ms` is valid; empty if it is unknown."""
+    offset_ms: int
+    """The wall time minus the time since boot."""
+    first: int
+    """The position of the first entry whose time follows the steps of this clock."""
+
+    @property
+    def step_ms(self) -> int:
+        """How far the system clock is ahead of this clock."""
+        return _system_offset_ms() - self.offset_ms
+
+
+def resumed_clock(values: dict[str, bytes], mesh: RestoredState) -> StoredClock | None:
+    """Return the clock with which a log continues; None if it takes the system clock, as after most reboots.
+
+    If the clock may have lagged before a reboot, nobody knows for how long the machine was off. The clock then
+    continues from the mesh's last stamp, so that this time counts as a step. Its `boot` is then empty.
+    """
+    try:
+        stored = msgspec.msgpack.decode(values.get(CLOCK, b""), type=StoredClock)
+    except ValueError:  # releases up to 0.4.0 stored none
+        return None
+    run = mesh.clock_run
+    uptime_ms = run.uptime_ms(mesh.clock_bound) if run else 0
+    is_same_boot = stored.boot and stored.boot == wall_clock.machine_boot()
+    if is_same_boot and _running_ms() >= uptime_ms - CLOCK_STEP_MS:
+        return stored
+    if run is None or not run.since:
+        return None
+    return StoredClock("", min(stored.offset_ms + uptime_ms, _system_offset_ms()), stored.first)
+
+
 class LogClock:
     """The wall clock of one log.
 
     Args:
-        first: The position of the first entry that this process writes.
+        end: The position of the first entry that this process writes.
         shifts: The stored corrections.
+        resumed: The clock to continue with; None for the system clock.
     """
 
-    def __init__(self, first: int, shifts: list[Shift]) -> None:
+    def __init__(self, end: int, shifts: list[Shift], resumed: StoredClock | None = None) -> None:
         self.shifts = shifts
-        self.first = first
-        self._offset_ms = time.time_ns() // 1_000_000 - _running_ms()
+        self.first = min(resumed.first, end) if resumed else end
+        self._offset_ms = resumed.offset_ms if resumed else _system_offset_ms()
+        self._boot = wall_clock.machine_boot()
         self._doubted_until_ms = 0
+
+    @property
+    def stored(self) -> StoredClock:
+        """This clock, as it is stored for the next process."""
+        return StoredClock(self._boot, self._offset_ms, self.first)
 
     def now_ms(self) -> int:
         """Return the wall time. A step of the system clock takes effect only when `follow` is called."""
@@ -52,8 +112,8 @@ class LogClock:
         return _running_ms() < self._doubted_until_ms
 
     def follow(self, end: int) -> int:
-        """Apply any step of the system clock, also to this process's entries before `end`. Return the step in ms."""
-        step_ms = time.time_ns() // 1_000_000 - self.now_ms()
+        """Apply any step of the system clock, also to the entries from `first` to `end`. Return the step in ms."""
+        step_ms = _system_offset_ms() - self._offset_ms
         if abs(step_ms) <= CLOCK_STEP_MS:
             return 0
         self._offset_ms += step_ms

@@ -60,13 +60,16 @@ class LogEntries:
     Args:
         segments: The entries on disk.
         batches: Encoded entries that follow the segments.
-        clock: Supplies the entries' times. Its `first` is the position of the next entry.
+        clock: Supplies the entries' times.
+        end: The position of the next entry.
     """
 
-    def __init__(self, segments: SegmentFiles, batches: list[bytes], clock: LogClock) -> None:
+    def __init__(
+        self, segments: SegmentFiles, batches: list[bytes], clock: LogClock, end: int
+    ) -> None:
         self.segments = segments
         self.clock = clock
-        self.end = clock.first
+        self.end = end
         """The position of the next entry."""
         self.is_changed = False
         """Whether `take` has changes to return."""

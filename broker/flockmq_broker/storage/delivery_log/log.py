@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.storage.delivery_log.back_pressure import FEW_BYTES, PublisherThrottle
-from flockmq_broker.storage.delivery_log.clock import LogClock, Shift
+from flockmq_broker.storage.delivery_log.clock import CLOCK, LogClock, Shift
 from flockmq_broker.storage.delivery_log.entries import LogEntries
 from flockmq_broker.storage.delivery_log.entry import (
     OVERHEAD_BYTES,
@@ -62,7 +62,7 @@ class DeliveryLog:
     """The delivery log. Without `stored`, it is held in memory only."""
 
     def __init__(self, stored: StoredLog | None = None) -> None:
-        segments, values, batches = stored or StoredLog(SegmentFiles(Path()), {}, [])
+        segments, values, batches, resumed = stored or StoredLog(SegmentFiles(Path()), {}, [])
         states = _stored_readers(values)
         end = max(
             segments.end,
@@ -70,8 +70,12 @@ class DeliveryLog:
             end_of(batches[-1]) if batches else 1,
             *(state.position for state in states.values()),
         )
-        clock = LogClock(end, _decode(values, _SHIFTS, list[Shift]) or [])
-        self.entries = LogEntries(segments, batches, clock)
+        clock = LogClock(end, _decode(values, _SHIFTS, list[Shift]) or [], resumed)
+        self.entries = LogEntries(segments, batches, clock, end)
+        if stored is not None and clock.stored != resumed:
+            self.entries.set_value(CLOCK, _encode(clock.stored))
+        self.on_clock_set: Callable[[], None] = lambda: None
+        """Called after a step of the wall clock, so that other stored times are corrected in the same commit."""
         self.bytes_max = segments.bytes_max
         """The current size limit on disk."""
         self.pace = PublisherThrottle(lambda: self.bytes_max)
@@ -238,7 +242,7 @@ class DeliveryLog:
         return len(losses) < LOSSES_MAX or now_ms - losses[0].at_ms > LOSSES_LOGGED_MS
 
     def follow_clock(self) -> None:
-        """Correct the times of this process's entries if the wall clock was stepped."""
+        """Correct the times of this boot's entries if the wall clock was stepped."""
         entries, clock = self.entries, self.entries.clock
         if step_ms := clock.follow(entries.end):
             for reader in self.readers.values():
@@ -248,6 +252,8 @@ class DeliveryLog:
             if entries.end > clock.first:
                 entries.set_value(_SHIFTS, _encode(clock.shifts))
                 entries.set_value(_END, _encode(entries.end))
+            entries.set_value(CLOCK, _encode(clock.stored))
+            self.on_clock_set()
 
     def store_counts(self) -> None:
         """Store each reader's number of pending entries, so that the next start notices if some are missing."""

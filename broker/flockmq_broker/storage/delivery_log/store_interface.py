@@ -14,6 +14,7 @@ import msgspec
 from flockmq_broker.storage.delivery_log.entry import end_of
 
 if TYPE_CHECKING:
+    from flockmq_broker.storage.delivery_log.clock import StoredClock
     from flockmq_broker.storage.delivery_log.segments import SegmentFiles
 
 __all__ = ["LogChanges", "StoredLog"]
@@ -53,3 +54,5 @@ class StoredLog(NamedTuple):
     values: dict[str, bytes]
     batches: list[bytes]
     """Entries that follow the segments and are only in memory, because the disk is unwritable."""
+    clock: StoredClock | None = None
+    """The clock to continue with; None for the system clock."""

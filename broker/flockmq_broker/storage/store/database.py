@@ -106,6 +106,8 @@ class Database:
         try:
             with self.connection as connection:
                 self._mesh_table.write(connection, changes, upto)
+                if changes.postponed:
+                    self._relay_table.postpone_expiries(connection, changes.postponed)
                 if changes.relayed:
                     self._relay_table.add(connection, changes.relayed)
                 self._session_table.write(connection, sessions.changes())

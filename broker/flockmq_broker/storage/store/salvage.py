@@ -30,6 +30,7 @@ __all__ = ["salvage"]
 _TABLES: Final = (
     "retained",
     "retained_mqtt5",
+    "retained_expiry",
     "retained_large",
     "proof",
     "session",

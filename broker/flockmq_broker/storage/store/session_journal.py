@@ -47,6 +47,11 @@ class StoredSession(NamedTuple):
     left_s: int = 0  # wall time at which its client left; 0: it was connected, or that is unknown
 
 
+def is_will(name: str) -> bool:
+    """Return whether a stored session's name is that of a will. Names of shared subscriptions begin with a NUL."""
+    return "\0" in name and not name.startswith("\0")
+
+
 class SessionChanges(NamedTuple):
     """The changes of a turn, in order."""
 

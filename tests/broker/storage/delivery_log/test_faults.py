@@ -12,6 +12,7 @@ import pytest
 
 from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.base.files import journal
+from flockmq_broker.base.runtime import wall_clock
 from flockmq_broker.mesh.events import MeshChanges, OwnBundle
 from flockmq_broker.storage.delivery_log import clock, entries, segments
 from flockmq_broker.storage.delivery_log.entry import decode_entries
@@ -302,12 +303,13 @@ class Clocks:
         self.running_ms += int(hours * HOUR_MS)
 
 
-async def test_times_of_this_run_follow_a_clock_that_is_set(tmp_path, monkeypatch):
+async def test_times_of_this_boot_follow_a_clock_that_is_set(tmp_path, monkeypatch):
     clocks = Clocks(monkeypatch)
     began_ms = clocks.wall_ms
     with Stored(tmp_path) as stored:
         stored.add([0], stored.reader())
         stored.commit()
+    monkeypatch.setattr(wall_clock, "machine_boot", lambda: "the next boot")
     with Stored(tmp_path) as stored:  # three days later, but it does not know yet
         stored.add([1], stored.reader())
         clocks.wall_ms += 72 * HOUR_MS

@@ -11,6 +11,7 @@ from typing import Final
 from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry
 from flockmq_broker.mqtt.packets import publish_frame, split_publish
 from flockmq_broker.mqtt.properties import take_block, with_length
+from flockmq_broker.storage.store.session_journal import StoredSession, is_will
 
 PUBLISH_FLAGS: Final = 0x0F
 HAS_PROPERTIES: Final = 0x10
@@ -86,6 +87,17 @@ def stored_flags(flags: int) -> int:
 def restored_flags(flags: int) -> int:
     """Convert stored flags back to monotonic time. A message that expired while the device was off expires at once."""
     return _shift_expiry(flags, now_ms() - time.time_ns() // 1_000_000)
+
+
+def postpone_expiries(stored: StoredSession, step_ms: int) -> StoredSession:
+    """Return a stored session whose expiry times follow a forward step that the wall clock has made since.
+
+    A backward step is ignored, since the newest times may have been stored after it. Messages then expire later.
+    """
+    if step_ms <= 0 or is_will(stored.client_id):  # the flags of a will hold its delay
+        return stored
+    messages = [each._replace(flags=_shift_expiry(each.flags, step_ms)) for each in stored.messages]
+    return stored._replace(messages=messages)
 
 
 def _shift_expiry(flags: int, by_ms: int) -> int:

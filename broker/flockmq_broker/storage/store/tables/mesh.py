@@ -15,6 +15,7 @@ from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.mesh.clock import ClockOffset
 from flockmq_broker.mesh.events import Forgotten, OwnBundle, RestoredState
 from flockmq_broker.mesh.limits import (
+    CLOCK_MAX,
     CLOCK_SET_MS,
     INCARNATION_STEP,
     LOG_BUNDLES_MAX,
@@ -104,6 +105,8 @@ CREATE TABLE IF NOT EXISTS retained (
     payload BLOB NOT NULL, qos INTEGER NOT NULL) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS retained_mqtt5 (
     topic TEXT PRIMARY KEY, clock INTEGER NOT NULL, properties BLOB NOT NULL) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS retained_expiry (
+    topic TEXT PRIMARY KEY, clock INTEGER NOT NULL, expires INTEGER NOT NULL) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS retained_large (
     topic TEXT PRIMARY KEY, clock INTEGER NOT NULL, payload BLOB NOT NULL, qos INTEGER NOT NULL,
     properties BLOB NOT NULL);
@@ -124,6 +127,7 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
         incarnation = (
             _first_incarnation() if first_boot else numbers["incarnation"] + INCARNATION_STEP
         )
+        retained = self._load_retained(database)
         return RestoredState(
             incarnation=incarnation,
             clock_bound=numbers.get("clock_bound", 0),
@@ -148,7 +152,13 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                 (origin, lane): _decode_spans(spans)
                 for origin, lane, spans in _rows(database, "holes", str, int, bytes)
             },
-            retained=self._load_retained(database),
+            retained=retained,
+            retained_expiries={
+                topic: expires
+                for topic, clock, expires in _rows(database, "retained_expiry", str, int, int)
+                # An earlier release may have replaced the value.
+                if topic in retained and retained[topic].clock == clock
+            },
             first_boot=first_boot or "salvaged" in numbers,
             proofs={
                 topic: Proof(head, body)
@@ -276,6 +286,11 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
 
     @staticmethod
     def _write_retained(database: sqlite3.Connection, changes: MeshChanges) -> None:
+        if changes.postponed:
+            database.execute(
+                "UPDATE retained_expiry SET expires = min(expires + ?, ?)",
+                (changes.postponed, CLOCK_MAX),
+            )
         for topic, entry in changes.retained.items():
             if entry is None:
                 database.execute("DELETE FROM retained WHERE topic = ?", (topic,))
@@ -291,6 +306,12 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                 database.execute(
                     "INSERT INTO retained_mqtt5 VALUES (?, ?, ?)",
                     (topic, entry.clock, entry.properties),
+                )
+            database.execute("DELETE FROM retained_expiry WHERE topic = ?", (topic,))
+            if entry is not None and topic in changes.retained_expiries:
+                database.execute(
+                    "INSERT INTO retained_expiry VALUES (?, ?, ?)",
+                    (topic, entry.clock, changes.retained_expiries[topic]),
                 )
             database.execute("DELETE FROM retained_large WHERE topic = ?", (topic,))
             database.execute("DELETE FROM proof WHERE topic = ?", (topic,))

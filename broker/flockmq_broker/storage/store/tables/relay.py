@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.events import RelayedBundle
-from flockmq_broker.mesh.limits import LOG_BUNDLES_MAX, LOG_BYTES_MAX
+from flockmq_broker.mesh.limits import CLOCK_MAX, LOG_BUNDLES_MAX, LOG_BYTES_MAX
 from flockmq_broker.storage.store.tables.bulk_insert import insert_rows
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ __all__ = ["RelayTable"]
 RELAYED_BYTES_MAX: Final = LOG_BYTES_MAX
 """The mesh log could not load more at the next boot."""
 RELAYED_BUNDLES_MAX: Final = LOG_BUNDLES_MAX
-"""As above."""
+"""The mesh log could not load more bundles at the next boot."""
 _BATCH: Final = 64
 """Rows that are read at a time for eviction; a turn rarely adds more."""
 
@@ -65,6 +65,13 @@ CREATE TABLE IF NOT EXISTS relayed (
                 last, size_bytes, count = serial, size_bytes - bundle_bytes, count - 1
             database.execute("DELETE FROM relayed WHERE serial <= ?", (last,))
         self._size = size_bytes, count
+
+    @staticmethod
+    def postpone_expiries(database: sqlite3.Connection, step: int) -> None:
+        """Move the expiry stamps of all bundles by a forward step of the clock."""
+        database.execute(
+            "UPDATE relayed SET expires = min(expires + ?, ?) WHERE expires", (step, CLOCK_MAX)
+        )
 
     def on_rollback(self) -> None:
         """Invalidate the cached size, since a transaction was rolled back."""

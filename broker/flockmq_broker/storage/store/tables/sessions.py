@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mqtt.packets import string_field
-from flockmq_broker.storage.store.session_journal import StoredMessage, StoredSession
+from flockmq_broker.storage.store.session_journal import StoredMessage, StoredSession, is_will
 from flockmq_broker.storage.store.tables.bulk_insert import insert_rows
 
 if TYPE_CHECKING:
@@ -118,7 +118,7 @@ CREATE TABLE IF NOT EXISTS session_incoming (
         """Delete session expiries and wills, which are stale after release 0.1.0 ran: it never updates them."""
         database.execute("DELETE FROM session_expiry")
         names = database.execute("SELECT DISTINCT client_id FROM session_message").fetchall()
-        wills = [(name,) for (name,) in names if "\0" in name and not name.startswith("\0")]
+        wills = [(name,) for (name,) in names if is_will(name)]
         database.executemany("DELETE FROM session_message WHERE client_id = ?", wills)
 
     def write(self, database: sqlite3.Connection, changes: SessionChanges) -> None:

@@ -1,0 +1,167 @@
+"""A step of the wall clock ends no stored message before its time, wherever the message waits."""
+
+import asyncio
+import time
+from contextlib import contextmanager
+
+import pytest
+
+from flockmq.testing.network import Network
+from flockmq_broker.base.runtime import wall_clock
+from flockmq_broker.mesh.wire.expiry import expiry_ms, with_expiry
+from flockmq_broker.mqtt.client_packets import Will
+from flockmq_broker.mqtt.packets import string_field
+from flockmq_broker.node.node import Node
+from flockmq_broker.server.clients.queues.queued_message import (
+    expires_flags,
+    left_ms,
+    postpone_expiries,
+)
+from flockmq_broker.server.clients.wills.will import HeldWill
+from flockmq_broker.storage.delivery_log.entry import LogEntry
+from flockmq_broker.storage.delivery_log.losses import ReaderKind
+from flockmq_broker.storage.store.commits import Durability
+from flockmq_broker.storage.store.session_journal import StoredMessage, StoredSession
+from flockmq_broker.storage.store.state_store import Store
+
+LIFETIME_S, HOUR_S, DAY_S = 600, 3_600, 86_400
+PLACES = ("own bundle", "relayed bundle", "retained value", "queue", "delivery log")
+UPTIME_S = 20
+"""The time from a reboot to the start of the node."""
+
+
+class Machine:
+    """The clocks of a machine, and the node on it."""
+
+    def __init__(self, monkeypatch, folder):
+        self._folder, self._boots, self._booted_ns = folder, 0, 0
+        self.skew_s, self.is_synchronised = 0, True
+        wall_ns, steady_ns = time.time_ns, time.monotonic_ns
+        monkeypatch.setattr(time, "time_ns", lambda: wall_ns() + self.skew_s * 10**9)
+        monkeypatch.setattr(time, "monotonic_ns", lambda: steady_ns() - self._booted_ns)
+        monkeypatch.setattr(time, "clock_gettime_ns", lambda _: time.monotonic_ns())
+        monkeypatch.setattr(wall_clock, "is_synchronised", lambda: self.is_synchronised)
+        monkeypatch.setattr(wall_clock, "machine_boot", lambda: f"boot {self._boots}")
+
+    def reboot(self, uptime_s=UPTIME_S):
+        self._boots += 1
+        self._booted_ns += time.monotonic_ns() - uptime_s * 10**9
+
+    async def start(self, name="a"):
+        store = Store(self._folder / name, relay_log_on_disk=True)
+        node = Node(name, store, port=0, durability=Durability.PROCESS)
+        await node.start()
+        return node
+
+    async def start_with_messages(self):
+        """Start the node, and leave a message that expires in each of the PLACES."""
+        node, other = await self.start(), await self.start("b")
+        network, properties = Network(), with_expiry(LIFETIME_S)
+        network.nodes.update(a=node, b=other)
+        network.connect([("a", "b")])
+        await asyncio.sleep(1)
+        session = node.clients.router.adopt(StoredSession("away", False, {}, [], set()))
+        session.queue.add(1 << 1 | expires_flags(properties), string_field("t"), b"x")
+        other.publish_nowait("t", b"x", qos=1, retained=True, properties=properties)
+        await asyncio.sleep(0.1)
+        network.remove("b")
+        await other.stop()
+        node.publish_nowait("own", b"x", qos=1, properties=properties)
+        entry = LogEntry(0, 0, b"", "t", b"x", 1, "a", 1, properties=properties)
+        node.clients.log.append([node.clients.log.open(ReaderKind.CLIENT, "away")], entry)
+        await asyncio.sleep(0.1)
+        return node
+
+    async def lifetimes_s(self):
+        """Start the node, and return the remaining lifetimes in the PLACES. Then stop it."""
+        node = await self.start()
+        try:
+            now_ns, state = time.monotonic_ns(), node._mesh._state
+            bundles = {
+                each.header.origin: each.remaining_ms(now_ns)
+                for each in state.log.all()
+                if each.header.lifetime_ms
+            }
+            ((flags, *_),) = node.clients.router.sessions["away"].queue.messages
+            (entry,) = (await node.clients.log.readers[ReaderKind.CLIENT, "away"].read(0)).entries
+            retained_ms = ((state.retained.expires_ns("t") or 0) - now_ns) // 10**6
+            found = (
+                bundles["a"],
+                bundles["b"],
+                retained_ms,
+                left_ms(flags),
+                expiry_ms(entry.properties),
+            )
+        finally:
+            await node.stop()
+        return {place: max(0, ms / 1000) for place, ms in zip(PLACES, found, strict=True)}
+
+
+@contextmanager
+def machine_in(folder):
+    """Yield a machine. Its patches end before virtual time does, which those of the fixture `monkeypatch` would not."""
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        yield Machine(monkeypatch, folder)
+
+
+def about(left_s):
+    return pytest.approx(dict.fromkeys(PLACES, left_s), abs=3)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("noticed", [True, False], ids=["while running", "just before the stop"])
+@pytest.mark.parametrize("step_s", [90, HOUR_S, 50 * 365 * DAY_S])
+async def test_forward_step_before_a_restart_changes_no_lifetime(tmp_path, step_s, noticed):
+    with machine_in(tmp_path) as machine:
+        node = await machine.start_with_messages()
+        await asyncio.sleep(0 if noticed else 10)
+        machine.skew_s = step_s
+        await asyncio.sleep(10 if noticed else 0)
+        await node.stop()
+        for passed_s in (110, 210):
+            await asyncio.sleep(100)
+            assert await machine.lifetimes_s() == about(LIFETIME_S - passed_s)
+
+
+@pytest.mark.virtual_time
+async def test_backward_step_shortens_no_lifetime(tmp_path):
+    with machine_in(tmp_path) as machine:
+        await (await machine.start_with_messages()).stop()
+        for machine.skew_s in (-HOUR_S, 0):
+            await asyncio.sleep(100)
+            assert min((await machine.lifetimes_s()).values()) > LIFETIME_S - 203
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("uptime_s", [UPTIME_S, DAY_S])
+async def test_time_while_the_machine_was_off_counts_after_a_step(tmp_path, uptime_s):
+    with machine_in(tmp_path) as machine:
+        node = await machine.start_with_messages()
+        machine.skew_s = HOUR_S
+        await asyncio.sleep(10)
+        await node.stop()
+        await asyncio.sleep(200)
+        machine.reboot(uptime_s)
+        assert await machine.lifetimes_s() == about(LIFETIME_S - 210)
+
+
+@pytest.mark.virtual_time
+async def test_time_while_the_machine_was_off_does_not_count_if_its_clock_lagged(tmp_path):
+    """The machine has no time until its second boot."""
+    with machine_in(tmp_path) as machine:
+        machine.skew_s, machine.is_synchronised = -30 * 365 * DAY_S, False
+        await (await machine.start_with_messages()).stop()
+        await asyncio.sleep(200)
+        machine.skew_s, machine.is_synchronised = 0, True
+        machine.reboot()
+        for _ in range(2):
+            assert await machine.lifetimes_s() == about(LIFETIME_S - UPTIME_S)
+
+
+def test_step_does_not_change_the_delay_of_a_stored_will():
+    will = HeldWill("client", "client", Will("w", b"lost", 1, False, delay_s=60), 10, 1)
+    name, serial, keep_alive_s, _, flags, *content = will.stored
+    stored = StoredSession(
+        name, False, {}, [StoredMessage(serial, keep_alive_s, flags, *content)], set()
+    )
+    assert postpone_expiries(stored, 90_000) == stored
