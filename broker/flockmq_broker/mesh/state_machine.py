@@ -56,6 +56,7 @@ from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import (
     KEPT,
     QOS_SHIFT,
+    START,
     VIA_SHIFT,
     Message,
     estimate_body_bytes,
@@ -634,6 +635,15 @@ class Mesh:
         if peer.exchange.difference:
             peer.request_digest(now_ns)
         return not peer.exchange.difference
+
+    def lags_behind_neighbours(self) -> bool:
+        """Return whether a neighbour's digest shows bundles of its own that this device has not passed yet."""
+        positions = self.positions()
+        return any(
+            stream[0] == name and position[1] > 0 and position > positions.get(stream, START)
+            for name, peer in self._state.peers.items()
+            for stream, (position, _) in peer.progress.entries.items()
+        )
 
     def is_passed_on(self, now_ns: int) -> bool:
         """Return whether some neighbour has everything that this device has published.

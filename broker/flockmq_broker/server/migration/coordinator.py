@@ -159,6 +159,8 @@ class SessionMigration:
         key = session_key(name, client)
         if key is not None and not clean:
             await wait_until(lambda: self.directory.is_loaded, START_S)
+            if self.directory.is_catching_up:
+                return False
             if (held := self.holder.with_key(key)) is not None:
                 await self._yield_to_newer(held)
             if name not in self._host.router.sessions:

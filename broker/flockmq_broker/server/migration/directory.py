@@ -23,6 +23,7 @@ from flockmq_broker.server.migration.limits import (
     RETRY_S,
     ROWS_MAX,
     START_S,
+    START_S_MAX,
 )
 from flockmq_broker.server.migration.wire import DirectoryNotice, DirectoryRow, RowKind
 
@@ -65,11 +66,17 @@ class SessionDirectory:
         self._whole_s = -RETRY_S
         self._has_seen_sessions: bool = dict(host.take_stored("known", bool)).get("", False)
         self._loaded_s: float = time.monotonic() + START_S * self._has_seen_sessions
+        self._caught_up_s: float = time.monotonic() + START_S_MAX * self._has_seen_sessions
 
     @property
     def is_loaded(self) -> bool:
         """Whether the other devices' lists have had time to arrive, since the start or a new link."""
-        return time.monotonic() >= self._loaded_s
+        return time.monotonic() >= self._loaded_s and not self.is_catching_up
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether the device has just started, and the lists may wait behind the messages that it has missed."""
+        return time.monotonic() < self._caught_up_s and self._host.mesh.lags_behind_neighbours()
 
     def rows(self, key: int, line: int | None = None) -> list[tuple[str, DirectoryRow]]:
         """Return (device, row) pairs for a session key, or for one of its lineages, highest epoch first."""

@@ -18,6 +18,8 @@ LAST_ANSWER_S: Final = 3.0
 CALL_S instead."""
 START_S: Final = 3.0
 """How long after its start a device waits for the directory before it serves a session. The value is an estimate."""
+START_S_MAX: Final = 15.0
+"""Replaces START_S while the device lags behind its neighbours. An overloaded device took 6.5 s (measured)."""
 SUBACK_S: Final = 1.0
 """How long a SUBACK waits for the replica to get the new filters, which takes five round trips plus the transfer of the
 backlog. The value is an estimate."""

@@ -442,3 +442,19 @@ async def test_migration_does_not_wait_for_a_stream_that_a_device_has_forgotten(
     began_s = time.monotonic()
     assert await client.connect("b")
     assert time.monotonic() - began_s < 1
+
+
+@pytest.mark.interpreted
+@pytest.mark.virtual_time
+async def test_device_that_catches_up_after_its_start_waits_for_the_directory(site):
+    await site.boot("abc")
+    client = await site.subscribed("a")
+    device = site.other_than("a", site.keeper_of("a"))
+    await site.stop(device)
+    await site.boot(device, 0)
+    ends = [site.delay(origin, device) for origin in "abc" if origin != device]
+    with pytest.raises(Refusal):
+        await client.connect(device)
+    for end in ends:
+        end()
+    assert await client.connect(device)
