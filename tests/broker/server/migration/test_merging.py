@@ -380,3 +380,14 @@ async def test_merge_drops_from_the_queue_what_the_client_has_had_on_the_other_s
     await site.heal(30)
     assert client.got[-1] == b"new"
     assert len(client.got) < 100  # the windows before the merge
+
+
+async def test_message_between_two_quick_subscriptions_is_not_taken_again(site):
+    await site.boot("abc")
+    client = await site.subscribed("a")
+    await client.leave()
+    device = await second_session(site, client)
+    await site.publish(device, [b"0"])
+    await client.subscribe("u", 1)
+    await site.heal(6)
+    assert (client.got, site.holders()) == ([b"0"], [device])

@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 __all__ = ["SessionTracker"]
 
 _BURST_S: Final = 1.0
-"""Subscriptions that follow each other within this time share a span of the history."""
+"""Subscriptions that follow each other within this time use at most two spans of the history. The span that they share
+begins with the last of them, so a merge may repeat the messages in between."""
 
 
 class SessionTracker(DeliveryTracker):
@@ -49,6 +50,8 @@ class SessionTracker(DeliveryTracker):
         self._resume_s = 0.0
         self._holes = tuple(filter(history.lacks, host.holes()))
         """The session's gaps that the mesh may still fill."""
+        self._is_quiet = False
+        """Whether no message has come since the last change of the filters."""
         self._is_store_due = False
         session.tracker = self
         host.router.stamp_users += 1
@@ -84,12 +87,14 @@ class SessionTracker(DeliveryTracker):
         self._holes = ()
         self._follow_filters()
         self._subscribed_s = time.monotonic() if is_subscribed else -math.inf
+        self._is_quiet = True
 
     def _follow_filters(self) -> None:
+        is_burst = time.monotonic() < self._subscribed_s + _BURST_S
         self.history.follow(
             collected_filters(self._session.subscriptions),
             self._host.vector(),
-            extends=time.monotonic() < self._subscribed_s + _BURST_S,
+            extends=is_burst and (self._is_quiet or len(self.history.collected) > 1),
         )
         self.store_soon()
 
@@ -136,7 +141,7 @@ class SessionTracker(DeliveryTracker):
         self, topic: str, payload: bytes, stamp: Stamp, source: MessageSource | None
     ) -> bool:
         """Return whether the session gets a message from the mesh: not if it has had it on another device."""
-        history = self.history
+        history, self._is_quiet = self.history, False
         if history.has_imported(topic, stamp) or history.is_acknowledged(topic, stamp):
             return self._is_current_value(topic, payload, stamp)
         if source is not None and source[2]:
