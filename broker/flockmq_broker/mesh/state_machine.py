@@ -637,12 +637,14 @@ class Mesh:
         return not peer.exchange.difference
 
     def lags_behind_neighbours(self) -> bool:
-        """Return whether a neighbour's digest shows bundles of its own that this device has not passed yet."""
+        """Return whether a neighbour's digest shows that it holds the next bundle of one of its own streams."""
         positions = self.positions()
         return any(
-            stream[0] == name and position[1] > 0 and position > positions.get(stream, START)
+            stream[0] == name
+            and position[1] > 0
+            and floor <= positions.get(stream, START) < position
             for name, peer in self._state.peers.items()
-            for stream, (position, _) in peer.progress.entries.items()
+            for stream, (position, floor) in peer.progress.entries.items()
         )
 
     def is_passed_on(self, now_ns: int) -> bool:
