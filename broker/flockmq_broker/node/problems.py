@@ -140,4 +140,4 @@ class NodeProblems:
 def _describe(gap: Gap | Loss) -> str:
     """Describe a range of bundles. Each has one or more messages, and only their origin knows how many."""
     count = bundles_between(gap.after, gap.upto)
-    return f"{count} or more messages of {gap.origin} on lane {gap.lane} after {gap.after} up to {gap.upto}"
+    return f"at least {count} messages of {gap.origin} on lane {gap.lane} after {gap.after} up to {gap.upto}"

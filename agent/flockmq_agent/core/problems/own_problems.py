@@ -368,7 +368,7 @@ def _events(report: DeviceReport) -> Iterator[ProblemFinding]:
     """Yield a finding for each kind of event that has occurred at least once."""
     for origin, count in report.missing.items():
         yield ProblemFinding(
-            "missing", f"messages of {origin} are missing", f"{count} or more; no reachable device has them",
+            "missing", f"messages of {origin} are missing", f"at least {count}; no reachable device has them",
             "start the devices that are off; the messages still come if one of them has them", NOTE,
             about=origin, times=count,
         )  # fmt: skip
@@ -377,6 +377,8 @@ def _events(report: DeviceReport) -> Iterator[ProblemFinding]:
         count = report.counters.get(counter, 0)
         if count or last:
             why = _format_event(count, last)
+            if counter == "lost_for_good" and count:  # the mesh counts bundles, not messages
+                why = f"at least {why}"
             advice = _loss_advice(report, last, do) if field == "last_dropped" else do
             yield ProblemFinding(counter, what, why, advice, NOTE, times=max(count, 1))
     if losses := [each for each in report.delivery_log.lost if each.kind == ReaderKind.BRIDGE]:
