@@ -205,7 +205,6 @@ class Judge:
             if name not in reader.receipts
             and message.acknowledged_s < inf
             and any(message.made_s > since_s and fits(message.topic) for fits, since_s in filters)
-            and not self._excuses.fell_into_takeover(message)
         ]
 
     def _named_losses(self, clients: list[str]) -> list[tuple[int, str]]:

@@ -35,18 +35,6 @@ class Excuses:
     def __init__(self, site: Site) -> None:
         self._site, self._ledger = site, site.ledger
 
-    def fell_into_takeover(self, message: Message) -> bool:
-        """Return whether a message of the hub's client was stored by no device, while gateways may have changed roles.
-
-        It then waits in the session of the wrong gateway, which discards it: see "Two gateways" in docs/bridges.md.
-        """
-        if message.visits[0].device != HUB or len(self._site.gateways) < 2:
-            return False
-        arrivals = [each for each in message.arrived_s.items() if each[0] != HUB]
-        troubles = self._ledger.during(message.made_s - 2 * RECOVERY_S, message.read_s + LAST_S)
-        is_stored = any(not self._forgot(device, at_s, inf) for device, at_s in arrivals)
-        return not is_stored and any(each.kind != "clock" for each in troubles)
-
     def copies(self, message: Message, client: str) -> int:
         """Return how many copies of a message a client may get that no device can tell from new messages.
 

@@ -15,10 +15,10 @@ name sends it out again. These devices are the bridge's gateways. One of them is
 
 An inbound QoS 1 message is acknowledged once it is stored on this device, and not while the mesh is full. An outbound
 QoS 1 message stays on disk until its PUBACK (flockmq_broker/bridge/outbound/backlog.py). Delivery over a bridge is
-therefore at least
-once: a message is repeated if the connection breaks before its acknowledgement, or another gateway takes over. The
-session at the foreign broker is persistent, so messages are queued there while this device is disconnected. Retained
-values are reconciled whenever they may differ (flockmq_broker/bridge/retained/sync.py).
+therefore at least once: a message is repeated if the connection breaks before its acknowledgement, or another gateway
+takes over. The session at the foreign broker is persistent, so messages are queued there while this device is
+disconnected. It is ended only when another gateway has its messages (flockmq_broker/bridge/inbound/handover.py).
+Retained values are reconciled whenever they may differ (flockmq_broker/bridge/retained/sync.py).
 
 All bridges of one name must lead to the same foreign broker. If the broker is unreachable or rejects the connection,
 the bridge logs the reason and retries with jitter. A message that the mesh cannot carry is counted, acknowledged and
@@ -45,7 +45,8 @@ from flockmq_broker.bridge.dialler import BridgeDialler, MqttVersion, end_sessio
 from flockmq_broker.bridge.election.claim_topics import ClaimTopics
 from flockmq_broker.bridge.election.claims import CLAIM_MS, CLAIMS_MAX, RETURN_MS, GatewayElection
 from flockmq_broker.bridge.filters import BridgeFilters, Filter
-from flockmq_broker.bridge.inbound.receiver import InwardForwarder, InwardOwner
+from flockmq_broker.bridge.inbound.handover import SessionHandover
+from flockmq_broker.bridge.inbound.receiver import InwardForwarder, InwardOwner, InwardRole
 from flockmq_broker.bridge.outbound.backlog import Backlog
 from flockmq_broker.bridge.outbound.gaps import CALL_S, GapFiller
 from flockmq_broker.bridge.outbound.pace import NO_LIMITS, RateLimits
@@ -54,7 +55,7 @@ from flockmq_broker.bridge.outbound.sender import OutwardForwarder, OutwardOwner
 from flockmq_broker.bridge.prefixes import NO_PREFIXES, TopicPrefixes
 from flockmq_broker.bridge.retained.query import RetainedQuery
 from flockmq_broker.bridge.retained.sync import RetainedSync
-from flockmq_broker.bridge.state_files import pending_retained, sent_ranges
+from flockmq_broker.bridge.state_files import pending_retained, responsibility, sent_ranges
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.broker_packets import read_puback, read_suback
@@ -82,7 +83,8 @@ logger = get_logger(__name__)
 ROLE_S: Final = 0.1
 """Interval at which the device checks whether it is active. A takeover may be delayed by this much."""
 STORE_S: Final = 1.0
-"""Interval for storing the topics of unsent retained values. A power cut may lose more recent changes."""
+"""Interval for storing the responsibility and the topics of unsent retained values. A power cut may lose more
+recent changes."""
 STORE_SENT_S: Final = 600.0
 """Interval for storing this gateway's sent ranges, which change constantly and only avoid duplicates. The value is an
 estimate."""
@@ -94,7 +96,7 @@ class BridgeAt(NamedTuple):
     """The configuration of a bridge: the foreign broker, and the topics exchanged with it."""
 
     name: str
-    """The same on all devices that are attached to this broker."""
+    """The bridge's name, which is the same on all devices that are attached to this broker."""
     site: str
     address: BrokerAddress
     inward: tuple[Filter, ...]
@@ -206,6 +208,8 @@ class Bridge:
         self._inward = InwardForwarder(
             filters, owner, self._outward, via, may_publish, self._note_old
         )
+        self._responsibility = responsibility(at.memory)
+        self._handover = SessionHandover(device, self._responsibility, self._inward)
         self._dialler = BridgeDialler(f"flockmq-{device}-{at.name}", self._lookup, at.address)
         query_packet = partial(self._dialler.connect_packet, "-ask")
         query = RetainedQuery(self._lookup, at.address.tls, query_packet, at.prefixes)
@@ -216,8 +220,6 @@ class Bridge:
         """None while disconnected."""
         self._subscribed: MqttVersion | None = None
         """The MQTT version under which the broker accepted all subscriptions of this session; None if it has not."""
-        self._was_replaced = True
-        """Whether another device may have been active since this device last was."""
         self._role_changes = 0
         self._keeps_role_until_ns = 0
         """Until when this device stays active while it reconnects, because the broker has hung up on a message."""
@@ -225,7 +227,7 @@ class Bridge:
         """The state and the term in the last claim of each other gateway."""
         self._last_failure = "not tried yet"
         owner.subscribe(self._on_claims, prefixes=(self._claim_topics.prefix,))
-        owner.subscribe(self._outward.on_delivered)
+        owner.subscribe(self._on_delivered)
 
     async def run(self) -> None:
         """Stay attached until cancelled."""
@@ -247,6 +249,7 @@ class Bridge:
         self._sent.value = self._progress.ranges()
         self._pending.write()
         self._sent.write()
+        self._responsibility.write()
         self._deactivate()
         if self._client is not None:
             self._client.disconnect()
@@ -287,10 +290,11 @@ class Bridge:
             state=state if self._client is not None else "away",
             last_failure=self._last_failure
             or self._warning
+            or self._possible_loss
             or self._outward.held_up_by
             or self._outward.last_rejected
             or self._outward.slowed_by,
-            knows_bridges=self._dialler.version is not MqttVersion.MQTT311,
+            knows_bridges=self._omits_own,
             waiting=self._outward.waiting,
             counters={name: count for name, count in sorted(counters.items()) if count},
             mqtt=self._dialler.version.value if self._client is not None else "",
@@ -325,11 +329,8 @@ class Bridge:
             self._log_failure(error_text(error))
 
     async def _connect_session(self) -> Client:
-        """Connect with this device's persistent session, clearing it first if another device may have been active.
-
-        The other device has already forwarded the messages that the broker queued in this session.
-        """
-        if self._was_replaced and self._claims.others(time.monotonic_ns()):
+        """Connect with this device's persistent session, clearing it first if another gateway has its messages."""
+        if self._handover.may_end_session(self._claims.others(time.monotonic_ns())):
             await end_session(await self._dialler.connect(self, clean=True))
             self._subscribed = None
         return await self._dialler.connect(self, clean=False)
@@ -341,6 +342,8 @@ class Bridge:
         client.pause(paused=self._inward.is_full)
         self._last_failure, self._keeps_role_until_ns = "", 0
         version = self._dialler.version
+        if not client.session_present:
+            self._inward.copies.forget_expected()
         if not client.session_present or self._subscribed is not version:
             self._subscribed = None
         text = "%s: bridge %s is connected to %s with MQTT %s"
@@ -372,7 +375,8 @@ class Bridge:
             failures = [code for code in codes if code >= FAILURE]
             if not failures:
                 self._inward.on_subscribed()
-            self._subscribed = self._dialler.version if self._inward.is_subscribed else None
+            is_complete = self._inward.is_subscribed and self._inward.role is InwardRole.ACTIVE
+            self._subscribed = self._dialler.version if is_complete else None
             if failures and self._client is not None:
                 reason = f": {reason_text(failures[0])}" if self._mqtt5 else ""
                 text = f"the broker rejects a subscription{reason}; see its access rules"
@@ -382,6 +386,11 @@ class Bridge:
     def _mqtt5(self) -> bool:
         """Whether the present connection uses MQTT 5."""
         return self._dialler.version is MqttVersion.MQTT5
+
+    @property
+    def _omits_own(self) -> bool:
+        """Whether the broker suppresses echoes of this device's messages."""
+        return self._dialler.version is not MqttVersion.MQTT311
 
     def _on_received(self) -> None:
         """Send the next messages, now that PUBACKs have freed in-flight slots."""
@@ -416,8 +425,10 @@ class Bridge:
             self._update_role()
             self._outward.flush()
             now_ns = time.monotonic_ns()
+            self._inward.expire_copies(now_ns)
+            self._handover.update(now_ns)
             asks = self._is_stuck(now_ns) or len(self._outward.queue) > 0 or self._warning != ""
-            if self._claims.is_due(now_ns, asks=asks):
+            if self._claims.is_due(now_ns, asks=asks or self._is_awaited(now_ns)):
                 self._claim()
             await asyncio.sleep(ROLE_S)
 
@@ -427,6 +438,11 @@ class Bridge:
         if not set(positions) & set(self._last_positions[0]):
             self._last_positions = positions, now_ns
         return now_ns - self._last_positions[1] > CLAIM_MS * MS
+
+    def _is_awaited(self, now_ns: int) -> bool:
+        """Return whether another gateway waits to hear that this one has ended its session."""
+        sessions = (claim.session for claim in self._claims.others(now_ns).values())
+        return any(each and self._device in {each.awaits, *each.relieved} for each in sessions)
 
     def _claim(self) -> None:
         has_all = bool(self._claims.others(time.monotonic_ns()))
@@ -438,6 +454,7 @@ class Bridge:
             filters=self._filters.both if has_all else None,
             prefixes=self._at.prefixes if has_all else NO_PREFIXES,
             term=(self._owner.incarnation, self._role_changes) if has_all else None,
+            session=self._handover.claim(time.monotonic_ns()),
         )
         self._publish_claim(claim)
 
@@ -448,13 +465,14 @@ class Bridge:
         is_attached = client is not None or now_ns < self._keeps_role_until_ns
         has_changed = self._claims.update(now_ns, connected=is_attached)
         self._role_changes += has_changed
-        others = () if self._claims.active else self._claims.others(now_ns).values()
-        active = next((claim for claim in others if claim.state == "active"), None)
+        others = {} if self._claims.active else self._claims.others(now_ns)
+        active_device = next((name for name in others if others[name].state == "active"), "")
+        active = others.get(active_device)
         if active is None and self._syncing is None:
             self._outward.close()  # a standby may have been sending what the active device had missed
         self._outward.update_role(active)
         if active is not None:
-            self._was_replaced = True
+            self._subscribed = None  # so that the broker sends its retained values at a takeover
             self._sync.on_other_gateway()
             if client is not None and not self._outward.is_open:
                 self._outward.open(client)
@@ -465,15 +483,18 @@ class Bridge:
         elif has_changed:
             self._deactivate()
             client.close("another device is active for this bridge")
+        elif active and self._inward.role is InwardRole.UNDECIDED and not client.failure:
+            self._handover.stand_by(client, active_device, omits_own=self._omits_own)
 
     def _activate(self, client: Client) -> None:
         """Start exchanging messages."""
-        self._was_replaced = False
         logger.info("%s: active for bridge %s", self._device, self._at.name)
-        version = self._dialler.version
+        self._handover.take_over(time.monotonic_ns())
+        if possible_loss := self._possible_loss:
+            logger.warning("%s: bridge %s: %s", self._device, self._at.name, possible_loss)
         self._inward.open(
             client,
-            omits_own=version is not MqttVersion.MQTT311,
+            omits_own=self._omits_own,
             # If queries are impossible, subscribe again so that the broker resends its retained values.
             is_subscribed=self._subscribed is not None and self._sync.may_query,
         )
@@ -486,6 +507,7 @@ class Bridge:
             self._syncing.cancel()
             self._syncing = None
         self._inward.close()
+        self._handover.on_disconnected()
         self._outward.close()
 
     def _publish_claim(self, claim: bytes) -> None:
@@ -497,7 +519,7 @@ class Bridge:
     # Messages.
 
     async def _store_forever(self) -> None:
-        """Periodically store unsent topics and sent ranges, and forget rejections every REJECTED_S."""
+        """Periodically write the state files, and forget rejections every REJECTED_S."""
         loop = asyncio.get_running_loop()
         retry_s, store_sent_s = loop.time() + REJECTED_S, loop.time() + STORE_SENT_S
         while True:
@@ -505,13 +527,17 @@ class Bridge:
             self._pending.value = self._outward.unsent_topics()
             if loop.time() >= store_sent_s:
                 self._sent.value, store_sent_s = self._progress.ranges(), loop.time() + STORE_SENT_S
-            for memory in (self._pending, self._sent):
+            for memory in (self._pending, self._sent, self._responsibility):
                 if memory.is_due:
                     with suppress(RuntimeError):  # no thread can be started now
                         await asyncio.to_thread(memory.write)
             if loop.time() >= retry_s:
                 self._outward.forget_rejected()
                 retry_s = loop.time() + REJECTED_S
+
+    def _on_delivered(self, batch: list[Delivered]) -> None:
+        self._outward.on_delivered(batch)
+        self._inward.on_delivered(batch, device=self._device)
 
     def _on_claims(self, batch: list[Delivered]) -> None:
         for message in batch:
@@ -523,6 +549,7 @@ class Bridge:
         claim = self._claims.on_claim(device, payload, time.monotonic_ns())
         if claim is not None:
             self._note_term(device, claim)
+            self._handover.on_claim(device, claim, self._client, time.monotonic_ns())
             self._progress.on_claim(device, claim.sent, self._log.entries.end)
             if claim.filters is not None:
                 differ = claim.filters != self._filters.both
@@ -549,6 +576,17 @@ class Bridge:
             if claim.filters != self._filters.both:
                 return f"{device} has other filters for this bridge, so messages may be late or lost; make them equal"
         return ""
+
+    @property
+    def _possible_loss(self) -> str:
+        """A warning if messages of the broker may wait only in the session of a gateway that was active before."""
+        device = self._handover.awaited
+        if not device or not any(each.qos for each in self._filters.inward):
+            return ""
+        return (
+            "what the broker's clients published during the takeover may be lost; it enters only if "
+            f"{device} returns and has a release after 0.4.0"
+        )
 
     def _on_sent(self, topic: str, payload: bytes) -> None:
         self._inward.on_sent(topic, payload)

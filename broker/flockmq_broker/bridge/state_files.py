@@ -2,7 +2,8 @@
 
 One file lists the topics whose retained values the broker has not received yet. Without it, if a value changed in the
 mesh while the broker was down and the device then restarted, the broker's older value would replace the change. The
-other file records what this gateway has sent (`outbound/progress.py`), for another gateway that was off meanwhile.
+second file records what this gateway has sent (`outbound/progress.py`), for another gateway that was off meanwhile. The
+third says whether this gateway's session at the broker counts (`inbound/handover.py`).
 
 An unreadable file is treated as empty. Write errors are logged.
 """
@@ -22,11 +23,22 @@ from flockmq_broker.bridge.outbound.sent_clocks import ClockRanges
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["BridgeStateFile", "pending_retained", "sent_ranges"]
+__all__ = ["BridgeStateFile", "Responsibility", "pending_retained", "responsibility", "sent_ranges"]
 
 logger = get_logger(__name__)
 
 T = TypeVar("T")
+
+
+class Responsibility(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Whether a gateway is responsible for the messages in its session. The names of the fields are stored."""
+
+    term: int = 0
+    """How often the gateway has become responsible again."""
+    left_to: str = ""
+    """The gateway that is responsible in its place; empty if it is responsible itself."""
+    relieved: dict[str, int] = {}
+    """The predecessor whose session is no longer needed, with that gateway's term."""
 
 
 class BridgeStateFile(Generic[T]):
@@ -51,6 +63,11 @@ class BridgeStateFile(Generic[T]):
     def is_due(self) -> bool:
         """Whether `value` has changed since it was last written."""
         return self._file is not None and self.value != self._written
+
+    @property
+    def stored(self) -> T:
+        """The value that a restart would find; the present value if nothing is stored."""
+        return self.value if self._file is None else self._written
 
     def _read(self, kind: type[T]) -> T:
         if self._file is None:
@@ -89,3 +106,9 @@ def sent_ranges(path: Path | None) -> BridgeStateFile[ClockRanges]:
     """Return the file of sent ranges, which is stored next to the file at `path`."""
     consequence = "another gateway may repeat messages that a bridge had sent"
     return BridgeStateFile(path and path.with_suffix(".sent.json"), ClockRanges, consequence)
+
+
+def responsibility(path: Path | None) -> BridgeStateFile[Responsibility]:
+    """Return the file of the gateway's responsibility, which is stored next to the file at `path`."""
+    consequence = "a bridge may repeat messages that another gateway had let in"
+    return BridgeStateFile(path and path.with_suffix(".session.json"), Responsibility, consequence)

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import shutil
 import socket
 import struct
@@ -306,6 +307,8 @@ class Habits:
     retained_after_s: float = 0.0
     """How long after SUBACK the retained values come."""
     keeps_sessions: bool = False
+    queue_max: int = 0
+    """How many QoS 1 messages a session queues, of which 20 may be in flight; 0: the broker forwards at QoS 0."""
 
 
 AWS = Habits(
@@ -323,8 +326,34 @@ RABBITMQ = Habits(mqtt5=False, wildcards_find_retained=False, keeps_sessions=Tru
 """RabbitMQ before version 3.13."""
 
 
+class SessionQueue:
+    """The QoS 1 messages for one session. Beyond its limit, it drops the newest, as Mosquitto does."""
+
+    def __init__(self):
+        self.writer = None
+        self.waiting = []
+        self.in_flight = {}
+        self._packet_ids = itertools.count(1)
+
+    def send(self, *, again=False):
+        """Fill the in-flight window, after repeating what is in it if `again`."""
+        if self.writer is None or self.writer.is_closing():
+            return
+        for packet_id in self.in_flight if again else ():
+            self._write(packet_id, packets.FLAG_DUP)
+        while self.waiting and len(self.in_flight) < 20:
+            packet_id = next(self._packet_ids)
+            self.in_flight[packet_id] = self.waiting.pop(0)
+            self._write(packet_id, 0)
+
+    def _write(self, packet_id, flags):
+        topic, payload, retained, block = self.in_flight[packet_id]
+        flags, field = flags | 2 | retained, packets.string_field(topic)
+        self.writer.write(packets.publish_frame(flags, field, payload, packet_id, block))
+
+
 class HostedBroker:
-    """A broker in this process, also on virtual time, that has the habits of a hosted one. It forwards at QoS 0."""
+    """A broker in this process, also on virtual time, that has the habits of a hosted one."""
 
     def __init__(self, habits):
         self.habits = habits
@@ -338,6 +367,8 @@ class HostedBroker:
         """The client ids whose connections it refuses as "server busy"."""
         self.sessions = {}
         """The subscribed filters, by client id."""
+        self.queues = {}
+        """The queued messages, by client id, if the habits have a queue."""
         self._connections = {}
         self._second = self._count = 0
 
@@ -355,6 +386,11 @@ class HostedBroker:
         for writer in self._connections:
             writer.close()
 
+    def shut_out(self, client_id):
+        """Close a client's connection, and refuse it until it is removed from `busy_for`."""
+        self.busy_for.add(client_id)
+        self.queues[client_id].writer.close()
+
     def payloads(self, topic):
         return [payload for each, payload, _ in self.accepted if each == topic]
 
@@ -364,12 +400,22 @@ class HostedBroker:
             self.retained[topic] = payload
         elif retained:
             self.retained.pop(topic, None)
-        mqtt5 = self.habits.mqtt5
-        for writer, filters in self._connections.items():
+        mqtt5, queue_max = self.habits.mqtt5, self.habits.queue_max
+        receivers = self._connections.items()
+        if queue_max:
+            receivers = [(self.queues[name], each) for name, each in self.sessions.items()]
+        for receiver, filters in receivers:
             options = [each for name, each in filters.items() if topic_matcher(name)(topic)]
-            if options and not (mqtt5 and writer is sender):
-                as_published = options[0] & 0x08
-                self._send(writer, topic, payload, bool(retained and as_published), block)
+            writer = receiver.writer if queue_max else receiver
+            if not options or (mqtt5 and sender and writer is sender):
+                continue
+            is_retained = bool(retained and options[0] & 0x08)
+            if not queue_max:
+                self._send(writer, topic, payload, is_retained, block)
+            elif len(receiver.waiting) < queue_max:
+                encoded = properties.with_length(block) if mqtt5 else b""
+                receiver.waiting.append((topic, payload, is_retained, encoded))
+                receiver.send()
 
     def _send(self, writer, topic, payload, retained, block=b""):
         block = properties.with_length(block) if self.habits.mqtt5 else b""
@@ -403,6 +449,11 @@ class HostedBroker:
                 writer.close()
         elif kind == packets.PINGREQ:
             writer.write(packets.PINGRESP_PACKET)
+        elif kind == packets.PUBACK:
+            for queue in self.queues.values():
+                if queue.writer is writer:
+                    del queue.in_flight[packets.parse_packet_id(body)]
+                    queue.send()
         else:
             writer.close()
 
@@ -413,16 +464,19 @@ class HostedBroker:
             writer.close()
             return
         if connect.client_id in self.busy_for:
-            writer.write(packets.encode_connack(reason_codes.SERVER_BUSY, []))
+            busy = (reason_codes.SERVER_BUSY, []) if mqtt5 else (3,)
+            writer.write(packets.encode_connack(*busy))
             writer.close()
             return
         is_kept = self.habits.keeps_sessions and not connect.clean
         is_present = is_kept and connect.client_id in self.sessions
         if not is_present:
-            self.sessions[connect.client_id] = {}
+            self.sessions[connect.client_id], self.queues[connect.client_id] = {}, SessionQueue()
         self._connections[writer] = self.sessions[connect.client_id]
         values = [(properties.MAXIMUM_QOS, 1)] if mqtt5 else None
         writer.write(packets.encode_connack(0, values, session_present=is_present))
+        self.queues[connect.client_id].writer = writer
+        self.queues[connect.client_id].send(again=True)
 
     def _on_subscribe(self, writer, body):
         habits, subscribed, codes = self.habits, self._connections[writer], []

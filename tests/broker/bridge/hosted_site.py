@@ -37,6 +37,11 @@ class Site:
         self._network.remove(name, is_silent=False)
         await node.stop()
 
+    async def crash(self, name):
+        """Stop a gateway without a last claim, so that the others wait until its claim expires."""
+        self.nodes[name]._bridges[0]._publish_claim = lambda claim: None
+        await self.stop(name)
+
     def split(self):
         self._network.parts.update({name: n for n, name in enumerate(self.nodes, start=1)})
 

@@ -215,6 +215,28 @@ async def test_standby_device_takes_over_when_the_active_one_crashes(tmp_path, k
         }
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+async def test_messages_of_the_takeover_enter_once_although_the_crashed_device_stays_off(
+    tmp_path, kind
+):
+    async with (
+        foreign(kind, tmp_path) as broker,
+        pair(tmp_path, at(broker), at(broker)) as (a, b),
+        outside_client(broker) as outside,
+    ):
+        copies_at_b = b._bridges[0]._inward.copies
+        await until(lambda: copies_at_b.complete_since_ns, "the standby's subscription")
+        received = Listener(b)
+        await crash(a)
+        for number in range(5 * COUNT):
+            await outside.publish("in/x", b"%d" % number)
+        await until(lambda: state(b) == "active", "the takeover")
+        await outside.publish("in/x", b"last")
+        await until(lambda: b"last" in received.payloads("in/x"), "the last message")
+        assert received.payloads("in/x") == [*(b"%d" % n for n in range(5 * COUNT)), b"last"]
+
+
 @pytest.mark.parametrize("kind", MOSQUITTOS)
 async def test_messages_wait_at_the_broker_while_no_device_reaches_it(tmp_path, kind):
     async with (

@@ -28,7 +28,7 @@ from flockmq_broker.bridge.outbound.sent_clocks import ClockRanges  # noqa: TC00
 from flockmq_broker.bridge.prefixes import NO_PREFIXES, TopicPrefixes
 from flockmq_broker.mesh.limits import MS
 
-__all__ = ["Claim", "GatewayElection"]
+__all__ = ["Claim", "GatewayElection", "SessionClaim"]
 
 CLAIM_MS: Final = 3_000
 """Lifetime of a claim. It equals the lifetime of the claim topic in the topic contract."""
@@ -42,6 +42,20 @@ RETURN_MS: Final = 3_500
 """The longest back-off between connection attempts (`BACKOFF_S_MAX`), plus time to connect. An estimate."""
 CLAIMS_MAX: Final = 64
 """Maximum number of other gateways that are tracked; more than two gateways are unusual."""
+
+
+class SessionClaim(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a gateway says about the messages in its session at the broker; see `inbound/handover.py`."""
+
+    term: int = 0
+    """How often the gateway has become responsible again."""
+    is_responsible: bool = True
+    has_caught_up: bool = False
+    """Whether the gateway is active, has stored its responsibility, and lets messages in without delay."""
+    relieved: dict[str, int] = {}
+    """The gateway that may end its session, with that gateway's term."""
+    awaits: str = ""
+    """The gateway that should keep claiming until it has drained its session."""
 
 
 class Claim(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -59,6 +73,8 @@ class Claim(msgspec.Struct, frozen=True, omit_defaults=True):
     prefixes: TopicPrefixes = NO_PREFIXES
     term: tuple[int, int] | None = None
     """The gateway's incarnation, and how often its role has changed in it; None from releases up to 0.4.0."""
+    session: SessionClaim | None = None
+    """The state of the gateway's session; None from releases up to 0.4.0."""
 
 
 _decode: Final = msgspec.json.Decoder(Claim).decode
@@ -188,11 +204,14 @@ class GatewayElection:
         filters: BridgeFilterSets | None = None,
         prefixes: TopicPrefixes = NO_PREFIXES,
         term: tuple[int, int] | None = None,
+        session: SessionClaim | None = None,
     ) -> bytes:
         """Return this device's claim; see `Claim`."""
         state: Final = "active" if self.active else "standby"
         return _encode(
-            Claim(state, connected, behind_ms, sent or {}, has_all, filters, prefixes, term)
+            Claim(
+                state, connected, behind_ms, sent or {}, has_all, filters, prefixes, term, session
+            )
         )
 
     def resign(self, sent: ClockRanges | None = None) -> bytes:

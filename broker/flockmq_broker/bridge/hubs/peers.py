@@ -42,7 +42,7 @@ class _Known:
     def __init__(self, seen_s: float) -> None:
         self.seen_s = seen_s
         self.asked_s: float | None = None
-        """Since when offers to it are unanswered; None if no offer is outstanding."""
+        """Since when offers to the peer are unanswered; None if no offer is outstanding."""
         self.away_until_s = 0.0
 
 

@@ -14,6 +14,8 @@ broker may have dropped some, `on_retained_value` also accepts query results (`r
 topics, a value that was received before is not a change: the mesh may have replaced it since, without the broker being
 informed.
 
+While another gateway is active, only the QoS 1 messages that it has missed enter (`handover.py`, `matching.py`).
+
 MQTT 5 properties enter with their message; the time that a message waits here counts towards its expiry.
 
 Known limit: a broker with neither MQTT 5 nor the bridge bit does not mark live messages as retained. On a topic that
@@ -25,8 +27,9 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter, deque
+from enum import Enum, auto
 from itertools import count
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from flockmq_broker.base.errors import MalformedPacket, Refused, StoreFailed, TooLong
 from flockmq_broker.base.runtime.tasks import start_task
@@ -38,21 +41,26 @@ from flockmq_broker.bridge.inbound.duplicates import (
     identifier_of,
     without_identifiers,
 )
+from flockmq_broker.bridge.inbound.matching import CopyMatcher
+from flockmq_broker.bridge.inbound.messages import IncomingMessage
 from flockmq_broker.bridge.retained.properties import are_equal, without_times
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.expiry import reduce_expiry
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.topic_aliases import NO_ALIASES
 from flockmq_broker.mqtt.topic_filters import overlap
+from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
+from flockmq_broker.topics.contract import classify
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_broker.bridge.client.mqtt_client import Client
-    from flockmq_broker.bridge.filters import BridgeFilters
+    from flockmq_broker.bridge.filters import BridgeFilters, Filter
     from flockmq_broker.bridge.outbound.sender import OutwardForwarder
+    from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["InwardForwarder", "InwardOwner"]
+__all__ = ["InwardForwarder", "InwardOwner", "InwardRole"]
 
 RETRY_S: Final = 0.05
 """Time until a message that the mesh has refused is published again."""
@@ -65,6 +73,10 @@ messages before it needs a PUBACK, and nats-server 1,024; both can be set to sen
 already read come on top. Both limits are estimates."""
 QUERIES_MAX: Final = 500
 """Maximum number of topics that wait for a query. The value is an estimate."""
+RUN_MAX: Final = 500
+"""After a drained message has waited in vain for its copy, this many more may enter without waiting, as long as the
+stream has not reached the first message of the active gateway. Otherwise only one in-flight window would enter for each
+claim. If the broker has dropped that gateway's messages from the queue, this many may be repeated."""
 HASHES_MAX: Final = 20_000
 """Maximum topics whose last retained value is remembered, at 100 bytes each: as many as the mesh retains. Beyond that,
 the least recently changed topic is evicted."""
@@ -95,26 +107,17 @@ class InwardOwner(Protocol):
         """Return the MQTT 5 properties of a retained value; empty if there are none."""
 
 
-class _Incoming(NamedTuple):
-    """A message that waits for the mesh."""
+class InwardRole(Enum):
+    """What a gateway does with the messages of its connection."""
 
-    topic: str
-    """Empty if the mesh cannot carry the message, or if it is a duplicate."""
-    payload: bytes
-    qos: int
-    retained: bool
-    packet_id: int
-    """0 if the message needs no PUBACK."""
-    properties: bytes
-    """Its MQTT 5 properties for subscribers."""
-    received_ns: int
-    """When it arrived, on the monotonic clock."""
-    is_too_long: bool = False
-    """Whether the payload was too long for the mesh and is omitted. A retained value that it replaces is deleted."""
-    is_query_result: bool = False
-    """Whether the message is the result of a query."""
-    is_late: bool = False
-    """Whether this is a redelivery (DUP) of a message from before the retained values were reconciled."""
+    UNDECIDED = auto()
+    """Messages wait, because it is not known yet which gateway is active."""
+    ACTIVE = auto()
+    """Messages enter the mesh."""
+    STANDBY = auto()
+    """Messages are acknowledged, and held until they are seen in the mesh."""
+    DRAINING = auto()
+    """Messages wait unacknowledged, and enter the mesh if the active gateway turns out not to have them."""
 
 
 class InwardForwarder:
@@ -149,6 +152,16 @@ class InwardForwarder:
         """Whether the broker may be sending old retained values, as it does after SUBSCRIBE."""
         self.may_resend = True
         """Whether redelivered (DUP) messages still count as current, because retained values are not reconciled yet."""
+        self.role = InwardRole.UNDECIDED
+        self.copies = CopyMatcher()
+        self.omits_own = True
+        """Whether the broker suppresses echoes and preserves RETAIN, through MQTT 5 or the bridge bit."""
+        self.admitted_ns = 0
+        """When draining began, or last found a message that the mesh lacks."""
+        self._admits_before_ns = 0
+        """While draining, an unpaired message enters the mesh if it arrived before this time."""
+        self._run_left = 0
+        """How many more drained messages may enter without waiting; see RUN_MAX."""
         self._filters = filters
         self._owner = owner
         self._outward = outward
@@ -157,20 +170,20 @@ class InwardForwarder:
         self._note_old = note_old
         self._echoes = EchoFilter()
         self._standby_mark = standby_mark(via)
-        self._copies = OverlapDeduplicator()
+        self._overlaps = OverlapDeduplicator()
         self._subscribing = 0
         """Number of SUBSCRIBE packets that the broker has not accepted yet."""
         self._last_hashes: dict[str, int] = {}
         """Hash of the last retained value from the broker, by inbound-only topic."""
         self._client: Client | None = None
-        """None unless this device is active and connected."""
-        self._omits_own = True
+        """None while the role is undecided."""
+        self._packet_ids = count(1)
         self._received_topics: set[str] | None = None
         """Topics of messages since `remember_received`; None: disabled."""
-        self._incoming: deque[_Incoming] = deque()
+        self._incoming: deque[IncomingMessage] = deque()
         self._incoming_bytes = 0
-        self._unacknowledged: list[int] = []
-        """Packet ids of messages that were published and may not be stored yet."""
+        self._unacknowledged: list[tuple[int, int]] = []
+        """Packet id, or 0, and time of arrival of the QoS 1 messages that were published and may not be stored yet."""
         self._acknowledging: asyncio.Task[None] | None = None
         self._retry: asyncio.TimerHandle | None = None
 
@@ -182,19 +195,45 @@ class InwardForwarder:
             omits_own: Whether the broker suppresses echoes and preserves RETAIN, through MQTT 5 or the bridge bit.
             is_subscribed: Whether the broker's session still has the subscriptions.
         """
-        self._client = client
+        self._client, self.role, self.omits_own = client, InwardRole.ACTIVE, omits_own
         self.may_resend = True
-        self._omits_own = omits_own
         self.is_subscribed = is_subscribed or not self._filters.inward
         self.may_repeat = not self.is_subscribed
         if not self.is_subscribed:
             self._subscribe(client)
+        held = self.copies.release()
+        self._incoming.extendleft(each._replace(packet_id=0) for each in reversed(held))
+        self._incoming_bytes += sum(each.size_bytes for each in held)
+        self._publish_waiting()
+
+    def stand_by(self, client: Client, *, omits_own: bool, drains: bool) -> None:
+        """Start to compare inbound messages with those in the mesh, because another device is active.
+
+        Args:
+            client: The connection.
+            omits_own: See `open`.
+            drains: Whether the session is from a time when this device was active. Otherwise it is new.
+        """
+        self._client, self.omits_own = client, omits_own
+        self.may_resend = True
+        if drains:
+            self.role = InwardRole.DRAINING
+            self.admitted_ns, self._admits_before_ns, self._run_left = time.monotonic_ns(), 0, 0
+            # As a member of a shared subscription, this device would go on taking messages from the active one.
+            self._unsubscribe(client, [f for f in self._filters.inward if _is_shared(f)])
+        else:
+            self.role = InwardRole.STANDBY
+            self._subscribe(client)
+            self._note_if_subscribed()
         self._publish_waiting()
 
     def _subscribe(self, client: Client) -> None:
-        """Subscribe to the filters. Each filter that needs an identifier has a packet of its own."""
+        """Subscribe to the filters. Each filter that needs an identifier has a packet of its own.
+
+        A standby omits shared subscriptions, and filters at QoS 0, whose messages a takeover may lose.
+        """
         widest, connack = without_covered(self._filters.inward), client.connack
-        at_broker, packet_ids = self._filters.prefixes.filter_at_broker, count(1)
+        at_broker = self._filters.prefixes.filter_at_broker
         by_identifier: dict[int, dict[str, int]] = {}
         for entry in widest:
             name, qos, identifier = entry.topic_filter, entry.qos, 0
@@ -202,15 +241,15 @@ class InwardForwarder:
                 overlapping_qos = [each.qos for each in widest if overlap(name, each.topic_filter)]
                 if len(overlapping_qos) > 1:  # any copy may come first, so all need the highest QoS
                     qos, identifier = max(overlapping_qos), identifier_of(name)
-            filters = by_identifier.setdefault(identifier, {})
-            filters[at_broker(name)] = min(qos, connack.maximum_qos)
-        self._subscribing = 0
+            qos = min(qos, connack.maximum_qos)
+            if self.role is InwardRole.ACTIVE or (qos and not _is_shared(entry)):
+                by_identifier.setdefault(identifier, {})[at_broker(name)] = qos
         for identifier, filters in by_identifier.items():
             for batch in in_packets(filters, connack.packet_bytes_max):
                 self._subscribing += 1
                 client.write(
                     packets.encode_subscribe(
-                        next(packet_ids),
+                        next(self._packet_ids),
                         [(name, filters[name]) for name in batch],
                         mqtt5=client.mqtt5,
                         no_local=True,
@@ -220,26 +259,39 @@ class InwardForwarder:
                 )
         if connack.session_present:  # earlier releases subscribed to covered filters too
             names = {entry.topic_filter for entry in widest}
-            covered = [f.topic_filter for f in self._filters.inward if f.topic_filter not in names]
-            for batch in in_packets(map(at_broker, covered), connack.packet_bytes_max):
-                packet_id = next(packet_ids)
-                client.write(packets.encode_unsubscribe(packet_id, batch, mqtt5=client.mqtt5))
+            covered = [each for each in self._filters.inward if each.topic_filter not in names]
+            self._unsubscribe(client, covered)
+
+    def _unsubscribe(self, client: Client, filters: list[Filter]) -> None:
+        names = (self._filters.prefixes.filter_at_broker(each.topic_filter) for each in filters)
+        for batch in in_packets(names, client.connack.packet_bytes_max):
+            packet_id = next(self._packet_ids)
+            client.write(packets.encode_unsubscribe(packet_id, batch, mqtt5=client.mqtt5))
 
     def on_subscribed(self) -> None:
         """Note that the broker has accepted all filters of a SUBSCRIBE."""
         self._subscribing -= 1
+        self._note_if_subscribed()
+
+    def _note_if_subscribed(self) -> None:
         self.is_subscribed = self._subscribing <= 0
+        gets_all = not any(each.qos and _is_shared(each) for each in self._filters.inward)
+        if self.is_subscribed and self.role is InwardRole.STANDBY and gets_all:
+            self.copies.on_subscribed(time.monotonic_ns())
 
     def close(self) -> None:
         """Drop all waiting messages, because the connection has closed or another device is active.
 
         The broker redelivers what was not acknowledged.
         """
-        self._client = None
+        if self.role is InwardRole.STANDBY:
+            self.copies.release()
+        self._client, self.role = None, InwardRole.UNDECIDED
+        self._subscribing, self._packet_ids = 0, count(1)
         for message in self._incoming:
             if message.retained:
                 self._last_hashes.pop(message.topic, None)  # the mesh does not have this value
-        self._copies = OverlapDeduplicator()
+        self._overlaps = OverlapDeduplicator()
         self._incoming.clear()
         self._incoming_bytes = 0
         self._unacknowledged.clear()
@@ -249,10 +301,50 @@ class InwardForwarder:
             self._retry.cancel()
         if self._acknowledging is not None:
             self._acknowledging.cancel()
+            self._acknowledging = None
+
+    @property
+    def is_live(self) -> bool:
+        """Whether this device is active and subscribed, and has received what the broker had queued for it."""
+        return self.role is InwardRole.ACTIVE and self.is_subscribed and not self.may_resend
+
+    def has_stored(self, before_ns: int) -> bool:
+        """Return whether all messages that arrived before a time are stored in the mesh, or dropped."""
+        if self._unacknowledged and self._unacknowledged[0][1] <= before_ns:
+            return False
+        return not self._incoming or self._incoming[0].received_ns > before_ns
+
+    def on_delivered(self, batch: list[Delivered], *, device: str) -> None:
+        """Note the messages of the mesh of which the broker also sends a copy. `device` is this device's id."""
+        if self.role is InwardRole.ACTIVE or not self._filters.inward:
+            return
+        now_ns, filters = time.monotonic_ns(), self._filters
+        for message in batch:
+            if message.rebuild or not filters.enters(message.topic):
+                continue
+            if message.via == self._via:
+                if message.qos and message.origin != device:
+                    self.copies.on_mesh_copy(message, now_ns, is_echo=False)
+            elif filters.is_logged(message.topic, message.qos):
+                self.copies.on_mesh_copy(message, now_ns, is_echo=True)
+        if self.role is InwardRole.DRAINING and self._incoming:
+            asyncio.get_running_loop().call_soon(self._publish_waiting)
+
+    def expire_copies(self, now_ns: int) -> None:
+        """Stop expecting copies that will not come. Those that may wait in the broker's queue stay expected."""
+        if self.role is InwardRole.STANDBY:
+            self.copies.expire(now_ns)
+        elif self.is_live:
+            self.copies.forget_expected()
+
+    def admit_before(self, before_ns: int) -> None:
+        """Let the drained messages enter that arrived before a time, since the active gateway does not have them."""
+        self._admits_before_ns = before_ns
+        self._publish_waiting()
 
     def on_sent(self, topic: str, payload: bytes) -> None:
         """Expect an echo of an outbound message, if the broker sends echoes."""
-        if not self._omits_own and self._filters.is_two_way(topic):
+        if not self.omits_own and self._filters.is_two_way(topic):
             self._echoes.note(topic, payload, time.monotonic_ns())
 
     @property
@@ -263,7 +355,7 @@ class InwardForwarder:
     def on_publish(
         self, flags: int, body: bytes, *, mqtt5: bool = False, oversized: bool = False
     ) -> None:
-        """Handle a PUBLISH. The message is buffered until `open` is called.
+        """Handle a PUBLISH. The message is buffered until `open` or `stand_by` is called.
 
         Args:
             flags: The flags of the fixed header.
@@ -293,11 +385,11 @@ class InwardForwarder:
             self._received_topics.add(topic)
         retained = bool(flags & packets.FLAG_RETAIN)
         received_ns, qos = time.monotonic_ns(), int(packet_id > 0)
-        message = _Incoming(
+        message = IncomingMessage(
             topic, payload, qos, retained, packet_id, properties, received_ns, is_too_long
         )
         is_late = flags & packets.FLAG_DUP > 0 and not self.may_resend
-        if identifiers and self._copies.is_copy(topic, payload, identifiers):
+        if identifiers and self._overlaps.is_copy(topic, payload, identifiers):
             message = message._replace(topic="", payload=b"", retained=False)
         self._enqueue(message._replace(is_late=is_late))
 
@@ -316,14 +408,12 @@ class InwardForwarder:
             return
         if self._outward.check_expired(topic, payload):
             return
-        received_ns = time.monotonic_ns()
-        self._enqueue(
-            _Incoming(topic, payload, 1, True, 0, properties, received_ns, is_query_result=True)  # noqa: FBT003 - a record
-        )
+        result = IncomingMessage(topic, payload, 1, True, 0, properties, time.monotonic_ns())  # noqa: FBT003 - a record
+        self._enqueue(result._replace(is_query_result=True))
 
-    def _enqueue(self, message: _Incoming) -> None:
+    def _enqueue(self, message: IncomingMessage) -> None:
         self._incoming.append(message)
-        self._incoming_bytes += len(message.payload) + len(message.properties)
+        self._incoming_bytes += message.size_bytes
         self._publish_waiting()
 
     def _exceeds(self, divisor: int) -> bool:
@@ -334,12 +424,13 @@ class InwardForwarder:
         )
 
     def _publish_waiting(self) -> None:
-        """Publish waiting messages until the mesh refuses a QoS 1 message, which is retried later."""
+        """Publish waiting messages until one must wait longer. A QoS 1 message that the mesh refuses is retried."""
         loop = asyncio.get_running_loop()
         while self._incoming and self._client is not None:
             message = self._incoming[0]
             try:
-                self._publish(message)
+                if not self._dispatch(message):
+                    break
             except TooLong:
                 self.counters["in_ignored"] += 1
             except Refused:
@@ -350,15 +441,55 @@ class InwardForwarder:
                     self._retry = loop.call_later(RETRY_S, self._publish_waiting)
                     break
             self._incoming.popleft()
-            self._incoming_bytes -= len(message.payload) + len(message.properties)
-            if message.packet_id:
-                self._unacknowledged.append(message.packet_id)
+            self._incoming_bytes -= message.size_bytes
+            if message.qos:
+                self._unacknowledged.append((message.packet_id, message.received_ns))
         if self._client is not None and not self._exceeds(2):
             self._client.pause(paused=False)
         if self._unacknowledged and (self._acknowledging is None or self._acknowledging.done()):
             self._acknowledging = start_task(self._acknowledge(), "a bridge's acknowledgements")
 
-    def _publish(self, message: _Incoming) -> None:
+    def _dispatch(self, message: IncomingMessage) -> bool:
+        """Publish, hold or drop a message, as the role demands. Return False if it must wait. Raises Refused."""
+        if self.role is InwardRole.ACTIVE:
+            # A retained value enters in any case, since an older one may have entered just before it.
+            if message.retained or not message.qos or not self.copies.take_expected(message):
+                self._publish(message)
+        elif message.qos and self.copies.take_expected(message):
+            self._run_left = 0
+        elif message.qos and self._may_be_late(message):
+            if self.role is InwardRole.DRAINING:
+                return self._admit(message)
+            self.copies.hold(message)
+        return True
+
+    def _admit(self, message: IncomingMessage) -> bool:
+        """Publish a drained message if its copy would be in the mesh by now. Return whether it was. Raises Refused."""
+        if message.received_ns < self._admits_before_ns:
+            self._run_left = RUN_MAX
+        elif self._run_left and self.copies.expects_any:
+            self._run_left -= 1
+        else:
+            return False
+        self.admitted_ns = time.monotonic_ns()
+        self._publish(message)
+        return True
+
+    def _may_be_late(self, message: IncomingMessage) -> bool:
+        """Return whether a message may enter in place of the active gateway's copy.
+
+        A retained value must not if the mesh may have a newer one by then. The active gateway queries it instead.
+        """
+        topic = message.topic
+        if not (topic and self._filters.enters(topic) and self._may_publish(topic)):
+            return False
+        if message.is_too_long or classify(topic).qos == 0:
+            return False  # the mesh has no copy at QoS 1
+        has_had_value = not self.omits_own and self._owner.retained_value(topic) is not None
+        is_in_order = self.role is InwardRole.STANDBY and not self._filters.is_two_way(topic)
+        return is_in_order or not (message.retained or has_had_value)
+
+    def _publish(self, message: IncomingMessage) -> None:
         """Publish a message in the mesh, or count the reason for dropping it. Raises Refused."""
         (
             topic,
@@ -382,7 +513,7 @@ class InwardForwarder:
         if self._standby_mark in properties:
             self.counters["echoes"] += 1
             return
-        if not self._omits_own and not retained:
+        if not self.omits_own and not retained:
             if self._echoes.is_echo(topic, payload, time.monotonic_ns()):
                 self.counters["echoes"] += 1
                 return
@@ -457,11 +588,20 @@ class InwardForwarder:
         On a full disk the PUBACKs are delayed, not dropped, since the broker would otherwise repeat the messages.
         """
         while self._unacknowledged:
-            client, packet_ids = self._client, self._unacknowledged
-            self._unacknowledged = []
+            published = len(self._unacknowledged)
             await self._until_committed()
-            if client is not None and client is self._client:
-                client.write(b"".join(packets.encode_ack(packets.PUBACK, n) for n in packet_ids))
+            packet_ids = [
+                packet_id for packet_id, _ in self._unacknowledged[:published] if packet_id
+            ]
+            del self._unacknowledged[:published]
+            if packet_ids and self._client is not None:
+                acks = (packets.encode_ack(packets.PUBACK, each) for each in packet_ids)
+                self._client.write(b"".join(acks))
+
+
+def _is_shared(entry: Filter) -> bool:
+    """Return whether a filter is a shared subscription, whose messages the broker gives to only one member."""
+    return matched_filter(entry.topic_filter) != entry.topic_filter
 
 
 def _parse(flags: int, body: bytes, *, mqtt5: bool) -> tuple[str, bytes, int, bytes]:

@@ -39,10 +39,10 @@ class OutgoingMessage(msgspec.Struct, frozen=True, gc=False):
     payload: bytes
     retained: bool
     properties: bytes = b""
-    """Its MQTT 5 properties."""
+    """The message's MQTT 5 properties."""
     expires_ms: int = 0
-    """When it expires, on the monotonic clock; 0 if it does not."""
+    """When the message expires, on the monotonic clock; 0 if it does not."""
     is_retained_there: bool = False
-    """Whether the broker retains it although the mesh does not."""
+    """Whether the broker retains the message although the mesh does not."""
     ticket: SendTicket | None = None
     """Marked as done when the message leaves the queue; None if the message is not from the log."""

@@ -57,7 +57,7 @@ class Pace:
         self._second = 0
         """The last second in which the broker accepted a message."""
         self._accepted = self._accepted_before = 0
-        """The messages that it accepted in that second, and in the second before."""
+        """The messages that the broker accepted in that second, and in the second before."""
 
     def is_free(self, now_s: float) -> bool:
         """Return whether a queued message may be sent."""

@@ -136,7 +136,7 @@ class _Expiring(NamedTuple):
     expires_ms: int
     """On the monotonic clock."""
     value: int
-    """The hash of its payload."""
+    """The hash of the value's payload."""
 
 
 class OutwardForwarder:
@@ -195,7 +195,7 @@ class OutwardForwarder:
         self._upgrades = False
         """Whether QoS 0 messages are sent at QoS 1, to find the message on which the broker disconnects."""
         self._upgrades_witnesses = False
-        """Whether they are sent at QoS 1 because that message is found, and their PUBACKs are needed to judge it."""
+        """Whether QoS 0 messages are sent at QoS 1 because their PUBACKs are needed to judge a refused message."""
         self.conflicts: dict[str, None] = {}
         """Topics on which an inbound and an outbound value crossed, so that each side may now have the other's."""
         self.queue = SendQueue(limits)

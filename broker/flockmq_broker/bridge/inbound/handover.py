@@ -1,0 +1,195 @@
+"""Decides which gateway's session at the broker counts, so that a takeover loses none of the broker's messages.
+
+A gateway is *responsible* from the time it becomes active: its session may have messages that no other gateway has, so
+it must not end that session. A gateway that is not responsible ends its session at each connection. As a standby it
+subscribes anew, and holds in memory what it has not seen entering the mesh (`matching.py`).
+
+A gateway gives up its responsibility in one of two ways:
+
+- A standby that held everything at its takeover *relieves* it, once these messages are stored in the mesh. The relief
+  is part of the successor's claims, and names a term, so that it does not apply to a later responsibility.
+- Otherwise it *drains* its session while the other gateway is active: what it does not see in the mesh enters late.
+
+Both ways require that the successor has stored its own responsibility. So in doubt both gateways are responsible, and
+messages may be repeated. Releases up to 0.4.0 relieve nobody, and end their sessions without draining them.
+
+The state is in a file that the caller writes. All times are on the monotonic clock.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from flockmq_broker.bridge.election.claims import SessionClaim
+from flockmq_broker.bridge.inbound.receiver import InwardRole
+from flockmq_broker.bridge.state_files import Responsibility
+from flockmq_broker.mesh.limits import MS
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from flockmq_broker.bridge.client.mqtt_client import Client
+    from flockmq_broker.bridge.election.claims import Claim
+    from flockmq_broker.bridge.inbound.receiver import InwardForwarder
+    from flockmq_broker.bridge.state_files import BridgeStateFile
+
+__all__ = ["SessionHandover"]
+
+CAUGHT_UP_MS: Final = 1_000
+"""A gateway has caught up if no message has waited longer than this for the mesh and its disk. An estimate."""
+PASSED_MS: Final = 2_000
+"""A gateway that has caught up has dealt with what another received this long before its claim: CAUGHT_UP_MS, and as
+much again for the paths from the broker and through the mesh."""
+HELD_MS: Final = 6_000
+"""A standby holds a message for this long before it trusts such a claim. The margin is large, since an error could lose
+the message."""
+DRAINED_MS: Final = 5_000
+"""A session counts as drained if it has had no message that the mesh lacks for this long. The value is an estimate."""
+DRAINED_LATE_MS: Final = 40_000
+"""The time for a broker with neither MQTT 5 nor the bridge bit: nats-server repeats after 30 s what it has sent into a
+lost connection."""
+GAP_NOTE_MS: Final = 86_400_000
+"""How long `flockmq status` names a possible loss if the gateway that has the messages does not return."""
+
+
+class _Cover(NamedTuple):
+    """Records that a standby holds everything that the active gateway has not let into the mesh."""
+
+    term: int | None
+    """The active gateway's term; None if its release has none."""
+    complete_since_ns: int
+    """The cover ends when `CopyMatcher.complete_since_ns` changes."""
+
+
+class _Takeover(NamedTuple):
+    """A takeover whose predecessor may still be responsible."""
+
+    predecessor: str
+    at_ns: int
+    cover: _Cover | None
+    """None if messages may wait in the predecessor's session alone."""
+
+
+class SessionHandover:
+    """One gateway's responsibility for the broker's messages.
+
+    Args:
+        device: This device's id.
+        file: Stores the responsibility.
+        inward: The inward half of the bridge.
+    """
+
+    def __init__(
+        self, device: str, file: BridgeStateFile[Responsibility], inward: InwardForwarder
+    ) -> None:
+        self._device = device
+        self._file = file
+        self._inward = inward
+        self._cover: _Cover | None = None
+        self._takeover: _Takeover | None = None
+
+    def may_end_session(self, others: Mapping[str, Claim]) -> bool:
+        """Return whether the session has nothing that is needed, and accept a relief from the others' claims."""
+        state = self._file.value
+        for device, claim in others.items():
+            if claim.session and claim.session.relieved.get(self._device) == state.term:
+                self._leave_to(device)
+        return bool(self._file.value.left_to)
+
+    def stand_by(self, client: Client, active: str, *, omits_own: bool) -> None:
+        """Begin to hold or to drain the messages of a connection, because the gateway `active` is active."""
+        if not client.session_present:
+            self._leave_to(active)
+        self._inward.stand_by(client, omits_own=omits_own, drains=not self._file.value.left_to)
+
+    def take_over(self, now_ns: int) -> None:
+        """Become responsible. Call it before the inward half is opened."""
+        state, cover = self._file.value, self._cover
+        if not state.left_to:
+            return
+        if cover is not None and cover.complete_since_ns != self._inward.copies.complete_since_ns:
+            cover = None
+        if self._inward.role is not InwardRole.STANDBY:
+            self._inward.copies.forget_expected()  # the session has no subscriptions yet
+        self._takeover = _Takeover(state.left_to, now_ns, cover)
+        self._file.value = Responsibility(state.term + 1)
+
+    def on_disconnected(self) -> None:
+        """Note that the held messages are gone, including those that a takeover has not stored yet."""
+        self._cover = None
+        if self._takeover is not None:
+            self._takeover = self._takeover._replace(cover=None)
+
+    def update(self, now_ns: int) -> None:
+        """Relieve the predecessor once the messages that were held at the takeover are stored."""
+        takeover = self._takeover
+        if takeover is None:
+            return
+        if takeover.cover is None:
+            if now_ns - takeover.at_ns >= GAP_NOTE_MS * MS:
+                self._takeover = None
+        elif self._inward.has_stored(takeover.at_ns):
+            if takeover.cover.term is not None:
+                relieved = {takeover.predecessor: takeover.cover.term}
+                self._file.value = replace(self._file.value, relieved=relieved)
+            self._takeover = None
+
+    def on_claim(self, device: str, claim: Claim, client: Client | None, now_ns: int) -> None:
+        """Act on another gateway's claim. `client` is the present connection, which is closed once it is drained."""
+        session, is_active = claim.session, claim.state == "active"
+        if is_active or (session is not None and not session.is_responsible):
+            self._stop_waiting_for(device, keeps_note=session is None)
+        if is_active and self._file.value.left_to not in {"", device}:
+            self._leave_to(device)
+        if not is_active or client is None or (session is not None and not session.has_caught_up):
+            return
+        inward = self._inward
+        if inward.role is InwardRole.STANDBY:
+            inward.copies.drop_held(now_ns - HELD_MS * MS)
+            since_ns = inward.copies.complete_since_ns
+            if since_ns is not None and since_ns < now_ns - PASSED_MS * MS:
+                self._cover = _Cover(session.term if session else None, since_ns)
+        elif inward.role is InwardRole.DRAINING:
+            inward.admit_before(now_ns - PASSED_MS * MS)
+            if self._is_drained(client, now_ns):
+                self._leave_to(device)
+                client.close("its session is drained, and it reconnects as a standby")
+
+    def claim(self, now_ns: int) -> SessionClaim:
+        """Return what this gateway tells the others. It promises only what a restart would not undo."""
+        state, stored, inward = self._file.value, self._file.stored, self._inward
+        is_stored = state.term == stored.term and not (state.left_to or stored.left_to)
+        is_current = inward.is_live and inward.has_stored(now_ns - CAUGHT_UP_MS * MS)
+        return SessionClaim(
+            term=state.term,
+            is_responsible=not state.left_to,
+            has_caught_up=is_stored and is_current,
+            relieved=state.relieved if is_stored else {},
+            awaits=self.awaited,
+        )
+
+    @property
+    def awaited(self) -> str:
+        """The gateway in whose session alone messages may wait since a takeover; empty if there is none."""
+        takeover = self._takeover
+        return takeover.predecessor if takeover is not None and takeover.cover is None else ""
+
+    def _stop_waiting_for(self, device: str, *, keeps_note: bool) -> None:
+        """Forget a predecessor that reads its session again, or has ended it. An earlier release may have lost it."""
+        if self._takeover is not None and self._takeover.predecessor == device and not keeps_note:
+            self._takeover = None
+        if device in self._file.value.relieved:
+            self._file.value = replace(self._file.value, relieved={})
+
+    def _is_drained(self, client: Client, now_ns: int) -> bool:
+        quiet_ms = DRAINED_MS if self._inward.omits_own else DRAINED_LATE_MS
+        # A broker that has stopped answering pings may have more messages.
+        is_quiet = client.read_until_s * 1e9 - self._inward.admitted_ns >= quiet_ms * MS
+        is_stored = self._inward.has_stored(now_ns - CAUGHT_UP_MS * MS) and not self._file.is_due
+        return is_quiet and is_stored
+
+    def _leave_to(self, device: str) -> None:
+        self._file.value = Responsibility(self._file.value.term, left_to=device)
+        self._cover = None
