@@ -119,6 +119,20 @@ async def test_jobs_reach_a_member_on_the_other_side_of_a_split(shop, is_absent)
     await assert_done_once(shop, red)
 
 
+async def test_jobs_that_were_kept_in_a_split_are_not_repeated_after_it(shop):
+    await shop.boot("ab")
+    blue, red = await shop.worker("a", "blue"), await shop.worker("b", "red")
+    await red.leave()
+    await shop.publish("a", JOBS, RED)
+    await asyncio.sleep(2)
+    shop.cut("b")  # before b reports that it keeps the jobs
+    await asyncio.sleep(4)
+    assert await red.connect("a")
+    await asyncio.sleep(QUIET_S)
+    await shop.heal()
+    await assert_done_once(shop, red, blue)
+
+
 @pytest.mark.parametrize("devices", ["a", "abc"])
 async def test_jobs_that_no_member_may_read_vanish_like_messages_without_subscribers(shop, devices):
     await shop.boot(devices)

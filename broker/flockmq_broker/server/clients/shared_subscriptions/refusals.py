@@ -13,6 +13,7 @@ a member that may read it.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
@@ -33,6 +34,8 @@ REPORT_AFTER_S: Final = 3.0
 """How long other devices may take to claim a message before this device adds a report of its own."""
 DROP_AFTER_S: Final = 10.0
 """How long a message that nobody keeps is held after the last report. The devices that keep it report well before."""
+DROPPED_MAX: Final = 50_000
+"""Maximum ids of dropped messages that are remembered (10 MB), as many as for reports that precede their messages."""
 
 
 class _Refused:
@@ -60,6 +63,7 @@ class RefusedMessages:
         self._refused: dict[MessageId, _Refused] = {}
         self._due: dict[MessageId, Refusal] = {}
         """The reports that this device has yet to send."""
+        self._dropped: OrderedDict[MessageId, None] = OrderedDict()
         self._connected: frozenset[int] = frozenset()
         self._absent: frozenset[int] = frozenset()
         """The hashes of the persistent local members that are connected, and of those that are absent."""
@@ -83,9 +87,20 @@ class RefusedMessages:
         refused.is_unreported = is_own
 
     def remove(self, message_id: MessageId) -> None:
-        """Remove a message that was claimed or is no longer held, if it was refused."""
+        """Forget a message that was claimed, is done or is no longer held."""
+        self._dropped.pop(message_id, None)
         if self._refused.pop(message_id, None) is not None:
             self._due.pop(message_id, None)
+
+    def on_dropped(self, message_id: MessageId) -> None:
+        """Remember that a message was dropped without being done."""
+        self._dropped[message_id] = None
+        if len(self._dropped) > DROPPED_MAX:
+            self._dropped.popitem(last=False)
+
+    def was_dropped(self, message_id: MessageId) -> bool:
+        """Return whether a message was dropped without being done, so that another device's copy is welcome."""
+        return message_id in self._dropped
 
     def on_report(self, message_id: MessageId, device: str, report: Refusal, now_s: float) -> None:
         """Apply a device's report about a refused message. The device may be this one."""

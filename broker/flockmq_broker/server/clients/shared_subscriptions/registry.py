@@ -43,7 +43,6 @@ from flockmq_broker.server.clients.shared_subscriptions.notice import (
     MessageIds,
     MessageSource,
     MovedMessage,
-    Refusal,
     ShareNotice,
 )
 from flockmq_broker.server.clients.shared_subscriptions.partitioning import Divisions
@@ -446,34 +445,22 @@ class SharedSubscriptions:
             group.on_done(message_id)
         for group, message_id in self._reported(notice.taken):
             group.on_taken(message_id, device, notice.clock)
-        is_stale = notice.clock < self._lost.get(device, 0)
-        if notice.refusal is not None:
-            self._on_refusal(notice, notice.refusal, device, is_stale=is_stale)
-            return
-        if notice.taken and is_stale:
-            return  # other devices have since taken over these messages
+        if notice.taken and notice.clock < self._lost.get(device, 0):
+            return  # stale: other devices have since taken over these messages
         given = set(self._reported(notice.given.get(self._device, {})))
         for moved in notice.moved:
             self._on_moved(moved, given)
         for new_owner, message_ids in notice.given.items():
             for group, message_id in self._reported(message_ids):
-                group.on_given(message_id, new_owner, notice.clock)
+                if notice.refusal is None:
+                    group.on_given(message_id, new_owner, notice.clock)
+                else:
+                    group.on_refused(message_id, device, notice.refusal)
         if notice.asks:
             self._expect_answers()
             if self._groups:
                 self._changed = True
                 self._tick_soon()
-
-    def _on_refusal(
-        self, notice: ShareNotice, report: Refusal, device: str, *, is_stale: bool
-    ) -> None:
-        """Apply a report about refused messages. The copies in a stale report may have been done here meanwhile."""
-        refused = self._reported(notice.given.get(ANYBODY, {}))
-        given = set() if is_stale else set(refused)
-        for moved in notice.moved:
-            self._on_moved(moved, given)
-        for group, message_id in refused:
-            group.on_refused(message_id, device, report)
 
     def _set_members(self, device: str, members: dict[str, DeviceMembers], due_s: float) -> None:
         _, former = self._others.get(device, (0.0, {}))

@@ -293,7 +293,8 @@ class SharedSubscription:
         A timestamp ahead of `now` does not prove that, since its origin's clock is wrong. A message that `is_given` to
         this device is always accepted, since no other device would hand it out.
         """
-        if is_given or not self._complete_since <= message.message_id[1] <= now + LEAD:
+        is_finished = self._complete_since <= message.message_id[1] <= now + LEAD
+        if is_given or not is_finished or self.refused.was_dropped(message.message_id):
             self.offer(message, late=True)
 
     @property
@@ -507,11 +508,11 @@ class SharedSubscription:
 
     def _forget(self, message_id: MessageId) -> bool:
         """Drop a message. Returns False if it is not held."""
+        self.refused.remove(message_id)
         message = self._held.pop(message_id, None)
         if message is None:
             return False
         self._count(message, -1)
-        self.refused.remove(message_id)
         self._unclaimed.pop(message_id, None)
         if message.serial:
             self._journal.record("done", self.stored_as, message.serial)
@@ -703,6 +704,7 @@ class SharedSubscription:
             if message.was_accepted:
                 self.unreadable.append(message)
             self._forget(message.message_id)
+            self.refused.on_dropped(message.message_id)
         else:
             message.check_s = 0.0
         return True
