@@ -133,6 +133,20 @@ async def test_jobs_that_were_kept_in_a_split_are_not_repeated_after_it(shop):
     await assert_done_once(shop, red, blue)
 
 
+async def test_member_that_joins_during_a_split_does_not_repeat_what_was_done_before(shop):
+    await shop.boot("abc")
+    await shop.worker("a", "blue")
+    red = await shop.worker("b", "red")
+    await asyncio.sleep(2)
+    await shop.publish("a", JOBS, RED)
+    shop.cut("a")  # before a reports its share of the jobs, with copies of them
+    await asyncio.sleep(QUIET_S)
+    await shop.boot("d")
+    late = await shop.worker("d", "red", name="late")
+    await shop.heal()
+    await assert_done_once(shop, red, late)
+
+
 @pytest.mark.parametrize("devices", ["a", "abc"])
 async def test_jobs_that_no_member_may_read_vanish_like_messages_without_subscribers(shop, devices):
     await shop.boot(devices)

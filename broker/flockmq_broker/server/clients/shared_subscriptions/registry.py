@@ -641,6 +641,7 @@ class SharedSubscriptions:
         if not self._notify(notice, 1):
             return False
         for message in batch:
+            message.was_copied = True
             group.on_refused(message.message_id, self._device, report)
         return True
 
@@ -671,6 +672,7 @@ class SharedSubscriptions:
         if not moved or self._notify(ShareNotice(moved=moved), 1):
             for message in batch:
                 message.arrived = since  # only devices that join even later get it again
+                message.was_copied = True
 
     def _wind_up(self, key: str, group: SharedSubscription) -> None:
         """Hand over the messages of a subscription without local members, and then remove the subscription."""

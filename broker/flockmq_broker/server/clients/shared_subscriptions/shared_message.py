@@ -45,6 +45,7 @@ class SharedMessage:
         "serial",
         "topic_field",
         "was_accepted",
+        "was_copied",
     )
 
     def __init__(
@@ -70,6 +71,7 @@ class SharedMessage:
         self.reported = 0  # the hybrid clock at which this device last claimed it
         self.attempt = 0  # the number of devices that were chosen and failed to hand it out
         self.was_accepted = False  # whether it has waited for a member, or was sent to one
+        self.was_copied = False  # whether this device has sent a copy without claiming it
         self.held_s = 0.0  # the monotonic time since which this device holds it
         self.check_s = 0.0  # when to check it again; 0: not planned
         self.serial = 0  # journal serial; 0: not stored

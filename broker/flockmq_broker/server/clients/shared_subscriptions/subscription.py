@@ -521,8 +521,16 @@ class SharedSubscription:
     # The other devices.
 
     def on_done(self, message_id: MessageId) -> None:
-        """Drop a message that a member of another device has acknowledged."""
-        self._end(message_id)
+        """Drop a message that a member of another device has acknowledged.
+
+        If this device has sent a copy, it repeats the report. After a partition, the copy may reach a device that has
+        joined too late for the first report.
+        """
+        message = self._held.get(message_id)
+        if message is not None and message.was_copied:
+            self._finish(message)
+        else:
+            self._end(message_id)
 
     def on_taken(self, message_id: MessageId, device: str, clock: int) -> None:
         """Apply another device's claim of a message, made at `clock`, unless a later claim wins."""
