@@ -140,7 +140,7 @@ class TopicAccess:
         return self.receive_decision(topic_field, following) or False
 
     def receive_decision(self, topic_field: bytes, following: Iterable[bytes]) -> bool | None:
-        """Do the same as `may_receive`, but return None if the decision is not cached."""
+        """Return whether the client may receive a message, as `may_receive` does; None while the plugins decide."""
         topic = topic_field[2:].decode()
         decision = self._known(RECEIVE, topic)
         if decision is None and self._asking is None:

@@ -243,6 +243,22 @@ async def test_member_of_a_shared_subscription_gets_only_allowed_topics() -> Non
         assert {(await boss.publish())[1] for _ in range(3)} == {"t/0", "t/1", "t/2"}
 
 
+async def test_jobs_that_a_plugin_denies_to_one_member_wait_for_an_absent_one() -> None:
+    filters, topics = ("$share/g/#", 1), [f"secret/{number}" for number in range(10)]
+    async with running(plugins={HERE + "Secrets": {}}) as node, client(node, "one") as one:
+        await one.subscribe(*filters)
+        async with client(node, "boss", username="boss", clean=False) as boss:
+            await boss.subscribe(*filters)
+        await until(lambda: node.broker.router.connected == 1, "the end of its connection")
+        for topic in topics:
+            node.broker.route(topic, b"x", 1)
+        (group,) = node.broker.shares._groups.values()
+        await until(lambda: len(group.refused.messages()) == len(topics), "the refusals")
+        async with client(node, "boss", username="boss", clean=False) as boss:
+            assert {(await boss.publish())[1] for _ in topics} == set(topics)
+        assert await one.messages() == []
+
+
 async def test_number_of_kept_decisions_is_limited() -> None:
     limits = Limits(topic_decisions_max=4)
     async with (

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 __all__ = ["LEAD", "STEPS_MAX", "MemberHistory", "MemberRing", "MessageId", "next_steps"]
 
 MessageId = tuple[str, int]
-"""Origin and hybrid clock of a message."""
+"""The id of a message: its origin and its hybrid clock."""
 
 STEPS_MAX: Final = 16
 MEMBERS_MAX: Final = 1_024
@@ -71,7 +71,7 @@ class MemberRing:
         self._ring: list[tuple[int, str, int]] = []
         """The sorted hash ring: position, device, and the member's index on that device."""
         self._first = 0
-        """Hybrid clock since which there have been members."""
+        """The hybrid clock since which the subscription has had members."""
 
     def __len__(self) -> int:
         """Return the number of devices with members."""

@@ -1,4 +1,4 @@
-"""A program of this process as a member of a shared subscription, beside the MQTT clients."""
+"""Makes a program of this process a member of a shared subscription, beside the MQTT clients."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class ProgramMember:
     def __init__(self, deliver: Callable[[SharedMessage, CompletionCallback | None], None]) -> None:
         self.deliver = deliver
         self.hand_out: Callable[[], None] = lambda: None
-        """Hands out waiting messages. Set by the shared subscription."""
+        """The function that hands out waiting messages. The shared subscription sets it."""
         self.takes_shared = False
         """Whether the program has requested another message."""
 

@@ -64,6 +64,7 @@ class RefusedMessages:
         self._due: dict[MessageId, Refusal] = {}
         """The reports that this device has yet to send."""
         self._dropped: OrderedDict[MessageId, None] = OrderedDict()
+        """The messages that were dropped without being done, oldest first."""
         self._connected: frozenset[int] = frozenset()
         self._absent: frozenset[int] = frozenset()
         """The hashes of the persistent local members that are connected, and of those that are absent."""
@@ -169,8 +170,8 @@ class RefusedMessages:
         return bool(self._due)
 
     @property
-    def is_needed_here(self) -> bool:
-        """Whether other devices rely on this one: it has yet to report a message, or that it keeps one no longer."""
+    def owes_reports(self) -> bool:
+        """Whether this device still owes a first report of a message, or is still known as the keeper of one."""
         return any(
             (each.is_unreported and not each.message.is_local) or self._device in each.keepers
             for each in self._refused.values()

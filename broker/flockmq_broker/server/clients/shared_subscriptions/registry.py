@@ -86,7 +86,7 @@ ANSWER_S: Final = 2.0
 """How long a device may take to answer. The answer may overtake the request, so the next announcement is accepted too.
 """
 ANSWER_0_3_S: Final = 3.0
-"""Replaces ANSWER_S for releases up to 0.3.0, which announce their members every 2 s."""
+"""How long a device of a release up to 0.3.0 may take to answer, since it announces its members every 2 s."""
 REPORT_S: Final = 0.02
 """Minimum interval between completion reports, which keeps them below 1 % of the CPU time."""
 SETTLE_S: Final = 0.5
@@ -193,7 +193,7 @@ class SharedSubscriptions:
     # Members.
 
     def subscribe(self, session: Session | ProgramMember, name: str, options: int) -> None:
-        """Add a member. The subscription's name must be valid."""
+        """Add a member to the shared subscription with this valid name."""
         key = _key(name)
         group = self._groups.get(key) or self._open(key, name)
         self._left_s.pop(key, None)
@@ -251,7 +251,7 @@ class SharedSubscriptions:
             self._others[device] = min(due_s, now_s + answer_s), members
 
     def unsubscribe(self, session: Session | ProgramMember, name: str) -> None:
-        """Remove a member."""
+        """Remove a member from the shared subscription with this name."""
         key = _key(name)
         group = self._groups.get(key)
         if group is None or session not in group.sessions:
@@ -429,7 +429,7 @@ class SharedSubscriptions:
                 timer.cancel()
 
     def on_notice(self, notice: ShareNotice, device: str) -> None:
-        """Handle a notice of a device; this one receives its own, too."""
+        """Handle a device's notice about shared subscriptions. This device receives its own notices, too."""
         if device == self._device:
             return
         if notice.members is not None:
@@ -452,9 +452,9 @@ class SharedSubscriptions:
             self._on_moved(moved, given)
         for new_owner, message_ids in notice.given.items():
             for group, message_id in self._reported(message_ids):
-                if notice.refusal is None:
+                if new_owner != ANYBODY:
                     group.on_given(message_id, new_owner, notice.clock)
-                else:
+                elif notice.refusal is not None:
                     group.on_refused(message_id, device, notice.refusal)
         if notice.asks:
             self._expect_answers()
@@ -684,7 +684,7 @@ class SharedSubscriptions:
         left_s = time.monotonic() - self._left_s[key]
         holders = [members[key][0] for _, members in self._others.values() if key in members]
         if holders and not group.is_empty:
-            if left_s < LATE_S or group.refused.is_needed_here:  # reports may be on the way
+            if left_s < LATE_S or group.refused.owes_reports:  # reports may be on the way
                 return
             moved = group.only_here(min(holders), MOVED_BYTES_MAX)
             if moved and moved[0].size_bytes > MOVABLE_BYTES_MAX:

@@ -26,7 +26,7 @@ _CLOCK_BYTES: Final = 8
 
 
 class SharedMessage:
-    """One message, with the device that hands it out."""
+    """One message of a shared subscription, with the device that is responsible for handing it out."""
 
     __slots__ = (
         "arrived",
@@ -80,12 +80,12 @@ class SharedMessage:
 
     @property
     def qos(self) -> int:
-        """The QoS that it was published with."""
+        """The QoS with which the message was published."""
         return self.flags >> 1 & 3
 
     @property
     def size_bytes(self) -> int:
-        """The size that counts towards the limits."""
+        """The size of the message, as it counts towards the limits."""
         return len(self.topic_field) + len(self.payload) + len(self.passed_on)
 
     def stored(self) -> tuple[int, bytes, bytes]:
@@ -98,7 +98,7 @@ class SharedMessage:
 
     @classmethod
     def restored(cls, stored: StoredMessage) -> SharedMessage:
-        """Return a message as it was stored."""
+        """Return the message that was stored in this form."""
         content = stored.payload
         end = 1 + content[0]
         message_id = (

@@ -76,13 +76,13 @@ MOVED_MAX: Final = 500
 CLAIMED_MAX: Final = 1_000
 """Maximum messages claimed in one batch, which takes 2 ms."""
 HOLDERS_MAX: Final = 1_024
-"""Other holders that are remembered. A forgotten one is only sent the backlog again. The value is an estimate."""
+"""Maximum holders that are remembered. A forgotten device only gets the backlog again. The value is an estimate."""
 EARLY_MAX: Final = 50_000
 """Maximum reports about messages that have not arrived (10 MB). After a partition, this many reports can be repaired
 before their messages."""
 
 _DONE: Final = (0, "")
-"""Stands for a completion report in `_early`, in place of the clock and device of a claim."""
+"""The entry that stands for a completion report in `_early`, in place of the clock and device of a claim."""
 
 
 class HeldTotal:
@@ -93,7 +93,7 @@ class HeldTotal:
 
 
 class SharedSubscription:
-    """One shared subscription.
+    """Hands out the messages of one shared subscription to this device's members, and holds the unfinished ones.
 
     Args:
         device: This device.
@@ -293,8 +293,8 @@ class SharedSubscription:
         A timestamp ahead of `now` does not prove that, since its origin's clock is wrong. A message that `is_given` to
         this device is always accepted, since no other device would hand it out.
         """
-        is_finished = self._complete_since <= message.message_id[1] <= now + LEAD
-        if is_given or not is_finished or self.refused.was_dropped(message.message_id):
+        has_had = self._complete_since <= message.message_id[1] <= now + LEAD
+        if is_given or not has_had or self.refused.was_dropped(message.message_id):
             self.offer(message, late=True)
 
     @property
@@ -340,7 +340,7 @@ class SharedSubscription:
             ]
 
     def _count(self, message: SharedMessage, sign: int) -> None:
-        """Add a message (1), or account for one that was removed (-1)."""
+        """Hold and count a message if `sign` is 1, or subtract a removed one from the totals if it is -1."""
         if sign > 0:
             self._held[message.message_id] = message
         self.size_bytes += sign * message.size_bytes
@@ -357,7 +357,7 @@ class SharedSubscription:
 
     @property
     def stored_as(self) -> str:
-        """The name under which its messages are stored among the sessions. No client id begins with NUL."""
+        """The session name under which the subscription's messages are stored. No client id begins with NUL."""
         return f"\0{self.name}"
 
     def _check_at(self, message: SharedMessage, at_s: float) -> None:
@@ -552,7 +552,7 @@ class SharedSubscription:
             message.is_offered = False
 
     def on_refused(self, message_id: MessageId, device: str, report: Refusal) -> None:
-        """Apply a device's report that its members may not read a message, unless another device has claimed that."""
+        """Apply a device's report that its members may not read a message, unless another device has claimed it."""
         message = self._held.get(message_id)
         if message is None:
             if self._early.get(message_id, (0, device))[1] == device:
@@ -735,12 +735,12 @@ class SharedSubscription:
 
     @property
     def is_empty(self) -> bool:
-        """Whether there is nothing left to hold or report."""
+        """Whether the subscription has no message left to hold or report."""
         return not self._held and not self.done
 
     @property
     def unfinished(self) -> int:
-        """The number of messages that are held."""
+        """The number of messages that the subscription holds."""
         return len(self._held)
 
     @property
@@ -772,7 +772,10 @@ class SharedSubscription:
 def _may_read(
     member: Session | ProgramMember, message: SharedMessage, following: Iterable[SharedMessage]
 ) -> bool | None:
-    """Return whether a connected member may read a message; None while plugins decide about it and the `following`."""
+    """Return whether a connected member may read a message.
+
+    Returns None while topic-access plugins decide about this message, and about the first few `following` ones.
+    """
     access = member.access
     if access is None:
         return True

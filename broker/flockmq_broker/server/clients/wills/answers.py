@@ -15,14 +15,14 @@ from flockmq_broker.server.clients.wills.client_notice import ClientNotice
 from flockmq_broker.server.clients.wills.will import HeldWill
 
 FOR_GOOD: Final = 0
-"""Replaces the query's id if the client has connected since it was last heard on the connection that left the will."""
+"""The query id of an answer that holds on every device, since the client has connected after it was last heard."""
 
 
 class Answers:
-    """The answers in one notice.
+    """The answers to will queries in one notice.
 
     Args:
-        notice: The notice.
+        notice: A notice that reports clients as connected.
         late_s: The age of the notice by its sender's clock if it came by repair; otherwise None.
     """
 

@@ -42,7 +42,7 @@ _OPEN_MAX: Final = 8 * QUESTION_WILLS_MAX
 _CONNECTS_MAX: Final = 4_096
 """Maximum clients whose last connect is remembered (0.7 MB): eight times as many as can be connected."""
 _UNKNOWN: Final = LostConnection(0, 0, None)
-"""Stands for the lost connection in a query of release 0.4.0 or earlier."""
+"""The lost connection that is assumed for a query of release 0.4.0 or earlier."""
 
 
 class _Query(NamedTuple):

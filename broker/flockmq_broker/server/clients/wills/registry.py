@@ -91,13 +91,13 @@ class Wills:
         self._to_ask: list[HeldWill] = []
         self._asked: dict[str, int] = {}  # the ids of the queries about due wills, by session
         self.on_change: Callable[[str, HeldWill | None], None] = lambda *_: None
-        """Called with the key and will of each local client, and with None once that will is published or discarded."""
+        """The callback for each local client's key and will. The will is None once it is published or discarded."""
         self.on_found: Callable[[Answers], None] = lambda _: None
-        """Called with the answers in each notice that reports clients as connected."""
+        """The callback for the answers in each notice that reports clients as connected."""
         self.on_resumed: Callable[[str, str], None] = lambda *_: None
-        """Called with the former device and the name of each session that has continued from its replica."""
+        """The callback for the former device and the name of each session that has continued from its replica."""
         self.has_met_others = False
-        """Whether there has been a link since the start."""
+        """Whether this device has had a link since its start."""
         self._replaced_values = ReplacedValues(ingress, self._is_connected)
         self._sessions = sessions
         self._queries = WillQueries(
@@ -497,7 +497,7 @@ class Wills:
     # Storage.
 
     def restore(self, stored: StoredSession) -> None:
-        """Restore a will as it was stored."""
+        """Restore the will of a stored pseudo-session. The will is due unless its client returns."""
         for held in read_stored(stored):
             numbered = held if held.number else self._with_id(held)
             self._due[held.session] = numbered._replace(heard_s=time.monotonic())
