@@ -596,10 +596,14 @@ class Connection(ByteStream):
         self._writes.touch(session)
 
     def _on_pubcomp(self, session: Session, body: bytes) -> None:
-        if session.on_acknowledgement(
-            packets.PUBCOMP, client_packets.read_acknowledgement(body, mqtt5=session.mqtt5)[0]
-        ):
+        packet_id = client_packets.read_acknowledgement(body, mqtt5=session.mqtt5)[0]
+        was_full = not session.window.has_room
+        if session.on_acknowledgement(packets.PUBCOMP, packet_id):
             self._writes.touch(session)
+        elif (
+            was_full
+        ):  # a work queue is done with a QoS 2 job once it is sent, so it does not notice the room
+            self._router.shares.hand_out()
 
     def _on_pubrel(self, session: Session, body: bytes) -> None:
         session.replies.release(client_packets.read_acknowledgement(body, mqtt5=session.mqtt5)[0])

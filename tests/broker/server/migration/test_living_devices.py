@@ -458,3 +458,18 @@ async def test_device_that_catches_up_after_its_start_waits_for_the_directory(si
     for end in ends:
         end()
     assert await client.connect(device)
+
+
+@pytest.mark.interpreted
+@pytest.mark.virtual_time
+async def test_device_that_is_stopping_takes_no_session(site):
+    """It would offer that session to nobody, so the client would find an older one, or none."""
+    await site.boot("abc")
+    client = await site.subscribed("a")
+    await client.leave()
+    device = site.other_than("a", site.keeper_of("a"))
+    site[device]._moving.holder.is_leaving = True
+    with pytest.raises(Refusal):
+        await client.connect(device)
+    await asyncio.sleep(1)
+    assert site.holders() == ["a"]

@@ -163,3 +163,14 @@ async def test_abandoned_session_makes_room_for_the_filters_of_one_that_arrives(
     router.limits = replace(router.limits, subscriptions_max=3)
     assert await client.connect("b")
     assert site.holders("abandoned") == []
+
+
+@pytest.mark.interpreted
+async def test_worker_at_qos_2_gets_its_next_job_as_soon_as_its_window_has_room(site):
+    await site.boot("a")
+    router = site["a"].clients.router
+    router.limits = replace(router.limits, inflight_messages_max=1)
+    worker = await site.subscribed("a", 2, "$share/g/t")
+    await site.publish("a", numbers(0, 20), qos=2)
+    await asyncio.sleep(0.4)
+    assert worker.got == numbers(0, 20)

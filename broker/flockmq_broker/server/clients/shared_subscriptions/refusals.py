@@ -76,7 +76,7 @@ class RefusedMessages:
     def set_members(self, members: Iterable[Session | ProgramMember]) -> None:
         """Record which local members are connected."""
         hashes = [
-            (_hash(each.client_id), each.output is None) for each in members if not each.clean
+            (text_hash(each.client_id), each.output is None) for each in members if not each.clean
         ]
         self._connected = frozenset(each for each, is_absent in hashes if not is_absent)
         self._absent = frozenset(each for each, is_absent in hashes if is_absent)
@@ -176,13 +176,6 @@ class RefusedMessages:
             (each.is_unreported and not each.message.is_local) or self._device in each.keepers
             for each in self._refused.values()
         )
-
-
-def _hash(name: str) -> int:
-    """Return the hash of a member's session name. The member that stands in for a replica is "of NAME at DEVICE"."""
-    if name.startswith("of "):
-        name = name.removeprefix("of ").rpartition(" at ")[0] or name
-    return text_hash(name)
 
 
 # The following two functions are cached so that the messages of one report share their sets.

@@ -102,7 +102,7 @@ class SessionReplica:
         self._checkpoints = Checkpoints()
         self._tap = FilterTap(host.router, filters, self._collect)
         self._member = Session(
-            record.title, host.router.limits, host.router.counters, host.router.journal
+            record.name, host.router.limits, host.router.counters, host.router.journal
         )
         """Stands in for the session as an absent member of its shared subscriptions, so that these keep their jobs."""
         self._share(filters)

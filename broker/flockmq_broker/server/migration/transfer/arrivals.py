@@ -155,6 +155,8 @@ class Arrivals:
         try:
             if source.device != host.device:
                 await host.saved()
+                if self._owner.is_leaving:
+                    raise MigrationError("this device is stopping")
             is_ready = not session.is_removed and session.output is None
         finally:
             if not is_ready:
