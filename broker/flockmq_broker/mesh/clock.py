@@ -166,11 +166,12 @@ class HybridClock:
         behind_ms = self._set_offset(offset_ms, now_ns)
         return behind_ms if lagged else 0
 
-    def resume(self, now_ns: int, *, rebooted: bool = False) -> int:
+    def resume(self, now_ns: int, *, rebooted: bool = False, slept_ms: int = 0) -> int:
         """Resume the clock after a start, and return by how many ms it has stepped forward since the last stamp.
 
         Call `set_wall_clock` first. `rebooted` says that the machine is known to have been restarted. The time for
         which it was off counts as a step only if the clock may have lagged before, since the time is then unknown.
+        `slept_ms` is how long the machine was suspended meanwhile, which is no step.
         """
         now_ms, bound_ms = now_ns // MS, wall_ms_of(self.bound)
         stored, wall_offset_ms = self._stored_offset, self._wall_offset_ms
@@ -195,7 +196,7 @@ class HybridClock:
             # Stamps just above the bound may already have been issued.
             self._last += BOUND_SLACK_MS << LOGICAL_BITS
         if stored and is_same_boot and not rebooted:
-            step_ms = self._offset_ms - stored.offset_ms
+            step_ms = self._offset_ms - stored.offset_ms - slept_ms
         else:
             self.lagged_before = stored is not None and stored.since > 0
             step_ms = self._offset_ms - bound_ms if self.lagged_before else 0

@@ -1,10 +1,11 @@
-"""Keeps a forward step of the clock from shortening the lifetime of messages.
+"""Keeps a step of the clock from changing the lifetime of messages.
 
 In memory, lifetimes end on the monotonic clock. But stamps decide in two places: a restart computes the remaining
 lifetime from stored stamps, and receivers compare a bundle's stamp with its origin's newest (`origin_clocks.py`). So
-after a step, the device's own bundles that expire get new headers, and all stored expiry times move with the clock.
+all stored expiry times move with the clock, and after a forward step the device's own bundles get new headers.
 
-A backward step needs no correction: after a restart, a message then expires later, but within its lifetime.
+After a backward step, own bundles keep their stamps, since a receiver would take lower ones for replays. A restart may
+then renew their lifetime.
 """
 
 from __future__ import annotations
@@ -23,9 +24,11 @@ __all__ = ["follow_step"]
 
 
 def follow_step(state: MeshState, step_ms: int, now_ns: int, first: int = 0) -> None:
-    """Apply a forward step that the clock has just made. Own bundles with stamps below `first` keep their stamps."""
+    """Apply a step that the clock has just made. Own bundles with stamps below `first` keep their stamps."""
     step = step_ms << LOGICAL_BITS
     state.changes.postpone_expiries(step)
+    if step < 0:
+        return
     last = state.clock.read(now_ns) - step
     bundles = [flight.stored for flight in state.flights.in_flight() if flight.stored is not None]
     for lane in range(KEPT, 2 * PRIORITIES, 2):

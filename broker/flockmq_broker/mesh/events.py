@@ -218,10 +218,10 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     retained_expiries: dict[str, int] = {}
     """By topic: when the retained value expires, as a stamp of this device. A new value deletes the old expiry."""
     postponed: int = 0
-    """The step to add to the expiry stamps of retained values and relayed bundles that are already stored."""
+    """The step to add to the stored expiry stamps of retained values and relayed bundles; negative for a step back."""
 
     def postpone_expiries(self, step: int) -> None:
-        """Move all stored expiry stamps, and those in these changes, by a forward step of the clock."""
+        """Move all stored expiry stamps, and those in these changes, by a step of the clock."""
         self.postponed += step
         self.retained_expiries = {topic: at + step for topic, at in self.retained_expiries.items()}
         self.relayed = [
@@ -334,6 +334,8 @@ class RestoredState:
     """By topic: the stamp at which the retained value expires. Releases up to 0.4.0 stored none."""
     rebooted: bool = False
     """Whether the machine, and not only the process, is known to have been restarted."""
+    slept_ms: int = 0
+    """How long the machine was suspended since the clock's offset was stored."""
 
 
 class MeshFullError(Exception):

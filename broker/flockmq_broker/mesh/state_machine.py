@@ -163,7 +163,7 @@ class Mesh:
             wall_ms, now_ns, synchronised=synchronised, slept_ms=slept_ms
         )
         step_ms = -clock.ahead_ms(before, now_ns) - slept_ms
-        if step_ms > CLOCK_STEP_MS and not behind_ms:
+        if abs(step_ms) > CLOCK_STEP_MS and not behind_ms:
             follow_step(self._state, step_ms, now_ns)
         if slept_ms:
             self.retained.pass_time(slept_ms)

@@ -18,7 +18,7 @@ class Mesh:
 @pytest.mark.virtual_time
 async def test_suspension_is_reported_once(monkeypatch):
     suspended_ms = iter([0, 0, 9_000, 9_000])
-    monkeypatch.setattr(wall_clock, "_suspended_ms", lambda: next(suspended_ms))
+    monkeypatch.setattr(wall_clock, "suspended_ms", lambda: next(suspended_ms))
     mesh, readings = Mesh(), []
     task = asyncio.create_task(wall_clock.keep_wall_clock(mesh, lambda: readings.append(1)))
     await asyncio.sleep(3.5)

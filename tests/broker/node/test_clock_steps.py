@@ -1,4 +1,4 @@
-"""A step of the wall clock ends no stored message before its time, wherever the message waits."""
+"""A step of the wall clock changes the lifetime of no stored message, wherever the message waits."""
 
 import asyncio
 import time
@@ -35,16 +35,24 @@ class Machine:
 
     def __init__(self, monkeypatch, folder):
         self._folder, self._boots, self._booted_ns = folder, 0, 0
+        self._slept_ns = 0
         self.skew_s, self.is_synchronised = 0, True
         wall_ns, steady_ns = time.time_ns, time.monotonic_ns
         monkeypatch.setattr(time, "time_ns", lambda: wall_ns() + self.skew_s * 10**9)
         monkeypatch.setattr(time, "monotonic_ns", lambda: steady_ns() - self._booted_ns)
-        monkeypatch.setattr(time, "clock_gettime_ns", lambda _: time.monotonic_ns())
+        monkeypatch.setattr(time, "clock_gettime_ns", self._read_clock)
         monkeypatch.setattr(wall_clock, "is_synchronised", lambda: self.is_synchronised)
         monkeypatch.setattr(wall_clock, "machine_boot", lambda: f"boot {self._boots}")
 
+    def _read_clock(self, clock):
+        return time.monotonic_ns() + (0 if clock == time.CLOCK_MONOTONIC else self._slept_ns)
+
+    def suspend(self, seconds):
+        self.skew_s += seconds
+        self._slept_ns += seconds * 10**9
+
     def reboot(self, uptime_s=UPTIME_S):
-        self._boots += 1
+        self._boots, self._slept_ns = self._boots + 1, 0
         self._booted_ns += time.monotonic_ns() - uptime_s * 10**9
 
     async def start(self, name="a"):
@@ -82,15 +90,15 @@ class Machine:
                 for each in state.log.all()
                 if each.header.lifetime_ms
             }
-            ((flags, *_),) = node.clients.router.sessions["away"].queue.messages
-            (entry,) = (await node.clients.log.readers[ReaderKind.CLIENT, "away"].read(0)).entries
+            queued = node.clients.router.sessions["away"].queue.messages
+            logged = (await node.clients.log.readers[ReaderKind.CLIENT, "away"].read(0)).entries
             retained_ms = ((state.retained.expires_ns("t") or 0) - now_ns) // 10**6
             found = (
-                bundles["a"],
-                bundles["b"],
+                bundles.get("a", 0),
+                bundles.get("b", 0),
                 retained_ms,
-                left_ms(flags),
-                expiry_ms(entry.properties),
+                sum(left_ms(flags) for flags, *_ in queued),
+                sum(expiry_ms(entry.properties) for entry in logged),
             )
         finally:
             await node.stop()
@@ -156,6 +164,51 @@ async def test_time_while_the_machine_was_off_does_not_count_if_its_clock_lagged
         machine.reboot()
         for _ in range(2):
             assert await machine.lifetimes_s() == about(LIFETIME_S - UPTIME_S)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("step_s", [0, HOUR_S])
+async def test_suspension_while_no_process_runs_counts_as_time(tmp_path, step_s):
+    with machine_in(tmp_path) as machine:
+        machine.suspend(DAY_S)
+        await (await machine.start_with_messages()).stop()
+        machine.skew_s += step_s
+        for passed_s in (200, 400):
+            machine.suspend(200)
+            assert await machine.lifetimes_s() == about(LIFETIME_S - passed_s)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("passed_s", [200, 2 * LIFETIME_S])
+@pytest.mark.parametrize("step_s", [40, 365 * DAY_S])
+async def test_step_that_is_taken_back_renews_no_stored_expiry_time(tmp_path, step_s, passed_s):
+    with machine_in(tmp_path) as machine:
+        node = await machine.start_with_messages()
+        for machine.skew_s in (step_s, 0):
+            await asyncio.sleep(10)
+        await node.stop()
+        await asyncio.sleep(passed_s - 20)
+        lifetimes_s, left_s = await machine.lifetimes_s(), max(0, LIFETIME_S - passed_s)
+        assert lifetimes_s["own bundle"] >= left_s  # it keeps its later stamp
+        assert lifetimes_s | {"own bundle": left_s} == about(left_s)
+
+
+@pytest.mark.virtual_time
+async def test_time_while_the_machine_was_off_counts_with_a_real_time_clock_alone(tmp_path):
+    """The first reboot is so quick that the clock seems to have stood still, and nothing synchronises it."""
+    with machine_in(tmp_path) as machine:
+        machine.is_synchronised = False
+        await asyncio.sleep(100)
+        node = await machine.start()
+        node.publish_nowait("own", b"x", qos=1)
+        await asyncio.sleep(1)
+        await node.stop()
+        await asyncio.sleep(40)
+        machine.reboot()
+        await (await machine.start_with_messages()).stop()
+        machine.skew_s = 7 * DAY_S
+        machine.reboot()
+        assert await machine.lifetimes_s() == about(0)
 
 
 def test_step_does_not_change_the_delay_of_a_stored_will():

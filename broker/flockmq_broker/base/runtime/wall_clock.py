@@ -21,7 +21,14 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.state_machine import Mesh
 
-__all__ = ["is_synchronised", "keep_wall_clock", "machine_boot", "set_wall_clock", "wall_ms"]
+__all__ = [
+    "is_synchronised",
+    "keep_wall_clock",
+    "machine_boot",
+    "set_wall_clock",
+    "suspended_ms",
+    "wall_ms",
+]
 
 _READ_INTERVAL_S = 1.0
 """How often the wall clock is read; for hybrid clocks only milliseconds matter."""
@@ -56,7 +63,7 @@ def machine_boot() -> str:
         return ""
 
 
-def _suspended_ms() -> int:
+def suspended_ms() -> int:
     """Return how long the machine was suspended since it booted."""
     since_boot = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
     return (time.clock_gettime_ns(since_boot) - time.monotonic_ns()) // 1_000_000
@@ -71,10 +78,10 @@ def set_wall_clock(mesh: Mesh, slept_ms: int = 0) -> None:
 
 async def keep_wall_clock(mesh: Mesh, on_read: Callable[[], None]) -> None:
     """Pass the wall clock to a mesh regularly, until cancelled. `on_read` is called each time."""
-    before_ms = _suspended_ms()
+    before_ms = suspended_ms()
     while True:
         await asyncio.sleep(_READ_INTERVAL_S)
-        suspended_ms = _suspended_ms()
-        set_wall_clock(mesh, max(0, suspended_ms - before_ms))
-        before_ms = suspended_ms
+        total_ms = suspended_ms()
+        set_wall_clock(mesh, max(0, total_ms - before_ms))
+        before_ms = total_ms
         on_read()

@@ -38,7 +38,7 @@ __all__ = ["HistoryLoader", "restore"]
 
 def restore(state: MeshState, guard: BundleGuard, restored: RestoredState, now_ns: int) -> None:
     """Fill a new mesh with the stored state, and resume its clock."""
-    step_ms = state.clock.resume(now_ns, rebooted=restored.rebooted)
+    step_ms = state.clock.resume(now_ns, rebooted=restored.rebooted, slept_ms=restored.slept_ms)
     for stream, position in restored.passed.items():
         state.start_stream(stream, position)
     # An incarnation that could not be stored at boot is added to the next commit.

@@ -16,12 +16,13 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq_broker.base.runtime import wall_clock
-from flockmq_broker.mesh.limits import CLOCK_STEP_MS
+from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.limits import CLOCK_OFF_MS, CLOCK_SET_MS, CLOCK_STEP_MS
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import RestoredState
 
-__all__ = ["CLOCK", "LogClock", "Shift", "StoredClock", "resumed_clock"]
+__all__ = ["CLOCK", "LogClock", "Shift", "StoredClock", "resume_clocks"]
 
 CLOCK: Final = "clock"
 """The name of the `StoredClock` among the log's values."""
@@ -61,24 +62,40 @@ class StoredClock(msgspec.Struct, array_like=True, frozen=True):
         return _system_offset_ms() - self.offset_ms
 
 
-def resumed_clock(values: dict[str, bytes], mesh: RestoredState) -> StoredClock | None:
-    """Return the clock with which a log continues; None if it takes the system clock, as after most reboots.
+def resume_clocks(values: dict[str, bytes], mesh: RestoredState) -> StoredClock | None:
+    """Note in the mesh's state what the machine did since the last process, and return the log's clock.
 
-    If the clock may have lagged before a reboot, nobody knows for how long the machine was off. The clock then
-    continues from the mesh's last stamp, so that this time counts as a step. Its `boot` is then empty.
+    None means that the log takes the system clock, as after most reboots. If the clock may have lagged before a reboot,
+    nobody knows for how long the machine was off. The log's clock then continues from the mesh's last stamp, so that
+    this time counts as a step.
     """
     try:
         stored = msgspec.msgpack.decode(values.get(CLOCK, b""), type=StoredClock)
     except ValueError:  # releases up to 0.4.0 stored none
-        return None
+        stored = None
     run = mesh.clock_run
     uptime_ms = run.uptime_ms(mesh.clock_bound) if run else 0
-    is_same_boot = stored.boot and stored.boot == wall_clock.machine_boot()
-    if is_same_boot and _running_ms() >= uptime_ms - CLOCK_STEP_MS:
+    is_same_boot = stored and stored.boot and stored.boot == wall_clock.machine_boot()
+    if stored and is_same_boot and _running_ms() >= uptime_ms - CLOCK_STEP_MS:
+        # The mesh's offset includes the time for which the machine had been suspended, and the log's does not.
+        slept_before_ms = max(0, run.offset_ms - stored.offset_ms) if run else 0
+        mesh.slept_ms = max(0, wall_clock.suspended_ms() - slept_before_ms)
         return stored
-    if run is None or not run.since:
+    mesh.rebooted = True
+    if run and _has_run_while_off(wall_ms_of(mesh.clock_bound)):
+        run = mesh.clock_run = run._replace(since=0)
+    if stored is None or run is None or not run.since:
         return None
     return StoredClock("", min(stored.offset_ms + uptime_ms, _system_offset_ms()), stored.first)
+
+
+def _has_run_while_off(last_ms: int) -> bool:
+    """Return whether the wall clock has advanced from a plausible time by itself, as only a real-time clock does.
+
+    Such a clock did not lag before the reboot either, although a quick earlier reboot may have made it seem so.
+    """
+    has_advanced = _system_offset_ms() > last_ms + CLOCK_OFF_MS
+    return last_ms >= CLOCK_SET_MS and has_advanced and not wall_clock.is_synchronised()
 
 
 class LogClock:

@@ -44,7 +44,7 @@ from flockmq_broker.base.files.disk_faults import describe_disk_error, is_damage
 from flockmq_broker.base.files.journal import Journal, sync_directory
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.events import MeshChanges
-from flockmq_broker.storage.delivery_log.clock import resumed_clock
+from flockmq_broker.storage.delivery_log.clock import resume_clocks
 from flockmq_broker.storage.delivery_log.segments import LOG_BYTES_MAX, SegmentFiles
 from flockmq_broker.storage.delivery_log.store_interface import StoredLog
 from flockmq_broker.storage.store.database import Database
@@ -160,9 +160,7 @@ class Store:
             logger.error("%s; until that is fixed, nothing is acknowledged at QoS 1 and 2", error)
             restored, sessions = self._load_copy()
         self.sessions = iter(sessions)
-        clock = resumed_clock(self.log.values, restored)
-        self.log = self.log._replace(clock=clock)
-        restored.rebooted = clock is None or not clock.boot
+        self.log = self.log._replace(clock=resume_clocks(self.log.values, restored))
         return restored
 
     @property

@@ -68,7 +68,7 @@ CREATE TABLE IF NOT EXISTS relayed (
 
     @staticmethod
     def postpone_expiries(database: sqlite3.Connection, step: int) -> None:
-        """Move the expiry stamps of all bundles by a forward step of the clock."""
+        """Move the expiry stamps of all bundles by a step of the clock."""
         database.execute(
             "UPDATE relayed SET expires = min(expires + ?, ?) WHERE expires", (step, CLOCK_MAX)
         )
