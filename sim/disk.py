@@ -32,6 +32,7 @@ class _Content:
     passed: dict[tuple[str, int], Position] = field(default_factory=dict)
     holes: dict[tuple[str, int], list[Span]] = field(default_factory=dict)
     retained: dict[str, RetainedEntry] = field(default_factory=dict)
+    retained_expiries: dict[str, int] = field(default_factory=dict)
     large: dict[str, RetainedEntry] = field(default_factory=dict)
     proofs: dict[str, Proof] = field(default_factory=dict)
     wills: list[int] = field(default_factory=list)
@@ -46,6 +47,7 @@ class _Content:
             passed=dict(self.passed),
             holes=dict(self.holes),
             retained=dict(self.retained),
+            retained_expiries=dict(self.retained_expiries),
             large=dict(self.large),
             proofs=dict(self.proofs),
             wills=list(self.wills),
@@ -80,13 +82,17 @@ class _Content:
         self.holes = {
             stream: spans for stream, spans in (self.holes | changes.holes).items() if spans
         }
+        if step := changes.postponed:
+            self.retained_expiries = {t: at + step for t, at in self.retained_expiries.items()}
         for topic, entry in changes.retained.items():
             if entry is None:
                 self.retained.pop(topic, None)
             else:
                 self.retained[topic] = entry
+            self.retained_expiries.pop(topic, None)
             self.large.pop(topic, None)
             self.proofs.pop(topic, None)
+        self.retained_expiries.update(changes.retained_expiries)
         self.large.update(changes.large)
         self.proofs.update(changes.proofs)
         self.wills += changes.wills
@@ -154,6 +160,7 @@ class Disk:
             passed=dict(content.passed),
             holes=dict(content.holes),
             retained=content.retained | content.large,
+            retained_expiries=dict(content.retained_expiries),
             first_boot=first,
             proofs=dict(content.proofs),
             wills=list(content.wills),

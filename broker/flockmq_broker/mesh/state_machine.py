@@ -637,13 +637,13 @@ class Mesh:
         return not peer.exchange.difference
 
     def lags_behind_neighbours(self) -> bool:
-        """Return whether a neighbour's digest shows that it holds the next bundle of one of its own streams."""
-        positions = self.positions()
+        """Return whether a neighbour's digest shows that it holds the next bundle of a stream."""
+        state, positions = self._state, self.positions()
         return any(
-            stream[0] == name
-            and position[1] > 0
+            position[1] > 0
             and floor <= positions.get(stream, START) < position
-            for name, peer in self._state.peers.items()
+            and not state.may_have_forgotten(stream)
+            for peer in state.peers.values()
             for stream, (position, floor) in peer.progress.entries.items()
         )
 

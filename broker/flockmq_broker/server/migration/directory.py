@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from flockmq_broker.server.migration.host import wait_until
 from flockmq_broker.server.migration.limits import (
     ENDED_MAX,
     LINKED_S,
@@ -66,7 +67,7 @@ class SessionDirectory:
         self._whole_s = -RETRY_S
         self._has_seen_sessions: bool = dict(host.take_stored("known", bool)).get("", False)
         self._loaded_s: float = time.monotonic() + START_S * self._has_seen_sessions
-        self._caught_up_s: float = time.monotonic() + START_S_MAX * self._has_seen_sessions
+        self._is_starting = self._has_seen_sessions
 
     @property
     def is_loaded(self) -> bool:
@@ -76,7 +77,7 @@ class SessionDirectory:
     @property
     def is_catching_up(self) -> bool:
         """Whether the device has just started, and the lists may wait behind the messages that it has missed."""
-        return time.monotonic() < self._caught_up_s and self._host.mesh.lags_behind_neighbours()
+        return self._is_starting and self._host.mesh.lags_behind_neighbours()
 
     def rows(self, key: int, line: int | None = None) -> list[tuple[str, DirectoryRow]]:
         """Return (device, row) pairs for a session key, or for one of its lineages, highest epoch first."""
@@ -140,9 +141,15 @@ class SessionDirectory:
             self.put(DirectoryRow(row.key, row.line, 0, RowKind.NOTHING))
 
     def start(self) -> None:
-        """Load the stored tombstones of ended sessions into the directory."""
+        """Load the stored tombstones of ended sessions into the directory, and begin to wait for the others' lists."""
         for row in self._own.values():
             self._apply_row(self._host.device, row)
+        if self._is_starting:
+            self._host.spawn(self._await_lists())
+
+    async def _await_lists(self) -> None:
+        await wait_until(lambda: self.is_loaded, START_S_MAX)
+        self._is_starting = False
 
     def set_replica_holder(self, replica_holder: str) -> None:
         """Announce which neighbour keeps this device's replicas. Other neighbours then drop theirs."""

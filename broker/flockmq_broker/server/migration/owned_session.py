@@ -94,6 +94,8 @@ class OwnedSession:
         self.done: VersionVector = {}
         self.reported: VersionVector = {}
         """The last `done` vector that the replica holder has received."""
+        self.reported_tags = history.subscription_tags
+        """The last subscription tags that the replica holder has received."""
         self._host, self._router = host, host.router
         self._version: int | None = None
         session.window.last_id = self._last_id = distant_id(session.window.last_id)
@@ -134,6 +136,12 @@ class OwnedSession:
         return (
             self.replica_status < ReplicaStatus.MISSING and self.replicated_version == self.version
         )
+
+    @property
+    def unreported_tags(self) -> dict[int, int] | None:
+        """The subscription tags if the replica holder lacks them; otherwise None."""
+        tags = self.tracker.history.subscription_tags
+        return None if tags is self.reported_tags else tags
 
     @property
     def standing(self) -> SessionStatus:

@@ -238,8 +238,8 @@ class SessionOwner:
     def on_expired(self, session: Session) -> None:
         """Record that a session has expired, before it is removed."""
         held = self.sessions.get(session.client_id)
-        # No other session collects the messages without a stamp, so their loss is final.
-        if held is not None and not held.tracker.unstamped:
+        # No other session collects the messages without a stamp, or those of a filter that it lacks.
+        if held is not None and not (held.tracker.unstamped or held.name.ahead_ms):
             self._expiries.add(session.client_id, held.row, session.unacknowledged)
 
     def on_removed(self, session: Session) -> None:

@@ -100,6 +100,8 @@ class SessionProgress(Struct, array_like=True):
     """See `SessionHistory.merges`. A replica from before a merge is fetched again."""
     last_done: Stamp | None = None
     """The newest message that the client has acknowledged together with all before it; None if that is no news."""
+    subscription_tags: dict[int, int] | None = None
+    """See `SessionHistory.subscription_tags`; None if they are unchanged. A repeated SUBSCRIBE changes only these."""
 
 
 class ReplicaStatus(IntEnum):

@@ -473,3 +473,35 @@ async def test_device_that_is_stopping_takes_no_session(site):
         await client.connect(device)
     await asyncio.sleep(1)
     assert site.holders() == ["a"]
+
+
+@pytest.mark.interpreted
+@pytest.mark.virtual_time
+async def test_restarted_device_waits_for_the_lists_of_devices_two_hops_away(site):
+    site.edges = [("a", "b"), ("b", "c"), ("c", "d"), ("d", "e"), ("a", "e")]
+    await site.boot("abcde", 3)
+    client = await site.subscribed("a")
+    await client.leave()
+    await asyncio.sleep(2)
+    holder = site.keeper_of("a")
+    device = "d" if holder == "b" else "c"
+    await site.stop(device)
+    await site.boot(device, 0)
+    for origin in ("a", holder):
+        site.delay(origin, device)
+    with pytest.raises(Refusal):
+        await client.connect(device)
+
+
+@pytest.mark.interpreted
+@pytest.mark.virtual_time
+async def test_device_that_has_caught_up_once_refuses_nobody_over_a_later_lag(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await client.leave()
+    await site.stop("a")
+    await site.boot("a", 4)
+    site.delay("b", "a")
+    await site.publish("b", [b"x"], "unrelated")
+    await asyncio.sleep(3)
+    assert await client.connect("a")

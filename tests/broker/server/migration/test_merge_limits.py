@@ -330,3 +330,43 @@ async def test_session_that_subscribes_below_local_leaves_no_replica(site):
     await client.subscribe("local/x", 1)
     await asyncio.sleep(1)
     assert site.replicas() == {}
+
+
+async def test_expiry_stays_a_loss_if_the_continued_session_lacks_the_filter(site):
+    await site.boot("ab")
+    client = await site.subscribed("a", expiry_s=10)
+    site.cut("a")
+    await asyncio.sleep(3)
+    await client.subscribe("u", 1)
+    await asyncio.sleep(2)
+    await client.leave()
+    assert await client.connect("b")
+    await site.publish("a", [b"only at a"], "u")
+    await asyncio.sleep(12)
+    await site.heal(6)
+    assert (client.got, site.lost("a")) == ([], [(1, LossCause.EXPIRED)])
+
+
+@pytest.mark.parametrize("moves", ["by a kill", "by a migration"])
+async def test_renewed_subscription_outlasts_a_move_and_a_stale_unsubscribe(site, moves):
+    await site.boot("abc")
+    client = await site.subscribed("a")
+    await client.subscribe("u", 1)
+    await asyncio.sleep(1)
+    second = site.keeper_of("a")
+    third = site.other_than("a", second)
+    site.cut("a")
+    await asyncio.sleep(3)
+    await unsubscribe(client, "u")
+    await client.leave()
+    assert await client.connect(second)
+    await asyncio.sleep(3)
+    await client.subscribe("u", 1)
+    await asyncio.sleep(3)
+    if moves == "by a kill":
+        await site.kill(second)
+    assert await client.connect(third)
+    await site.heal(8)
+    await site.publish("a", [b"u"], "u")
+    await asyncio.sleep(1)
+    assert client.got == [b"u"]

@@ -382,11 +382,15 @@ async def test_merge_drops_from_the_queue_what_the_client_has_had_on_the_other_s
     assert len(client.got) < 100  # the windows before the merge
 
 
-async def test_message_between_two_quick_subscriptions_is_not_taken_again(site):
+@pytest.mark.parametrize("first_filter", ["t", "earlier"])
+async def test_message_between_two_quick_subscriptions_is_not_taken_again(site, first_filter):
     await site.boot("abc")
     client = await site.subscribed("a")
     await client.leave()
-    device = await second_session(site, client)
+    device = await second_session(site, client, topic_filter=first_filter)
+    if first_filter != "t":
+        await asyncio.sleep(5)
+        await client.subscribe("t", 1)
     await site.publish(device, [b"0"])
     await client.subscribe("u", 1)
     await site.heal(6)

@@ -52,6 +52,8 @@ class SessionTracker(DeliveryTracker):
         """The session's gaps that the mesh may still fill."""
         self._is_quiet = False
         """Whether no message has come since the last change of the filters."""
+        self._is_burst_split = False
+        """Whether the current burst of subscriptions has begun its second span."""
         self._is_store_due = False
         session.tracker = self
         host.router.stamp_users += 1
@@ -91,10 +93,12 @@ class SessionTracker(DeliveryTracker):
 
     def _follow_filters(self) -> None:
         is_burst = time.monotonic() < self._subscribed_s + _BURST_S
+        extends = is_burst and (self._is_quiet or self._is_burst_split)
+        self._is_burst_split = is_burst and (self._is_burst_split or not extends)
         self.history.follow(
             collected_filters(self._session.subscriptions),
             self._host.vector(),
-            extends=is_burst and (self._is_quiet or len(self.history.collected) > 1),
+            extends=extends,
         )
         self.store_soon()
 

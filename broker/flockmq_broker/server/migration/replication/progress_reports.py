@@ -206,7 +206,8 @@ class ProgressReporter:
             is_missing = (
                 held.replica_status >= ReplicaStatus.MISSING and held.retry_after_s <= now_s
             )
-            if not (held.is_changed or has_news or is_missing):
+            tags = held.unreported_tags if held.replica_status < ReplicaStatus.MISSING else None
+            if not (held.is_changed or has_news or is_missing or tags):
                 continue
             pair = id(held.reported), id(held.done)  # most sessions share both vectors
             if pair not in vector_indexes:
@@ -214,7 +215,7 @@ class ProgressReporter:
                 report.vectors.append(dict(held.done.items() - held.reported.items()))
             session = held.session.client_id
             state = held.version, held.standing, held.wants_exact, vector_indexes[pair]
-            progress = held.tracker.history.merges, held.tracker.stamps.last_done
+            progress = held.tracker.history.merges, held.tracker.stamps.last_done, tags
             report.sessions.append(SessionProgress(session, name.key, name.line, *state, *progress))
             held.is_changed, held.tracker.stamps.last_done = False, None
             due.append((held, held.done))
@@ -225,6 +226,8 @@ class ProgressReporter:
         )
         for (held, done), sent, replica_status in zip(due, report.sessions, statuses, strict=False):
             held.replica_status, held.replicated_version = replica_status, sent.version
+            if replica_status < ReplicaStatus.MISSING:
+                held.reported_tags = sent.subscription_tags or held.reported_tags
             held.retry_after_s = now_s + REPLICA_HOLDER_AWAY_S * (
                 replica_status is ReplicaStatus.NO_ROOM
             )

@@ -169,6 +169,10 @@ class ReplicaHolder:
         else:
             replica.done.update(done)
             replica.last_done = progress.last_done
+        if progress.subscription_tags and state.history is not None:
+            # With other filters, a tag could pair with an outdated UNSUBSCRIBE.
+            tags = progress.subscription_tags if progress.version == replica.version else {}
+            state.history.subscription_tags, is_new = tags, True
         if is_new:
             replica.store()
         replica.choose_storage()
