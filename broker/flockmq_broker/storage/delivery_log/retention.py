@@ -12,7 +12,6 @@ still deleted.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -44,6 +43,9 @@ FULL_PART: Final = 7 / 8
 """The fraction of its limit that a full log is reduced to. With more, segments would be rewritten for little gain."""
 EXPIRED_PART_MIN: Final = 1 / 16
 """The fraction of a segment that must have expired for it to be rewritten. The value is an estimate."""
+SPARED_SEGMENTS: Final = 2
+"""The newest segments that are kept although all readers have passed them, while that cannot be stored. Their messages
+may only have reached a session's queue, which a kill then loses. Two segments hold more than one refill of a queue."""
 AGE_SLACK: Final = 1 / 16
 """Entries may exceed their retention time by this fraction, so that many are dropped at once."""
 
@@ -182,8 +184,10 @@ class LogCompactor:
                 over_bytes -= gained_bytes
         if not chosen:
             return
-        with contextlib.suppress(StoreFailed):
+        try:
             await self._save()
+        except StoreFailed:  # a full disk may recover only if space is freed all the same
+            chosen = [use for use in chosen if not use.needed_bytes][:-SPARED_SEGMENTS]
         # Delete first, since that needs no space. Then compact in order, so that small remainders are merged.
         chosen.sort(key=lambda use: (use.needed_bytes > 0, use.segment.contents.first))
         try:

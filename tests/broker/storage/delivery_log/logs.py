@@ -55,7 +55,8 @@ class Stored:
         self.store.checkpoint()
 
     async def _save(self):
-        self.commit()
+        if not self.commit():
+            raise StoreFailed("the turn is not stored")
         self.store.sync()
 
 

@@ -187,6 +187,21 @@ async def test_full_disk_keeps_what_memory_holds_and_names_the_gap(tmp_path, mon
         assert await drain(stored.reader()) == [*range(100), 300]
 
 
+async def test_full_disk_gets_room_but_keeps_what_was_read_last(tmp_path, monkeypatch):
+    """A session may only have queued these messages, and its queue cannot be stored."""
+    disk = FullDisk(monkeypatch, tmp_path)
+    with Stored(tmp_path, **SMALL) as stored:
+        stored.add(range(5000), reader := stored.reader())
+        stored.checkpoint()
+        before, disk.room = len(files(tmp_path)), 0
+        await drain(reader)
+        await stored.upkeep.enforce_limits()
+        assert len(files(tmp_path)) < before
+    disk.room = None
+    with Stored(tmp_path, **SMALL) as stored:
+        assert (await drain(stored.reader()))[-500:] == list(range(4500, 5000))
+
+
 async def test_segment_that_cannot_be_written_is_written_by_the_next_checkpoint(
     tmp_path, monkeypatch
 ):
