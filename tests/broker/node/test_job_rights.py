@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mqtt import packets
 from flockmq_broker.security.users.users_file import Users, UsersAt
 from flockmq_broker.server.clients.shared_subscriptions.registry import ALONE_S
@@ -219,7 +220,7 @@ async def test_backlog_of_a_member_that_loses_its_rights_goes_to_another(shop, r
     assert sorted(other.got + (red.got if rights or qos == 2 else [])) == sorted(jobs)
 
 
-async def test_busy_member_does_not_hold_up_jobs_that_it_may_not_read(shop):
+async def test_busy_member_does_not_hold_up_jobs_for_a_member_of_another_device(shop):
     await shop.boot("ab")
     blue = await shop.worker("a", "blue")
     blue.ignores.add(packets.PUBLISH)
@@ -242,3 +243,96 @@ async def test_local_jobs_wait_for_a_member_of_their_device(shop):
     await red.connect("a")
     await assert_done_once(shop, red)
     assert far.got == []
+
+
+async def abandon_jobs(shop):
+    """Let jobs wait on b and c for a member, and remove its user. Return before the devices drop the jobs."""
+    await shop.boot("bc")
+    for device in "bc":
+        await shop.worker(device, "blue", name=device)
+    red = await shop.worker("b", "red")
+    await red.leave()
+    await shop.publish("b", JOBS, RED)
+    await asyncio.sleep(QUIET_S)
+    shop.grant(blue=BLUE, other=RED)
+    await asyncio.sleep(5)
+    assert shop.held()
+
+
+@pytest.mark.parametrize("device", "bc")
+async def test_member_that_joins_before_jobs_are_dropped_gets_them_and_no_loss_is_counted(
+    shop, device
+):
+    await abandon_jobs(shop)
+    other = await shop.worker(device, "other")
+    await asyncio.sleep(2)
+    assert sorted(other.got) == sorted(JOBS)
+    await assert_done_once(shop, other)
+
+
+async def test_dropped_jobs_are_counted_although_a_device_has_joined_without_them(shop):
+    await abandon_jobs(shop)
+    await shop.boot("a")
+    late = shop.client("late", login=("blue", MOSQUITTO_PASSWORD))
+    await late.connect("a", clean=True)
+    await late.subscribe(GROUP, 1)
+    await asyncio.sleep(QUIET_S)
+    assert (shop.held(), shop.dropped()) == (0, len(JOBS))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("down_s", [1, QUIET_S])
+async def test_jobs_are_released_if_their_keeper_returns_without_its_member(shop, down_s):
+    await shop.boot("abc")
+    await shop.worker("a", "blue")
+    red = await shop.worker("b", "red")
+    await red.leave()
+    await shop.publish("a", JOBS, RED)
+    await asyncio.sleep(QUIET_S)
+    await shop.kill("b")
+    shop.grant(blue=BLUE)
+    await asyncio.sleep(down_s)
+    await shop.boot("b", QUIET_S + ALONE_S)
+    assert (shop.held(), shop.dropped()) == (0, len(JOBS))
+
+
+@pytest.mark.slow
+async def test_jobs_still_wait_after_all_their_keepers_have_restarted(shop):
+    await shop.boot("abc")
+    red = await shop.worker("a", "red")
+    keepers = "a", shop.keeper_of("a")
+    third = shop.other_than(*keepers)
+    await shop.worker(third, "blue")
+    await red.leave()
+    await shop.publish("a", JOBS, RED)
+    await asyncio.sleep(QUIET_S)
+    for device in keepers:
+        await shop.kill(device)
+    await shop.boot(keepers, 2 * QUIET_S)
+    assert shop.held() == 3 * len(JOBS)
+    assert await red.connect(third)
+    await assert_done_once(shop, red)
+
+
+@pytest.mark.interpreted
+async def test_claim_from_a_clock_that_is_ahead_ends_when_its_device_refuses_the_jobs(shop):
+    await shop.boot("abc")
+    shop.grant(red=RED, other=RED, blue=BLUE)
+    await shop.worker("a", "blue")
+    red = await shop.worker("a", "red")
+    slow, third = [await shop.worker(device, "other", name=device) for device in "bc"]
+    for worker in (slow, third):
+        await worker.leave()
+    for worker in (red, slow):
+        worker.ignores.add(packets.PUBLISH)
+    await shop.publish("a", JOBS, RED)
+    shares = shop["a"].clients.shares
+    shares._clock = lambda clock=shares._clock: clock() + (3_600_000 << LOGICAL_BITS)
+    await asyncio.sleep(5)
+    shop.grant(other=RED, blue=BLUE)
+    await asyncio.sleep(QUIET_S)
+    await slow.connect("b")
+    await until(lambda: slow.got, "the first jobs")
+    await third.connect("c")
+    await asyncio.sleep(QUIET_S)
+    assert set(slow.got).isdisjoint(third.got)

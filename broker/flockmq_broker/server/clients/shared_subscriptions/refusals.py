@@ -5,7 +5,8 @@ message is never passed to a device that would refuse it again.
 
 Rights can only be checked while a client is connected. A device with an absent member therefore keeps the message,
 unless some device has reported that this member may not read it. Each device reports when it begins or ceases to keep a
-message, and all devices hold the message while any of them keeps it.
+message, and all devices hold the message while any of them keeps it. A device that restarts forgets its reports, so the
+others cease to count it as a keeper until it reports again.
 
 A message that no device claims or keeps is dropped, but never reported as done, since a device that is cut off may have
 a member that may read it.
@@ -35,13 +36,13 @@ REPORT_AFTER_S: Final = 3.0
 DROP_AFTER_S: Final = 10.0
 """How long a message that nobody keeps is held after the last report. The devices that keep it report well before."""
 DROPPED_MAX: Final = 50_000
-"""Maximum ids of dropped messages that are remembered (10 MB), as many as for reports that precede their messages."""
+"""Maximum ids of dropped messages that are remembered (10 MB). The value is that of `subscription.EARLY_MAX`."""
 
 
 class _Refused:
     """What the devices have reported about one refused message."""
 
-    __slots__ = ("is_unreported", "keepers", "message", "refusers", "reported_s")
+    __slots__ = ("is_reviewed", "is_unreported", "keepers", "message", "refusers", "reported_s")
 
     def __init__(self, message: SharedMessage, reported_s: float) -> None:
         self.message = message
@@ -49,10 +50,17 @@ class _Refused:
         """The hashes of the persistent members that may not read the message."""
         self.keepers: frozenset[str] = frozenset()
         """The devices that keep the message for an absent member."""
+        self.is_reviewed = False
+        """Whether this device has looked for a member. Until then, the message may be waiting for late reports."""
         self.is_unreported = False
         """Whether this device must report the message even if nothing about it has changed."""
         self.reported_s = reported_s
         """The monotonic time of the last report of any device."""
+
+    def note_waiting(self, now_s: float) -> None:
+        """Mark the message as accepted if it has waited for an absent member for longer than the reports take."""
+        if self.keepers and now_s > self.reported_s + DROP_AFTER_S:
+            self.message.was_accepted = True
 
 
 class RefusedMessages:
@@ -65,13 +73,15 @@ class RefusedMessages:
         """The reports that this device has yet to send."""
         self._dropped: OrderedDict[MessageId, None] = OrderedDict()
         """The messages that were dropped without being done, oldest first."""
+        self._keeper_since: dict[str, int] = {}
+        """By other device that has kept a message: the hybrid clock from which it holds messages; 0 if unknown."""
         self._connected: frozenset[int] = frozenset()
         self._absent: frozenset[int] = frozenset()
         """The hashes of the persistent local members that are connected, and of those that are absent."""
 
-    def messages(self) -> list[SharedMessage]:
-        """Return the refused messages."""
-        return [each.message for each in self._refused.values()]
+    def reviewed(self) -> list[SharedMessage]:
+        """Return the refused messages for which this device has already looked for a member."""
+        return [each.message for each in self._refused.values() if each.is_reviewed]
 
     def set_members(self, members: Iterable[Session | ProgramMember]) -> None:
         """Record which local members are connected."""
@@ -92,6 +102,8 @@ class RefusedMessages:
         self._dropped.pop(message_id, None)
         if self._refused.pop(message_id, None) is not None:
             self._due.pop(message_id, None)
+            if not self._refused:
+                self._keeper_since.clear()
 
     def on_dropped(self, message_id: MessageId) -> None:
         """Remember that a message was dropped without being done."""
@@ -113,6 +125,29 @@ class RefusedMessages:
         if device == self._device:
             refused.is_unreported = False
             del self._due[message_id]
+        elif report.keeps:
+            self._keeper_since.setdefault(device, 0)
+
+    def on_announcement(self, device: str, since: int, now_s: float) -> bool:
+        """Cease to count a device as a keeper if it has restarted or has no members. Return whether that is the case.
+
+        `since` is the hybrid clock from which the device holds messages, or 0 if it has no members. A restarted device
+        is told about the messages again, since it may still have a member that may read them.
+        """
+        former = self._keeper_since.get(device)
+        if former is None:
+            return False
+        if since and not 0 < former < since:
+            self._keeper_since[device] = max(former, since)
+            return False
+        del self._keeper_since[device]
+        for refused in self._refused.values():
+            if device in refused.keepers:
+                refused.note_waiting(now_s)
+                refused.keepers = _with_keeper(refused.keepers, device, keeps=False)
+                refused.is_unreported |= bool(since)
+                refused.reported_s = now_s
+        return True
 
     def on_new_holder(self) -> None:
         """Report the messages again that this device keeps, so that a device which has joined gets them."""
@@ -125,8 +160,8 @@ class RefusedMessages:
         Returns the time of the next review, 0 if the message waits until members change, or None if it may be dropped.
         """
         refused = self._refused[message_id]
-        if refused.keepers and now_s > refused.reported_s + DROP_AFTER_S:
-            refused.message.was_accepted = True  # it has waited for an absent member
+        refused.is_reviewed = True
+        refused.note_waiting(now_s)
         refusers = _merged(refused.refusers, self._connected)
         report = Refusal(refusers, not self._absent <= refusers, refused.message.was_accepted)
         if refused.message.is_local:

@@ -436,6 +436,10 @@ class SharedSubscriptions:
             self._set_members(device, notice.members, time.monotonic() + LOST_S)
             if _has_connected_members(notice.members):
                 self._divisions.heard(device)
+            for key, group in self._groups.items():
+                holds, _ = notice.members.get(key, (0, []))
+                if group.refused.on_announcement(device, holds, time.monotonic()):
+                    group.recheck_refused()
         if notice.among is not None:
             among = frozenset(notice.among)
             if self._divisions.note(device, notice.clock, among):
@@ -646,11 +650,17 @@ class SharedSubscriptions:
         return True
 
     def _count_unreadable(self, key: str, group: SharedSubscription) -> None:
-        """Count the messages that no member may read. All holders drop them, so only the first by name counts."""
+        """Count the messages that no member may read.
+
+        All holders drop them, so only the one that has held messages longest counts. A later one may lack them.
+        """
         if not group.unreadable:
             return
-        holders = (name for name, (_, members) in self._others.items() if key in members)
-        is_first = all(self._device < name for name in holders)
+        is_first = all(
+            (group.since, self._device) < (members[key][0], name)
+            for name, (_, members) in self._others.items()
+            if key in members
+        )
         self._count_dropped(group, sum(is_first or each.is_local for each in group.unreadable))
         group.unreadable.clear()
 

@@ -68,7 +68,8 @@ RETRY_S: Final = 1.0
 """Retry delay for a message that a program has handed back, unless another device gets it at the next tick. A message
 that always fails then causes little load. The value is an estimate."""
 ACCEPTED_S: Final = 5.0
-"""Time after which a message that waits behind others counts as accepted. Waiting for reports takes less."""
+"""Time after which a refused message has waited in the queue, so that dropping it counts as a loss. It exceeds LATE_S,
+since a wait for reports does not count."""
 CHECKED_MAX: Final = 500
 """Maximum messages assigned in one batch, which takes 2 ms."""
 MOVED_MAX: Final = 500
@@ -439,6 +440,8 @@ class SharedSubscription:
         # An unassigned message may be waiting for the reports that are repaired together with it.
         at_s = max(now_s, message.check_s if message.responsible == UNASSIGNED else 0.0)
         message.responsible, message.is_offered, message.attempt = ANYBODY, False, 0
+        # The former claim must not outrank the next one, whose device may have a clock that is behind.
+        message.claimed = message.reported = 0
         self._unclaimed.pop(message.message_id, None)
         self.refused.add(message, now_s, is_own=is_own)
         self._check_at(message, at_s)
@@ -581,8 +584,8 @@ class SharedSubscription:
         if self._has_member_changes:
             self._has_member_changes = False
             self.refused.set_members(self.sessions)
-            for each in self.refused.messages():
-                if not each.check_s:
+            for each in self.refused.reviewed():
+                if not 0 < each.check_s <= now_s:
                     self._check_at(each, now_s)
         for _ in range(CHECKED_MAX):
             if not self._checks or self._checks[0][0] > now_s:
