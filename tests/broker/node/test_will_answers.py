@@ -160,3 +160,32 @@ async def test_will_after_a_restart_is_not_taken_for_a_copy_of_an_earlier_one(fl
         fleet.boot("a")
         await asyncio.sleep(5)
     assert wills_at(fleet) == [b"lost 1", b"lost 2"]
+
+
+@pytest.mark.parametrize("down_s", [5, 60])
+@pytest.mark.parametrize("edges", [["ab"], ["ab", "ac", "bc"]], ids=["two", "three"])
+async def test_device_that_returns_publishes_no_will_of_a_client_that_said_goodbye_elsewhere(
+    tmp_path, edges, down_s
+):
+    fleet = VirtualFleet(tmp_path, sorted(set("".join(edges))), edges)
+    program = Program(fleet, "p", retained=False)
+    program.connect("a")
+    await asyncio.sleep(2)
+    fleet.kill("a")
+    await asyncio.sleep(4.5)
+    program.connect("b")
+    program.say_goodbye()
+    await asyncio.sleep(down_s - 4.5)
+    fleet.boot("a")
+    await asyncio.sleep(SETTLE_S)
+    await fleet.close()
+    assert wills_at(fleet, "b") == []
+
+
+async def test_will_keeps_its_id_over_a_restart(fleet):
+    Program(fleet, "p").connect("a")
+    await asyncio.sleep(1)
+    (held,) = fleet.nodes["a"].clients.wills.known()
+    fleet.kill("a")
+    fleet.boot("a")
+    assert [each.number for each in fleet.nodes["a"].clients.wills.known()] == [held.number]

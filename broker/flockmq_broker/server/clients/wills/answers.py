@@ -1,7 +1,8 @@
 """Decides to which wills an answer applies: another device has said that a client is, or was, connected to it.
 
 An answer can arrive minutes late, by repair after a partition, when its client has since connected here and died. So it
-names the will that it is about, and also the query unless it holds for good. Neither depends on a device's wall clock.
+names the will that it is about. It also names the query, unless the client has reconnected since the will's connection
+was lost, which no later event can undo. Neither id depends on a device's wall clock.
 
 Releases up to 0.4.0 name only the client. Such an answer is ignored if it came by repair, and its stamp is older than
 the last sign of life of the lost client.

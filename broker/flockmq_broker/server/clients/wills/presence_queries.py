@@ -38,7 +38,7 @@ from flockmq_broker.server.limits import QUESTION_WILLS_MAX, Limits
 _CHECKS: Final = 4
 """How many times an open query is checked for its client. The value is an estimate."""
 _OPEN_MAX: Final = 8 * QUESTION_WILLS_MAX
-"""Maximum open queries (3 MB): all neighbours of a lost device ask at once, and 15 of them for 512 clients fit."""
+"""Maximum open queries (3 MB): enough for 15 neighbours of a lost device, each of which asks for 512 clients."""
 _CONNECTS_MAX: Final = 4_096
 """Maximum clients whose last connect is remembered (0.7 MB): eight times as many as can be connected."""
 _UNKNOWN: Final = LostConnection(0, 0, None)

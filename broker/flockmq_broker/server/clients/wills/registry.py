@@ -34,7 +34,7 @@ from flockmq_broker.mqtt.client_packets import NEVER_S, Will
 from flockmq_broker.server.clients.sessions.output import SessionOutput
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
-from flockmq_broker.server.clients.wills.answers import Answers
+from flockmq_broker.server.clients.wills.answers import FOR_GOOD, Answers
 from flockmq_broker.server.clients.wills.client_notice import ClientNotice, encode_notice
 from flockmq_broker.server.clients.wills.presence_queries import WillQueries
 from flockmq_broker.server.clients.wills.replaced_values import ReplacedValues
@@ -369,8 +369,9 @@ class Wills:
         if self._closed or any(held.key == each.key for each in self._due.values()):
             return
         session = f"{neighbour}\0{held.number}\0{held.session}"
-        has_moved_here = self._queries.has_connected_since(held.key, held.heard_s)
-        if has_moved_here or held.key in self._held_by_key or not self.has_room(session, held.will):
+        if self.cancel_if_moved_here(held):
+            return
+        if held.key in self._held_by_key or not self.has_room(session, held.will):
             return
         serial, lost = self._journal.next_serial(), self._clock_before(lost_s)
         held = held._replace(session=session, serial=serial, lost=lost)
@@ -378,6 +379,16 @@ class Wills:
         self.size_bytes += held.will.size_bytes
         self._journal.record("queue", *held.stored)
         self._ask_or_publish(held)
+
+    def cancel_if_moved_here(self, held: HeldWill) -> bool:
+        """Cancel the will of a neighbour's client if that client has connected here since, and return whether it has.
+
+        The neighbour has stored the will, and would otherwise publish it after its next start.
+        """
+        has_moved = self._queries.has_connected_since(held.key, held.heard_s)
+        if has_moved:
+            self._notify_mesh(ClientNotice(here=[held.key], answered=[(held.number, FOR_GOOD)]))
+        return has_moved
 
     def taken_over_from(self, neighbour: str) -> list[str]:
         """Return the keys of the wills that were taken over from a neighbour."""

@@ -267,6 +267,10 @@ class WillReplicator:
         if changes.everything and is_known and neighbour.boot == boot:
             # The neighbour has not restarted, so any will that its full list omits is no longer needed.
             changes.settled.extend((*neighbour.copies, *self._wills.taken_over_from(peer)))
+        elif changes.everything:
+            # The neighbour has restarted, and no longer knows when it last heard the clients of its restored wills.
+            for copy in list(neighbour.copies.values()):
+                self._wills.cancel_if_moved_here(self._held(neighbour, copy))
         neighbour.boot, neighbour.heard_s = boot, time.monotonic()
         for key in changes.settled:
             neighbour.drop(key)
