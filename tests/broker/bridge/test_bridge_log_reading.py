@@ -229,14 +229,16 @@ async def test_new_messages_overtake_none_that_have_to_be_read(monkeypatch, seed
         assert gateway.sent == numbers(300) and gateway.log.losses == []
 
 
-async def test_messages_do_not_pile_up_in_memory_behind_an_unanswered_one():
+@pytest.mark.parametrize("limit", ["TAKEN_MAX", "TAKEN_BYTES_MAX"])
+async def test_messages_do_not_pile_up_in_memory_behind_an_unanswered_one(monkeypatch, limit):
+    monkeypatch.setattr(backlog, limit, 1_000)
     async with running() as gateway:
-        count = 3 * backlog.TAKEN_MAX
+        count = 3_000
         gateway.outward.open(gateway)
         for payload in numbers(count):
             gateway.publish("plain/stuck" if payload == b"0" else "plain/x", payload)
         await gateway.work(ignored={b"0"})
-        assert len(gateway.sent) == backlog.TAKEN_MAX
+        assert 300 < len(gateway.sent) <= 1_000
         gateway.outward.close()
         gateway.outward.open(gateway)
         await gateway.work()

@@ -140,7 +140,9 @@ async def test_poison_message_without_other_traffic_waits_and_is_tried_rarely(tm
 
 
 @ANSWERS
-async def test_forbidden_topic_is_given_up_while_others_flow(tmp_path, answer):
+async def test_forbidden_topic_is_given_up_while_others_flow(tmp_path, monkeypatch, answer):
+    if answer == codes.QUOTA_EXCEEDED:  # such a topic is given up only if it holds up the others
+        monkeypatch.setattr(deferrals, "MESSAGES_MAX", 30)
     async with bridged(tmp_path, habits_of(answer)) as (broker, _, node):
         broker.answer = lambda topic, _: answer if topic == "out/bad" else None
         await publish(node, "out/bad", numbers(50)[::-1])
@@ -227,3 +229,46 @@ async def test_poison_message_does_not_make_the_gateways_take_turns(tmp_path):
         await drained(standby)
         assert broker.payloads("out/good") == payloads
         assert (losses(node), losses(standby)) == ([(LossCause.REFUSED, 1)], [])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("answer", [HANG_UP, codes.UNSPECIFIED_ERROR])
+async def test_one_poison_message_does_not_cost_the_backlog_of_its_topic(
+    tmp_path, monkeypatch, answer
+):
+    monkeypatch.setattr(deferrals, "MESSAGES_MAX", 30)
+    async with bridged(tmp_path, habits_of(answer)) as (broker, _, node):
+        broker.answer = lambda _, payload: answer if payload == b"bad" else None
+        await publish(node, "out/x", [b"bad", *numbers(60)])
+        await keep_publishing(node, 3 * PATIENCE_S, "out/good")
+        await drained(node)
+        assert losses(node) == [(LossCause.REFUSED, 1)]
+        assert last_copies(broker.payloads("out/x")) == numbers(60)
+
+
+async def test_quota_of_one_topic_loses_nothing_while_it_holds_up_no_other(tmp_path):
+    async with bridged(tmp_path, Habits()) as (broker, _, node):
+        broker.answer = lambda topic, _: codes.QUOTA_EXCEEDED if topic == "out/x" else None
+        payloads = await keep_publishing(node, 3 * PATIENCE_S, "out/x", "out/good")
+        broker.answer = lambda *_: None
+        await drained(node)
+        assert not losses(node)
+        assert last_copies(broker.payloads("out/x")) == payloads
+
+
+@pytest.mark.slow
+async def test_access_rule_that_is_corrected_in_time_loses_nothing_on_a_busy_bridge(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(evidence, "PATIENCE_MS", 600_000)
+    async with bridged(tmp_path, Habits()) as (broker, _, node):
+        broker.answer = lambda topic, _: codes.NOT_AUTHORIZED if topic == "out/x" else None
+        await publish(node, "out/x", [b"1"])
+        for _ in range(3 * PATIENCE_S):
+            await publish(node, "out/good", numbers(30))
+            await asyncio.sleep(1)
+        assert not losses(node)
+        assert len(broker.payloads("out/good")) == 3 * PATIENCE_S * 30
+        broker.answer = lambda *_: None
+        await drained(node)
+        assert broker.payloads("out/x") == [b"1"]

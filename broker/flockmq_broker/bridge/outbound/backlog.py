@@ -42,10 +42,13 @@ READ_MESSAGES: Final = 500
 READ_BYTES: Final = 512 * 1024
 """Size of one read: a millisecond of work, and 25 round trips to the broker. The next read starts when less than half
 of it is left."""
-TAKEN_MAX: Final = 1_000
-"""Messages that may stay in memory behind an unanswered message: two reads. The broker must answer in order. The same
-number of new messages may be buffered, so that a burst need not be read back from the log."""
-SEARCH_TAKEN_MAX: Final = 3 * WITNESSES_MAX
+HEAD_MAX: Final = 1_000
+"""New messages that may be buffered, so that a burst need not be read back from the log: two reads."""
+TAKEN_MAX: Final = 10_000
+TAKEN_BYTES_MAX: Final = 32 * 1024 * 1024
+"""What may stay in memory behind a refused message. At 16 messages a second, that lasts for the ten minutes in which
+the refusal may turn out to be temporary (`evidence.py`). A restart or a takeover repeats these messages."""
+SEARCH_TAKEN_MAX: Final = TAKEN_MAX + 3 * WITNESSES_MAX
 """The limit that replaces TAKEN_MAX while a refused message needs witnesses (`evidence.py`): room for those that rule
 out a byte quota, for the deferred messages, and for the witnesses of the rounds."""
 UNLOGGED_MAX: Final = 10_000
@@ -93,6 +96,7 @@ class Backlog:
         self._head_bytes = 0
         self.taken: deque[SendTicket] = deque()
         """Messages that were taken, but that the log position has not passed yet."""
+        self._taken_bytes = 0
         self._can_read = asyncio.Event()
         reader.offer_unlogged = self._take_unlogged
 
@@ -135,7 +139,7 @@ class Backlog:
     @property
     def is_blocked(self) -> bool:
         """Whether so many messages have passed an unanswered one that only witnesses may follow."""
-        return len(self.taken) >= TAKEN_MAX
+        return len(self.taken) >= TAKEN_MAX or self._taken_bytes >= TAKEN_BYTES_MAX
 
     def behind_ms(self) -> int:
         """Return how long the oldest pending message has waited."""
@@ -150,6 +154,8 @@ class Backlog:
 
     def peek(self, *, needs_witnesses: bool) -> list[SendTicket]:
         """Return some of the next messages that no gateway has sent; empty if none is available now."""
+        if self.is_blocked and not needs_witnesses:
+            return []
         head, taken_max = self.head, SEARCH_TAKEN_MAX if needs_witnesses else TAKEN_MAX
         while head and (free_slots := taken_max - len(self.taken)) > 0:
             position = head[0].entry.position
@@ -175,6 +181,7 @@ class Backlog:
             taken.append(ticket := head.popleft())
             size_bytes += len(ticket.entry.payload)
         self._head_bytes -= size_bytes
+        self._taken_bytes += size_bytes
         if not self._can_read.is_set() and not self._is_full():
             self._can_read.set()
 
@@ -200,14 +207,16 @@ class Backlog:
             self.head.appendleft(
                 SendTicket(ticket.entry, ticket.logged_ms, ticket.read_ms, ticket.fetch)
             )
-            self._head_bytes += len(ticket.entry.payload)
+        self._head_bytes += self._taken_bytes
+        self._taken_bytes = 0
 
     def settle(self) -> None:
         """Advance the log position past the messages that are done."""
         reader, taken = self.reader, self.taken
         done: list[SendTicket] = []
         while taken and taken[0].is_done:
-            done.append(taken.popleft())
+            done.append(ticket := taken.popleft())
+            self._taken_bytes -= len(ticket.entry.payload)
         if done:
             self._move_past(done)
         if reader.waiting and not self.head and not self.taken and self._read_to >= reader.end:
@@ -264,7 +273,7 @@ class Backlog:
 
         Retained entries are read from the log later instead, once their value is on hold.
         """
-        is_full = len(self.head) >= TAKEN_MAX or self._head_bytes >= READ_BYTES
+        is_full = len(self.head) >= HEAD_MAX or self._head_bytes >= READ_BYTES
         if is_full or self._read_to < self.reader.end or any(map(_IS_RETAINED, entries)):
             return False
         if self._gaps and self._gaps.next_before(entries[-1].position):

@@ -45,7 +45,9 @@ class Refusal(Enum):
     """How a broker has refused a message that it may accept later."""
 
     OVERLOADED = auto()
-    """The broker is busy or over a quota, or has discarded the message without an answer."""
+    """The broker says that it is busy, or that a quota is exceeded."""
+    SILENCE = auto()
+    """The broker has discarded the message without an answer, which it may do under load or for a forbidden topic."""
     AMBIGUOUS = auto()
     """The broker's reason code may concern this message, or all messages."""
     HANG_UP = auto()
@@ -142,10 +144,14 @@ class Deferrals:
             return []
         refused.refusal, refused.size_bytes, refused.reason = refusal, size_bytes, reason
         is_blocking = is_blocking or self.is_full
-        self._pause(refused, now_ms, is_short=is_blocking or refusal is Refusal.OVERLOADED)
-        # If the broker itself calls the refusal temporary, waiting topics are no reason to judge sooner.
-        is_urgent = is_blocking and refusal is not Refusal.OVERLOADED
-        given_up = self.evidence.on_refused(refused.messages, now_ms, is_blocking=is_urgent)
+        suggests_load = refusal in {Refusal.OVERLOADED, Refusal.SILENCE}
+        self._pause(refused, now_ms, is_short=is_blocking or suggests_load)
+        given_up = self.evidence.on_refused(
+            refused.messages,
+            now_ms,
+            is_urgent=is_blocking and not suggests_load,
+            may_wait=refusal is Refusal.OVERLOADED and not is_blocking,
+        )
         self._remove(given_up)
         if is_blocking:
             given_up += self._remove(self.evidence.shed(self, now_ms))

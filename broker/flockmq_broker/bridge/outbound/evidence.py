@@ -6,12 +6,14 @@ message therefore counts as permanently refused only if all of the following hol
 - The broker has refused it in ROUNDS_MIN rounds, and has accepted other messages, the *witnesses*, in each round.
 - The witnesses add up to more bytes than the message has, so a byte quota had room for it.
 - The refusals have lasted for PATIENCE_MS, or for BLOCKING_PATIENCE_MS if other topics wait behind the message.
+- If the broker itself calls the refusal temporary, other topics wait behind the message.
 - No refusal of another message has turned out to be temporary meanwhile, which would reveal a quota that all share.
 
 The verdict costs that message, and then covers similar ones on its topic: those that are at least as large, or all if
 the message was short. They are given up when the broker refuses the oldest of them twice with a witness in between, or
 untried while they hold up other topics. Otherwise a forbidden topic would fill the backlog faster than its messages can
-be tried. A verdict ends when the broker accepts a similar message, or is not seen to refuse one. This module does no
+be tried. None is given up untried before the broker has refused a second message, since the first may have had a bad
+payload. A verdict ends when the broker accepts a similar message, or is not seen to refuse one. This module does no
 I/O.
 """
 
@@ -71,6 +73,8 @@ class _Verdict(NamedTuple):
     """When a refusal last confirmed it. The broker's settings may change, so a verdict lapses after PATIENCE_MS."""
     witnesses: int
     """The number of witnesses at that time."""
+    is_confirmed: bool
+    """Whether the broker has also refused a second message."""
 
     def covers(self, message: OutgoingMessage, now_ms: int) -> bool:
         """Return whether the verdict applies to a message on its topic."""
@@ -114,14 +118,15 @@ class RefusalEvidence:
             case.rounds, case.since_bytes = 0, self._witness_bytes
 
     def on_refused(
-        self, messages: list[OutgoingMessage], now_ms: int, *, is_blocking: bool
+        self, messages: list[OutgoingMessage], now_ms: int, *, is_urgent: bool, may_wait: bool
     ) -> list[OutgoingMessage]:
         """Record a refusal, and return the messages that count as permanently refused.
 
         Args:
             messages: The refused message, and those that wait behind it on its topic.
             now_ms: The time.
-            is_blocking: Whether the refusal holds up other topics, and may therefore be judged sooner.
+            is_urgent: Whether the refusal holds up other topics, and may therefore be judged sooner.
+            may_wait: Whether the refusal is said to be temporary and holds up no other topic, so that it is not judged.
         """
         message = messages[0]
         verdict = self._verdicts.get(message.topic)
@@ -134,7 +139,8 @@ class RefusalEvidence:
             if not case.rounds:
                 case.since_ms = now_ms
             case.rounds += 1
-            if given_up := self._judge(case, messages, now_ms, is_blocking=is_blocking):
+            given_up = [] if may_wait else self._judge(case, messages, now_ms, is_urgent=is_urgent)
+            if given_up:
                 self._note_verdict(message, now_ms)
                 return given_up
         case.last_witnesses, case.waited = self._witnesses, len(messages)
@@ -142,28 +148,31 @@ class RefusalEvidence:
         return []
 
     def shed(self, messages: Iterable[OutgoingMessage], now_ms: int) -> list[OutgoingMessage]:
-        """Return the messages that verdicts cover, if the broker has accepted a witness since the last call."""
+        """Return the messages that confirmed verdicts cover, if there has been a witness since the last call."""
         if self._witnesses == self._shed_witnesses:
             return []
-        self._shed_witnesses, verdicts = self._witnesses, self._verdicts
+        self._shed_witnesses = self._witnesses
+        verdicts = {topic: each for topic, each in self._verdicts.items() if each.is_confirmed}
         return [m for m in messages if m.topic in verdicts and verdicts[m.topic].covers(m, now_ms)]
 
     def _judge(
-        self, case: _Case, messages: list[OutgoingMessage], now_ms: int, *, is_blocking: bool
+        self, case: _Case, messages: list[OutgoingMessage], now_ms: int, *, is_urgent: bool
     ) -> list[OutgoingMessage]:
         """Return the messages that the evidence covers at the end of a round."""
         verdict = self._verdicts.get(case.message.topic)
         if verdict is not None and verdict.covers(case.message, now_ms):
             return [each for each in messages[: case.waited] if verdict.covers(each, now_ms)]
-        patience_ms = BLOCKING_PATIENCE_MS if is_blocking else PATIENCE_MS
+        patience_ms = BLOCKING_PATIENCE_MS if is_urgent else PATIENCE_MS
         has_lasted = case.rounds >= ROUNDS_MIN and now_ms - case.since_ms >= patience_ms
         return [case.message] if has_lasted and self._had_room(case) else []
 
     def _note_verdict(self, message: OutgoingMessage, now_ms: int) -> None:
         size_bytes = len(message.payload) if len(message.payload) >= TOO_LONG_BYTES else 0
+        is_confirmed = False
         if (before := self._verdicts.get(message.topic)) and before.covers(message, now_ms):
-            size_bytes = before.size_bytes
-        _remember(self._verdicts, message.topic, _Verdict(size_bytes, now_ms, self._witnesses))
+            size_bytes, is_confirmed = before.size_bytes, True
+        verdict = _Verdict(size_bytes, now_ms, self._witnesses, is_confirmed)
+        _remember(self._verdicts, message.topic, verdict)
 
     def _had_room(self, case: _Case) -> bool:
         """Return whether the witnesses rule out a byte quota."""

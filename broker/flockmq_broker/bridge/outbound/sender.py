@@ -317,7 +317,7 @@ class OutwardForwarder:
             self._delete_expired()
         if self._client is not None:
             for packet_id in self.queue.overdue_ids(int(self._client.read_until_s * 1000)):
-                self._defer(packet_id, Refusal.OVERLOADED, "it does not acknowledge some messages")
+                self._defer(packet_id, Refusal.SILENCE, "it does not acknowledge some messages")
 
     def on_delivered(self, batch: list[Delivered]) -> None:
         """Send or queue the messages that match the filters, except those that come through the delivery log."""
