@@ -289,8 +289,8 @@ class Bridge:
             address=str(self._lookup),
             state=state if self._client is not None else "away",
             last_failure=self._last_failure
-            or self._warning
             or self._possible_loss
+            or self._warning
             or self._outward.held_up_by
             or self._outward.last_rejected
             or self._outward.slowed_by,
@@ -484,7 +484,7 @@ class Bridge:
             self._deactivate()
             client.close("another device is active for this bridge")
         elif active and self._inward.role is InwardRole.UNDECIDED and not client.failure:
-            self._handover.stand_by(client, active_device, omits_own=self._omits_own)
+            self._handover.stand_by(client, active_device, active, omits_own=self._omits_own)
 
     def _activate(self, client: Client) -> None:
         """Start exchanging messages."""
@@ -581,7 +581,7 @@ class Bridge:
     def _possible_loss(self) -> str:
         """A warning if messages of the broker may wait only in the session of a gateway that was active before."""
         device = self._handover.awaited
-        if not device or not any(each.qos for each in self._filters.inward):
+        if not device:
             return ""
         return (
             "what the broker's clients published during the takeover may be lost; it enters only if "

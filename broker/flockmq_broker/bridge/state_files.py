@@ -34,11 +34,11 @@ class Responsibility(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether a gateway is responsible for the messages in its session. The names of the fields are stored."""
 
     term: int = 0
-    """How often the gateway has become responsible again."""
+    """How often the gateway has become active, or has reconnected as the active one."""
     left_to: str = ""
     """The gateway that is responsible in its place; empty if it is responsible itself."""
     relieved: dict[str, int] = {}
-    """The predecessor whose session is no longer needed, with that gateway's term."""
+    """The other gateways whose sessions are no longer needed, each with its term."""
 
 
 class BridgeStateFile(Generic[T]):

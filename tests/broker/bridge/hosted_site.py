@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from itertools import combinations
 
 from flockmq.testing.network import Network
 from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
@@ -49,7 +50,7 @@ class Site:
         self._network.parts.clear()
 
         def is_linked():
-            self._network.connect([("a", "b")])
+            self._network.connect(list(combinations(sorted(self.nodes), 2)))
             return all(map(established, self.nodes.values()))
 
         await until(is_linked, "the link")

@@ -50,6 +50,10 @@ async def taken_over(node):
     await asyncio.sleep(3)
 
 
+def gaps(node):
+    return {name: n for name, n in status(node).counters.items() if name.startswith("in_gaps")}
+
+
 async def return_of_a(site, seconds=20):
     node = await site.start("a")
     await site.heal()
@@ -212,3 +216,123 @@ async def test_standby_does_not_subscribe_to_filters_at_qos_0_or_shared_ones(tmp
         await site.stop("a")
         await taken_over(standby)
         assert len(broker.sessions[B]) == len(inward)
+
+
+@VERSIONS
+async def test_message_that_only_the_active_gateway_got_hides_no_equal_one(tmp_path, habits):
+    async with bridged(tmp_path, habits) as (broker, site, _):
+        standby = await add_standby(site)
+        received = Listener(standby)
+        filters = broker.sessions.pop(B)  # as if the broker had queued it before b subscribed
+        broker.publish("in/x", b"pressed")
+        broker.sessions[B] = filters
+        await asyncio.sleep(0.5)
+        async with publishing(broker, repeat(b"pressed"), every_s=1) as published:
+            await asyncio.sleep(8.5)
+            await site.crash("a")
+            await taken_over(standby)
+        assert received.payloads("in/x") == [b"pressed", *published]
+
+
+@VERSIONS
+async def test_message_is_not_taken_for_the_echo_of_an_equal_one_that_was_never_sent(
+    tmp_path, habits
+):
+    async with bridged(tmp_path, habits) as (broker, site, _):
+        standby = await add_standby(site)
+        received = Listener(standby)
+        await site.crash("a")
+        await publish(standby, "both/light", [b"toggle"])
+        await asyncio.sleep(0.5)
+        broker.publish("both/light", b"toggle")
+        await taken_over(standby)
+        assert received.payloads("both/light") == [b"toggle"] * 2
+        assert broker.payloads("both/light") == [b"toggle"]
+
+
+@pytest.mark.parametrize("missed", [2, pytest.param(7, marks=pytest.mark.slow)])
+async def test_drained_messages_are_not_taken_for_copies_of_later_equal_ones(tmp_path, missed):
+    async with bridged(tmp_path, QUEUEING) as (broker, site, _):
+        standby = await add_standby(site)
+        received = Listener(standby)
+        broker.shut_out(B)
+        await site.crash("a")
+        for _ in range(missed):
+            broker.publish("in/x", b"1")
+        broker.busy_for.clear()
+        await taken_over(standby)
+        async with publishing(broker, repeat(b"1")) as published:
+            await return_of_a(site)
+            assert not status(standby).last_failure
+        assert len(received.payloads("in/x")) - len(published) in {missed, missed + 1}
+        assert gaps(standby) == {"in_gaps": 1, "in_gaps_ended": 1}
+
+
+async def test_loss_is_counted_if_the_broker_has_ended_the_awaited_session(tmp_path):
+    async with bridged(tmp_path, QUEUEING) as (broker, site, _):
+        standby = await add_standby(site)
+        broker.shut_out(B)
+        await site.crash("a")
+        broker.busy_for.clear()
+        await taken_over(standby)
+        assert gaps(standby) == {"in_gaps": 1}
+        del broker.sessions[A]
+        assert gaps(await return_of_a(site, 10)) == {"in_gaps_lost": 1}
+
+
+@pytest.mark.slow
+async def test_gateway_that_reaches_the_broker_before_the_mesh_repeats_nothing(tmp_path):
+    """Its cable was pulled for so long that the mesh no longer has the messages of the meantime."""
+    async with bridged(tmp_path, QUEUEING) as (broker, site, node):
+        standby = await add_standby(site)
+        node._bridges[0]._inward.copies.on_mesh_copy = lambda *_, **__: None
+        site.split()
+        broker.shut_out(A)
+        async with publishing(broker):
+            await taken_over(standby)
+            await asyncio.sleep(10)
+        broker.busy_for.clear()
+        await until(lambda: status(node).state != "away", "the connection")
+        await asyncio.sleep(1)
+        await site.heal()
+        await asyncio.sleep(20)
+        assert "in" not in status(node).counters
+        assert status(node).state == "standby"
+
+
+@pytest.mark.slow
+async def test_relief_outlasts_a_takeover_by_a_third_gateway(tmp_path):
+    async with bridged(tmp_path, QUEUEING) as (broker, site, _):
+        second, third = await add_standby(site), await site.start("c")
+        await site.heal()
+        await asyncio.sleep(10)
+        async with publishing(broker):
+            await site.crash("a")
+            await taken_over(second)
+            await asyncio.sleep(5)
+            await site.crash("b")
+            await taken_over(third)
+        returned = await site.start("a")
+        returned._bridges[0]._inward.copies.on_mesh_copy = lambda *_, **__: None  # a long absence
+        await site.heal()
+        await asyncio.sleep(15)
+        assert "in" not in status(returned).counters
+        assert status(returned).state == "standby"
+
+
+@pytest.mark.slow
+async def test_relief_does_not_apply_after_the_gateway_has_been_active_again(tmp_path):
+    async with bridged(tmp_path, replace(QUEUEING, queue_max=30)) as (broker, site, _):
+        standby = await add_standby(site)
+        await site.crash("a")
+        await taken_over(standby)
+        await site.stop("b")
+        await taken_over(await site.start("a"))
+        async with publishing(broker, every_s=0.05):  # this fills the queue of b
+            await asyncio.sleep(2)
+        await site.stop("a")
+        broker.publish("in/x", b"only for a")
+        received = Listener(successor := await site.start("b"))
+        await taken_over(successor)
+        await return_of_a(site)
+        assert b"only for a" in received.payloads("in/x")

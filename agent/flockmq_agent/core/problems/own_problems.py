@@ -161,6 +161,12 @@ def _links(
                 f"check that the broker on {bridge.address} runs, and its settings in device.toml",
                 about=bridge.name, after_s=ALONE_S,
             )  # fmt: skip
+        elif bridge.counters.get("in_gaps", 0) > bridge.counters.get("in_gaps_ended", 0):
+            yield ProblemFinding(
+                "bridge_gap", f"messages from the bridge {bridge.name} may be lost", bridge.last_failure,
+                "start that gateway before the broker ends its session", NOTE,
+                about=bridge.name, after_s=ALONE_S,
+            )  # fmt: skip
         elif bridge.waiting and bridge.last_failure:
             yield ProblemFinding(
                 "bridge_backlog", f"messages wait for the bridge {bridge.name}", bridge.last_failure,
@@ -389,6 +395,14 @@ def _events(report: DeviceReport) -> Iterator[ProblemFinding]:
             _loss_advice(report, loss.name, "raise the bridge's keep, or log_mb in [store]"), NOTE,
             times=sum(each.messages for each in losses),
         )  # fmt: skip
+    for bridge in report.bridges:
+        if gaps := bridge.counters.get("in_gaps_lost", 0):
+            yield ProblemFinding(
+                "bridge_gap_lost", f"messages from the bridge {bridge.name} may be lost permanently",
+                "its broker has ended this gateway's session, which alone had what was published during a takeover",
+                "let the broker keep sessions for longer, and across its restarts", NOTE,
+                about=bridge.name, times=gaps,
+            )  # fmt: skip
     refusals = (
         ("refused_tags", "messages refused, as their authentication failed", report.refused_tags, ""),
         ("refused_messages", "messages refused, as their origin may not write to the topic",

@@ -7,7 +7,8 @@ the foreign broker. A claim is a lease that is valid for CLAIM_MS. It also repor
 The active device remains active while it is connected and no device with a smaller id is active. If none is active, the
 connected device with the smallest id takes over. But if all were disconnected, the device that was active last has
 RETURN_MS to come back, since the broker has queued messages for it. Before taking over, a device waits SETTLE_MS for
-concurrent claims.
+concurrent claims. A device that was active, and has lost both the broker and the other gateways, first listens again:
+it may reach the broker before the mesh, and would let in what its successor has let in meanwhile.
 
 Every device of the mesh relays claims, so they are sent sparingly. A sole standby device stays silent while it receives
 claims from the active device; only several standby devices have to agree on a successor.
@@ -48,12 +49,12 @@ class SessionClaim(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a gateway says about the messages in its session at the broker; see `inbound/handover.py`."""
 
     term: int = 0
-    """How often the gateway has become responsible again."""
+    """How often the gateway has become active, or has reconnected as the active one."""
     is_responsible: bool = True
     has_caught_up: bool = False
     """Whether the gateway is active, has stored its responsibility, and lets messages in without delay."""
     relieved: dict[str, int] = {}
-    """The gateway that may end its session, with that gateway's term."""
+    """The gateways that may end their sessions, each with its term."""
     awaits: str = ""
     """The gateway that should keep claiming until it has drained its session."""
 
@@ -109,6 +110,8 @@ class GatewayElection:
         """Since when this device has been connected to the foreign broker; None: it is not."""
         self._last_active = ""
         """The device that was active last; empty if none is known."""
+        self._has_heard_others = False
+        self._last_connected_ns = now_ns
 
     def on_claim(self, device: str, payload: bytes, now_ns: int) -> Claim | None:
         """Handle and return the claim of another attached device; an invalid one is counted."""
@@ -119,6 +122,7 @@ class GatewayElection:
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             self.invalid += 1
             return None
+        self._has_heard_others = True
         if claim.state == "active":
             self._last_active = device
         if claim.state == "gone":
@@ -143,6 +147,16 @@ class GatewayElection:
         """
         before = self.active
         others = self.others(now_ns)
+        if connected:
+            was_away = now_ns - self._last_connected_ns >= CLAIM_MS * MS
+            if (
+                was_away
+                and self._last_active == self._device
+                and self._has_heard_others
+                and not others
+            ):
+                self._listen_until_ns = now_ns + LISTEN_MS * MS
+            self._last_connected_ns = now_ns
         self._connected_since_ns = (self._connected_since_ns or now_ns) if connected else None
         active_others = [device for device, claim in others.items() if claim.state == "active"]
         if not active_others:

@@ -7,11 +7,15 @@ subscribes anew, and holds in memory what it has not seen entering the mesh (`ma
 A gateway gives up its responsibility in one of two ways:
 
 - A standby that held everything at its takeover *relieves* it, once these messages are stored in the mesh. The relief
-  is part of the successor's claims, and names a term, so that it does not apply to a later responsibility.
+  is part of the successor's claims, and names a term, so that it does not apply to a later activation. Further
+  gateways remember it, and pass it on when they are active.
 - Otherwise it *drains* its session while the other gateway is active: what it does not see in the mesh enters late.
 
 Both ways require that the successor has stored its own responsibility. So in doubt both gateways are responsible, and
 messages may be repeated. Releases up to 0.4.0 relieve nobody, and end their sessions without draining them.
+
+A takeover that leaves messages in the predecessor's session alone is a *gap*. The successor counts it as `in_gaps`, and
+as `in_gaps_ended` when it stops waiting. A predecessor that finds its session ended counts `in_gaps_lost`.
 
 The state is in a file that the caller writes. All times are on the monotonic clock.
 """
@@ -22,9 +26,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from flockmq_broker.bridge.election.claims import SessionClaim
+from flockmq_broker.bridge.election.claims import CLAIMS_MAX, SessionClaim
 from flockmq_broker.bridge.inbound.receiver import InwardRole
-from flockmq_broker.bridge.state_files import Responsibility
 from flockmq_broker.mesh.limits import MS
 
 if TYPE_CHECKING:
@@ -33,7 +36,7 @@ if TYPE_CHECKING:
     from flockmq_broker.bridge.client.mqtt_client import Client
     from flockmq_broker.bridge.election.claims import Claim
     from flockmq_broker.bridge.inbound.receiver import InwardForwarder
-    from flockmq_broker.bridge.state_files import BridgeStateFile
+    from flockmq_broker.bridge.state_files import BridgeStateFile, Responsibility
 
 __all__ = ["SessionHandover"]
 
@@ -92,35 +95,37 @@ class SessionHandover:
 
     def may_end_session(self, others: Mapping[str, Claim]) -> bool:
         """Return whether the session has nothing that is needed, and accept a relief from the others' claims."""
-        state = self._file.value
         for device, claim in others.items():
-            if claim.session and claim.session.relieved.get(self._device) == state.term:
+            if self._is_relieved_by(claim):
                 self._leave_to(device)
         return bool(self._file.value.left_to)
 
-    def stand_by(self, client: Client, active: str, *, omits_own: bool) -> None:
-        """Begin to hold or to drain the messages of a connection, because the gateway `active` is active."""
+    def stand_by(self, client: Client, active: str, claim: Claim, *, omits_own: bool) -> None:
+        """Begin to hold or to drain the messages of a connection, because the gateway `active` claims to be active."""
         if not client.session_present:
+            is_awaited = claim.session is not None and claim.session.awaits == self._device
+            if is_awaited and not self._file.value.left_to:
+                self._inward.counters["in_gaps_lost"] += 1
             self._leave_to(active)
         self._inward.stand_by(client, omits_own=omits_own, drains=not self._file.value.left_to)
 
     def take_over(self, now_ns: int) -> None:
-        """Become responsible. Call it before the inward half is opened."""
+        """Become responsible in a new term. Call it before the inward half is opened."""
         state, cover = self._file.value, self._cover
+        self._file.value = replace(state, term=state.term + 1, left_to="")
         if not state.left_to:
             return
         if cover is not None and cover.complete_since_ns != self._inward.copies.complete_since_ns:
             cover = None
         if self._inward.role is not InwardRole.STANDBY:
             self._inward.copies.forget_expected()  # the session has no subscriptions yet
-        self._takeover = _Takeover(state.left_to, now_ns, cover)
-        self._file.value = Responsibility(state.term + 1)
+        self._set_takeover(_Takeover(state.left_to, now_ns, cover))
 
     def on_disconnected(self) -> None:
         """Note that the held messages are gone, including those that a takeover has not stored yet."""
         self._cover = None
         if self._takeover is not None:
-            self._takeover = self._takeover._replace(cover=None)
+            self._set_takeover(self._takeover._replace(cover=None))
 
     def update(self, now_ns: int) -> None:
         """Relieve the predecessor once the messages that were held at the takeover are stored."""
@@ -129,16 +134,21 @@ class SessionHandover:
             return
         if takeover.cover is None:
             if now_ns - takeover.at_ns >= GAP_NOTE_MS * MS:
-                self._takeover = None
+                self._set_takeover(None)
         elif self._inward.has_stored(takeover.at_ns):
             if takeover.cover.term is not None:
-                relieved = {takeover.predecessor: takeover.cover.term}
-                self._file.value = replace(self._file.value, relieved=relieved)
-            self._takeover = None
+                self._remember_reliefs({takeover.predecessor: takeover.cover.term})
+            self._set_takeover(None)
 
     def on_claim(self, device: str, claim: Claim, client: Client | None, now_ns: int) -> None:
-        """Act on another gateway's claim. `client` is the present connection, which is closed once it is drained."""
+        """Act on another gateway's claim. `client` is the present connection, closed once its session can end."""
         session, is_active = claim.session, claim.state == "active"
+        if session is not None and session.relieved:
+            self._remember_reliefs(session.relieved)
+        is_needed = self._inward.role is InwardRole.ACTIVE or not self._is_relieved_by(claim)
+        if client is not None and not is_needed and not self._file.value.left_to:
+            client.close("it is relieved of its session, and reconnects as a standby")
+            return
         if is_active or (session is not None and not session.is_responsible):
             self._stop_waiting_for(device, keeps_note=session is None)
         if is_active and self._file.value.left_to not in {"", device}:
@@ -150,10 +160,17 @@ class SessionHandover:
             inward.copies.drop_held(now_ns - HELD_MS * MS)
             since_ns = inward.copies.complete_since_ns
             if since_ns is not None and since_ns < now_ns - PASSED_MS * MS:
+                if self._cover is None or self._cover.complete_since_ns != since_ns:
+                    inward.copies.forget_surplus()
                 self._cover = _Cover(session.term if session else None, since_ns)
         elif inward.role is InwardRole.DRAINING:
             inward.admit_before(now_ns - PASSED_MS * MS)
-            if self._is_drained(client, now_ns):
+            if not self._is_quiet(client):
+                return
+            if inward.has_ambiguous(now_ns):
+                # In a constant stream, each missed message is paired with the copy of a later one, which then waits.
+                inward.admit_before(now_ns + 1)
+            elif inward.has_stored(now_ns - CAUGHT_UP_MS * MS) and not self._file.is_due:
                 self._leave_to(device)
                 client.close("its session is drained, and it reconnects as a standby")
 
@@ -174,22 +191,39 @@ class SessionHandover:
     def awaited(self) -> str:
         """The gateway in whose session alone messages may wait since a takeover; empty if there is none."""
         takeover = self._takeover
-        return takeover.predecessor if takeover is not None and takeover.cover is None else ""
+        is_gap = takeover is not None and takeover.cover is None and self._inward.has_queued_filters
+        return takeover.predecessor if takeover is not None and is_gap else ""
+
+    def _set_takeover(self, takeover: _Takeover | None) -> None:
+        """Replace the present takeover, and count the beginning or the end of a gap."""
+        was_gap, self._takeover = bool(self.awaited), takeover
+        if was_gap != bool(self.awaited):
+            self._inward.counters["in_gaps_ended" if was_gap else "in_gaps"] += 1
+
+    def _is_relieved_by(self, claim: Claim) -> bool:
+        relieved = claim.session.relieved if claim.session else {}
+        return relieved.get(self._device) == self._file.value.term
+
+    def _remember_reliefs(self, reliefs: Mapping[str, int]) -> None:
+        """Keep the reliefs of other gateways until these are heard again. Beyond CLAIMS_MAX, the oldest is dropped."""
+        known = {**self._file.value.relieved, **reliefs}
+        others = [(device, term) for device, term in known.items() if device != self._device]
+        self._file.value = replace(self._file.value, relieved=dict(others[-CLAIMS_MAX:]))
 
     def _stop_waiting_for(self, device: str, *, keeps_note: bool) -> None:
         """Forget a predecessor that reads its session again, or has ended it. An earlier release may have lost it."""
         if self._takeover is not None and self._takeover.predecessor == device and not keeps_note:
-            self._takeover = None
-        if device in self._file.value.relieved:
-            self._file.value = replace(self._file.value, relieved={})
+            self._set_takeover(None)
+        if device in (relieved := self._file.value.relieved):
+            others = {name: term for name, term in relieved.items() if name != device}
+            self._file.value = replace(self._file.value, relieved=others)
 
-    def _is_drained(self, client: Client, now_ns: int) -> bool:
+    def _is_quiet(self, client: Client) -> bool:
+        """Return whether the session has had no message that the mesh lacks for long enough to count as drained."""
         quiet_ms = DRAINED_MS if self._inward.omits_own else DRAINED_LATE_MS
         # A broker that has stopped answering pings may have more messages.
-        is_quiet = client.read_until_s * 1e9 - self._inward.admitted_ns >= quiet_ms * MS
-        is_stored = self._inward.has_stored(now_ns - CAUGHT_UP_MS * MS) and not self._file.is_due
-        return is_quiet and is_stored
+        return client.read_until_s * 1e9 - self._inward.admitted_ns >= quiet_ms * MS
 
     def _leave_to(self, device: str) -> None:
-        self._file.value = Responsibility(self._file.value.term, left_to=device)
+        self._file.value = replace(self._file.value, left_to=device)
         self._cover = None

@@ -308,6 +308,11 @@ class InwardForwarder:
         """Whether this device is active and subscribed, and has received what the broker had queued for it."""
         return self.role is InwardRole.ACTIVE and self.is_subscribed and not self.may_resend
 
+    @property
+    def has_queued_filters(self) -> bool:
+        """Whether any inbound filter has QoS 1, so that the broker queues its messages for an absent gateway."""
+        return any(each.qos for each in self._filters.inward)
+
     def has_stored(self, before_ns: int) -> bool:
         """Return whether all messages that arrived before a time are stored in the mesh, or dropped."""
         if self._unacknowledged and self._unacknowledged[0][1] <= before_ns:
@@ -342,8 +347,23 @@ class InwardForwarder:
         self._admits_before_ns = before_ns
         self._publish_waiting()
 
+    def has_ambiguous(self, now_ns: int) -> bool:
+        """Return whether a drained message waits although its copy may have been paired with an equal message."""
+        was_paired = self.copies.has_paired_equal
+        return any(was_paired(each.topic, each.payload, now_ns) for each in self._incoming)
+
     def on_sent(self, topic: str, payload: bytes) -> None:
-        """Expect an echo of an outbound message, if the broker sends echoes."""
+        """Expect an echo of an outbound message, if the broker sends echoes.
+
+        If the previous gateway has not sent the message, what was taken for its echo came from a client, and enters.
+        """
+        if self.role is InwardRole.ACTIVE:
+            message = self.copies.take_presumed_echo(topic, payload)
+            if message is not None and not self._may_be_retained(message):
+                self._incoming.append(message._replace(packet_id=0))
+                self._incoming_bytes += message.size_bytes
+                # The caller is sending, and may be in the middle of the node's turn.
+                asyncio.get_running_loop().call_soon(self._publish_waiting)
         if not self.omits_own and self._filters.is_two_way(topic):
             self._echoes.note(topic, payload, time.monotonic_ns())
 
@@ -485,9 +505,14 @@ class InwardForwarder:
             return False
         if message.is_too_long or classify(topic).qos == 0:
             return False  # the mesh has no copy at QoS 1
-        has_had_value = not self.omits_own and self._owner.retained_value(topic) is not None
         is_in_order = self.role is InwardRole.STANDBY and not self._filters.is_two_way(topic)
-        return is_in_order or not (message.retained or has_had_value)
+        return is_in_order or not self._may_be_retained(message)
+
+    def _may_be_retained(self, message: IncomingMessage) -> bool:
+        """Return whether a message is a retained value, or may be one that the broker has not marked."""
+        if message.retained or self.omits_own:
+            return message.retained
+        return self._owner.retained_value(message.topic) is not None
 
     def _publish(self, message: IncomingMessage) -> None:
         """Publish a message in the mesh, or count the reason for dropping it. Raises Refused."""

@@ -1,4 +1,4 @@
-"""Twenty-eight things that go wrong, each named with cause and remedy by the page, `flockmq status` and its --watch."""
+"""Things that go wrong, each named with cause and remedy by the page, `flockmq status` and its --watch."""
 
 import io
 import json
@@ -153,6 +153,16 @@ STAGED = [
     Staged(
         "a: messages wait for the bridge plant", "quota exceeded", "check the limits",
         {"bridges": [{"name": "plant", "state": "active", "waiting": 9, "last_failure": "quota exceeded"}]},
+    ),
+    Staged(
+        "a: messages from the bridge plant may be lost", "only if b returns", "start that gateway",
+        {"bridges": [
+            {"name": "plant", "state": "active", "last_failure": "only if b returns", "counters": {"in_gaps": 1}}
+        ]},
+    ),
+    Staged(
+        "a: messages from the bridge plant may be lost permanently", "ended this gateway's session", "keep sessions",
+        {"bridges": [{"name": "plant", "state": "standby", "counters": {"in_gaps_lost": 1}}]},
     ),
     Staged(
         "a: the hub h:1883 is not connected", "no answer", "check that its broker runs",
