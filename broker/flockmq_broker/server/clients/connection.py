@@ -600,9 +600,8 @@ class Connection(ByteStream):
         was_full = not session.window.has_room
         if session.on_acknowledgement(packets.PUBCOMP, packet_id):
             self._writes.touch(session)
-        elif (
-            was_full
-        ):  # a work queue is done with a QoS 2 job once it is sent, so it does not notice the room
+        # A work queue is done with a QoS 2 job once it is sent, so it does not notice the free slot.
+        if was_full and not session.waiting:
             self._router.shares.hand_out()
 
     def _on_pubrel(self, session: Session, body: bytes) -> None:

@@ -166,10 +166,11 @@ async def test_abandoned_session_makes_room_for_the_filters_of_one_that_arrives(
 
 
 @pytest.mark.interpreted
-async def test_worker_at_qos_2_gets_its_next_job_as_soon_as_its_window_has_room(site):
+@pytest.mark.parametrize("window", [1, 4])
+async def test_worker_at_qos_2_gets_its_next_job_as_soon_as_its_window_has_room(site, window):
     await site.boot("a")
     router = site["a"].clients.router
-    router.limits = replace(router.limits, inflight_messages_max=1)
+    router.limits = replace(router.limits, inflight_messages_max=window)
     worker = await site.subscribed("a", 2, "$share/g/t")
     await site.publish("a", numbers(0, 20), qos=2)
     await asyncio.sleep(0.4)
