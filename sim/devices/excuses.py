@@ -21,8 +21,8 @@ LAST_S: Final = 1.0
 """What a client has acknowledged in this time before a kill or a cut may come again."""
 UNSYNCED_S: Final = 6.0
 """The same before a power cut, since a device syncs what it has not promised to anybody only every five seconds."""
-STAMP_S: Final = 0.1
-"""How long a device may take to store the stamp of a queued message, by which a merge recognises it."""
+_STAMP_LOST_S: Final = {"kill": 0.1, "power": UNSYNCED_S}
+"""By fault: how long a device may take to store the stamp of a queued message, by which a merge recognises it."""
 RECOVERY_S: Final = 5.0
 """How long a fault still counts after its end: links are given up and dialled again, and gaps are repaired."""
 _HARMLESS: Final = frozenset({"clock", "hub", "hubcut"})
@@ -51,7 +51,7 @@ class Excuses:
         at_s = message.arrived_s.get(visit.device, -inf)
         return visit.accepted_s < at_s and any(
             (each.kind == "upgrade" and visit.release != PRESENT)
-            or (each.kind in {"kill", "power"} and 0 <= each.from_s - at_s <= STAMP_S)
+            or 0 <= each.from_s - at_s <= _STAMP_LOST_S.get(each.kind, -inf)
             for each in self._ledger.during(at_s, inf)
             if visit.device in each.machines
         )
@@ -110,9 +110,21 @@ class Excuses:
             for name, each in receipts.items()
             if each[0].acknowledged_s > first.visit.ended_s
         ]
-        return first.visit.release != PRESENT or any(
-            other.arrived_s.get(origin) == at_s or self._lacks_stamp(other, first.visit)
-            for other in unfinished
+        return (
+            first.visit.release != PRESENT
+            or self.may_use_old_replica(first.visit)
+            or any(
+                other.arrived_s.get(origin) == at_s or self._lacks_stamp(other, first.visit)
+                for other in unfinished
+            )
+        )
+
+    def may_use_old_replica(self, visit: Visit) -> bool:
+        """Return whether a visit began during a fault, while a device ran 0.4.0, whose replicas have no history."""
+        releases = self._site.first_releases
+        return bool(self.troubles(visit.dialled_s, visit.accepted_s)) and any(
+            each.kind == "upgrade" and releases.get(each.machines[0]) == "0.4.0"
+            for each in self._ledger.during(visit.dialled_s, inf)
         )
 
     def _was_acknowledged(self, first: Receipt, again: Receipt) -> bool:
@@ -127,8 +139,9 @@ class Excuses:
         """Return whether a device ended before it had to have stored what it learned at a time."""
         own = [each for each in self._ledger.during(known_s, until_s) if device in each.machines]
         stored_s = known_s
+        storing_s = UNSYNCED_S if any(each.kind == "power" for each in own) else LAST_S
         for each in sorted(own, key=lambda each: each.from_s):
-            if each.kind in {"disk", "pause"} and each.from_s <= stored_s + LAST_S:
+            if each.kind in {"disk", "pause"} and each.from_s <= stored_s + storing_s:
                 stored_s = max(stored_s, each.to_s + UNSYNCED_S * (each.kind == "disk"))
         margins_s = {"kill": LAST_S, "power": UNSYNCED_S}
         if stored_s > known_s:  # otherwise a device that stops in order has stored it

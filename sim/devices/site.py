@@ -161,6 +161,7 @@ class Site(logging.Handler):
         self.gateways = names[: stream(seed, "gateways").randint(1, GATEWAYS) * has_hub]
         for name in self.gateways:
             self.devices[name].hub = self.devices[HUB].machine
+        self.first_releases = releases
         for name, earlier in releases.items():
             self.devices[name].release = release(earlier)
 

@@ -314,7 +314,7 @@ class Endpoint(asyncio.Transport):
                 self.close(ConnectionResetError(errno.ECONNRESET, "Connection reset by peer"))
             elif item is _Signal.END:
                 self.close()
-            else:
+            elif not self._has_ended:  # an end that is closing discards what it reads
                 item()
 
     def _on_read(self, size_bytes: int) -> None:

@@ -28,8 +28,8 @@ backlog. The value is an estimate."""
 CALL_S: Final = 10.0
 """Timeout for one request and its response. A page takes 2 s at 1 Mbit/s."""
 REPEATS_S: Final = 3.0
-"""How long the destination waits for messages that the source has already passed. Messages that arrive later are
-delivered twice. The value is an estimate."""
+"""How long the destination waits for messages that the source has already passed. From release 0.4.0, messages that
+arrive later are delivered twice. The value is an estimate."""
 CATCH_UP_S: Final = 20.0
 """How long the source waits for messages that the destination has already passed. The mesh gives up on a gap after 15
 s."""
@@ -101,6 +101,8 @@ UNCLAIMED_S: Final = 30.0
 """How long after its start a device keeps unclaimed sessions from merges, so that its own programs can claim theirs."""
 MERGE_PROBES: Final = 3
 """Unanswered probes after which a merge waits until the other session is announced again."""
+MERGED_REVISIONS_MAX: Final = 8
+"""Merges that a session remembers in case they are repeated: more than a client has sessions and replicas at once."""
 REPAIR_S: Final = 60.0
 """How long an owner tries to get the messages of a gap from a session's replica. The value is an estimate."""
 SCANNED_MAX: Final = 20_000

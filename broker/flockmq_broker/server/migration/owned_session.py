@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
+from collections import deque
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
@@ -12,7 +13,7 @@ from msgspec import Struct
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.server.migration.checkpoints import Checkpoint, Checkpoints
 from flockmq_broker.server.migration.keys import unclaimed_key
-from flockmq_broker.server.migration.limits import TICK_S
+from flockmq_broker.server.migration.limits import MERGED_REVISIONS_MAX, TICK_S
 from flockmq_broker.server.migration.merging.tracker import SessionTracker
 from flockmq_broker.server.migration.packet_ids import distant_id
 from flockmq_broker.server.migration.tap import filters_hash
@@ -67,6 +68,8 @@ class OwnedSession:
         """Monotonic time at which the client last connected here."""
         self.proofs = 0
         """See `DirectoryRow.proofs`."""
+        self.will_device = ""
+        """The previous owner, while the client has not connected since it was refused: its will is still due there."""
         self.refused_merges: set[str] = set()
         """The devices that were not allowed to absorb the session during this connection."""
         self.migrated_as: tuple[str, int, float] | None = None
@@ -75,6 +78,8 @@ class OwnedSession:
         """The revision that was merged into another session."""
         self.absorbed: dict[tuple[int, str], int] = {}
         """The lineage and owner of the session that this one has absorbed last, with its epoch."""
+        self.merged_revisions: deque[tuple[str, int]] = deque(maxlen=MERGED_REVISIONS_MAX)
+        """The devices and revisions of the sessions and replicas that this session has absorbed last."""
         self.merge_lock = asyncio.Lock()
         self.pausing: set[tuple[int, str]] = set()
         """The lineages and owners of the sessions for whose merge this one pauses."""
@@ -114,7 +119,14 @@ class OwnedSession:
         """The session's row in the directory."""
         name = self.name
         return DirectoryRow(
-            name.key, name.line, name.epoch, RowKind.SESSION, "", name.is_duplicate, self.proofs
+            name.key,
+            name.line,
+            name.epoch,
+            RowKind.SESSION,
+            "",
+            name.is_duplicate,
+            self.proofs,
+            bool(self.will_device),
         )
 
     @property

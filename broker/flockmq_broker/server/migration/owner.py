@@ -136,10 +136,13 @@ class SessionOwner:
             held.name.is_duplicate = False
             self._set_epoch(held, held.name.epoch)
 
-    def give_up(self, held: OwnedSession) -> None:
-        """Remove a session without a connection that has ended or continues on another device."""
+    def give_up(self, held: OwnedSession, *, keeps_will: bool) -> None:
+        """Remove a session without a connection that has ended or continues on another device.
+
+        With `keeps_will`, the delay of its client's will goes on.
+        """
         self._forget(held, RowKind.NOTHING)
-        self._host.router.remove_session(held.session)
+        self._host.router.remove_session(held.session, keeps_will=keeps_will)
 
     async def leave(self) -> None:
         """Prepare for shutdown: drain in-flight messages, disconnect the clients, and wait for exact replicas."""
@@ -197,7 +200,9 @@ class SessionOwner:
             identity = SessionIdentity(key, new_random_id(), epoch)
             self.hold(held := OwnedSession(self._host, session, identity, history))
         else:
-            held.proofs = 0
+            if held.will_device:
+                self._host.router.wills.announce_resumed(held.will_device, session.client_id)
+            held.proofs, held.will_device = 0, ""
             self.check_duplicate(held)
             self.claim(held)
         held.on_connected()

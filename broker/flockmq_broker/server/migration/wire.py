@@ -56,6 +56,8 @@ class DirectoryRow(Struct, array_like=True, frozen=True):
     """Whether another live client has the same id, so that this lineage is never merged with another."""
     proofs: Number = 0
     """How often the session's connection has kept it against a higher epoch by sending a packet."""
+    awaits_client: bool = False
+    """Whether the session arrived after its client was refused, so that the client's will is still due."""
 
 
 class DirectoryNotice(Struct):

@@ -4,10 +4,12 @@ import asyncio
 
 import pytest
 
+from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.mqtt import packets
+from flockmq_broker.server.migration.limits import REPEATS_S
 from flockmq_broker.server.migration.merging.queued_stamps import SAVE_S
 from tests.broker.server.migration.site import numbers
-from tests.broker.server.migration.stories import second_session
+from tests.broker.server.migration.stories import second_session, upgraded
 
 pytestmark = pytest.mark.virtual_time
 
@@ -395,3 +397,72 @@ async def test_message_between_two_quick_subscriptions_is_not_taken_again(site, 
     await client.subscribe("u", 1)
     await site.heal(6)
     assert (client.got, site.holders()) == ([b"0"], [device])
+
+
+async def test_one_late_message_does_not_hide_what_was_acknowledged_after_it(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    site.cut("a")
+    await asyncio.sleep(3)
+    client.ignores = {packets.PUBLISH}
+    await site.publish("a", [b"unacknowledged"])
+    client.ignores = set()
+    await site.publish("a", numbers(0, 5), each_s=0.1)
+    await client.leave()
+    assert await client.connect("b")
+    await site.heal()
+    assert client.got == [b"unacknowledged", *numbers(0, 5), b"unacknowledged"]
+
+
+async def test_message_that_the_source_had_and_that_arrives_during_the_transfer_comes_once(site):
+    await site.boot("abc")
+    client = await site.subscribed("a")
+    await client.leave()
+    end_delay = site.delay("c", "b")
+    await site.publish("c", [b"late"])
+    asyncio.get_running_loop().call_later(REPEATS_S + 1, end_delay)
+    assert await client.connect("b")
+    await asyncio.sleep(1)
+    assert client.got == [b"late"]
+
+
+@pytest.mark.interpreted
+async def test_merge_that_is_repeated_takes_messages_without_a_stamp_once(site, monkeypatch):
+    await site.boot("abc")
+    client = await site.subscribed("a")
+    await client.leave()
+    client.ignores = {packets.PUBLISH}
+    await client.connect("a")
+    await site.publish("a", [b"0"])
+    await client.leave()
+    site["a"]._moving.holder.sessions["c"].tracker.stamps.by_serial.clear()
+    client.ignores, client.got = set(), []
+    device = await second_session(site, client)
+
+    async def full_disk():
+        raise StoreFailed("the disk is full")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(site[device]._moving._host, "saved", full_disk)
+        await site.kill(site.keeper_of("a"))
+        await site.heal(10)
+    await asyncio.sleep(20)
+    assert (client.got, site.holders()) == ([b"0"], [device])
+
+
+async def test_client_that_claims_its_session_after_an_upgrade_waits_for_the_merge(site):
+    await site.boot("ab")
+    client = site.client()
+    await upgraded(site, "a", [client])
+    site.cut("a")
+    await site.kill("b")
+    await site.boot("b", 4)
+    site["b"]._moving.replica_holder.remove(*site["b"]._moving.replica_holder.replicas.values())
+    assert await client.connect("b") is False
+    await client.subscribe("t", 1)
+    await site.publish("b", [b"new"])
+    await client.leave()
+    await site.heal()
+    assert await client.connect("a")
+    await asyncio.sleep(3)
+    assert sorted(client.got) == [*numbers(0, 3), b"new"]

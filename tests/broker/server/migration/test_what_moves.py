@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.broker.server.migration.site import HERE, numbers
+from tests.broker.server.migration.site import HERE, Refusal, numbers
 from tests.broker.server.migration.stories import upgraded
 
 pytestmark = pytest.mark.virtual_time
@@ -175,3 +175,43 @@ async def test_worker_at_qos_2_gets_its_next_job_as_soon_as_its_window_has_room(
     await site.publish("a", numbers(0, 20), qos=2)
     await asyncio.sleep(0.4)
     assert worker.got == numbers(0, 20)
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("returns", [True, False])
+async def test_will_stays_due_if_the_session_moves_after_its_client_was_refused(site, returns):
+    await site.boot("abc")
+    watcher = await site.subscribed("a", name="watcher")
+    client = site.client(expiry_s=1000, will=("t", b"will", 1, False), will_delay_s=20)
+    await client.connect("a")
+    client.close()
+    end_delay = site.delay("c", "b")
+    await site.publish("c", [b"slows the migration"], "u")
+    with pytest.raises(Refusal):
+        await client.connect("b")
+    end_delay()
+    await asyncio.sleep(5)
+    assert (site.holders(), watcher.got) == (["b"], [])
+    if returns:
+        assert await client.connect("b")
+        await client.leave()
+    await asyncio.sleep(60)
+    assert watcher.got == [b"will"] * (not returns)
+
+
+@pytest.mark.interpreted
+async def test_unclaimed_session_that_has_moved_without_its_client_is_absorbed(site):
+    await site.boot("abc")
+    client = site.client()
+    await upgraded(site, "a", [client])
+    end_delay = site.delay("c", "b")
+    await site.publish("c", [b"slows the migration"], "u")
+    with pytest.raises(Refusal):
+        await client.connect("b")
+    assert await client.connect("a")
+    site.cut("b")
+    end_delay()
+    await asyncio.sleep(5)
+    assert sorted(site.holders()) == ["a", "b"]
+    await site.heal(70)
+    assert site.holders() == ["a"]

@@ -562,11 +562,12 @@ class Router:
         self.remove_session(session)
         self.ingress.request_flush()
 
-    def remove_session(self, session: Session) -> None:
-        """Remove a session that has no connection."""
+    def remove_session(self, session: Session, *, keeps_will: bool = False) -> None:
+        """Remove a session that has no connection. That ends its will's delay, unless it `keeps_will`."""
         self.expiry.forget(session)
         self.records.forget(session)
-        self.wills.session_ended(session.client_id)
+        if not keeps_will:
+            self.wills.session_ended(session.client_id)
         del self.sessions[session.client_id]
         if not session.clean:
             self.journal.record("forget", session.client_id)

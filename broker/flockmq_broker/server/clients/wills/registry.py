@@ -225,7 +225,7 @@ class Wills:
             self._finish(due)
 
     def announce_resumed(self, device: str, session: str) -> None:
-        """Tell the neighbours of an unreachable device that one of its clients is back, so its will is not due."""
+        """Tell a device and its neighbours that one of its clients is back, so that its will is not due."""
         self._notify_mesh(ClientNotice(resumed=[(device, session)]))
 
     def _delay_passed(self, held: HeldWill) -> None:
@@ -452,6 +452,8 @@ class Wills:
         sender, clock, is_late = source
         for device, session in notice.resumed:
             self.on_resumed(device, session)
+            if device == self._device and not is_late:
+                self.session_moved(session, was_half_open=False)
         due = {held.key: held for held in self._due.values()}
         if notice.published:
             for held in [held for held in due.values() if held.number in notice.published]:

@@ -53,7 +53,8 @@ class _Cursor:
 class BacklogMerge:
     """Merges one fetched session into a local one.
 
-    Run it right after the fetch, without an `await` in between, or the added filters miss messages.
+    Run it right after the fetch, without an `await` in between, or the added filters miss messages. See
+    `MergeSelection` for `is_repeated`.
     """
 
     def __init__(
@@ -63,6 +64,8 @@ class BacklogMerge:
         fetched: FetchedSession,
         other: SessionHistory,
         request: OpenRequest,
+        *,
+        is_repeated: bool,
     ) -> None:
         self._host, self._held, self._fetched = host, held, fetched
         held.tracker.note_filled()
@@ -79,6 +82,7 @@ class BacklogMerge:
             self._filters,
             ended,
             is_same_lineage=request.line == held.name.line,
+            is_repeated=is_repeated,
         )
         self._other = _Cursor(fetched.reader)
         self._outdated: dict[str, None] = {}
@@ -132,8 +136,10 @@ class BacklogMerge:
             entries = await other.read()
             await self._settle()
             vector = self._host.vector()
+            # The history lacks what a session has from before it began, such as a replica of release 0.4.0.
+            queued = set(self._held.tracker.stamps.by_serial.values())
             for entry in entries:
-                if is_taken := self._selection.takes(entry, vector):
+                if is_taken := self._selection.takes(entry, vector) and entry.stamp not in queued:
                     other.page.append(entry)
                 self._note_value(entry, is_taken=is_taken)
             self.taken += len(other.page)

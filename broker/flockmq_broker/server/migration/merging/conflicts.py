@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.limits import (
+    ANSWER_S,
     CONNECT_S,
     NOTICE_ROWS_MAX,
     PROOFS_MIN,
@@ -100,7 +101,8 @@ class ConflictResolver:
                 if source.row.has is RowKind.END:
                     self._owner.check_duplicate(held)
                 is_stale_replica = source.row.holder and source.row.line == held.name.line
-                if source.rank > (held.name.epoch, self._host.device):
+                is_higher = source.rank > (held.name.epoch, self._host.device)
+                if is_higher and source.row.key == held.name.key:
                     self.review(held)
                 elif (
                     not is_stale_replica
@@ -112,8 +114,10 @@ class ConflictResolver:
     def absorb_other_lineages(self, held: OwnedSession) -> None:
         """Start to merge the sessions that the client has begun elsewhere, unless a session is superseded itself."""
         if self.rival(held) is None:
-            others = self._merger.others(held)
-            self._merger.merge(held, [each for each in others if each.row.line != held.name.line])
+            others = [each for each in self._merger.others(held) if each.row.line != held.name.line]
+            if any(s.row.key == held.name.key and s.device in self._host.linked for s in others):
+                held.tracker.pause(ANSWER_S)  # the client may have had its backlog there
+            self._merger.merge(held, others)
 
     def review(self, held: OwnedSession) -> None:
         """Remove a superseded session if that loses nothing, or else ask for a merge. Watch its connection."""
@@ -179,13 +183,15 @@ class ConflictResolver:
     def _give_up(self, held: OwnedSession, rival: Source | None) -> None:
         name, session, host = held.name, held.session, self._host
         logger.info("the session of %s has moved or ended", session.client_id)
+        keeps_will = rival is not None and rival.row.awaits_client
         if rival is None or rival.row.has is not RowKind.END:
-            host.router.wills.session_moved(session.client_id, was_half_open=False)
+            if not keeps_will:
+                host.router.wills.session_moved(session.client_id, was_half_open=False)
             if rival is not None and name.ahead_ms and not self._directory.can_merge(rival.owner):
                 filters = dict(session.subscriptions)
                 offer = FilterOffer(session.client_id, name.key, name.line, filters, name.ahead_ms)
                 host.spawn(make_offer(host, self._channel, rival.owner, offer))
-        self._owner.give_up(held)
+        self._owner.give_up(held, keeps_will=keeps_will)
 
     async def _watch_connection(self, held: OwnedSession) -> None:
         session, shares = held.session, self._host.router.shares

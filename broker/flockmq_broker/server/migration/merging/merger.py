@@ -215,8 +215,18 @@ class SessionMerger:
         if not held.is_owned or fetched.state.history is None:
             host.log.close(fetched.reader)
             return None
-        merge = BacklogMerge(host, held, fetched, fetched.state.history, request)
+        content = device, fetched.state.revision
+        merge = BacklogMerge(
+            host,
+            held,
+            fetched,
+            fetched.state.history,
+            request,
+            is_repeated=content in held.merged_revisions,
+        )
         await merge.run()
+        if not gaps:
+            held.merged_revisions.append(content)
         logger.info("the session of %s has taken %d messages from %s", name, merge.taken, device)
         return fetched
 

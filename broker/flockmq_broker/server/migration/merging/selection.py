@@ -1,7 +1,7 @@
 """Selects the messages that a session takes from another session of its client, and infers what the client has had.
 
 A message is taken unless the session has collected it, too. The client has acknowledged what the other session has
-collected and no longer has: in each stream, everything before the first message that waits.
+collected and no longer has: in each stream, everything before the first and after the last message that waits.
 
 A message may have no stamp, as after a kill or an upgrade. It is left out if the session has collected all
 that the other one has, as after a migration. This module reads no clock and does no I/O.
@@ -12,9 +12,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq_broker.server.migration.checkpoints import covers
-from flockmq_broker.server.migration.merging.history import exclude, matches_any
+from flockmq_broker.server.migration.merging.history import matches_any
 
 if TYPE_CHECKING:
+    from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.server.migration.checkpoints import VersionVector
     from flockmq_broker.server.migration.merging.history import SessionHistory
     from flockmq_broker.storage.delivery_log.entry import LogEntry, Stamp
@@ -32,6 +33,7 @@ class MergeSelection:
         filters: The filters of the session that continues, before the merge.
         ended: The other session's filters that the client has unsubscribed from.
         is_same_lineage: Whether the two sessions have a common beginning.
+        is_repeated: Whether this revision of the other session was merged before, but could not be released.
     """
 
     def __init__(
@@ -43,17 +45,18 @@ class MergeSelection:
         ended: frozenset[str],
         *,
         is_same_lineage: bool,
+        is_repeated: bool = False,
     ) -> None:
         self._own = own.assumed_whole() if is_same_lineage else own
         self._other, self._cut = other, cut
-        self._filters, self._ended = filters, ended
+        self._filters, self._ended, self._is_repeated = filters, ended, is_repeated
         self._other_spans = other.up_to(cut)
         self._is_unknown = other.is_partial and not is_same_lineage
         """Whether the other session may have any message from before its history."""
-        self._done = dict(cut)
-        """The version vector up to which nothing waits in the other session."""
+        self._waiting: dict[Stream, tuple[Position, Position]] = {}
+        """By stream: the range of bundles that has all messages which wait in the other session, as (after, up to)."""
         self._is_exact = True
-        """False once a message without a stamp was left out, since its place in `_done` is unknown."""
+        """False once a message without a stamp was left out, since its place in `_waiting` is unknown."""
         self._enclosed: dict[str, bool] = {}
 
     def takes(self, entry: LogEntry, vector: VersionVector) -> bool:
@@ -61,6 +64,8 @@ class MergeSelection:
         topic, stamp = entry.topic, entry.stamp
         if stamp is not None:
             is_needed = self._is_needed(topic, stamp, vector)
+        elif self._is_repeated:
+            is_needed = self._is_exact = False
         elif self._is_unknown:
             is_needed = True
         elif entry.retained:  # a subscription brings a topic's current value, but no deletion
@@ -82,13 +87,17 @@ class MergeSelection:
         if not has_lost:
             own.add_collected(self._other_spans)
         if self._is_exact and not (has_lost or is_repair):
-            own.add_acknowledged(other.up_to(self._done))
+            spans = self._other_spans
+            for stream, (after, upto) in self._waiting.items():
+                spans = tuple(span.without((stream, after, upto)) for span in spans)
+            own.add_acknowledged(spans)
 
     def _is_needed(self, topic: str, stamp: Stamp, vector: VersionVector) -> bool:
         if self._other.is_acknowledged(topic, stamp):
             return False
-        exclude(self._done, stamp)
-        stream, at = stamp[:2], stamp[2:4]
+        stream, at, before = stamp[:2], stamp[2:4], (stamp[2], stamp[3] - 1)
+        after, upto = self._waiting.get(stream, (before, at))
+        self._waiting[stream] = min(after, before), max(upto, at)
         # A message that has not arrived here may never come, so it is taken unless an earlier merge has brought it.
         if stream in vector and at <= vector[stream]:
             return not self._own.has_collected(topic, stamp)

@@ -62,6 +62,8 @@ class Arrivals:
         self._owner, self._local_source, self._replica_holder = owner, local_source, replica_holder
         self._running: dict[str, asyncio.Task[None]] = {}
         """The fetches by session name."""
+        self._waiting: list[str] = []
+        """The names of the sessions whose clients are waiting for them."""
         self._failed: WeakSet[asyncio.Task[None]] = WeakSet()
 
     def start(self, name: str, key: int, address: str) -> None:
@@ -79,7 +81,11 @@ class Arrivals:
             return True
         if clean:
             task.cancel()
-        await asyncio.wait([task], timeout=CONNECT_S)
+        self._waiting.append(name)
+        try:
+            await asyncio.wait([task], timeout=CONNECT_S)
+        finally:
+            self._waiting.remove(name)
         return task.done() and (
             clean or not (task.cancelled() or task.exception() or task in self._failed)
         )
@@ -166,9 +172,11 @@ class Arrivals:
         if (replica := self._replica_holder.replicas.get(request.line)) is not None:
             self._replica_holder.remove(replica)
         identity.epoch = self._owner.epoch_for(request.key, state.epoch)
+        held.will_device = "" if name in self._waiting else source.owner
         self._owner.hold(held)
         if source.row.has is RowKind.COPY:
-            host.router.wills.announce_resumed(source.owner, name)
+            if not held.will_device:
+                host.router.wills.announce_resumed(source.owner, name)
             # A replica of release 0.4.0 keeps no jobs of shared subscriptions.
             has_jobs = any(each.startswith(PREFIX) for each in fetched.filters)
             state.is_whole &= self._directory.can_merge(source.device) or not has_jobs

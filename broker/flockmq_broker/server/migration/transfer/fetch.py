@@ -176,12 +176,16 @@ class SessionFetch:
                 return withheld
 
     def _new_entries(self, snapshot: CutResponse) -> list[LogEntry]:
-        """Return the staged messages that are neither in the fetched backlog nor superseded by a value in it."""
+        """Return the staged messages that the source has not had, and that no value in its backlog supersedes."""
         seen = {snapshot.seen[at : at + 8] for at in range(0, len(snapshot.seen), 8)}
+        history = snapshot.state.history
+        spans = () if history is None or snapshot.state.lost else history.up_to(snapshot.vector)
         return [
             entry
             for entry in self._staged
-            if message_hash(entry) not in seen and not self._is_superseded(entry, snapshot)
+            if message_hash(entry) not in seen
+            and not (entry.stamp and any(span.has(entry.topic, entry.stamp) for span in spans))
+            and not self._is_superseded(entry, snapshot)
         ]
 
     def _is_superseded(self, entry: LogEntry, snapshot: CutResponse) -> bool:
