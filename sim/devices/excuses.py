@@ -101,6 +101,8 @@ class Excuses:
         Earlier releases keep no history. A history counts in bundles, so it omits one that is partly acknowledged.
         And a merge learns nothing from a session in which a message without a stamp waits.
         """
+        if self.may_use_old_replica(first.visit):
+            return True
         if first.visit is again.visit or not self.troubles(first.at_s, again.at_s):
             return False
         origin, at_s = next(iter(message.arrived_s.items()), ("", 0.0))
@@ -110,13 +112,9 @@ class Excuses:
             for name, each in receipts.items()
             if each[0].acknowledged_s > first.visit.ended_s
         ]
-        return (
-            first.visit.release != PRESENT
-            or self.may_use_old_replica(first.visit)
-            or any(
-                other.arrived_s.get(origin) == at_s or self._lacks_stamp(other, first.visit)
-                for other in unfinished
-            )
+        return first.visit.release != PRESENT or any(
+            other.arrived_s.get(origin) == at_s or self._lacks_stamp(other, first.visit)
+            for other in unfinished
         )
 
     def may_use_old_replica(self, visit: Visit) -> bool:
