@@ -31,11 +31,11 @@ if TYPE_CHECKING:
     from flockmq_broker.node.statistics import NodeProgress
     from flockmq_broker.node.tracing.answer import ReasonKind, TraceAnswer
     from flockmq_broker.server.clients.sessions.trie import LINKS, Trie
+    from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
     from flockmq_broker.server.clients.shared_subscriptions.program_member import (
         CompletionCallback,
         ProgramMember,
     )
-    from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
     from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
     from flockmq_broker.server.clients.wills.will import HeldWill
     from flockmq_broker.server.limits import LINK_AHEAD_BYTES

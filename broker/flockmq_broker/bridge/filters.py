@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 from flockmq_broker.bridge.prefixes import NO_PREFIXES
 from flockmq_broker.mesh.limits import RETAINED_ENTRIES_MAX
 from flockmq_broker.mqtt.topic_filters import covers, overlap
-from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
+from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 from flockmq_broker.topics.topic_names import forbidden_character, topic_matcher
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
+from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 from flockmq_broker.topics.topic_names import is_publishable
 
 __all__ = ["NO_PREFIXES", "TopicPrefixes"]

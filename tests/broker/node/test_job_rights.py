@@ -327,7 +327,8 @@ async def test_claim_from_a_clock_that_is_ahead_ends_when_its_device_refuses_the
         worker.ignores.add(packets.PUBLISH)
     await shop.publish("a", JOBS, RED)
     shares = shop["a"].clients.shares
-    shares._clock = lambda clock=shares._clock: clock() + (3_600_000 << LOGICAL_BITS)
+    for part in (shares, shares._reporter, shares._others):
+        part._clock = lambda clock=part._clock: clock() + (3_600_000 << LOGICAL_BITS)
     await asyncio.sleep(5)
     shop.grant(other=RED, blue=BLUE)
     await asyncio.sleep(QUIET_S)

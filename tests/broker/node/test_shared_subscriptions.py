@@ -58,12 +58,12 @@ def counts(*workers):
 
 def held(node):
     """Return how many messages a device holds that nobody has reported as done."""
-    return sum(len(group._held) for group in node._broker._router.shares._groups.values())
+    return sum(len(group.held.by_id) for group in node._broker._router.shares._groups.values())
 
 
 def known_members(node):
     """Return the other devices of which a device knows members."""
-    others = node._broker._router.shares._others
+    others = node._broker._router.shares._others._announced
     return [device for device, (_, members) in others.items() if members]
 
 

@@ -49,7 +49,7 @@ from flockmq_broker.mesh.wire.expiry import reduce_expiry
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.topic_aliases import NO_ALIASES
 from flockmq_broker.mqtt.topic_filters import overlap
-from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
+from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 from flockmq_broker.topics.contract import classify
 
 if TYPE_CHECKING:

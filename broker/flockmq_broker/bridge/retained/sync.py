@@ -27,7 +27,7 @@ from flockmq_broker.base.files.os_errors import error_text
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.bridge.client.mqtt_client import LOGIN_REFUSED, BrokerRefusedError
 from flockmq_broker.bridge.retained.properties import are_equal
-from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
+from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Sequence

@@ -13,8 +13,8 @@ from flockmq_broker.node.tracing.near_filters import near_miss
 from flockmq_broker.server.admission.topic_access import RECEIVE, PluginFailedError
 from flockmq_broker.server.clients.queues.queued_message import has_expired
 from flockmq_broker.server.clients.sessions.migration_interface import MessageTap
+from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
-from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
 from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
 from flockmq_broker.storage.delivery_log.losses import Loss, ReaderKind
 from flockmq_broker.storage.delivery_log.reader import LogReader

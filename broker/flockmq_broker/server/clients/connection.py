@@ -56,7 +56,7 @@ from flockmq_broker.server.admission.topic_access import (
 )
 from flockmq_broker.server.clients.sessions.past_subscriptions import live_filter
 from flockmq_broker.server.clients.sessions.rights import narrow_session
-from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
+from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 from flockmq_broker.server.links.link import (
     AcceptedLinkPipe,
     choose_session,

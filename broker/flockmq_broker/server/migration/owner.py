@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mqtt.packets import PUBREL, encode_ack
 from flockmq_broker.mqtt.topic_filters import first_level
-from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
+from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 from flockmq_broker.server.migration.host import wait_until
 from flockmq_broker.server.migration.keys import unclaimed_key
 from flockmq_broker.server.migration.limits import DRAIN_S, EXACT_MESSAGES_MAX, HAND_OVER_S

@@ -11,7 +11,7 @@ from flockmq_broker.mqtt.client_packets import QOS_MASK
 from flockmq_broker.mqtt.topic_filters import first_level, is_valid_filter
 from flockmq_broker.server.clients.sessions.migration_interface import MessageTap
 from flockmq_broker.server.clients.sessions.trie import LINKS
-from flockmq_broker.server.clients.shared_subscriptions.registry import PREFIX, matched_filter
+from flockmq_broker.server.clients.shared_subscriptions.filters import PREFIX, matched_filter
 from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.wire import NUMBER_MAX
 

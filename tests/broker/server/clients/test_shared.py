@@ -321,7 +321,7 @@ async def test_reports_about_the_messages_of_a_thousand_devices_fit_in_notices()
         for number in range(5):
             await one.subscribe(f"$share/g{number}/t", 1)
         shares = node.broker._router.shares
-        shares._notify = notify
+        shares._reporter._notify = notify
         message_ids = [(f"{number:032}", 1 << 57 | number) for number in range(1_000)]
         for group in shares._groups.values():
             group.done, group.taken = list(message_ids), []
@@ -385,7 +385,7 @@ async def test_device_does_not_claim_a_message_that_it_has_just_left_to_another(
     async with running() as node, client(node) as one:
         await one.subscribe(JOBS, 1)
         shares, told, now = node.broker._router.shares, [], node.clock()
-        shares._notify = lambda notice, _: told.append(notice) or True
+        shares._reporter._notify = lambda notice, _: told.append(notice) or True
         (key,) = shares._groups
         job = SharedMessage(("x", 1), 2, packets.string_field("jobs/a"), b"", b"")
         ids, moved = {key: {"x": [1]}}, [MovedMessage(key, *job.stored())]

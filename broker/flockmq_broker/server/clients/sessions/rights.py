@@ -26,7 +26,7 @@ from flockmq_broker.server.admission.topic_access import (
     SUBSCRIBE,
     PluginFailedError,
 )
-from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
+from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 from flockmq_broker.storage.delivery_log.losses import LossCause
 
 if TYPE_CHECKING:

@@ -60,13 +60,10 @@ from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.sessions.session_expiry import SessionExpiry
 from flockmq_broker.server.clients.sessions.trie import LINKS, Trie
 from flockmq_broker.server.clients.sessions.writes import WriteScheduler
+from flockmq_broker.server.clients.shared_subscriptions.filters import PREFIX, matched_filter
 from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource, ShareNotice
 from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
-from flockmq_broker.server.clients.shared_subscriptions.registry import (
-    PREFIX,
-    SharedSubscriptions,
-    matched_filter,
-)
+from flockmq_broker.server.clients.shared_subscriptions.registry import SharedSubscriptions
 from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
 from flockmq_broker.server.clients.sys_topics import SysTopics
 from flockmq_broker.server.clients.wills.client_notice import (

@@ -4,7 +4,8 @@ Each device with members announces them every ANNOUNCE_S, at once when they chan
 a request when one of its links comes up or goes down. A device that is silent for LOST_S, or does not answer within
 ANSWER_S, is assumed to have no members. Completed messages are reported within REPORT_S, so that nobody repeats them if
 this device dies; claims are batched for up to TICK_S. All notices use the same topic as `wills/registry.py`, which
-clients can neither read nor write.
+clients can neither read nor write. `remote_members.py` keeps what the other devices have announced, and `reporter.py`
+builds the notices about messages.
 
 When a device gets its first member, or is linked again, the other devices replicate their backlogs to it and assign it
 a share. So nothing is lost with one device, and new members help with a backlog. A message that a program hands back
@@ -22,7 +23,7 @@ import asyncio
 import time
 from hashlib import blake2b
 from itertools import chain
-from typing import TYPE_CHECKING, Final, Literal
+from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.wire.expiry import reduce_expiry
@@ -30,9 +31,10 @@ from flockmq_broker.server.clients.queues.queued_message import (
     EXPIRES_SHIFT,
     PUBLISH_FLAGS,
     expires_flags,
-    left_ms,
     now_ms,
 )
+from flockmq_broker.server.clients.shared_subscriptions.filters import split_shared
+from flockmq_broker.server.clients.shared_subscriptions.held_messages import HeldMessages, HeldTotal
 from flockmq_broker.server.clients.shared_subscriptions.members import (
     LEAD,
     MemberHistory,
@@ -46,11 +48,19 @@ from flockmq_broker.server.clients.shared_subscriptions.notice import (
     ShareNotice,
 )
 from flockmq_broker.server.clients.shared_subscriptions.partitioning import Divisions
+from flockmq_broker.server.clients.shared_subscriptions.remote_members import (
+    ANSWER_S,
+    RemoteMembers,
+    has_connected_members,
+)
+from flockmq_broker.server.clients.shared_subscriptions.reporter import (
+    MOVABLE_BYTES_MAX,
+    MOVED_BYTES_MAX,
+    Reporter,
+)
 from flockmq_broker.server.clients.shared_subscriptions.shared_message import ANYBODY, SharedMessage
 from flockmq_broker.server.clients.shared_subscriptions.subscription import (
     LATE_S,
-    MOVED_MAX,
-    HeldTotal,
     SharedSubscription,
 )
 from flockmq_broker.storage.store.session_journal import StoredMessage
@@ -73,54 +83,23 @@ if TYPE_CHECKING:
         StoredSession,
     )
 
-__all__ = ["PREFIX", "SharedSubscriptions", "matched_filter", "split_shared"]
+__all__ = ["SharedSubscriptions"]
 
-PREFIX: Final = "$share/"
 TICK_S: Final = 0.5
 ANNOUNCE_S: Final = 1.0
 LOST_S: Final = 7.0
 """Silence after which a device's members are considered lost: three missed announcements of release 0.3.0."""
-LOST_MAX: Final = 1_024
-"""Maximum devices that are remembered as having lost members (100 KB)."""
-ANSWER_S: Final = 2.0
-"""How long a device may take to answer. The answer may overtake the request, so the next announcement is accepted too.
-"""
-ANSWER_0_3_S: Final = 3.0
-"""How long a device of a release up to 0.3.0 may take to answer, since it announces its members every 2 s."""
 REPORT_S: Final = 0.02
 """Minimum interval between completion reports, which keeps them below 1 % of the CPU time."""
 SETTLE_S: Final = 0.5
 """How long messages wait for the announcements and reports of other devices when members have changed. A mesh answers
 in a tenth of that."""
-REPORTED_BYTES_MAX: Final = 100_000
-"""Maximum size of the completions, and of the claims, in one notice, so that both fit into a message."""
-_ID_BYTES: Final = 26
-"""Size of a message id in JSON, without its origin. A subscription's id has the same size."""
-MOVED_BYTES_MAX: Final = 64 * 1024
-"""Maximum size of the messages that are handed over in one notice, twice a second. A larger message is sent alone."""
-MOVABLE_BYTES_MAX: Final = 180 * 1024
-"""The largest message that fits into a notice."""
 FINISH_S: Final = 10.0
 """How long the last local member still counts after unsubscribing, while it has unacknowledged messages."""
 SWEEP_S: Final = 1.0
 """Minimum interval of the search for expired messages while the table is full, which looks at every message."""
 ALONE_S: Final = 60.0
 """How long messages are kept when no member is left, here or on any reachable device, since a program may restart."""
-
-
-def split_shared(topic_filter: str) -> tuple[str, str] | None:
-    """Return share name and filter of a shared subscription; None if it is not a valid one."""
-    _, share, inner = (*topic_filter.split("/", 2), "", "")[:3]
-    if not share or not inner or "+" in share or "#" in share:
-        return None
-    return share, inner
-
-
-def matched_filter(topic_filter: str) -> str:
-    """Return the filter that topics must match: a shared subscription's without its prefix, "" if that is invalid."""
-    if not topic_filter.startswith(PREFIX):
-        return topic_filter
-    return (split_shared(topic_filter) or ("", ""))[1]
 
 
 class SharedSubscriptions:
@@ -164,19 +143,17 @@ class SharedSubscriptions:
         self._started = False
         self._groups: dict[str, SharedSubscription] = {}
         """The subscriptions by key, which is the hash of the name."""
+        self._reporter = Reporter(device, self._groups, notify, clock)
         self._steps: dict[str, MemberHistory] = {}
         """By key: the history of this device's member count."""
         self._connected: set[Session | ProgramMember] = set()
         """The members that are connected."""
-        self._others: dict[str, tuple[float, dict[str, DeviceMembers]]] = {}
-        """By other device: the deadline for its next announcement, and its members."""
         self.has_new_division = False
         """Whether `announce_division` must be called before the next message above QoS 0."""
         self._divisions = Divisions()
+        self._others = RemoteMembers(clock, self._divisions)
         self._division: tuple[int, frozenset[str]] = 0, frozenset()
         """This device's current division: the hybrid clock from which it applies, and its devices."""
-        self._lost: dict[str, int] = {}
-        """By other device: the hybrid clock at which it last lost members."""
         self._left_s: dict[str, float] = {}
         """By key of a subscription without local members: the monotonic time at which the last one left."""
         self._announced_s = 0.0
@@ -206,18 +183,14 @@ class SharedSubscriptions:
         group = self._groups[key] = SharedSubscription(
             self._device,
             name,
-            self._limits,
-            self._total,
-            self._journal,
+            HeldMessages(name, self._total, self._journal),
             self._divisions,
             self._wrote,
             self._report_soon,
         )
         self._trie.add(_filter(name), group, 2)
-        for device, (_, members) in self._others.items():
-            if key in members:
-                holds, steps = members[key]
-                group.set_members(device, steps, holds, SETTLE_S)
+        for device, (holds, steps) in self._others.of_subscription(key).items():
+            group.set_members(device, steps, holds, SETTLE_S)
         if self._started:
             group.since = self._clock() + LEAD
             if self._has_neighbours():
@@ -241,14 +214,8 @@ class SharedSubscriptions:
     def _ask(self) -> None:
         if self._groups or self._others:
             self._asks = True
-            self._expect_answers()
+            self._others.expect_answers(time.monotonic())
             self._tick_soon()
-
-    def _expect_answers(self) -> None:
-        now_s = time.monotonic()
-        for device, (due_s, members) in self._others.items():
-            answer_s = ANSWER_S if device in self._divisions else ANSWER_0_3_S
-            self._others[device] = min(due_s, now_s + answer_s), members
 
     def unsubscribe(self, session: Session | ProgramMember, name: str) -> None:
         """Remove a member from the shared subscription with this name."""
@@ -315,12 +282,7 @@ class SharedSubscriptions:
     def _known_devices(self) -> frozenset[str]:
         """Return the devices that are known to have connected members, including this one."""
         own = [self._device] if any(self._steps.values()) else []
-        return frozenset(
-            (
-                *own,
-                *(name for name, (_, each) in self._others.items() if _has_connected_members(each)),
-            )
-        )
+        return frozenset((*own, *self._others.connected_devices()))
 
     def announce_division(self) -> None:
         """Announce the devices among which this device's next messages are distributed."""
@@ -380,7 +342,7 @@ class SharedSubscriptions:
                 for group in self._groups.values():
                     group.drop_expired()
                 continue
-            largest = max(self._groups.values(), key=lambda each: each.size_bytes)
+            largest = max(self._groups.values(), key=lambda each: each.held.size_bytes)
             largest.drop_oldest()
             self._count_dropped(largest, 1)
 
@@ -406,11 +368,11 @@ class SharedSubscriptions:
 
     def changes(self) -> list[Change]:
         """Return journal changes that recreate all stored messages."""
-        return [change for group in self._groups.values() for change in group.changes()]
+        return [change for group in self._groups.values() for change in group.held.changes()]
 
     def expiring(self) -> Iterator[list[Change]]:
         """Yield batches of journal changes for the stored messages that expire."""
-        return chain.from_iterable([group.expiring() for group in self._groups.values()])
+        return chain.from_iterable([group.held.expiring() for group in self._groups.values()])
 
     # The other devices.
 
@@ -434,7 +396,7 @@ class SharedSubscriptions:
             return
         if notice.members is not None:
             self._set_members(device, notice.members, time.monotonic() + LOST_S)
-            if _has_connected_members(notice.members):
+            if has_connected_members(notice.members):
                 self._divisions.heard(device)
             for key, group in self._groups.items():
                 holds, _ = notice.members.get(key, (0, []))
@@ -449,7 +411,7 @@ class SharedSubscriptions:
             group.on_done(message_id)
         for group, message_id in self._reported(notice.taken):
             group.on_taken(message_id, device, notice.clock)
-        if notice.taken and notice.clock < self._lost.get(device, 0):
+        if notice.taken and notice.clock < self._others.lost_at(device):
             return  # stale: other devices have since taken over these messages
         given = set(self._reported(notice.given.get(self._device, {})))
         for moved in notice.moved:
@@ -461,31 +423,24 @@ class SharedSubscriptions:
                 elif notice.refusal is not None:
                     group.on_refused(message_id, device, notice.refusal)
         if notice.asks:
-            self._expect_answers()
+            self._others.expect_answers(time.monotonic())
             if self._groups:
                 self._changed = True
                 self._tick_soon()
 
     def _set_members(self, device: str, members: dict[str, DeviceMembers], due_s: float) -> None:
-        _, former = self._others.get(device, (0.0, {}))
+        former = self._others.of_device(device)
         if not (members or former):
             return
-        self._others[device] = due_s, members
-        if any(
-            steps and steps[:1] != members.get(key, (0, []))[1][:1]
-            for key, (_, steps) in former.items()
-        ):
-            self._lost.pop(device, None)
-            self._lost[device] = self._clock()
-            if len(self._lost) > LOST_MAX:
-                del self._lost[next(iter(self._lost))]
-        if _has_connected_members(former) != _has_connected_members(members):
+        self._others.set(device, members, due_s)
+        if has_connected_members(former) != has_connected_members(members):
             self._compare_division()
         if self._timer is None or members.keys() - former.keys():  # a backlog may be waiting for it
             self._tick_soon()
+        is_new = not self._others.has_lost_members(device)
         for key, group in self._groups.items():
             holds, steps = members.get(key, (0, []))
-            group.set_members(device, steps, holds, SETTLE_S, is_new=device not in self._lost)
+            group.set_members(device, steps, holds, SETTLE_S, is_new=is_new)
 
     def _reported(self, message_ids: MessageIds) -> list[tuple[SharedSubscription, MessageId]]:
         return [
@@ -534,21 +489,20 @@ class SharedSubscriptions:
 
     def _tick(self) -> None:
         now_s = time.monotonic()
-        for device, (due_s, members) in list(self._others.items()):
-            if members and due_s < now_s:
-                self._set_members(device, {}, due_s)
-            elif due_s < now_s - ALONE_S:
-                del self._others[device]
+        self._others.forget_before(now_s - ALONE_S)
+        for device, due_s in self._others.overdue(now_s):
+            self._set_members(device, {}, due_s)
         has_more = False
         for group in self._groups.values():
             has_more |= group.check()
         has_room = self.report()
         for key, group in self._groups.items():
-            self._share_backlog(key, group)
-            has_more |= self._report_refused(key, group) and group.refused.has_due_reports
+            self._reporter.share_backlog(key, group)
+            has_more |= self._reporter.report_refused(key, group) and group.refused.has_due_reports
             self._count_unreadable(key, group)
             if group.sessions and not self._steps.get(key):
-                self._copy_for_absent(key, group)
+                since = max(self._others.holding_since(key), default=0)
+                self._reporter.copy_for_absent(key, group, since, time.monotonic())
         for key in list(self._left_s):
             self._wind_up(key, self._groups[key])
         is_due = self._groups and self._announced_s < now_s - ANNOUNCE_S
@@ -574,80 +528,7 @@ class SharedSubscriptions:
 
         The mesh keeps the reports for devices that are currently cut off.
         """
-        groups = self._groups
-        for group in groups.values():
-            group.withdraw_claims()
-        while any(group.done or group.taken for group in groups.values()):
-            done, taken = self._next_reports("done"), self._next_reports("taken")
-            notice = ShareNotice(done=_by_origin(done), taken=_by_origin(taken))
-            if taken:
-                notice.clock = self._clock()
-            if not self._notify(notice, 1):
-                return False
-            for key, message_ids in done.items():
-                del groups[key].done[: len(message_ids)]
-            for key, message_ids in taken.items():
-                del groups[key].taken[: len(message_ids)]
-                groups[key].on_reported(message_ids, notice.clock)
-        return True
-
-    def _next_reports(self, kind: Literal["done", "taken"]) -> dict[str, list[MessageId]]:
-        batch: dict[str, list[MessageId]] = {}
-        left_bytes = REPORTED_BYTES_MAX
-        for key, group in self._groups.items():
-            for message_id in getattr(group, kind):
-                left_bytes -= _ID_BYTES * (1 + (key not in batch)) + len(message_id[0])
-                if left_bytes < 0:
-                    return batch
-                batch.setdefault(key, []).append(message_id)
-        return batch
-
-    def _share_backlog(self, key: str, group: SharedSubscription) -> None:
-        """Replicate the local backlog to devices that joined later, and assign them their share of it."""
-        now = self._clock()
-        batch: list[SharedMessage] = []
-        given: dict[str, list[MessageId]] = {}
-        for message, new_owner in group.to_share(MOVED_BYTES_MAX, now):
-            if message.size_bytes <= MOVABLE_BYTES_MAX:
-                batch.append(message)
-                if new_owner:
-                    given.setdefault(new_owner, []).append(message.message_id)
-        if not batch:
-            return
-        notice = ShareNotice(
-            clock=now,
-            taken=_by_origin({key: [each.message_id for each in batch]}),
-            moved=[_moved(key, each) for each in batch],
-            given={
-                new_owner: _by_origin({key: message_ids})
-                for new_owner, message_ids in given.items()
-            },
-        )
-        if not self._notify(notice, 1):
-            return  # the messages stay here
-        group.on_reported((each.message_id for each in batch), now)
-        for new_owner, message_ids in given.items():
-            for message_id in message_ids:
-                group.on_given(message_id, new_owner, now)
-
-    def _report_refused(self, key: str, group: SharedSubscription) -> bool:
-        """Send the next report about refused messages, with copies of them. Return whether one was sent."""
-        due = group.refused.next_report(MOVED_BYTES_MAX, MOVED_MAX)
-        if due is None:
-            return False
-        report, batch = due
-        notice = ShareNotice(
-            clock=self._clock(),
-            moved=[_moved(key, each) for each in batch if each.size_bytes <= MOVABLE_BYTES_MAX],
-            given={ANYBODY: _by_origin({key: [each.message_id for each in batch]})},
-            refusal=report,
-        )
-        if not self._notify(notice, 1):
-            return False
-        for message in batch:
-            message.was_copied = True
-            group.on_refused(message.message_id, self._device, report)
-        return True
+        return self._reporter.report_progress()
 
     def _count_unreadable(self, key: str, group: SharedSubscription) -> None:
         """Count the messages that no member may read.
@@ -657,32 +538,11 @@ class SharedSubscriptions:
         if not group.unreadable:
             return
         is_first = all(
-            (group.since, self._device) < (members[key][0], name)
-            for name, (_, members) in self._others.items()
-            if key in members
+            (group.since, self._device) < (holds, name)
+            for name, (holds, _) in self._others.of_subscription(key).items()
         )
         self._count_dropped(group, sum(is_first or each.is_local for each in group.unreadable))
         group.unreadable.clear()
-
-    def _copy_for_absent(self, key: str, group: SharedSubscription) -> None:
-        """Replicate the backlog of absent local members to the devices that joined later.
-
-        That includes the device with the replica of an absent member's session, so the backlog outlasts this device.
-        """
-        others = (members[key] for _, members in self._others.values() if key in members)
-        since = max((holds for holds, _ in others), default=0)
-        if since <= group.copied_before:
-            return
-        if time.monotonic() < group.settles_s + LATE_S:  # reports may be on the way
-            return
-        batch = group.only_here(since, MOVED_BYTES_MAX)
-        if not batch:
-            group.copied_before = since
-        moved = [_moved(key, each) for each in batch if each.size_bytes <= MOVABLE_BYTES_MAX]
-        if not moved or self._notify(ShareNotice(moved=moved), 1):
-            for message in batch:
-                message.arrived = since  # only devices that join even later get it again
-                message.was_copied = True
 
     def _wind_up(self, key: str, group: SharedSubscription) -> None:
         """Hand over the messages of a subscription without local members, and then remove the subscription."""
@@ -692,7 +552,7 @@ class SharedSubscriptions:
             self._left_s[key] = time.monotonic()
             self._members_changed((key,))
         left_s = time.monotonic() - self._left_s[key]
-        holders = [members[key][0] for _, members in self._others.values() if key in members]
+        holders = self._others.holding_since(key)
         if holders and not group.is_empty:
             if left_s < LATE_S or group.refused.owes_reports:  # reports may be on the way
                 return
@@ -702,8 +562,7 @@ class SharedSubscriptions:
                 group.drop(moved)
                 return
             if moved:
-                notice = ShareNotice(moved=[_moved(key, each) for each in moved])
-                if self._notify(notice, 1):
+                if self._reporter.hand_over(key, moved):
                     group.drop(moved)
                 return
             if left_s < ALONE_S and group.has_local_messages:
@@ -720,11 +579,6 @@ class SharedSubscriptions:
             self._steps.pop(key, None)
 
 
-def _has_connected_members(members: dict[str, DeviceMembers]) -> bool:
-    """Return whether any member of a device is connected."""
-    return any(steps for _, steps in members.values())
-
-
 def _key(name: str) -> str:
     return blake2b(name.encode(), digest_size=8).hexdigest()
 
@@ -733,16 +587,3 @@ def _filter(name: str) -> str:
     split = split_shared(name)
     assert split is not None, "it was checked"
     return split[1]
-
-
-def _moved(key: str, message: SharedMessage) -> MovedMessage:
-    return MovedMessage(key, *message.stored(), left_ms(message.flags))
-
-
-def _by_origin(reported: dict[str, list[MessageId]]) -> MessageIds:
-    batch: MessageIds = {}
-    for key, message_ids in reported.items():
-        origins = batch[key] = {}
-        for origin, clock in message_ids:
-            origins.setdefault(origin, []).append(clock)
-    return batch

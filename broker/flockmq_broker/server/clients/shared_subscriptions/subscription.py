@@ -17,17 +17,11 @@ import heapq
 import time
 from collections import OrderedDict, deque
 from functools import partial
-from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mqtt.client_packets import QOS_MASK, RETAIN_AS_PUBLISHED
 from flockmq_broker.mqtt.packets import FLAG_RETAIN
-from flockmq_broker.server.clients.queues.message_queue import DESCRIBED_AT_ONCE
-from flockmq_broker.server.clients.queues.queued_message import (
-    EXPIRES_SHIFT,
-    encode_queued,
-    has_expired,
-)
+from flockmq_broker.server.clients.queues.queued_message import encode_queued, has_expired
 from flockmq_broker.server.clients.queues.routed_message import with_properties
 from flockmq_broker.server.clients.shared_subscriptions.backlog import ReplicationQueue
 from flockmq_broker.server.clients.shared_subscriptions.members import (
@@ -44,14 +38,13 @@ from flockmq_broker.server.clients.shared_subscriptions.shared_message import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterable
 
     from flockmq_broker.server.clients.sessions.session import Session
+    from flockmq_broker.server.clients.shared_subscriptions.held_messages import HeldMessages
     from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
     from flockmq_broker.server.clients.shared_subscriptions.notice import Refusal
     from flockmq_broker.server.clients.shared_subscriptions.partitioning import Divisions
-    from flockmq_broker.server.limits import Limits
-    from flockmq_broker.storage.store.session_journal import Change, SessionJournal
 
 __all__ = ["LATE_S", "MOVED_MAX", "SharedSubscription"]
 
@@ -86,22 +79,13 @@ _DONE: Final = (0, "")
 """The entry that stands for a completion report in `_early`, in place of the clock and device of a claim."""
 
 
-class HeldTotal:
-    """Counts the unfinished messages of all shared subscriptions of one broker."""
-
-    def __init__(self) -> None:
-        self.messages = self.size_bytes = 0
-
-
 class SharedSubscription:
     """Hands out the messages of one shared subscription to this device's members, and holds the unfinished ones.
 
     Args:
         device: This device.
         name: `$share/{name}/{filter}`.
-        limits: The broker's limits.
-        total: Counts the messages of all subscriptions.
-        journal: Stores the messages if a member has a persistent session.
+        held: The store for the subscription's unfinished messages.
         divisions: The devices among which each origin's messages are distributed.
         wrote: Called with each session that has something to write.
         on_done: Called when there is a message to report as done.
@@ -111,14 +95,13 @@ class SharedSubscription:
         self,
         device: str,
         name: str,
-        limits: Limits,
-        total: HeldTotal,
-        journal: SessionJournal,
+        held: HeldMessages,
         divisions: Divisions,
         wrote: Callable[[Session | ProgramMember], None],
         on_done: Callable[[], None],
     ) -> None:
         self.name = name
+        self.held = held
         self.members = MemberRing()
         self.sessions: dict[Session | ProgramMember, int] = {}
         """The members on this device, including absent ones, with their subscription options."""
@@ -141,17 +124,10 @@ class SharedSubscription:
         self.has_lost_rights = False
         """Whether a member was removed for lack of rights, and no member has joined since."""
         self._device = device
-        self._limits = limits
-        self._total = total
-        self._journal = journal
         self._divisions = divisions
         self._wrote = wrote
         self._on_done = on_done
         self._round_robin: deque[Session | ProgramMember] = deque()
-        self._is_stored = False  # whether a member has a persistent session
-        self._held: dict[MessageId, SharedMessage] = {}
-        self.size_bytes = 0
-        """The total size of the unfinished messages."""
         self._ready: deque[SharedMessage] = deque()
         """Messages to hand out as soon as a local member is free. Those that were reassigned to another device are
         skipped."""
@@ -180,17 +156,15 @@ class SharedSubscription:
         self.sessions[session] = options
         self.has_lost_rights = False
         self.recheck_refused()
-        if not session.clean and not self._is_stored:
-            self._is_stored = True
-            for message in self._held.values():
-                self._store(message)
+        if not session.clean:
+            self.held.start_storing()
 
     def remove(self, session: Session | ProgramMember) -> None:
         """Remove a member. It keeps its unacknowledged messages until its connection ends."""
         if self.sessions.pop(session, None) is not None:
             self._round_robin.remove(session)
             if self.sessions:  # with no members left, keep storing: the last one may return
-                self._is_stored = any(not each.clean for each in self.sessions)
+                self.held.is_stored = any(not each.clean for each in self.sessions)
 
     def recheck_refused(self) -> None:
         """Have the next `check` look at the refused messages again, since members or their rights have changed."""
@@ -201,7 +175,7 @@ class SharedSubscription:
         unacknowledged = [name for name, member in self._handed_out.items() if member is session]
         for message_id in reversed(unacknowledged):
             del self._handed_out[message_id]
-            message = self._held.get(message_id)
+            message = self.held.by_id.get(message_id)
             if message is None:
                 continue
             if message.responsible == self._device:
@@ -243,11 +217,11 @@ class SharedSubscription:
         self.refused.on_new_holder()
         self.recheck_refused()
         self.copied_before = min(self.copied_before, holds - 1)
-        for message in self._held.values():
+        for message in self.held.by_id.values():
             message.arrived = min(message.arrived, holds - 1)
 
     def _release(self, device: str, until_s: float) -> None:
-        for message in self._held.values():
+        for message in self.held.by_id.values():
             if message.responsible == device and message.message_id not in self._handed_out:
                 message.responsible, message.claimed, message.attempt = UNASSIGNED, 0, 0
                 message.is_offered = False
@@ -265,7 +239,7 @@ class SharedSubscription:
         """
         message_id = message.message_id
         if (
-            message_id in self._held or self._early.get(message_id) == _DONE
+            message_id in self.held.by_id or self._early.get(message_id) == _DONE
         ):  # duplicates may follow
             return
         early = self._early.pop(message_id, None)
@@ -273,7 +247,8 @@ class SharedSubscription:
             if self._choose(message) == self._device:
                 self._hand_to_next(message)
             return
-        self._hold(message)
+        message.held_s = time.monotonic()
+        self.held.add(message)
         now_s = time.monotonic()
         if early is not None:
             message.claimed, message.responsible = early
@@ -307,59 +282,16 @@ class SharedSubscription:
         """Restore the messages that were stored before the last start."""
         for message in messages:
             message.was_accepted = True
-            self._count(message, 1)
+            self.held.add(message)
             self._check_at(message, time.monotonic() + LATE_S)
-
-    def _hold(self, message: SharedMessage) -> None:
-        message.held_s = time.monotonic()
-        self._count(message, 1)
-        if self._is_stored:
-            self._store(message)
-
-    def _store(self, message: SharedMessage) -> None:
-        if not message.serial:
-            message.serial = self._journal.next_serial()
-            self._journal.record("queue", *self._stored(message))
-
-    def _stored(self, message: SharedMessage) -> tuple[object, ...]:
-        return (self.stored_as, message.serial, 0, 0, *message.stored())
-
-    def changes(self) -> list[Change]:
-        """Return journal changes that recreate all stored messages, for use after a failed commit."""
-        return [
-            ("queue", self._stored(message)) for message in self._held.values() if message.serial
-        ]
-
-    def expiring(self) -> Iterator[list[Change]]:
-        """Yield batches of journal changes for the stored messages that expire. They may change between batches."""
-        held = iter([each for each in self._held.values() if each.flags >> EXPIRES_SHIFT])
-        while chunk := list(islice(held, DESCRIBED_AT_ONCE)):
-            yield [
-                ("queue", self._stored(message))
-                for message in chunk
-                if message.serial and self._held.get(message.message_id) is message
-            ]
-
-    def _count(self, message: SharedMessage, sign: int) -> None:
-        """Hold and count a message if `sign` is 1, or subtract a removed one from the totals if it is -1."""
-        if sign > 0:
-            self._held[message.message_id] = message
-        self.size_bytes += sign * message.size_bytes
-        self._total.messages += sign
-        self._total.size_bytes += sign * message.size_bytes
 
     def drop_expired(self) -> None:
         """Drop the messages that have expired."""
-        self.drop([message for message in self._held.values() if has_expired(message.flags)])
+        self.drop([message for message in self.held.by_id.values() if has_expired(message.flags)])
 
     def drop_oldest(self) -> None:
         """Drop the oldest message, since there are too many."""
-        self._forget(next(iter(self._held)))
-
-    @property
-    def stored_as(self) -> str:
-        """The session name under which the subscription's messages are stored. No client id begins with NUL."""
-        return f"\0{self.name}"
+        self._forget(next(iter(self.held.by_id)))
 
     def _check_at(self, message: SharedMessage, at_s: float) -> None:
         message.check_s = at_s
@@ -396,7 +328,7 @@ class SharedSubscription:
             if (
                 message.responsible != self._device
                 or message_id in self._handed_out
-                or self._held.get(message_id) is not message  # done elsewhere
+                or self.held.by_id.get(message_id) is not message  # done elsewhere
             ):
                 self._ready.popleft()
             elif has_expired(message.flags):
@@ -512,13 +444,9 @@ class SharedSubscription:
     def _forget(self, message_id: MessageId) -> bool:
         """Drop a message. Returns False if it is not held."""
         self.refused.remove(message_id)
-        message = self._held.pop(message_id, None)
-        if message is None:
+        if not self.held.remove(message_id):
             return False
-        self._count(message, -1)
         self._unclaimed.pop(message_id, None)
-        if message.serial:
-            self._journal.record("done", self.stored_as, message.serial)
         return True
 
     # The other devices.
@@ -529,7 +457,7 @@ class SharedSubscription:
         If this device has sent a copy, it repeats the report. After a partition, the copy may reach a device that has
         joined too late for the first report.
         """
-        message = self._held.get(message_id)
+        message = self.held.by_id.get(message_id)
         if message is not None and message.was_copied:
             self._finish(message)
         else:
@@ -540,7 +468,7 @@ class SharedSubscription:
         since = self.members.since(device)
         if clock < since - LEAD:  # stale: the device was without members since then
             return
-        message = self._held.get(message_id)
+        message = self.held.by_id.get(message_id)
         if message is None:
             if self._early.get(message_id) != _DONE:
                 self._note_early(message_id, (clock, device))
@@ -556,7 +484,7 @@ class SharedSubscription:
 
     def on_refused(self, message_id: MessageId, device: str, report: Refusal) -> None:
         """Apply a device's report that its members may not read a message, unless another device has claimed it."""
-        message = self._held.get(message_id)
+        message = self.held.by_id.get(message_id)
         if message is None:
             if self._early.get(message_id, (0, device))[1] == device:
                 self._note_early(message_id, (0, ANYBODY))
@@ -575,7 +503,7 @@ class SharedSubscription:
         """Record that this device's claims of these messages were sent."""
         for message_id in message_ids:
             if self._is_here(message_id):
-                message = self._held[message_id]
+                message = self.held.by_id[message_id]
                 message.claimed = message.reported = clock
 
     def check(self) -> bool:
@@ -591,7 +519,7 @@ class SharedSubscription:
             if not self._checks or self._checks[0][0] > now_s:
                 break
             at_s, message_id = heapq.heappop(self._checks)
-            message = self._held.get(message_id)
+            message = self.held.by_id.get(message_id)
             if message is None or message.check_s != at_s or message_id in self._handed_out:
                 continue
             if message.responsible != ANYBODY:
@@ -620,11 +548,13 @@ class SharedSubscription:
         Each comes with the device that is to hand it out from now on; empty if this device remains responsible.
         """
         batch: list[tuple[SharedMessage, str]] = []
-        waiting = self._replication.waiting(time.monotonic(), filter(self._is_here, self._held))
+        waiting = self._replication.waiting(
+            time.monotonic(), filter(self._is_here, self.held.by_id)
+        )
         while waiting and len(batch) < MOVED_MAX:
             message_id, has_failed = next(iter(waiting.items()))
             if self._is_here(message_id):
-                message = self._held[message_id]
+                message = self.held.by_id[message_id]
                 bytes_max -= message.size_bytes
                 if batch and bytes_max < 0:
                     break
@@ -659,7 +589,7 @@ class SharedSubscription:
         Unless the new device claims the message, it is assigned again.
         """
         self.on_taken(message_id, device, clock + 1)
-        message = self._held.get(message_id)
+        message = self.held.by_id.get(message_id)
         if message is None or message.responsible != device:
             return
         if device == self._device:
@@ -671,7 +601,7 @@ class SharedSubscription:
 
     def _is_here(self, message_id: MessageId) -> bool:
         """Return whether this device hands out a message that other devices may hold, too."""
-        message = self._held.get(message_id)
+        message = self.held.by_id.get(message_id)
         return message is not None and message.responsible == self._device and not message.is_local
 
     def _check(self, message: SharedMessage, now_s: float) -> None:
@@ -701,7 +631,9 @@ class SharedSubscription:
         for session in self.sessions:
             if session.output is None:
                 continue
-            following = (self._held[each] for _, each in self._checks if each in self._held)
+            following = (
+                self.held.by_id[each] for _, each in self._checks if each in self.held.by_id
+            )
             may_read = _may_read(session, message, following)
             if may_read is None:
                 return False
@@ -739,17 +671,17 @@ class SharedSubscription:
     @property
     def is_empty(self) -> bool:
         """Whether the subscription has no message left to hold or report."""
-        return not self._held and not self.done
+        return not self.held.by_id and not self.done
 
     @property
     def unfinished(self) -> int:
         """The number of messages that the subscription holds."""
-        return len(self._held)
+        return len(self.held.by_id)
 
     @property
     def has_local_messages(self) -> bool:
         """Whether a message waits that no other device can take over."""
-        return any(message.is_local for message in self._held.values())
+        return any(message.is_local for message in self.held.by_id.values())
 
     def only_here(self, since: int, bytes_max: int) -> list[SharedMessage]:
         """Return messages that arrived before `since`, may leave this device, and are with no local member.
@@ -757,7 +689,7 @@ class SharedSubscription:
         The result has at most `bytes_max`, but at least one message if there is any.
         """
         batch: list[SharedMessage] = []
-        for message_id, message in self._held.items():
+        for message_id, message in self.held.by_id.items():
             if message.arrived < since and not (message.is_local or message_id in self._handed_out):
                 bytes_max -= message.size_bytes
                 if batch and (bytes_max < 0 or len(batch) == MOVED_MAX):
@@ -767,7 +699,7 @@ class SharedSubscription:
 
     def drop(self, messages: Iterable[SharedMessage] | None = None) -> None:
         """Drop these messages, or all messages, except those that a local member is processing."""
-        for message in list(self._held.values()) if messages is None else messages:
+        for message in list(self.held.by_id.values()) if messages is None else messages:
             if message.message_id not in self._handed_out:
                 self._forget(message.message_id)
 

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from flockmq_broker.mesh.wire.bundle import START
 from flockmq_broker.mqtt.client_packets import NEVER_S
 from flockmq_broker.server.clients.sessions.session import Session
-from flockmq_broker.server.clients.shared_subscriptions.registry import PREFIX
+from flockmq_broker.server.clients.shared_subscriptions.filters import PREFIX
 from flockmq_broker.server.migration.checkpoints import Checkpoint, Checkpoints
 from flockmq_broker.server.migration.limits import (
     PAGE_MESSAGES,

@@ -12,7 +12,7 @@ from weakref import WeakSet
 
 from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.server.clients.shared_subscriptions.registry import PREFIX
+from flockmq_broker.server.clients.shared_subscriptions.filters import PREFIX
 from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.keys import unclaimed_key
 from flockmq_broker.server.migration.limits import CONNECT_S

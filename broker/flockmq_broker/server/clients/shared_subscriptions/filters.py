@@ -1,0 +1,22 @@
+"""Parses the topic filter of a shared subscription, `$share/{name}/{filter}`."""
+
+from typing import Final
+
+__all__ = ["PREFIX", "matched_filter", "split_shared"]
+
+PREFIX: Final = "$share/"
+
+
+def split_shared(topic_filter: str) -> tuple[str, str] | None:
+    """Return share name and filter of a shared subscription; None if it is not a valid one."""
+    _, share, inner = (*topic_filter.split("/", 2), "", "")[:3]
+    if not share or not inner or "+" in share or "#" in share:
+        return None
+    return share, inner
+
+
+def matched_filter(topic_filter: str) -> str:
+    """Return the filter that topics must match: a shared subscription's without its prefix, "" if that is invalid."""
+    if not topic_filter.startswith(PREFIX):
+        return topic_filter
+    return (split_shared(topic_filter) or ("", ""))[1]

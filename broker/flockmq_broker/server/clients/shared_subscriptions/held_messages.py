@@ -1,0 +1,101 @@
+"""Holds the unfinished messages of a shared subscription in memory, counts them, and stores them in the journal."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from flockmq_broker.server.clients.queues.message_queue import DESCRIBED_AT_ONCE
+from flockmq_broker.server.clients.queues.queued_message import EXPIRES_SHIFT
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
+    from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
+    from flockmq_broker.storage.store.session_journal import Change, SessionJournal
+
+__all__ = ["HeldMessages", "HeldTotal"]
+
+
+class HeldTotal:
+    """Counts the unfinished messages of all shared subscriptions of one broker."""
+
+    def __init__(self) -> None:
+        self.messages = self.size_bytes = 0
+
+
+class HeldMessages:
+    """The unfinished messages of one shared subscription. The registry limits their total.
+
+    Args:
+        name: `$share/{name}/{filter}`.
+        total: Counts the messages of all subscriptions.
+        journal: Stores the messages if a member has a persistent session.
+    """
+
+    def __init__(self, name: str, total: HeldTotal, journal: SessionJournal) -> None:
+        self.by_id: dict[MessageId, SharedMessage] = {}
+        """The messages, oldest first. Only `add` and `remove` change this table."""
+        self.size_bytes = 0
+        """The total size of the messages."""
+        self.is_stored = False
+        """Whether new messages are stored, since a member has a persistent session."""
+        self._stored_as = f"\0{name}"
+        """The session name under which the messages are stored. No client id begins with NUL."""
+        self._total = total
+        self._journal = journal
+
+    def add(self, message: SharedMessage) -> None:
+        """Hold a message, and store it if that is needed and it was not restored from the journal."""
+        self.by_id[message.message_id] = message
+        size_bytes = message.size_bytes
+        self.size_bytes += size_bytes
+        self._total.messages += 1
+        self._total.size_bytes += size_bytes
+        if self.is_stored:
+            self._store(message)
+
+    def remove(self, message_id: MessageId) -> bool:
+        """Drop a message, also from the journal. Return False if it is not held."""
+        message = self.by_id.pop(message_id, None)
+        if message is None:
+            return False
+        size_bytes = message.size_bytes
+        self.size_bytes -= size_bytes
+        self._total.messages -= 1
+        self._total.size_bytes -= size_bytes
+        if message.serial:
+            self._journal.record("done", self._stored_as, message.serial)
+        return True
+
+    def start_storing(self) -> None:
+        """Store the held messages, and all that follow."""
+        if not self.is_stored:
+            self.is_stored = True
+            for message in self.by_id.values():
+                self._store(message)
+
+    def changes(self) -> list[Change]:
+        """Return journal changes that recreate all stored messages, for use after a failed commit."""
+        return [
+            ("queue", self._stored(message)) for message in self.by_id.values() if message.serial
+        ]
+
+    def expiring(self) -> Iterator[list[Change]]:
+        """Yield batches of journal changes for the stored messages that expire. They may change between batches."""
+        held = iter([each for each in self.by_id.values() if each.flags >> EXPIRES_SHIFT])
+        while chunk := list(islice(held, DESCRIBED_AT_ONCE)):
+            yield [
+                ("queue", self._stored(message))
+                for message in chunk
+                if message.serial and self.by_id.get(message.message_id) is message
+            ]
+
+    def _store(self, message: SharedMessage) -> None:
+        if not message.serial:
+            message.serial = self._journal.next_serial()
+            self._journal.record("queue", *self._stored(message))
+
+    def _stored(self, message: SharedMessage) -> tuple[object, ...]:
+        return (self._stored_as, message.serial, 0, 0, *message.stored())
