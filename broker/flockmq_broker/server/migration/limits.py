@@ -28,8 +28,8 @@ backlog. The value is an estimate."""
 CALL_S: Final = 10.0
 """Timeout for one request and its response. A page takes 2 s at 1 Mbit/s."""
 REPEATS_S: Final = 3.0
-"""How long the destination waits for messages that the source has already passed. From release 0.4.0, messages that
-arrive later are delivered twice. The value is an estimate."""
+"""How long the destination waits for messages that the source has already passed. If the source runs release 0.4.0,
+messages that arrive later are delivered twice. The value is an estimate."""
 CATCH_UP_S: Final = 20.0
 """How long the source waits for messages that the destination has already passed. The mesh gives up on a gap after 15
 s."""
@@ -102,7 +102,8 @@ UNCLAIMED_S: Final = 30.0
 MERGE_PROBES: Final = 3
 """Unanswered probes after which a merge waits until the other session is announced again."""
 MERGED_REVISIONS_MAX: Final = 8
-"""Merges that a session remembers in case they are repeated: more than a client has sessions and replicas at once."""
+"""How many merges a session remembers, so that it recognises a repeated one. A client has fewer sessions and replicas
+than that at any time."""
 REPAIR_S: Final = 60.0
 """How long an owner tries to get the messages of a gap from a session's replica. The value is an estimate."""
 SCANNED_MAX: Final = 20_000

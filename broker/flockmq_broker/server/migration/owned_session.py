@@ -53,6 +53,9 @@ class SessionIdentity(Struct, array_like=True):
     restart in a partitioned network."""
     is_duplicate: bool = False
     """See `DirectoryRow.is_duplicate`."""
+    will_device: str = ""
+    """The previous owner, if the session arrived after its client was refused and the client has not connected since.
+    The client's will is still due on that device. Empty otherwise."""
 
 
 class OwnedSession:
@@ -68,8 +71,6 @@ class OwnedSession:
         """Monotonic time at which the client last connected here."""
         self.proofs = 0
         """See `DirectoryRow.proofs`."""
-        self.will_device = ""
-        """The previous owner, while the client has not connected since it was refused: its will is still due there."""
         self.refused_merges: set[str] = set()
         """The devices that were not allowed to absorb the session during this connection."""
         self.migrated_as: tuple[str, int, float] | None = None
@@ -79,7 +80,7 @@ class OwnedSession:
         self.absorbed: dict[tuple[int, str], int] = {}
         """The lineage and owner of the session that this one has absorbed last, with its epoch."""
         self.merged_revisions: deque[tuple[str, int]] = deque(maxlen=MERGED_REVISIONS_MAX)
-        """The devices and revisions of the sessions and replicas that this session has absorbed last."""
+        """The device and revision of each session or replica that this session has recently absorbed."""
         self.merge_lock = asyncio.Lock()
         self.pausing: set[tuple[int, str]] = set()
         """The lineages and owners of the sessions for whose merge this one pauses."""
@@ -126,7 +127,7 @@ class OwnedSession:
             "",
             name.is_duplicate,
             self.proofs,
-            bool(self.will_device),
+            bool(name.will_device),
         )
 
     @property

@@ -139,7 +139,7 @@ class SessionOwner:
     def give_up(self, held: OwnedSession, *, keeps_will: bool) -> None:
         """Remove a session without a connection that has ended or continues on another device.
 
-        With `keeps_will`, the delay of its client's will goes on.
+        If `keeps_will` is true, the removal does not end the delay of the client's will.
         """
         self._forget(held, RowKind.NOTHING)
         self._host.router.remove_session(held.session, keeps_will=keeps_will)
@@ -200,9 +200,9 @@ class SessionOwner:
             identity = SessionIdentity(key, new_random_id(), epoch)
             self.hold(held := OwnedSession(self._host, session, identity, history))
         else:
-            if held.will_device:
-                self._host.router.wills.announce_resumed(held.will_device, session.client_id)
-            held.proofs, held.will_device = 0, ""
+            if held.name.will_device:
+                self._host.router.wills.announce_resumed(held.name.will_device, session.client_id)
+            held.proofs, held.name.will_device = 0, ""
             self.check_duplicate(held)
             self.claim(held)
         held.on_connected()
@@ -243,7 +243,7 @@ class SessionOwner:
     def on_expired(self, session: Session) -> None:
         """Record that a session has expired, before it is removed."""
         held = self.sessions.get(session.client_id)
-        # No other session collects the messages without a stamp, or those of a filter that it lacks.
+        # The loss is final if messages lack a stamp, or if the other sessions may lack one of the filters.
         if held is not None and not (held.tracker.unstamped or held.name.ahead_ms):
             self._expiries.add(session.client_id, held.row, session.unacknowledged)
 

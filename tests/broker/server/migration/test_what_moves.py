@@ -177,26 +177,51 @@ async def test_worker_at_qos_2_gets_its_next_job_as_soon_as_its_window_has_room(
     assert worker.got == numbers(0, 20)
 
 
-@pytest.mark.interpreted
-@pytest.mark.parametrize("returns", [True, False])
-async def test_will_stays_due_if_the_session_moves_after_its_client_was_refused(site, returns):
+async def moved_without_client(site, will_delay_s, *, is_half_open=False):
+    """Let a session migrate from a to b after b has refused its client. Return a watcher of its will."""
     await site.boot("abc")
     watcher = await site.subscribed("a", name="watcher")
-    client = site.client(expiry_s=1000, will=("t", b"will", 1, False), will_delay_s=20)
+    client = site.client(expiry_s=1000, will=("t", b"will", 1, False), will_delay_s=will_delay_s)
     await client.connect("a")
-    client.close()
+    if not is_half_open:
+        client.close()
+    client.vanish()
     end_delay = site.delay("c", "b")
     await site.publish("c", [b"slows the migration"], "u")
     with pytest.raises(Refusal):
         await client.connect("b")
     end_delay()
-    await asyncio.sleep(5)
-    assert (site.holders(), watcher.got) == (["b"], [])
-    if returns:
-        assert await client.connect("b")
-        await client.leave()
-    await asyncio.sleep(60)
-    assert watcher.got == [b"will"] * (not returns)
+    await asyncio.sleep(3)
+    if is_half_open:
+        site["a"].clients.sessions["c"].output.close("the keep-alive has passed")
+    await asyncio.sleep(3)
+    assert site.holders() == ["b"]
+    return watcher
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(("delay_s", "is_half_open"), [(20, False), (20, True), (0, True)])
+async def test_will_stays_due_if_the_session_moves_after_its_client_was_refused(
+    site, delay_s, is_half_open
+):
+    watcher = await moved_without_client(site, delay_s, is_half_open=is_half_open)
+    assert watcher.got == [b"will"] * (not delay_s)
+    await asyncio.sleep(30)
+    assert watcher.got == [b"will"]
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(
+    ("device", "restarts"), [("a", False), ("b", False), ("c", False), ("b", True)]
+)
+async def test_refused_client_that_returns_to_any_device_cancels_its_will(site, device, restarts):
+    watcher = await moved_without_client(site, 30)
+    if restarts:
+        await site.stop("b")
+        await site.boot("b", 4)
+    assert await site.client(expiry_s=1000).connect(device)
+    await asyncio.sleep(40)
+    assert watcher.got == []
 
 
 @pytest.mark.interpreted

@@ -136,7 +136,7 @@ class BacklogMerge:
             entries = await other.read()
             await self._settle()
             vector = self._host.vector()
-            # The history lacks what a session has from before it began, such as a replica of release 0.4.0.
+            # A session may have queued messages that are older than its history, as from a replica of release 0.4.0.
             queued = set(self._held.tracker.stamps.by_serial.values())
             for entry in entries:
                 if is_taken := self._selection.takes(entry, vector) and entry.stamp not in queued:

@@ -116,7 +116,7 @@ class ConflictResolver:
         if self.rival(held) is None:
             others = [each for each in self._merger.others(held) if each.row.line != held.name.line]
             if any(s.row.key == held.name.key and s.device in self._host.linked for s in others):
-                held.tracker.pause(ANSWER_S)  # the client may have had its backlog there
+                held.tracker.pause(ANSWER_S)  # the client may have had these messages elsewhere
             self._merger.merge(held, others)
 
     def review(self, held: OwnedSession) -> None:
@@ -187,6 +187,9 @@ class ConflictResolver:
         if rival is None or rival.row.has is not RowKind.END:
             if not keeps_will:
                 host.router.wills.session_moved(session.client_id, was_half_open=False)
+                # The client has resumed on a third device, which does not know where its will is due.
+                if rival is not None and name.will_device not in {"", rival.owner}:
+                    host.router.wills.announce_resumed(name.will_device, session.client_id)
             if rival is not None and name.ahead_ms and not self._directory.can_merge(rival.owner):
                 filters = dict(session.subscriptions)
                 offer = FilterOffer(session.client_id, name.key, name.line, filters, name.ahead_ms)
@@ -217,7 +220,8 @@ class ConflictResolver:
 
     def _on_abandoned(self, held: OwnedSession) -> None:
         """Handle the end of a contested connection. The session may have got more since it was absorbed."""
-        if held.is_absorbed or held.migrated_as is not None:
+        keeps_will = (rival := self.rival(held)) is not None and rival.row.awaits_client
+        if not keeps_will and (held.is_absorbed or held.migrated_as is not None):
             self._host.router.wills.session_moved(held.session.client_id, was_half_open=True)
         held.absorbed_revision = None
         self.review(held)

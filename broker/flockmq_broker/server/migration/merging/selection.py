@@ -33,7 +33,8 @@ class MergeSelection:
         filters: The filters of the session that continues, before the merge.
         ended: The other session's filters that the client has unsubscribed from.
         is_same_lineage: Whether the two sessions have a common beginning.
-        is_repeated: Whether this revision of the other session was merged before, but could not be released.
+        is_repeated: Whether this revision of the other session was merged before, but could not be released. Its
+            messages without a stamp are then left out, since the earlier merge has taken them.
     """
 
     def __init__(
@@ -54,7 +55,7 @@ class MergeSelection:
         self._is_unknown = other.is_partial and not is_same_lineage
         """Whether the other session may have any message from before its history."""
         self._waiting: dict[Stream, tuple[Position, Position]] = {}
-        """By stream: the range of bundles that has all messages which wait in the other session, as (after, up to)."""
+        """By stream: the bundles from the other session's first waiting message to its last, as (after, up to)."""
         self._is_exact = True
         """False once a message without a stamp was left out, since its place in `_waiting` is unknown."""
         self._enclosed: dict[str, bool] = {}

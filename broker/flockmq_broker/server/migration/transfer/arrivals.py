@@ -172,10 +172,10 @@ class Arrivals:
         if (replica := self._replica_holder.replicas.get(request.line)) is not None:
             self._replica_holder.remove(replica)
         identity.epoch = self._owner.epoch_for(request.key, state.epoch)
-        held.will_device = "" if name in self._waiting else source.owner
+        identity.will_device = "" if name in self._waiting else source.owner
         self._owner.hold(held)
         if source.row.has is RowKind.COPY:
-            if not held.will_device:
+            if not identity.will_device:
                 host.router.wills.announce_resumed(source.owner, name)
             # A replica of release 0.4.0 keeps no jobs of shared subscriptions.
             has_jobs = any(each.startswith(PREFIX) for each in fetched.filters)
