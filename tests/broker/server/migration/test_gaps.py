@@ -4,14 +4,18 @@ A mesh log of ten bundles stands for a long outage.
 """
 
 import asyncio
+import random
+import time
 
 import pytest
 
 from flockmq_broker.mesh.events import Gap
+from flockmq_broker.mesh.wire.frame import decode_bundle
 from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.transfer.arrivals import Arrivals
 from flockmq_broker.server.migration.transfer.fetch import SessionFetch
 from tests.broker.server.migration.site import numbers
+from tests.broker.server.migration.stories import second_session
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual_time
@@ -154,3 +158,40 @@ async def test_hole_that_is_given_up_is_reported_and_stays_a_gap_of_the_session(
     assert await client.connect("b")
     history = site["b"].clients.sessions["c"].tracker.history
     assert [stream[0] for span in history.collected for stream, *_ in span.gaps] == ["c"]
+
+
+@pytest.mark.interpreted
+async def test_large_message_that_a_late_piece_has_completed_outlasts_a_merge(site, monkeypatch):
+    """Both sessions have the message, but under the stamps of different pieces."""
+    await site.boot("abcd")
+    client = await site.subscribed("a")
+    await client.leave()
+    for name in "abcd":
+        await site.publish(name, [b"begins the stream"], "u")
+    device = await second_session(site, client)
+    await client.leave()
+    origin = site.other_than("a", site.keeper_of("a"), device)
+    await site.publish(origin, [payload := random.Random(1).randbytes(400_000)])
+    await asyncio.sleep(2)
+    intake, missed = site[device]._mesh._intake, []
+    receive = type(intake).receive_bundle
+
+    def misses_a_piece(self, peer, data, now_ns):
+        header = decode_bundle(data)[0]
+        if self is intake and (header.origin, header.sequence) == (origin, 4):
+            missed.append(header)
+        else:
+            receive(self, peer, data, now_ns)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(type(intake), "receive_bundle", misses_a_piece)
+        site.cut(origin)
+        await asyncio.sleep(4)
+        intake.skip_gap(missed[0].stream, missed[0].position, time.monotonic_ns())
+        await asyncio.sleep(1)
+    await asyncio.sleep(20)
+    assert site[device].clients.sessions["c"].waiting == 1
+    await site.heal(15)
+    assert await client.connect(device)
+    await asyncio.sleep(3)
+    assert [each == payload for each in client.got] == [True]

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from flockmq_broker.mesh.wire.pieces import PIECES_MAX, is_large
 from flockmq_broker.server.migration.checkpoints import covers
 from flockmq_broker.server.migration.merging.history import matches_any
 
@@ -64,7 +65,7 @@ class MergeSelection:
         """Return whether to take the next message of the other session, given this device's version vector."""
         topic, stamp = entry.topic, entry.stamp
         if stamp is not None:
-            is_needed = self._is_needed(topic, stamp, vector)
+            is_needed = self._is_needed(entry, stamp, vector)
         elif self._is_repeated:
             is_needed = self._is_exact = False
         elif self._is_unknown:
@@ -93,12 +94,16 @@ class MergeSelection:
                 spans = tuple(span.without((stream, after, upto)) for span in spans)
             own.add_acknowledged(spans)
 
-    def _is_needed(self, topic: str, stamp: Stamp, vector: VersionVector) -> bool:
+    def _is_needed(self, entry: LogEntry, stamp: Stamp, vector: VersionVector) -> bool:
+        topic = entry.topic
         if self._other.is_acknowledged(topic, stamp):
             return False
-        stream, at, before = stamp[:2], stamp[2:4], (stamp[2], stamp[3] - 1)
-        after, upto = self._waiting.get(stream, (before, at))
-        self._waiting[stream] = min(after, before), max(upto, at)
+        stream, at = stamp[:2], stamp[2:4]
+        # A large message is stamped with the piece that completed it, which may be another one on each device.
+        margin = PIECES_MAX * is_large(entry.payload)
+        before, last = (at[0], max(0, at[1] - 1 - margin)), (at[0], at[1] + margin)
+        after, upto = self._waiting.get(stream, (before, last))
+        self._waiting[stream] = min(after, before), max(upto, last)
         # A message that has not arrived here may never come, so it is taken unless an earlier merge has brought it.
         if stream in vector and at <= vector[stream]:
             return not self._own.has_collected(topic, stamp)
