@@ -66,6 +66,9 @@ def join_in_order(state: MeshState, header: Header, payload: bytes, now_ns: int)
     # If the first piece was not seen, it is in a hole already, or was sent before this device joined.
     if upto == last:
         state.open_hole(header.stream, after, upto, now_ns)
+    elif any(a < last and before < b for a, b in state.holes.spans(header.stream)):
+        # The message is stamped with its last piece, so the hole must cover that, too.
+        state.open_hole(header.stream, before, last, now_ns)
     return None
 
 

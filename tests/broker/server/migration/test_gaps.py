@@ -161,8 +161,11 @@ async def test_hole_that_is_given_up_is_reported_and_stays_a_gap_of_the_session(
 
 
 @pytest.mark.interpreted
-async def test_large_message_that_a_late_piece_has_completed_outlasts_a_merge(site, monkeypatch):
-    """Both sessions have the message, but under the stamps of different pieces."""
+@pytest.mark.parametrize(("sequence", "comes_late"), [(4, True), (2, False)])
+async def test_large_message_with_a_missed_piece_outlasts_a_merge(
+    site, monkeypatch, sequence, comes_late
+):
+    """A piece that comes late gives the message another stamp. Bundle 2 is the first piece."""
     await site.boot("abcd")
     client = await site.subscribed("a")
     await client.leave()
@@ -178,7 +181,7 @@ async def test_large_message_that_a_late_piece_has_completed_outlasts_a_merge(si
 
     def misses_a_piece(self, peer, data, now_ns):
         header = decode_bundle(data)[0]
-        if self is intake and (header.origin, header.sequence) == (origin, 4):
+        if self is intake and (header.origin, header.sequence) == (origin, sequence):
             missed.append(header)
         else:
             receive(self, peer, data, now_ns)
@@ -189,9 +192,11 @@ async def test_large_message_that_a_late_piece_has_completed_outlasts_a_merge(si
         await asyncio.sleep(4)
         intake.skip_gap(missed[0].stream, missed[0].position, time.monotonic_ns())
         await asyncio.sleep(1)
-    await asyncio.sleep(20)
-    assert site[device].clients.sessions["c"].waiting == 1
-    await site.heal(15)
+        if comes_late:
+            patch.undo()
+        await asyncio.sleep(70)
+        assert site[device].clients.sessions["c"].waiting == comes_late
+        await site.heal(15)
     assert await client.connect(device)
     await asyncio.sleep(3)
     assert [each == payload for each in client.got] == [True]
