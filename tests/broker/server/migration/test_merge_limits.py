@@ -370,3 +370,21 @@ async def test_renewed_subscription_outlasts_a_move_and_a_stale_unsubscribe(site
     await site.publish("a", [b"u"], "u")
     await asyncio.sleep(1)
     assert client.got == [b"u"]
+
+
+@pytest.mark.interpreted
+async def test_old_list_that_comes_by_repair_names_no_loss(site):
+    """The awaited owner sent the list before it had the session, and its later notices follow."""
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    client.vanish()
+    await site.publish("b", [b"0"])
+    await site.kill("b")
+    site.cut("a")
+    await site.boot("b", 4)
+    assert await client.connect("b")
+    site["b"]._moving.on_message(b'{"sessions":[],"whole":true,"merges":true}', "a")
+    await asyncio.sleep(0.1)
+    assert site.lost("b") == []
+    await site.heal()
+    assert (client.got, site.lost("b")) == ([b"0"], [])

@@ -9,14 +9,17 @@ duplicate, gets a lineage of its own, and is never merged with another lineage.
 
 from __future__ import annotations
 
+import asyncio
 import time
 from typing import TYPE_CHECKING
 
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.server.migration.host import MigrationError
+from flockmq_broker.server.migration.host import MigrationError, wait_until
 from flockmq_broker.server.migration.limits import (
     ANSWER_S,
+    CATCH_UP_S,
     CONNECT_S,
+    MEET_S,
     NOTICE_ROWS_MAX,
     PROOFS_MIN,
     UNCLAIMED_S,
@@ -94,8 +97,10 @@ class ConflictResolver:
 
     def on_notice(self, sender: str, notice: DirectoryNotice) -> None:
         """Yield to the sessions in a notice that have a higher epoch, and absorb those that have a lower one."""
-        if notice.whole and len(notice.sessions) < NOTICE_ROWS_MAX:
-            self._stop_awaiting(sender)
+        histories = (held.tracker.history for held in self._owner.sessions.values())
+        is_complete = notice.whole and len(notice.sessions) < NOTICE_ROWS_MAX
+        if is_complete and any(sender in each.awaited.values() for each in histories):
+            self._host.spawn(self._stop_awaiting(sender))
         for source in (Source(sender, row) for row in notice.sessions):
             if (held := self._owner.with_key(source.row.key)) is not None:
                 if source.row.has is RowKind.END:
@@ -159,8 +164,11 @@ class ConflictResolver:
         self.review(held)
         return True
 
-    def _stop_awaiting(self, device: str) -> None:
+    async def _stop_awaiting(self, device: str) -> None:
         """Name what sessions may lack as lost if the device that they await is back, and its session is nowhere."""
+        # A list that comes by repair may be older than the session, so wait for the device's later notices.
+        await asyncio.sleep(MEET_S)
+        await wait_until(lambda: not self._host.mesh.lags_behind_neighbours(), CATCH_UP_S)
         for name, held in self._owner.sessions.items():
             history = held.tracker.history
             for line in [line for line, owner in history.awaited.items() if owner == device]:
