@@ -83,7 +83,11 @@ class Excuses:
         """Return whether the message reached the second device only when the acknowledgement could have, too."""
         arrived_s = message.arrived_s.get(again.visit.device, 0.0)
         is_late = first.acknowledged_s + LAST_S < arrived_s and first.visit.device != HUB
-        is_calm = all(each.kind in _HARMLESS for each in self._ledger.during(arrived_s, again.at_s))
+        # A device chooses between the owner and its replica while the client waits for its CONNACK.
+        from_s = arrived_s
+        if arrived_s <= again.visit.accepted_s:
+            from_s = min(arrived_s, again.visit.dialled_s)
+        is_calm = all(each.kind in _HARMLESS for each in self._ledger.during(from_s, again.at_s))
         # The session waits for the merge only if the message's clock is older than the connection.
         has_wrong_clock = any(each.kind == "clock" for each in self._ledger.during(0, again.at_s))
         return (
@@ -99,7 +103,7 @@ class Excuses:
         """Return whether sessions may have merged, and their history could not record the acknowledgement.
 
         Earlier releases keep no history. A history counts in bundles, so it omits one that is partly acknowledged.
-        And a merge learns nothing from a session in which a message without a stamp waits.
+        And a merge may learn nothing from a session in which a message without a stamp waits.
         """
         if self.may_use_old_replica(first.visit):
             return True
