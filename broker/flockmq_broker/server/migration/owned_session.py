@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections import deque
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
@@ -13,7 +12,7 @@ from msgspec import Struct
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.server.migration.checkpoints import Checkpoint, Checkpoints
 from flockmq_broker.server.migration.keys import unclaimed_key
-from flockmq_broker.server.migration.limits import MERGED_REVISIONS_MAX, TICK_S
+from flockmq_broker.server.migration.limits import TICK_S
 from flockmq_broker.server.migration.merging.tracker import SessionTracker
 from flockmq_broker.server.migration.packet_ids import distant_id
 from flockmq_broker.server.migration.tap import filters_hash
@@ -79,8 +78,6 @@ class OwnedSession:
         """The revision that was merged into another session."""
         self.absorbed: dict[tuple[int, str], int] = {}
         """The lineage and owner of the session that this one has absorbed last, with its epoch."""
-        self.merged_revisions: deque[tuple[str, int]] = deque(maxlen=MERGED_REVISIONS_MAX)
-        """The device and revision of each session or replica that this session has recently absorbed."""
         self.merge_lock = asyncio.Lock()
         self.pausing: set[tuple[int, str]] = set()
         """The lineages and owners of the sessions for whose merge this one pauses."""

@@ -13,6 +13,7 @@ from copy import copy
 from typing import TYPE_CHECKING
 
 from flockmq_broker.server.clients.sessions.migration_interface import is_transferable
+from flockmq_broker.server.migration.backlog_head import backlog_head
 from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.limits import CALL_S, PAGE_BYTES, PAGE_MESSAGES
 from flockmq_broker.server.migration.merging.filter_offers import add_filters
@@ -101,6 +102,8 @@ class BacklogMerge:
             await self._select_page()
             if self._other.page:
                 await self._rewrite_backlog()
+            if self._selection.needs_own_backlog:
+                await self._compare_own_backlog()
             check_room(self._fetched.reader)
             if self.taken or not self._is_repair:
                 self._repeat_current_values()
@@ -186,6 +189,17 @@ class BacklogMerge:
             else:
                 pages = [page for page in (other.page, own.page) if page]
                 log.append([merged], min(pages, key=lambda page: _clock(page[0])).popleft())
+
+    async def _compare_own_backlog(self) -> None:
+        """Show the selection all waiting messages. The head comes last, since messages move there from the log."""
+        if (reader := self._held.session.reader) is not None:
+            own = _Cursor(reader)
+            while own.has_more:
+                for entry in await own.read():
+                    self._selection.compare_own(entry)
+                await self._settle()
+        for each in backlog_head(self._held):
+            self._selection.compare_own(each.as_entry())
 
     def _repeat_current_values(self) -> None:
         """Append the retained values and deletions that the client may lack, or may have got an older value after."""

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from flockmq_broker.mesh.wire.bundle import START, Position, Stream
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.server.migration.checkpoints import VersionVector, covers
-from flockmq_broker.server.migration.limits import FILTER_CHANGES_MAX
+from flockmq_broker.server.migration.limits import FILTER_CHANGES_MAX, MERGED_REVISIONS_MAX
 from flockmq_broker.topics.topic_names import topic_matcher
 
 if TYPE_CHECKING:
@@ -152,6 +152,10 @@ class SessionHistory(Struct, array_like=True):
     another session ends only the subscription with the tag that it has seen."""
     former_key: tuple[int, int] | None = None
     """The key that the session had before its client's role changed, and the epoch of that change."""
+    merged_revisions: Annotated[
+        tuple[tuple[str, int], ...], Meta(max_length=MERGED_REVISIONS_MAX)
+    ] = ()
+    """The device and revision of each session or replica that this session has recently absorbed."""
 
     def has_collected(self, topic: str, stamp: Stamp) -> bool:
         """Return whether a message is in the session, is done, or will be collected when it arrives."""
@@ -245,6 +249,11 @@ class SessionHistory(Struct, array_like=True):
             span if span.upto is not None else replace(span, after={}) for span in self.collected
         )
         return replace(self, collected=tuple(spans))
+
+    def add_merged(self, device: str, revision: int) -> None:
+        """Record that the session has absorbed a revision of the session or replica on a device."""
+        others = [each for each in self.merged_revisions if each != (device, revision)]
+        self.merged_revisions = (*others, (device, revision))[-MERGED_REVISIONS_MAX:]
 
     def stop_awaiting(self, line: int) -> None:
         """Record that no more messages are expected from a lineage."""

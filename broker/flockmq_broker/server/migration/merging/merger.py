@@ -181,7 +181,10 @@ class SessionMerger:
             return False
         held.pausing.discard((line, source.owner))
         if not held.pausing:
-            held.tracker.resume()
+            if fetched is not None and source.row.has is RowKind.SESSION:
+                held.tracker.resume()
+            else:  # the session that the client has used last may be announced next
+                held.tracker.resume_after_repair()
         if is_stale:
             await release_replica(
                 self._channel, source.device, ReleaseRequest(line, source.owner, 0)
@@ -215,18 +218,19 @@ class SessionMerger:
         if not held.is_owned or fetched.state.history is None:
             host.log.close(fetched.reader)
             return None
-        content = device, fetched.state.revision
+        history, revision = held.tracker.history, fetched.state.revision
         merge = BacklogMerge(
             host,
             held,
             fetched,
             fetched.state.history,
             request,
-            is_repeated=content in held.merged_revisions,
+            is_repeated=(device, revision) in history.merged_revisions,
         )
         await merge.run()
         if not gaps:
-            held.merged_revisions.append(content)
+            history.add_merged(device, revision)
+            held.tracker.store()
         logger.info("the session of %s has taken %d messages from %s", name, merge.taken, device)
         return fetched
 

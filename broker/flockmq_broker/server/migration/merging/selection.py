@@ -4,12 +4,13 @@ A message is taken unless the session has collected it, too. The client has ackn
 collected and no longer has: in each stream, everything before the first and after the last message that waits.
 
 A message may have no stamp, as after a kill or an upgrade. It is left out if the session has collected all
-that the other one has, as after a migration. This module reads no clock and does no I/O.
+that the other one has, as after a migration. The session's own copy of it may still wait, and is then recognised by its
+topic and payload, so that it does not count as acknowledged. This module reads no clock and does no I/O.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.wire.pieces import PIECES_MAX, is_large
 from flockmq_broker.server.migration.checkpoints import covers
@@ -22,6 +23,10 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.entry import LogEntry, Stamp
 
 __all__ = ["MergeSelection"]
+
+UNSTAMPED_MAX: Final = 20_000
+"""How many messages without a stamp a merge recognises by their content, in 2 MB. A kill leaves at most a session's
+window and queue without stamps."""
 
 
 class MergeSelection:
@@ -47,7 +52,7 @@ class MergeSelection:
         ended: frozenset[str],
         *,
         is_same_lineage: bool,
-        is_repeated: bool = False,
+        is_repeated: bool,
     ) -> None:
         self._own = own.assumed_whole() if is_same_lineage else own
         self._other, self._cut = other, cut
@@ -58,7 +63,9 @@ class MergeSelection:
         self._waiting: dict[Stream, tuple[Position, Position]] = {}
         """By stream: the bundles from the other session's first waiting message to its last, as (after, up to)."""
         self._is_exact = True
-        """False once a message without a stamp was left out, since its place in `_waiting` is unknown."""
+        """False if a message that was left out has no known place in `_waiting`."""
+        self._unstamped: set[int] = set()
+        """The content hashes of the messages without a stamp that were left out as already collected."""
         self._enclosed: dict[str, bool] = {}
 
     def takes(self, entry: LogEntry, vector: VersionVector) -> bool:
@@ -74,9 +81,24 @@ class MergeSelection:
             is_needed = not (entry.payload and matches_any(self._filters, topic))
         else:
             is_needed = not (covers(vector, self._cut) and self._is_enclosed(topic))
-            self._is_exact &= is_needed
+            if not is_needed:
+                self._note_unstamped(entry)
         is_wanted = matches_any(self._filters, topic) or not matches_any(self._ended, topic)
         return is_needed and is_wanted
+
+    @property
+    def needs_own_backlog(self) -> bool:
+        """Whether `compare_own` must see every message that waits in the session before `commit`."""
+        return self._is_exact and bool(self._unstamped)
+
+    def compare_own(self, entry: LogEntry) -> None:
+        """Keep a waiting message of the session if it equals one without a stamp that waits in the other session."""
+        if _content_hash(entry) not in self._unstamped:
+            return
+        if entry.stamp is None:
+            self._is_exact = False
+        else:
+            self._note_waiting(entry, entry.stamp)
 
     def commit(self, own: SessionHistory, *, has_lost: bool, is_repair: bool) -> None:
         """Add the other history to the session's own.
@@ -98,16 +120,26 @@ class MergeSelection:
         topic = entry.topic
         if self._other.is_acknowledged(topic, stamp):
             return False
+        self._note_waiting(entry, stamp)
+        stream, at = stamp[:2], stamp[2:4]
+        # A message that has not arrived here may never come, so it is taken unless an earlier merge has brought it.
+        if stream in vector and at <= vector[stream]:
+            return not self._own.has_collected(topic, stamp)
+        return not self._own.has_imported(topic, stamp)
+
+    def _note_waiting(self, entry: LogEntry, stamp: Stamp) -> None:
         stream, at = stamp[:2], stamp[2:4]
         # A large message is stamped with the piece that completed it, which may be another one on each device.
         margin = PIECES_MAX * is_large(entry.payload)
         before, last = (at[0], max(0, at[1] - 1 - margin)), (at[0], at[1] + margin)
         after, upto = self._waiting.get(stream, (before, last))
         self._waiting[stream] = min(after, before), max(upto, last)
-        # A message that has not arrived here may never come, so it is taken unless an earlier merge has brought it.
-        if stream in vector and at <= vector[stream]:
-            return not self._own.has_collected(topic, stamp)
-        return not self._own.has_imported(topic, stamp)
+
+    def _note_unstamped(self, entry: LogEntry) -> None:
+        if len(self._unstamped) < UNSTAMPED_MAX:
+            self._unstamped.add(_content_hash(entry))
+        else:
+            self._is_exact = False
 
     def _is_enclosed(self, topic: str) -> bool:
         """Return whether the session has collected all messages on a topic that the other one has."""
@@ -118,3 +150,8 @@ class MergeSelection:
                 any(span.encloses(each) for span in own) for each in other
             )
         return self._enclosed[topic]
+
+
+def _content_hash(entry: LogEntry) -> int:
+    """Return a hash of a message's topic and payload. A collision causes a repeat, but no loss."""
+    return hash((entry.topic, entry.payload))

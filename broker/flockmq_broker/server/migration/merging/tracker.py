@@ -183,7 +183,8 @@ class SessionTracker(DeliveryTracker):
 
     def on_lost(self) -> None:
         """Begin the history anew, since it must not claim the messages that the session has lost."""
-        self.history.collected, self.history.is_partial = (), False
+        self.history.collected = self.history.merged_revisions = ()
+        self.history.is_partial = False
         self._follow_filters()
 
     def on_queued(self, serial: int, stamp: Stamp | None) -> None:
@@ -209,6 +210,17 @@ class SessionTracker(DeliveryTracker):
             self._resume_timer.cancel()
             self._resume_timer, self._resume_s = None, 0.0
             self._host.router.resume(self._session)
+
+    def resume_after_repair(self) -> None:
+        """End the pause, except for what is left of the pause for the last late message."""
+        left_s = self._repaired_s + MEET_S - time.monotonic()
+        if left_s <= 0:
+            self.resume()
+        elif self._resume_timer is not None:
+            self._resume_timer.cancel()
+            loop = asyncio.get_running_loop()
+            self._resume_s = min(self._resume_s, loop.time() + left_s)
+            self._resume_timer = loop.call_at(self._resume_s, self._resume_if_due, self._resume_s)
 
     def _resume_if_due(self, planned_s: float) -> None:
         if self._resume_s <= planned_s:

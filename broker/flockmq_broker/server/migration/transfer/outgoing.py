@@ -13,11 +13,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry, with_expiry
-from flockmq_broker.mqtt.packets import FLAG_RETAIN
-from flockmq_broker.mqtt.properties import take_block
-from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES, has_expired, left_ms
+from flockmq_broker.server.clients.queues.queued_message import has_expired
 from flockmq_broker.server.clients.sessions.migration_interface import is_transferable
+from flockmq_broker.server.migration.backlog_head import HeadMessage, backlog_head
 from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.limits import CATCH_UP_S, PAGE_BYTES, PAGE_MESSAGES, SEEN_MAX
 from flockmq_broker.server.migration.merging.history import is_in_gaps
@@ -30,13 +28,11 @@ from flockmq_broker.server.migration.wire import (
     OpenResponse,
     SessionState,
 )
-from flockmq_broker.storage.delivery_log.entry import LogEntry
 
 if TYPE_CHECKING:
-    from flockmq_broker.server.clients.queues.message_queue import SessionMessage
     from flockmq_broker.server.migration.host import MigrationHost
     from flockmq_broker.server.migration.wire import CutRequest, OpenRequest
-    from flockmq_broker.storage.delivery_log.entry import Stamp
+    from flockmq_broker.storage.delivery_log.entry import LogEntry
     from flockmq_broker.storage.delivery_log.reader import LogReader
 
 __all__ = ["SessionTransfer"]
@@ -78,8 +74,7 @@ class SessionTransfer:
         self._values: dict[str, tuple[int, str]] = {}
         self._tap = FilterTap(host.router, filters, self._record_seen)
         self._is_cut = False
-        self._head: deque[tuple[int, SessionMessage, Stamp | None]] = deque()
-        """The head of the backlog: messages in flight with their packet ids, then queued ones with id 0; and stamps."""
+        self._head: deque[HeadMessage] = deque()
         self._reader: LogReader | None = None
         self._position = self._end = self._unread = 0
 
@@ -173,17 +168,8 @@ class SessionTransfer:
         self._host.router.pause(session)
         self._revision = held.revision
         tracker.note_filled()
-        in_flight, serials = session.window.unfinished(), session.window.serials
-        self._head.extend(
-            (packet_id, message, tracker.stamps.by_serial.get(serials[packet_id]))
-            for packet_id, message in in_flight
-            if message is not None
-        )
-        self._head.extend(
-            (0, message, tracker.stamps.by_serial.get(serial))
-            for serial, message in session.unsent()
-        )
-        released = [packet_id for packet_id, each in in_flight if each is None]
+        self._head.extend(backlog_head(held))
+        released = [packet_id for packet_id, each in session.window.unfinished() if each is None]
         is_exact = (session.output is None or self._visit is not None) and not held.doubtful_ids
         standing = held.standing
         if held.doubtful_ids:  # the client has not connected here yet
@@ -204,23 +190,12 @@ class SessionTransfer:
         entries: list[LogEntry] = []
         size_bytes = 0
         while self._head and len(entries) < PAGE_MESSAGES and size_bytes < PAGE_BYTES:
-            packet_id, message, stamp = self._head.popleft()
-            if not has_expired(message[0]):
-                entries.append(_entry_of(packet_id, message))
-                entries[-1].stamp = stamp
+            first = self._head.popleft()
+            if not has_expired(first.message[0]):
+                entries.append(first.as_entry())
                 size_bytes += entries[-1].size_bytes
         return entries
 
 
 def _merges(source: OwnedSession | SessionReplica) -> int:
     return source.tracker.history.merges if isinstance(source, OwnedSession) else 0
-
-
-def _entry_of(packet_id: int, message: SessionMessage) -> LogEntry:
-    flags, topic_field, content = message
-    properties, start = take_block(content, 0) if flags & HAS_PROPERTIES else (b"", 0)
-    if remaining_ms := left_ms(flags):
-        properties = properties or with_expiry(remaining_ms / 1000)
-        properties = reduce_expiry(properties, expiry_ms(properties) - remaining_ms)
-    topic, qos, retained = topic_field[2:].decode(), flags >> 1 & 3, bool(flags & FLAG_RETAIN)
-    return LogEntry(0, 0, b"", topic, content[start:], qos, "", packet_id, retained, 0, properties)

@@ -1,0 +1,53 @@
+"""The head of a session's backlog: the messages in its window and queue, which come before those in the log."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry, with_expiry
+from flockmq_broker.mqtt.packets import FLAG_RETAIN
+from flockmq_broker.mqtt.properties import take_block
+from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES, left_ms
+from flockmq_broker.storage.delivery_log.entry import LogEntry
+
+if TYPE_CHECKING:
+    from flockmq_broker.server.clients.queues.message_queue import SessionMessage
+    from flockmq_broker.server.migration.owned_session import OwnedSession
+    from flockmq_broker.storage.delivery_log.entry import Stamp
+
+__all__ = ["HeadMessage", "backlog_head"]
+
+
+class HeadMessage(NamedTuple):
+    """A message that is in flight or queued."""
+
+    packet_id: int
+    """0 if the message has not been sent."""
+    message: SessionMessage
+    stamp: Stamp | None
+
+    def as_entry(self) -> LogEntry:
+        """Return the message as a log entry without an origin, whose clock is the packet id."""
+        flags, topic_field, content = self.message
+        properties, start = take_block(content, 0) if flags & HAS_PROPERTIES else (b"", 0)
+        if remaining_ms := left_ms(flags):
+            properties = properties or with_expiry(remaining_ms / 1000)
+            properties = reduce_expiry(properties, expiry_ms(properties) - remaining_ms)
+        topic, qos, retained = topic_field[2:].decode(), flags >> 1 & 3, bool(flags & FLAG_RETAIN)
+        entry = LogEntry(
+            0, 0, b"", topic, content[start:], qos, "", self.packet_id, retained, 0, properties
+        )
+        entry.stamp = self.stamp
+        return entry
+
+
+def backlog_head(held: OwnedSession) -> list[HeadMessage]:
+    """Return a session's messages in flight, and then its queued ones."""
+    session, stamps = held.session, held.tracker.stamps.by_serial
+    in_flight = [
+        HeadMessage(packet_id, message, stamps.get(session.window.serials[packet_id]))
+        for packet_id, message in session.window.unfinished()
+        if message is not None
+    ]
+    queued = [HeadMessage(0, message, stamps.get(serial)) for serial, message in session.unsent()]
+    return in_flight + queued
