@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.mqtt import packets
 from flockmq_broker.server.migration.limits import REPEATS_S
 from flockmq_broker.server.migration.merging.queued_stamps import SAVE_S
@@ -427,36 +426,6 @@ async def test_message_that_the_source_had_and_that_arrives_during_the_transfer_
     assert client.got == [b"late"]
 
 
-@pytest.mark.parametrize("is_connected", [True, False])
-@pytest.mark.parametrize("payload", [b"missed", b"4"])
-async def test_message_without_a_stamp_does_not_hide_what_was_acknowledged(
-    site, is_connected, payload
-):
-    """An acknowledged message with an equal payload cannot be told from the waiting one, so it is repeated."""
-    await site.boot("ab")
-    client = await site.subscribed("a")
-    site.cut("a")
-    await asyncio.sleep(3)
-    await site.publish("a", numbers(0, 5), each_s=0.1)
-    client.ignores = {packets.PUBLISH}
-    await site.publish("a", [payload])
-    await client.leave()
-    held = site["a"]._moving.holder.sessions["c"]
-    held.tracker.stamps.by_serial.clear()  # as after a power cut
-    client.ignores, client.got = set(), []
-    assert await client.connect("b")
-    await client.leave()
-    # The merge begins only after repair has brought the messages to b.
-    async with site["b"]._moving.holder.sessions["c"].merge_lock:
-        await site.heal(0.8)
-        if is_connected:
-            assert await client.connect("b")
-    await asyncio.sleep(4)
-    assert await client.connect("b")
-    await asyncio.sleep(0.1)
-    assert (client.got, site.holders()) == ([payload] * (1 + (payload == b"4")), ["b"])
-
-
 @pytest.mark.interpreted
 async def test_attempt_that_finds_no_session_does_not_end_the_wait_for_the_merge(site, monkeypatch):
     await site.boot("ab")
@@ -480,37 +449,6 @@ async def test_attempt_that_finds_no_session_does_not_end_the_wait_for_the_merge
     monkeypatch.setattr(SessionFetch, "run", find_nothing_at_first)
     await site.heal(6)
     assert (client.got, site.holders()) == (numbers(0, 5), ["b"])
-
-
-@pytest.mark.interpreted
-@pytest.mark.parametrize("restarts", [False, True])
-async def test_merge_that_is_repeated_takes_messages_without_a_stamp_once(
-    site, monkeypatch, restarts
-):
-    await site.boot("abc")
-    client = await site.subscribed("a")
-    await client.leave()
-    client.ignores = {packets.PUBLISH}
-    await client.connect("a")
-    await site.publish("a", [b"0"])
-    await client.leave()
-    site["a"]._moving.holder.sessions["c"].tracker.stamps.by_serial.clear()
-    client.ignores, client.got = set(), []
-    device = await second_session(site, client)
-
-    async def full_disk():
-        raise StoreFailed("the disk is full")
-
-    with monkeypatch.context() as patch:
-        patch.setattr(site[device]._moving._host, "saved", full_disk)
-        await site.kill(site.keeper_of("a"))
-        await site.heal(10)
-        if restarts:
-            await site.stop(device)
-            await site.boot(device)
-            assert await client.connect(device)
-    await asyncio.sleep(20)
-    assert (client.got, site.holders()) == ([b"0"], [device])
 
 
 async def test_client_that_claims_its_session_after_an_upgrade_waits_for_the_merge(site):

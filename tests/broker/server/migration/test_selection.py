@@ -46,4 +46,4 @@ def test_message_without_a_stamp_is_taken_if_in_doubt(own, other, arrived, is_ta
         is_repeated=False,
     )
     entry = LogEntry(1, 0, b"\1", "t", b"0", 1, "a", 0)
-    assert selection.takes(entry, at(arrived)) is is_taken
+    assert selection.takes(entry, at(arrived), is_current=False) is is_taken

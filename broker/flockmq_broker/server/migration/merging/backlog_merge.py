@@ -102,8 +102,8 @@ class BacklogMerge:
             await self._select_page()
             if self._other.page:
                 await self._rewrite_backlog()
-            if self._selection.needs_own_backlog:
-                await self._compare_own_backlog()
+            elif self._selection.needs_own_backlog:
+                await self._protect_own_copies()
             check_room(self._fetched.reader)
             if self.taken or not self._is_repair:
                 self._repeat_current_values()
@@ -142,20 +142,23 @@ class BacklogMerge:
             # A session may have queued messages that are older than its history, as from a replica of release 0.4.0.
             queued = set(self._held.tracker.stamps.by_serial.values())
             for entry in entries:
-                if is_taken := self._selection.takes(entry, vector) and entry.stamp not in queued:
+                value = self._host.mesh.retained.get(entry.topic)
+                is_current = value is not None and value.payload == entry.payload
+                is_needed = self._selection.takes(entry, vector, is_current=is_current)
+                if is_taken := is_needed and entry.stamp not in queued:
                     other.page.append(entry)
-                self._note_value(entry, is_taken=is_taken)
+                if value is not None:
+                    self._note_value(entry, is_taken=is_taken, is_current=is_current)
             self.taken += len(other.page)
 
-    def _note_value(self, entry: LogEntry, *, is_taken: bool) -> None:
+    def _note_value(self, entry: LogEntry, *, is_taken: bool, is_current: bool) -> None:
         """Record whether the client may end up with an outdated value on the topic of a message."""
-        value = self._host.mesh.retained.get(entry.topic)
         # A queued message has lost its RETAIN flag.
-        if value is None or (entry.origin and not entry.retained):
+        if entry.origin and not entry.retained:
             return
-        if is_taken and value.payload == entry.payload:
+        if is_taken and is_current:
             self._outdated.pop(entry.topic, None)
-        elif is_taken or value.payload == entry.payload:
+        elif is_taken or is_current:
             self._outdated[entry.topic] = None
 
     async def _settle(self) -> None:
@@ -164,10 +167,19 @@ class BacklogMerge:
             raise MigrationError("the session has ended or moved during the merge")
 
     async def _rewrite_backlog(self) -> None:
+        """Replace the session's log reader by one that also has the taken messages.
+
+        No `await` may come between the replacement and `on_merged`. A progress report would compare the old checkpoints
+        with the new reader's position, and the replica would drop messages that still wait.
+        """
         log, backlogs, session = self._host.log, self._host.router.backlogs, self._held.session
         merged = log.open(ReaderKind.ARRIVING, f"merged {self._fetched.reader.name}", stored=False)
         try:
-            await self._interleave(_Cursor(backlogs.reader_of(session)), merged)
+            own = _Cursor(backlogs.reader_of(session))
+            await self._interleave(own, merged)
+            if self._selection.needs_own_backlog:
+                await self._protect_own_copies()
+                await self._interleave(own, merged)  # what has come meanwhile
             check_room(merged)
             check_room(self._fetched.reader)
         except BaseException:
@@ -190,16 +202,16 @@ class BacklogMerge:
                 pages = [page for page in (other.page, own.page) if page]
                 log.append([merged], min(pages, key=lambda page: _clock(page[0])).popleft())
 
-    async def _compare_own_backlog(self) -> None:
+    async def _protect_own_copies(self) -> None:
         """Show the selection all waiting messages. The head comes last, since messages move there from the log."""
         if (reader := self._held.session.reader) is not None:
             own = _Cursor(reader)
             while own.has_more:
                 for entry in await own.read():
-                    self._selection.compare_own(entry)
+                    self._selection.protect_own_copy(entry)
                 await self._settle()
         for each in backlog_head(self._held):
-            self._selection.compare_own(each.as_entry())
+            self._selection.protect_own_copy(each.as_entry())
 
     def _repeat_current_values(self) -> None:
         """Append the retained values and deletions that the client may lack, or may have got an older value after."""

@@ -155,7 +155,8 @@ class SessionHistory(Struct, array_like=True):
     merged_revisions: Annotated[
         tuple[tuple[str, int], ...], Meta(max_length=MERGED_REVISIONS_MAX)
     ] = ()
-    """The device and revision of each session or replica that this session has recently absorbed."""
+    """The device and revision of each session or replica that this session has recently absorbed, so that a repeated
+    merge does not take messages without a stamp twice."""
 
     def has_collected(self, topic: str, stamp: Stamp) -> bool:
         """Return whether a message is in the session, is done, or will be collected when it arrives."""

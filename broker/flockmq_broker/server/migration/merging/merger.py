@@ -184,7 +184,7 @@ class SessionMerger:
             if fetched is not None and source.row.has is RowKind.SESSION:
                 held.tracker.resume()
             else:  # the session that the client has used last may be announced next
-                held.tracker.resume_after_repair()
+                held.tracker.resume_after_late_messages()
         if is_stale:
             await release_replica(
                 self._channel, source.device, ReleaseRequest(line, source.owner, 0)

@@ -68,8 +68,14 @@ class MergeSelection:
         """The content hashes of the messages without a stamp that were left out as already collected."""
         self._enclosed: dict[str, bool] = {}
 
-    def takes(self, entry: LogEntry, vector: VersionVector) -> bool:
-        """Return whether to take the next message of the other session, given this device's version vector."""
+    def takes(self, entry: LogEntry, vector: VersionVector, *, is_current: bool) -> bool:
+        """Return whether to take the next message of the other session.
+
+        Args:
+            entry: The message.
+            vector: This device's version vector.
+            is_current: Whether the message's payload is its topic's retained value on this device.
+        """
         topic, stamp = entry.topic, entry.stamp
         if stamp is not None:
             is_needed = self._is_needed(entry, stamp, vector)
@@ -77,22 +83,23 @@ class MergeSelection:
             is_needed = self._is_exact = False
         elif self._is_unknown:
             is_needed = True
-        elif entry.retained:  # a subscription brings a topic's current value, but no deletion
+        elif entry.retained and (is_current or not entry.payload):
+            # A subscription brings a topic's current value, but no deletion.
             is_needed = not (entry.payload and matches_any(self._filters, topic))
         else:
             is_needed = not (covers(vector, self._cut) and self._is_enclosed(topic))
-            if not is_needed:
-                self._note_unstamped(entry)
+        if stamp is None and not is_needed:
+            self._note_unstamped(entry)
         is_wanted = matches_any(self._filters, topic) or not matches_any(self._ended, topic)
         return is_needed and is_wanted
 
     @property
     def needs_own_backlog(self) -> bool:
-        """Whether `compare_own` must see every message that waits in the session before `commit`."""
+        """Whether `protect_own_copy` must see every message that waits in the session before `commit`."""
         return self._is_exact and bool(self._unstamped)
 
-    def compare_own(self, entry: LogEntry) -> None:
-        """Keep a waiting message of the session if it equals one without a stamp that waits in the other session."""
+    def protect_own_copy(self, entry: LogEntry) -> None:
+        """Do not count a message as acknowledged if it equals one without a stamp in the other session."""
         if _content_hash(entry) not in self._unstamped:
             return
         if entry.stamp is None:

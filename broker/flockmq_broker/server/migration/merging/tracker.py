@@ -211,8 +211,8 @@ class SessionTracker(DeliveryTracker):
             self._resume_timer, self._resume_s = None, 0.0
             self._host.router.resume(self._session)
 
-    def resume_after_repair(self) -> None:
-        """End the pause, except for what is left of the pause for the last late message."""
+    def resume_after_late_messages(self) -> None:
+        """End the pause, but no earlier than MEET_S after the last late message."""
         left_s = self._repaired_s + MEET_S - time.monotonic()
         if left_s <= 0:
             self.resume()
