@@ -103,6 +103,30 @@ async def test_own_copy_of_a_superseded_retained_message_is_not_dropped(site):
     assert (client.got[0], client.got[-1]) == (b"old", b"new")
 
 
+async def test_current_value_without_a_stamp_does_not_hide_what_was_acknowledged(site):
+    await site.boot("ab")
+    client = await site.subscribed("a", 1 | RETAIN_AS_PUBLISHED, expiry_s=1000)
+    await client.subscribe("u", 1)
+    await asyncio.sleep(1)
+    site.cut("a")
+    await asyncio.sleep(3)
+    await site.publish("a", [b"value"], retained=True)
+    await site.publish("a", numbers(0, 3), "u", each_s=0.1)
+    client.ignores = {packets.PUBLISH}
+    await client.subscribe("t", 1 | RETAIN_AS_PUBLISHED)  # brings the value again, without a stamp
+    await client.leave()
+    await site.publish("a", [b"missed"], "u")
+    client.ignores, client.got = set(), []
+    assert await client.connect("b")
+    await client.leave()
+    async with site["b"]._moving.holder.sessions["c"].merge_lock:
+        await site.heal(2)
+    await asyncio.sleep(4)
+    assert await client.connect("b")
+    await asyncio.sleep(1)
+    assert set(client.got) == {b"value", b"missed"}
+
+
 async def test_superseded_retained_message_is_taken_if_the_session_began_later(site):
     await site.boot("abc")
     client = await site.subscribed("a", 1 | RETAIN_AS_PUBLISHED, expiry_s=1000)

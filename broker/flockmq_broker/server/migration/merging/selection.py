@@ -84,12 +84,12 @@ class MergeSelection:
         elif self._is_unknown:
             is_needed = True
         elif entry.retained and (is_current or not entry.payload):
-            # A subscription brings a topic's current value, but no deletion.
+            # The merge repeats a topic's current value. A subscription brings no deletion.
             is_needed = not (entry.payload and matches_any(self._filters, topic))
         else:
             is_needed = not (covers(vector, self._cut) and self._is_enclosed(topic))
-        if stamp is None and not is_needed:
-            self._note_unstamped(entry)
+            if not is_needed:
+                self._note_unstamped(entry)
         is_wanted = matches_any(self._filters, topic) or not matches_any(self._ended, topic)
         return is_needed and is_wanted
 
