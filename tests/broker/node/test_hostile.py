@@ -10,8 +10,9 @@ from flockmq_agent.cli.commands.status.report import status
 from flockmq_agent.cli.connection.connect import Target
 from flockmq_agent.contract.local_topics import NODE_TOPIC
 from flockmq_agent.core.reports.builder import node_report
+from flockmq_broker.mesh.limits import WORK_MAX, WORK_REQUEST
 from flockmq_broker.mesh.wire import frame
-from flockmq_broker.mesh.wire.control import BundleRequest, Hello, encode_control
+from flockmq_broker.mesh.wire.control import BundleRequest, Hello, Ping, encode_control
 from flockmq_broker.mqtt import packets
 from tests.broker.node.fleet import Listener, chain
 from tests.broker.server.clients.harness import RawClient
@@ -48,12 +49,14 @@ async def shown(node, capsys):
 
 HELLO = encode_control(Hello(1, "h", 1, 0, 1, True))
 WANT = encode_control(BundleRequest([("b", 5, 0, 0, 2**31, 1)] * 500))
+# Pings use up most of the work budget. Bundle requests take so long that a busy machine renews the budget in between.
+PINGS = [encode_control(Ping(0, 0, 0))] * (WORK_MAX // WORK_REQUEST - 10)
 ATTACKS = {
     "too many bad frames, the last: record 2 does not decode": [
         HELLO, *[frame.encode_record(frame.PING, b"\x91" * 50_000)] * 8
     ],
     "too many bad frames, the last: too many bundle requests": [
-        HELLO, *[WANT] * 320  # enough, although a slow machine renews the budget in between
+        HELLO, *PINGS, *[WANT] * 40
     ],
     "hello from 'x' with protocol 1, expected 'h' and 1": [
         encode_control(Hello(1, "x", 1, 0, 1, True))
