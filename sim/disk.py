@@ -14,7 +14,7 @@ from flockmq_broker.mesh.limits import INCARNATION_STEP
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.clock import ClockOffset
-    from flockmq_broker.mesh.events import Forgotten, OwnBundle
+    from flockmq_broker.mesh.events import Forgotten, OwnBundle, Shortfall, StoredTally
     from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry
     from flockmq_broker.mesh.wire.bundle import Position, Span
 
@@ -31,6 +31,8 @@ class _Content:
     own: dict[tuple[int, Position], OwnBundle] = field(default_factory=dict)
     passed: dict[tuple[str, int], Position] = field(default_factory=dict)
     holes: dict[tuple[str, int], list[Span]] = field(default_factory=dict)
+    tallies: dict[tuple[str, int], StoredTally] = field(default_factory=dict)
+    shortfalls: dict[tuple[str, int], list[Shortfall]] = field(default_factory=dict)
     retained: dict[str, RetainedEntry] = field(default_factory=dict)
     retained_expiries: dict[str, int] = field(default_factory=dict)
     large: dict[str, RetainedEntry] = field(default_factory=dict)
@@ -46,6 +48,8 @@ class _Content:
             own=dict(self.own),
             passed=dict(self.passed),
             holes=dict(self.holes),
+            tallies=dict(self.tallies),
+            shortfalls=dict(self.shortfalls),
             retained=dict(self.retained),
             retained_expiries=dict(self.retained_expiries),
             large=dict(self.large),
@@ -67,6 +71,7 @@ class _Content:
             self.passed = {
                 stream: at for stream, at in self.passed.items() if stream[0] not in gone
             }
+            self.tallies = {s: tally for s, tally in self.tallies.items() if s[0] not in gone}
             for origin in gone:
                 self.heard.pop(origin, None)
                 self.activity.pop(origin, None)
@@ -82,6 +87,8 @@ class _Content:
         self.holes = {
             stream: spans for stream, spans in (self.holes | changes.holes).items() if spans
         }
+        self.tallies.update(changes.tallies)
+        self.shortfalls.update(changes.shortfalls)
         if step := changes.postponed:
             self.retained_expiries = {t: at + step for t, at in self.retained_expiries.items()}
         for topic, entry in changes.retained.items():
@@ -159,6 +166,8 @@ class Disk:
             own=own,
             passed=dict(content.passed),
             holes=dict(content.holes),
+            tallies=dict(content.tallies),
+            shortfalls=dict(content.shortfalls),
             retained=content.retained | content.large,
             retained_expiries=dict(content.retained_expiries),
             first_boot=first,

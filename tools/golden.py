@@ -42,6 +42,8 @@ from flockmq_broker.mesh.wire.control import (
     Ping,
     Proofs,
     Ranges,
+    TallyRequest,
+    Totals,
     decode_control,
     encode_control,
     pack_sums,
@@ -182,6 +184,8 @@ def controls() -> dict[str, tuple[str, list[bytes]]]:
         "ping": ("", Ping(123_456_789, 4_000, 1_048_576)),
         "digest": ("of all streams", Digest(True, True, False, 2**64 - 1, 5, CLOCK, rows)),
         "bundle-request": ("searches (6, 3) to (7, 41)", BundleRequest([("j-1-1", 5, 6, 3, 7, 41)], 16)),
+        "tally-request": ("requests the total of a stream", TallyRequest([("j-1-1", 5)])),
+        "totals": ("300 messages from the beginning to (7, 41)", Totals([("j-1-1", 5, 6, 0, 7, 41, 300)])),
         "ranges": ("one range as fingerprints, one as a list", Ranges(
             CLOCK, [(0, 0, sums)], [(1, 15, [(0xF << 60, 9, CLOCK, "j-1-1")])])),
         "entries": ("a value that expires, and a deletion", Entries([

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_broker.mesh.limits import MS
+from sim.checkers.counts import CountChecker
 from sim.checkers.delivery import DeliveryChecker
 from sim.checkers.evictions import EvictionWatcher
 from sim.checkers.loss import LossChecker
@@ -136,7 +137,15 @@ class Simulation:
         self.loss = LossChecker(ledger, delivery, network, tight=mix.tight)
         self.retained = RetainedChecker(network, evictions)
         self.memory = MemoryChecker(network)
-        self.checkers: list[Checker] = [delivery, self.loss, order, self.retained, self.memory]
+        self.counts = CountChecker(ledger, network)
+        self.checkers: list[Checker] = [
+            delivery,
+            self.loss,
+            self.counts,
+            order,
+            self.retained,
+            self.memory,
+        ]
         self.sometimes.watch(network)
         network.watchers += [ledger, evictions, self.stable, *self.checkers, self.sometimes]
         for name in devices:
@@ -195,6 +204,7 @@ class Simulation:
             self.network.run(ms / (MEMORY_CHECKS // 2))
             for name in self.network.devices:
                 self.memory.check(name)
+            self.counts.check(list(self.network.devices))
         self.faults.stop()
         self.workload.stop()
 
@@ -213,11 +223,13 @@ class Simulation:
         self.converged_ms.append((network.now_ns - began_ns) // MS)
         self.faults.log.append((network.now_ns // MS, f"end of the {when}"))
         self.loss.finish(core)
+        self.counts.check(core)
         self.retained.finish(core)
 
     def _result(self, core: list[str]) -> Result:
         network = self.network
         self.sometimes.finish()
+        self.sometimes.counts["exact counts"] += self.counts.checked
         self.sometimes.counts["refused"] += self.workload.refused
         messages = self.ledger.messages
         result = Result(self.options, self.mix)

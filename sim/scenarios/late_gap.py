@@ -39,7 +39,9 @@ def run(scene: Scene) -> None:
     network.kill("b")
     network.restart("b")
     network.run(REBUILD_MS)
-    scene.expect_equal(network.devices["b"].running.statistics().missing, {"a": 5}, "missing at b")
+    scene.expect_equal(
+        network.devices["b"].running.statistics().missing, {"a": (5, True)}, "missing at b"
+    )
     network.restart("a")
     network.publish("a", "t", b"later", qos=1)
     network.run(SEARCH_PAUSE_MAX_MS + 2_000)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from flockmq_broker.node import node
     from flockmq_broker.node.node import Node, NodeStatistics, RetainedStatistics
     from flockmq_broker.node.site_filter import SITE_LEVELS, STAYS_IN_SITE, is_announcement_due
-    from flockmq_broker.node.statistics import NodeProgress
+    from flockmq_broker.node.statistics import MissedMessages, NodeProgress
     from flockmq_broker.node.tracing.answer import ReasonKind, TraceAnswer
     from flockmq_broker.server.clients.sessions.trie import LINKS, Trie
     from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter

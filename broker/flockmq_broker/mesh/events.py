@@ -37,6 +37,8 @@ __all__ = [
     "ProtocolViolation",
     "RelayedBundle",
     "RestoredState",
+    "Shortfall",
+    "StoredTally",
     "UndeliveredMessage",
     "ValueReplaced",
 ]
@@ -93,6 +95,10 @@ class Loss(NamedTuple):
     lane: int
     after: Position
     upto: Position
+    messages: int
+    """How many messages are lost. 0 if there are none, or if they are counted with a later loss of the same gap."""
+    is_exact: bool
+    """False if `messages` is a lower bound."""
 
 
 class ProtocolViolation(NamedTuple):
@@ -169,6 +175,23 @@ class RelayedBundle(NamedTuple):
     """The hybrid clock at which the bundle expires; 0 if never."""
 
 
+class StoredTally(NamedTuple):
+    """The running total of a stream's messages; see `repair/tallies.py`."""
+
+    since: Position
+    position: Position
+    messages: int
+    gap: Span | None
+
+
+class Shortfall(NamedTuple):
+    """The number of messages that are missing in a range of a stream."""
+
+    after: Position
+    upto: Position
+    messages: int
+
+
 class Forgotten(NamedTuple):
     """A compact summary of all forgotten origins; see `departures.py`."""
 
@@ -199,6 +222,10 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
     passed: dict[Stream, Position] = {}
     holes: dict[Stream, list[Span]] = {}
     """By stream: all its holes; see `repair/holes.py`. Releases up to 0.4.0 ignore this field."""
+    tallies: dict[Stream, StoredTally] = {}
+    """By stream: its tally, which is valid only at the position in `passed`. Releases up to 0.4.0 ignore this field."""
+    shortfalls: dict[Stream, list[Shortfall]] = {}
+    """By stream: all its shortfalls. Releases up to 0.4.0 ignore this field."""
     retained: dict[str, RetainedEntry | None] = {}
     """By topic; None deletes the entry, including its tombstone. Large values have placeholders here."""
     large: dict[str, RetainedEntry] = {}
@@ -235,6 +262,7 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
         self.departed = sorted(gone.union(self.departed))
         self.forgotten = forgotten
         self.passed = {stream: at for stream, at in self.passed.items() if stream[0] not in gone}
+        self.tallies = {stream: at for stream, at in self.tallies.items() if stream[0] not in gone}
         for origin in origins:
             self.heard.pop(origin, None)
             self.activity.pop(origin, None)
@@ -273,8 +301,10 @@ class MeshChanges(msgspec.Struct, omit_defaults=True):
                 held[lane] = max(upto, held.get(lane, upto))
             self.own = [own for own in self.own if own.position > held.get(own.lane, START)]
         self.passed.update(newer.passed)
-        if newer.holes:
+        self.tallies.update(newer.tallies)
+        if newer.holes or newer.shortfalls:
             self.holes.update(newer.holes)
+            self.shortfalls.update(newer.shortfalls)
         if newer.retained:
             self.retained.update(newer.retained)
             for topic in newer.retained:
@@ -316,6 +346,8 @@ class RestoredState:
     own: list[OwnBundle] = field(default_factory=list)
     passed: dict[Stream, Position] = field(default_factory=dict)
     holes: dict[Stream, list[Span]] = field(default_factory=dict)
+    tallies: dict[Stream, StoredTally] = field(default_factory=dict)
+    shortfalls: dict[Stream, list[Shortfall]] = field(default_factory=dict)
     retained: dict[str, RetainedEntry] = field(default_factory=dict)
     first_boot: bool = True
     relayed: list[RelayedBundle] = field(default_factory=list)

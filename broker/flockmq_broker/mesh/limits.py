@@ -237,6 +237,8 @@ BAD_FRAMES_MAX: Final = 8
 measured."""
 BAD_FRAMES_FORGET_MS: Final = 60_000
 """The time window in which bad frames are counted. An estimate, not measured."""
+TALLY_ENTRIES_MAX: Final = 512
+"""Streams in one request for totals. The answer has at most 70 bytes for each, and so fits into one frame."""
 DIGEST_ENTRIES_MAX: Final = 1_024
 """Entries in one digest record, of about 40 bytes each. Further ones go into the next record."""
 FORMER_PEERS_MAX: Final = 16
@@ -426,6 +428,9 @@ SEARCH_PAUSE_MS: Final = 2_000
 """First pause between two searches for the bundles of holes. An estimate, not measured."""
 SEARCH_PAUSE_MAX_MS: Final = 30_000
 """Longest pause between two searches. A device that returns beyond the neighbours is found within this time."""
+TALLY_PAUSE_MAX_MS: Final = 600_000
+"""Longest pause between two requests for totals, which neighbours of release 0.4.0 never answer. An estimate, not
+measured."""
 SEARCH_MS: Final = 10_000
 """How long a forwarded search waits for an answer, and is not forwarded again. Equals WORK_MS, so that forwarding never
 exceeds the work that a neighbour allows."""

@@ -36,6 +36,8 @@ from flockmq_broker.mesh.repair.hole_search import HoleSearch
 from flockmq_broker.mesh.repair.holes import Holes
 from flockmq_broker.mesh.repair.rebuild import HistoryFetcher
 from flockmq_broker.mesh.repair.repair import GapRepair
+from flockmq_broker.mesh.repair.tallies import MessageCount, Tallies
+from flockmq_broker.mesh.repair.tally_exchange import TallyExchange
 from flockmq_broker.mesh.repair.vector import VersionVector
 from flockmq_broker.mesh.retained.horizon import TombstoneHorizon
 from flockmq_broker.mesh.retained.retained_map import Proof, RetainedEntry, RetainedMap
@@ -98,8 +100,8 @@ class MeshStatistics:
     flights: int
     """Unicast bundles of this device that are not acknowledged yet."""
     streams: int
-    missing: dict[str, int]
-    """By origin: how many bundles are missing at least, and are delivered if they turn up."""
+    missing: dict[str, MessageCount]
+    """By origin: how many messages are missing, and are delivered if they turn up."""
     log_bundles: int
     log_bytes: int
     retained: int
@@ -109,7 +111,7 @@ class MeshStatistics:
 class MeshState:
     """Holds what one device knows about streams, retained values and neighbours."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0915 - one statement for each attribute
         self,
         device: str,
         choice: RandomChoice,
@@ -154,6 +156,8 @@ class MeshState:
         self.vector = VersionVector(self.kept, self.log)
         self.repair, self.holes = GapRepair(self.kept, self.peers), Holes(restored, now_ns)
         self.hole_search = HoleSearch(self.holes, self.kept, self.log, self.peers, self.repair)
+        self.tallies = Tallies(self.kept, self.log, self.holes, restored)
+        self.tally_exchange = TallyExchange(self.tallies, self.kept, self.log, self.peers)
         self.rebuild = HistoryFetcher(self.kept, self.log)
         self.routes = Routes(self.peers)
         self.flights = Flights()
@@ -247,6 +251,7 @@ class MeshState:
         self.log.floors[stream] = max(position, self.log.floors.get(stream, position))
         self.note_incarnation(stream[0], position[0])
         self.departures.on_stream_started(stream[0])
+        self.tallies.needs_totals = True
         self.mark_advanced(stream)
 
     def mark_advanced(self, stream: Stream) -> None:
@@ -260,12 +265,17 @@ class MeshState:
         """Report bundles that a stream has moved past, and keep their range open."""
         self.events.append(Gap(*stream, after, upto))
         self.holes.open(stream, after, upto, now_ns)
-        self.events.extend(self.holes.give_up(now_ns))
+        self.give_up_holes(now_ns)
         self.hole_search.on_progress(now_ns)
+
+    def give_up_holes(self, now_ns: int) -> None:
+        """Report the holes that are too old or too many as losses."""
+        for stream, after, upto in self.holes.give_up(now_ns):
+            self.events.append(self.tallies.give_up(stream, after, upto))
 
     def on_peer_established(self, now_ns: int) -> None:
         """Record that a neighbour's hello has arrived."""
-        self.incarnation_sent = True
+        self.incarnation_sent = self.tallies.needs_totals = True
         if self.rebuilding and self.rebuild_until_ns is None:
             self.rebuild_until_ns = now_ns + REBUILD_MS * MS
 
@@ -310,6 +320,7 @@ class MeshState:
             self.stream_names.pop(stream, None)
             self.vector.forget(stream)
             self.repair.forget(stream)
+            self.tallies.forget(stream)
         self.incarnations.pop(origin, None)
         self.routes.hops.pop(origin, None)
         self.origin_clocks.forget(origin)
@@ -449,7 +460,7 @@ class MeshState:
             last_refused_message=self.refused_messages.last,
             flights=len(self.flights),
             streams=len(self.kept) + len(self.fresh),
-            missing=self.holes.missing(),
+            missing=self.tallies.missing(),
             log_bundles=len(self.log),
             log_bytes=self.log.size_bytes,
             retained=self.retained.live,

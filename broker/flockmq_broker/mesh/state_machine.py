@@ -73,7 +73,7 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.spread.last_arrival import Arrival
     from flockmq_broker.mesh.state import MeshStatistics, RandomChoice
-    from flockmq_broker.mesh.wire.bundle import Span, Stream
+    from flockmq_broker.mesh.wire.bundle import Position, Span, Stream
     from flockmq_broker.mesh.wire.tags import Authenticator
 
 __all__ = ["Mesh"]
@@ -515,6 +515,8 @@ class Mesh:
             changes.heard = state.origin_clocks.take_unstored()
         if state.holes.unstored:
             changes.holes = state.holes.take_unstored()
+        if state.tallies.unstored:
+            state.tallies.store(changes)
         has_others = changes != _NO_CHANGES
         if has_others:
             state.departures.store(changes)
@@ -611,6 +613,10 @@ class Mesh:
         holes = self._state.holes
         return {stream: holes.spans(stream) for stream in holes.by_stream}
 
+    def has_hole(self, stream: Stream, after: Position, upto: Position) -> bool:
+        """Return whether a bundle in the range (after, upto] of a stream is missing."""
+        return self._state.holes.overlaps(stream, after, upto)
+
     def history_positions(self) -> dict[tuple[str, int], tuple[int, int]]:
         """Return the position up to which each stream is history, which a device that has just joined skips."""
         return {stream: kept.rebuild_upto for stream, kept in self._state.kept.items()}
@@ -620,7 +626,8 @@ class Mesh:
         return self._state.departures.may_have_forgotten(origin)
 
     def limit_history(self) -> None:
-        """Request only the history of urgent messages from now on."""
+        """Request only the history of urgent messages from now on, and no totals of streams."""
+        self._state.tally_exchange.asks = False
         self._state.rebuild.lanes = frozenset({_URGENT << 1 | KEPT})
 
     def push_to_all(self) -> None:

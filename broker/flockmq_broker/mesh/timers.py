@@ -198,7 +198,7 @@ class MeshTimers:
     def _search_holes(self, now_ns: int) -> None:
         """Give up old holes, fill others from the log, and search for the rest."""
         state = self._state
-        state.events.extend(state.holes.give_up(now_ns))
+        state.give_up_holes(now_ns)
         for stream in list(state.holes.by_stream):
             for hole in state.holes.spans(stream):
                 # The log may have bundles that did not fit into the reorder buffer.
@@ -225,6 +225,7 @@ class MeshTimers:
         state.hole_search.expire(now_ns)
         if state.hole_search.is_due(now_ns):
             self._search_holes(now_ns)
+        state.tally_exchange.on_timer(now_ns)
         if state.join_until_ns is not None and now_ns >= state.join_until_ns:
             state.joining = False
         if state.rebuild_until_ns is not None and now_ns >= state.rebuild_until_ns:

@@ -20,6 +20,7 @@ from flockmq_broker.base.runtime.wall_clock import keep_wall_clock, set_wall_clo
 from flockmq_broker.base.values.payload import payload_bytes
 from flockmq_broker.mesh.peer.name_search import BOOT_RANDOM_BITS, new_boot
 from flockmq_broker.mesh.state_machine import Mesh
+from flockmq_broker.node.missed_messages import GapSubscribers
 from flockmq_broker.node.problems import NodeProblems
 from flockmq_broker.node.publisher import Publisher
 from flockmq_broker.node.site_filter import SiteFilter
@@ -44,7 +45,7 @@ if TYPE_CHECKING:
     from flockmq_broker.base.values.payload import Payload
     from flockmq_broker.bridge.connection import BridgeAt
     from flockmq_broker.bridge.hubs.hub import HubAt
-    from flockmq_broker.mesh.events import Event, UndeliveredMessage
+    from flockmq_broker.mesh.events import Event, Gap, Loss, UndeliveredMessage
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
     from flockmq_broker.node.publisher import FindCurrent
     from flockmq_broker.node.tracing.answer import TraceAnswer
@@ -151,7 +152,9 @@ class Node:
             self._commits,
             self._problems,
         )
+        self._gaps = GapSubscribers(self._mesh, self._broker.router, store.log.values)
         self._moving = self._set_up_migration(store.log.values)
+        self._turn.on_gap, self._turn.on_loss = self._on_gap, self._on_loss
         if hubs or bridges:
             from flockmq_broker.bridge.connection import Bridge  # noqa: PLC0415 - most devices have none
             from flockmq_broker.bridge.hubs.hub import Hub  # noqa: PLC0415 - most devices have none
@@ -181,6 +184,7 @@ class Node:
         self._broker.log.follow_clock()  # the clock may have been set while no process ran
         self.border.refresh(starts=True)
         self._moving.start()
+        self._gaps.start()
         await self._broker.start()
         self.links.own_ports = self._broker.ports
         for neighbour in self._neighbours:
@@ -414,8 +418,9 @@ class Node:
     def statistics(self) -> NodeStatistics:
         """Return the node's counters and current problems."""
         commits, problems, retained = self._commits, self._problems, self._mesh.retained
+        mesh = self._mesh.statistics()
         return NodeStatistics(
-            mesh=self._mesh.statistics(),
+            mesh=mesh,
             broker=self._broker.statistics(),
             commits=commits.commits,
             commits_failed=commits.failed,
@@ -424,7 +429,8 @@ class Node:
             store_problem=commits.problem,
             damaged_files=commits.damaged_files,
             gaps=problems.gaps,
-            lost_bundles=problems.lost_bundles,
+            missing=self._gaps.missing(mesh.missing),
+            lost=self._gaps.lost,
             last_gap=problems.last_gap,
             retained=problems.retained_statistics(retained),
             last_problem=problems.last_problem or self.links.refused,
@@ -562,8 +568,17 @@ class Node:
         router.migration = moving = SessionMigration(host)
         self._publisher.on_compared = moving.on_compared
         self.watch_links(moving.on_link)
-        self._turn.on_gap, self._turn.on_loss = moving.on_gap, moving.on_loss
+        host.on_merged = self._gaps.on_merged
         return moving
+
+    def _on_gap(self, gap: Gap) -> None:
+        self._problems.report_gap(gap)
+        self._gaps.on_gap(gap)
+        self._moving.on_gap(gap)
+
+    def _on_loss(self, loss: Loss) -> None:
+        self._problems.report_loss(loss, self._gaps.on_loss(loss))
+        self._moving.on_loss(loss)
 
     def _on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - called for each link
         self._publisher.links += 1 if up else -1

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Final
 from flockmq_broker.base.eviction import describe_common_prefix
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.retained.quotas import PROGRAMS, share_of
-from flockmq_broker.mesh.wire.bundle import bundles_between
 from flockmq_broker.node.statistics import RetainedStatistics
 from flockmq_broker.server.links.manager import LINKS_MAX
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.events import CloseLink, DuplicateName, Gap, Loss
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
+    from flockmq_broker.node.statistics import MissedMessages
 
 __all__ = ["NodeProblems"]
 
@@ -43,7 +43,6 @@ class NodeProblems:
         self.last_problem = self.last_gap = ""
         self._last_s = 0.0
         self.gaps = 0
-        self.lost_bundles = 0
         self.defects: dict[str, str] = {}
         """The tasks and steps that have failed; see `base/runtime/tasks.py`."""
         self.closed_links: dict[str, str] = {}
@@ -120,13 +119,15 @@ class NodeProblems:
     def report_gap(self, gap: Gap) -> None:
         """Report messages that later ones have overtaken, since no reachable device has them."""
         self.gaps += 1
-        self.report(f"missing: {_describe(gap)}; no neighbour has them, but they may still come")
+        self.report(
+            f"missing: messages of {_describe(gap)}; no neighbour has them, but they may still come"
+        )
 
-    def report_loss(self, loss: Loss) -> None:
+    def report_loss(self, loss: Loss, missed: MissedMessages) -> None:
         """Report missing messages that are given up."""
-        self.lost_bundles += bundles_between(loss.after, loss.upto)
-        self.last_gap = _describe(loss)
-        self.report(f"lost: {self.last_gap}")
+        if missed.messages:
+            self.last_gap = f"{missed.describe_count()} messages of {_describe(loss)}"
+            self.report(f"lost: {self.last_gap}; {missed.describe_subscribers()}")
 
     def report_closed_link(self, closed: CloseLink) -> None:
         """Record why this device closed a link."""
@@ -138,6 +139,5 @@ class NodeProblems:
 
 
 def _describe(gap: Gap | Loss) -> str:
-    """Describe a range of bundles. Each has one or more messages, and only their origin knows how many."""
-    count = bundles_between(gap.after, gap.upto)
-    return f"at least {count} messages of {gap.origin} on lane {gap.lane} after {gap.after} up to {gap.upto}"
+    """Describe a range of bundles."""
+    return f"{gap.origin} on lane {gap.lane} after {gap.after} up to {gap.upto}"

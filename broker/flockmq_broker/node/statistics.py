@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
 
 if TYPE_CHECKING:
     from flockmq_broker.bridge.connection import BridgeStatistics
@@ -13,7 +15,10 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.server.statistics import BrokerStatistics
 
-__all__ = ["NodeProgress", "NodeStatistics", "RetainedStatistics"]
+__all__ = ["MissedMessages", "NodeProgress", "NodeStatistics", "RetainedStatistics"]
+
+_NAMED: Final = 5
+"""Subscribers that a description names. More do not fit on a line."""
 
 
 class NodeProgress(NamedTuple):
@@ -42,6 +47,31 @@ class RetainedStatistics(NamedTuple):
     """The prefix that most topics of programs share, if their quota is nearly used up; otherwise empty."""
 
 
+class MissedMessages(msgspec.Struct, frozen=True):
+    """Messages that the mesh has not brought to this device, and the subscribers that they may have been for."""
+
+    messages: int
+    is_exact: bool
+    """False if `messages` is a lower bound."""
+    subscribers: tuple[str, ...] = ()
+    """The clients and bridges that were subscribed to topics which the messages may have, such as `client panel`."""
+    has_more: bool = False
+    """Whether there are further subscribers, too many to list."""
+
+    def describe_count(self) -> str:
+        """Return the number of messages as text."""
+        return f"{self.messages}" if self.is_exact else f"at least {self.messages}"
+
+    def describe_subscribers(self) -> str:
+        """Return a clause that names the first few subscribers."""
+        names, others = ", ".join(self.subscribers[:_NAMED]), len(self.subscribers) - _NAMED
+        if self.has_more:
+            names = f"{names} and others" if names else "clients that are not listed"
+        elif others > 0:
+            names += f" and {others} more"
+        return f"they may have been for {names}" if names else "no client or bridge is affected"
+
+
 @dataclass(frozen=True, slots=True)
 class NodeStatistics:
     """A node's counters since its start, and its current problems."""
@@ -58,9 +88,11 @@ class NodeStatistics:
     damaged_files: tuple[str, ...]
     """The paths of damaged state files that are kept."""
     gaps: int
-    """How often a stream has moved past missing bundles. `mesh.missing` counts those that have not turned up since."""
-    lost_bundles: int
-    """Missing bundles that were given up, each with one or more messages."""
+    """How often a stream has moved past missing bundles."""
+    missing: dict[str, MissedMessages]
+    """By origin: the messages in these gaps that have not turned up since."""
+    lost: MissedMessages
+    """The missing messages that were given up."""
     last_gap: str
     """Describes the last such loss."""
     retained: RetainedStatistics

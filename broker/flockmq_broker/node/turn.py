@@ -427,10 +427,8 @@ class Turn:
                 self._problems.report_closed_link(event)
                 self._links.drop(event.peer)
             case Gap():
-                self._problems.report_gap(event)
                 self.on_gap(event)
             case Loss():
-                self._problems.report_loss(event)
                 self.on_loss(event)
             case UndeliveredMessage(to, _, _, reason):
                 self._problems.report(f"not delivered to {to}: {reason}")

@@ -2,9 +2,10 @@
 
 from typing import Final
 
+from flockmq_broker.mesh.wire.counting import CLIENTS_TOPIC
+
 __all__ = ["CLIENTS_TOPIC", "DIRECTORY_PREFIX", "MIGRATION_RPC_PREFIX"]
 
-CLIENTS_TOPIC: Final = "flock/v1/clients"
 MIGRATION_RPC_PREFIX: Final = b"\x01"
 """Prefix of the binary messages of session migration (`server/migration/`), which programs do not receive."""
 DIRECTORY_PREFIX: Final = b'{"sessions":'

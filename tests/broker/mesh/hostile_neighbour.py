@@ -31,6 +31,8 @@ from flockmq_broker.mesh.wire.control import (
     Ping,
     Proofs,
     Ranges,
+    TallyRequest,
+    Totals,
     _decoders,
     decode_control,
     encode_control,
@@ -107,6 +109,13 @@ class HostileNeighbour:
                 flag, flag, random.random() < 0.2, number(), number(), number(), self.rows(4)
             ),
             BundleRequest: lambda: BundleRequest(self.rows(4)),
+            TallyRequest: lambda: TallyRequest([row[:2] for row in self.rows(4)]),
+            Totals: lambda: Totals(
+                [
+                    (*row[:2], *(abs(each) % 2**62 for each in (*row[2:], number())))
+                    for row in self.rows(4)
+                ]
+            ),
             Ranges: lambda: Ranges(
                 floor,
                 [(*self.range(), random.randbytes(128)) for _ in range(2)],

@@ -37,6 +37,8 @@ FIELDS = {
     19: ("signers",),
     20: ("certificates",),
     21: ("values",),
+    27: ("streams",),
+    28: ("entries",),
 }
 """By kind of record: its fields in order, with the names in docs/developers/protocol.md."""
 

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from flockmq_broker.mesh.events import Loss, RestoredState
+from flockmq_broker.mesh.events import RestoredState
 from flockmq_broker.mesh.limits import (
     GAP_TIMEOUT_AWAY_MS,
     HOLE_MS,
@@ -92,17 +92,13 @@ def test_late_value_does_not_undo_its_deletion():
     assert network.retained("b") == {}
 
 
-def test_hole_is_a_loss_after_ten_days():
+def test_hole_is_given_up_after_ten_days():
     holes = Holes(RestoredState(), 0)
     holes.open(STREAM, (1, 2), (1, 9), 0)
     holes.fill(header_at(5), (1, 5))
-    assert holes.missing() == {"a": 6}
     assert not holes.admits(header_at(5))
-    assert holes.give_up(HOLE_MS * MS - 1) == []
-    assert holes.give_up(HOLE_MS * MS) == [
-        Loss(*STREAM, (1, 2), (1, 4)),
-        Loss(*STREAM, (1, 5), (1, 9)),
-    ]
+    assert list(holes.give_up(HOLE_MS * MS - 1)) == []
+    assert list(holes.give_up(HOLE_MS * MS)) == [(STREAM, (1, 2), (1, 4)), (STREAM, (1, 5), (1, 9))]
     assert holes.take_unstored() == {STREAM: []}
 
 
@@ -110,7 +106,7 @@ def test_oldest_hole_gives_way_and_none_is_split_in_a_full_table():
     holes = Holes(RestoredState(), 0)
     for number in range(HOLES_MAX + 1):
         holes.open((f"o-{number}", 5) if number != 1 else STREAM, (1, 0), (1, 9), number)
-    assert holes.give_up(HOLES_MAX) == [Loss("o-0", 5, (1, 0), (1, 9))]
+    assert list(holes.give_up(HOLES_MAX)) == [(("o-0", 5), (1, 0), (1, 9))]
     assert [holes.admits(header_at(sequence)) for sequence in (1, 5, 9)] == [True, False, True]
 
 

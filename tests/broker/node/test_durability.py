@@ -311,8 +311,9 @@ async def test_losses_past_the_retention_limit_are_reported_and_retained_values_
     news = [int(payload) for payload in received.payloads("t", rebuild=False)]
     assert news == list(range(news[0], 100))
     assert news[0] > 0
+    await until(lambda: b.statistics().missing["a"].is_exact, "the count")
     report = node_report(b.statistics(), 1.0)
-    assert report["missing"] == {"a": 60 + 1 + news[0]}
+    assert report["missing"]["a"]["messages"] == 60 + 1 + news[0]
     assert not report["counters"]["lost_for_good"]
     shown = io.StringIO()
     render(msgspec.convert(report, DeviceReport), Console(file=shown, width=200))

@@ -17,12 +17,12 @@ async def test_messages_on_the_disk_of_a_killed_origin_come_once_after_restarts(
         await fleet.kill("a")
         await fleet.restart("c")
         await fleet.restart("b")
-        await until(lambda: fleet["b"].statistics().mesh.missing == {"a": 3}, "the hole")
+        await until(lambda: fleet["b"].statistics().mesh.missing == {"a": (3, True)}, "the hole")
         await fleet.restart("b")
         messages = fleet["b"].messages("t")
         await fleet.restart("a")
         assert [(await anext(messages)).payload for _ in range(3)] == [b"0", b"1", b"2"]
-        assert not fleet["b"].statistics().lost_bundles
+        assert not fleet["b"].statistics().lost.messages
         await fleet.restart("b")
         messages = fleet["b"].messages("t")
         await asyncio.sleep(5)

@@ -372,19 +372,20 @@ def _loss_advice(report: DeviceReport, name: str, usual: str) -> str:
 
 def _events(report: DeviceReport) -> Iterator[ProblemFinding]:
     """Yield a finding for each kind of event that has occurred at least once."""
-    for origin, count in report.missing.items():
+    for origin, missed in report.missing.items():
         yield ProblemFinding(
-            "missing", f"messages of {origin} are missing", f"at least {count}; no reachable device has them",
+            "missing", f"messages of {origin} are missing",
+            f"{missed.describe_count()} that no reachable device has; {missed.describe_subscribers()}",
             "start the devices that are off; the messages still come if one of them has them", NOTE,
-            about=origin, times=count,
+            about=origin, times=missed.messages,
         )  # fmt: skip
     for counter, field, what, do in _EVENTS:
         last = getattr(report, field) if field else ""
         count = report.counters.get(counter, 0)
         if count or last:
             why = _format_event(count, last)
-            if counter == "lost_for_good" and count:  # the mesh counts bundles, not messages
-                why = f"at least {why}"
+            if counter == "lost_for_good" and (lost := report.lost) is not None:
+                why = f"{lost.describe_count()} in all, most recently: {last}; {lost.describe_subscribers()}"
             advice = _loss_advice(report, last, do) if field == "last_dropped" else do
             yield ProblemFinding(counter, what, why, advice, NOTE, times=max(count, 1))
     if losses := [each for each in report.delivery_log.lost if each.kind == ReaderKind.BRIDGE]:

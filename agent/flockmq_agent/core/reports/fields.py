@@ -9,7 +9,7 @@ from msgspec import UNSET, UnsetType
 
 from flockmq_agent.contract.payloads.command import CommandStatus
 from flockmq_agent.contract.payloads.problem import Problem
-from flockmq_broker.api.node import LogStatistics
+from flockmq_broker.api.node import LogStatistics, MissedMessages
 
 __all__ = [
     "BridgeStatus",
@@ -352,8 +352,10 @@ class NodeReport(msgspec.Struct, frozen=True):
     defects: dict[str, str] = {}
     """The exception of each task that has failed because of a bug, by task name."""
     name_problem: str = ""
-    missing: dict[str, int] = {}
-    """A lower bound of the number of missing messages, by origin. They are still delivered if they turn up."""
+    missing: dict[str, MissedMessages] = {}
+    """The missing messages, by origin. They are still delivered if they turn up."""
+    lost: MissedMessages | None = None
+    """The missing messages that were given up. Releases up to 0.4.0 report only the counter `lost_for_good`."""
     last_loss: str = ""
     retained: RetainedUse = RetainedUse()
     dial_failures: dict[str, str] = {}

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire.tags import with_tag
 
@@ -24,7 +25,7 @@ __all__ = ["adapt_for_0_1_0"]
 def adapt_for_0_1_0(state: MeshState, stored: EncodedBundle, now_ns: int) -> EncodedBundle:
     """Return the bundle, or an expired one instead if this device stamped it ahead of its clock."""
     header, present = stored.header, max(state.clock.last, state.clock.read(now_ns))
-    if header.origin != state.device or header.clock <= present:
+    if header.origin != state.device or wall_ms_of(header.clock) <= wall_ms_of(present):
         return stored
     header = header._replace(clock=present, lifetime_ms=1)
     return EncodedBundle(

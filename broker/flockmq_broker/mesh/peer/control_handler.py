@@ -37,6 +37,8 @@ from flockmq_broker.mesh.wire.control import (
     Ping,
     Proofs,
     Ranges,
+    TallyRequest,
+    Totals,
     decode_control,
 )
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
@@ -64,6 +66,8 @@ _CONTROLS: Final = (
     frame.GRAFT_PRUNE,
     frame.CERTIFICATE_REQUEST,
     frame.PROOFS,
+    frame.TALLY_REQUEST,
+    frame.TOTALS,
 )
 
 
@@ -114,6 +118,10 @@ class ControlHandler:
                 self._on_bundle_request(peer, ranges, now_ns)
                 if control.hops:
                     self._state.hole_search.forward(peer, control, now_ns)
+            case TallyRequest():
+                self._state.tally_exchange.on_request(peer, control, now_ns)
+            case Totals():
+                self._state.tally_exchange.on_totals(peer, control, now_ns)
             case Ping():
                 peer.work_budget.charge(WORK_REQUEST, "pings", now_ns)
                 peer.on_ping(control)
@@ -221,6 +229,7 @@ class ControlHandler:
         for stream in lanes:
             bundles = [s for s in renumbered if s.header.stream == stream]
             state.log.replace(stream, not_held[stream], bundles)
+            state.tallies.forget(stream)
             if bundles:
                 state.kept[stream].position = bundles[-1].header.position
                 state.mark_advanced(stream)

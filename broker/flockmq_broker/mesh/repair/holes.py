@@ -6,19 +6,20 @@ at or below its stream's position and in no hole. Holes are stored in the same c
 bundle that fills one is delivered exactly once.
 
 A hole is given up as a loss after HOLE_MS without a restart, or when more than HOLES_MAX are open. Until then
-`hole_search.py` looks for its bundles.
+`hole_search.py` looks for its bundles, and `tallies.py` counts their messages.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+from bisect import bisect_left
 from typing import TYPE_CHECKING, NamedTuple
 
-from flockmq_broker.mesh.events import Loss
 from flockmq_broker.mesh.limits import HOLE_MS, HOLES_MAX, MS
-from flockmq_broker.mesh.wire.bundle import START, bundles_between
+from flockmq_broker.mesh.wire.bundle import START
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from flockmq_broker.mesh.events import RestoredState
     from flockmq_broker.mesh.wire.bundle import Header, Position, Span, Stream
 
@@ -56,6 +57,12 @@ class Holes:
     def spans(self, stream: Stream) -> list[Span]:
         """Return the holes of a stream, in order."""
         return [(hole.after, hole.upto) for hole in self.by_stream.get(stream, ())]
+
+    def overlaps(self, stream: Stream, after: Position, upto: Position) -> bool:
+        """Return whether a part of the range (after, upto] is in a hole."""
+        holes = self.by_stream.get(stream, [])
+        beginning_before = bisect_left(holes, (upto,))
+        return beginning_before > 0 and after < holes[beginning_before - 1].upto
 
     def admits(self, header: Header) -> bool:
         """Return whether a bundle fills a part of a hole.
@@ -101,27 +108,18 @@ class Holes:
         ]
         self._replace(stream, parts)
 
-    def give_up(self, now_ns: int) -> list[Loss]:
-        """Remove the holes that are too old, and the oldest ones beyond HOLES_MAX. Return them as losses."""
+    def give_up(self, now_ns: int) -> Iterator[tuple[Stream, Position, Position]]:
+        """Remove and yield the holes that are too old, and the oldest ones beyond HOLES_MAX, one at a time."""
         oldest_first = sorted(
             (hole.since_ns, stream, hole.after, hole.upto)
             for stream, holes in self.by_stream.items()
             for hole in holes
         )
-        losses = []
         for since_ns, stream, after, upto in oldest_first:
             if self._count <= HOLES_MAX and now_ns - since_ns < HOLE_MS * MS:
                 break
             self._close(stream, after, upto)
-            losses.append(Loss(stream[0], stream[1], after, upto))
-        return losses
-
-    def missing(self) -> dict[str, int]:
-        """Return how many bundles are missing at least, by origin."""
-        counts: Counter[str] = Counter()
-        for (origin, _), holes in self.by_stream.items():
-            counts[origin] += sum(bundles_between(hole.after, hole.upto) for hole in holes)
-        return dict(sorted(counts.items()))
+            yield stream, after, upto
 
     def take_unstored(self) -> dict[Stream, list[Span]]:
         """Return all holes of the streams whose holes have changed."""

@@ -40,6 +40,7 @@ from flockmq_broker.mesh.wire.bundle import (
     Message,
     decode_body,
 )
+from flockmq_broker.mesh.wire.counting import counted_messages
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY, RESENT, InvalidFrameError
 from flockmq_broker.mesh.wire.hashes import shortened
 from flockmq_broker.mesh.wire.pieces import REQUESTS_TOPIC, is_hidden, is_large, seems_piece
@@ -142,6 +143,7 @@ class BundleIntake:
             stored.is_hidden = is_hidden(decode_body(stored.header, stored.body)[0])
         if not (stored.is_hidden and seems_piece(stored.body) and stored.remaining_ms(now_ns)):
             state.holes.fill(stored.header, stored.position)
+            state.tallies.on_filled(stored.stream, stored.position, counted_messages(stored.header))
             state.hole_search.on_progress(now_ns)
         stored.hops = RESENT
         self.deliver_bundle(stored, now_ns, fills_gap=True)
@@ -164,6 +166,7 @@ class BundleIntake:
             if stream is None:
                 stream = state.kept[stored.stream] = ReliableStream()
             stream.position = stored.position
+            state.tallies.on_passed(stored, is_own=True)
             if header.sequence == 1:
                 drop_unfinished(state, header)
             if following and stream.large[1] < stored.position:
@@ -296,6 +299,7 @@ class BundleIntake:
 
     def _deliver_passed(self, name: Stream, passed: list[EncodedBundle], now_ns: int) -> None:
         for stored in passed:
+            self._state.tallies.on_passed(stored)
             if stored.header.sequence == 1:
                 drop_unfinished(self._state, stored.header)
             self.deliver_bundle(stored, now_ns)
@@ -314,6 +318,7 @@ class BundleIntake:
         to = stream.jump(to)
         state.note_incarnation(name[0], to[0])
         if after < to:
+            state.tallies.on_skipped(name, after, to)
             state.open_hole(name, after, to, now_ns)
         state.counters["gaps"] += 1
         state.log.floors[name] = max(to, state.log.floors.get(name, to))
@@ -353,7 +358,7 @@ class BundleIntake:
             or flags & FLAG_RETAINED
             or not header.lane & KEPT
             or stored.hops == RESENT
-            or (messages and messages[-1].clock != header.clock)  # a will
+            or (messages and messages[-1].clock != header.clock)  # a will, or notices
         ):
             messages = self._current_messages(stored, messages, now_ns, rebuild=rebuild)
         state.deliver(

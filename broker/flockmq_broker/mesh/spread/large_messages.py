@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq_broker.mesh.events import MessageTooLongError
+from flockmq_broker.mesh.events import MessageTooLongError, Shortfall
 from flockmq_broker.mesh.limits import (
     LARGE_MESSAGE_BYTES_MAX,
     MESSAGE_BYTES_MAX,
@@ -65,10 +65,12 @@ def join_in_order(state: MeshState, header: Header, payload: bytes, now_ns: int)
     state.counters["large_incomplete"] += 1
     # If the first piece was not seen, it is in a hole already, or was sent before this device joined.
     if upto == last:
-        state.open_hole(header.stream, after, upto, now_ns)
-    elif any(a < last and before < b for a, b in state.holes.spans(header.stream)):
-        # The message is stamped with its last piece, so the hole must cover that, too.
-        state.open_hole(header.stream, before, last, now_ns)
+        before = after
+    elif not state.holes.overlaps(header.stream, before, last):
+        return None
+    # The message is stamped with its last piece, so the hole must cover that, too.
+    state.open_hole(header.stream, before, last, now_ns)
+    state.tallies.add_shortfall(header.stream, Shortfall(before, last, 1))
     return None
 
 
@@ -121,7 +123,10 @@ def _join(state: MeshState, stream: Stream, span: Span) -> Message | None:
 def _close_hole(state: MeshState, stream: Stream, span: Span) -> None:
     """Remove the pieces of a joined message from the holes."""
     if stream in state.holes.by_stream:
-        state.holes.fill(state.log.between(stream, *span)[0].header, span[1])
+        bundles, last = state.log.between(stream, *span), span[1]
+        was_missing = state.holes.overlaps(stream, bundles[-1].header.previous, last)
+        state.holes.fill(bundles[0].header, last)
+        state.tallies.on_filled(stream, last, int(was_missing))
 
 
 def drop_unfinished(state: MeshState, first: Header) -> None:

@@ -27,6 +27,7 @@ from flockmq_broker.mesh.wire.bundle import (
     is_compressed,
     read_body_bytes,
 )
+from flockmq_broker.mesh.wire.counting import counted_messages
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY
 from flockmq_broker.mesh.wire.packing import pack
 
@@ -347,6 +348,18 @@ class BundleLog:
         """Return the gaps of a stream in (after, upto]."""
         entries = self._between(stream, after, upto)
         return gaps_between(((entry.before, entry.position) for entry in entries), after, upto)
+
+    def count_messages(self, stream: Stream, after: Position, upto: Position) -> int | None:
+        """Return how many published messages follow `after` in a stream, up to `upto`; None if a bundle is not held.
+
+        The bundles are followed backwards, which leaves out those that an incarnation sent and its successor dropped.
+        """
+        messages = 0
+        while upto > after:
+            if (entry := self._get(stream, upto)) is None:
+                return None
+            messages, upto = messages + counted_messages(decode_header(entry.head)), entry.before
+        return messages if upto == after else None
 
     def tail_start(self, stream: Stream, bytes_max: int, bundles_max: int) -> Position:
         """Return the position after which a stream's newest bundles fit within both limits."""

@@ -39,6 +39,7 @@ from flockmq_broker.mesh.wire.bundle import (
     encode_header,
     lane_of,
 )
+from flockmq_broker.mesh.wire.counting import CLIENTS_TOPIC, counted_stamp, uncounted_stamp
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.mesh.wire.pieces import (
     PIECES_TOPIC,
@@ -73,7 +74,16 @@ class FinishedBundle(NamedTuple):
 class _OpenBundle:
     """The open bundle of a lane."""
 
-    __slots__ = ("age_ms", "clock", "delivered", "lifetime_ms", "messages", "size", "turn")
+    __slots__ = (
+        "age_ms",
+        "clock",
+        "delivered",
+        "is_counted",
+        "lifetime_ms",
+        "messages",
+        "size",
+        "turn",
+    )
 
     def __init__(self) -> None:
         self.messages: list[Message] = []
@@ -85,6 +95,8 @@ class _OpenBundle:
         """The bundle's creation stamp, if its message has an earlier stamp."""
         self.delivered = self.messages
         """The messages to deliver to local subscribers."""
+        self.is_counted = True
+        """Whether the bundle's messages count as published ones; see `wire/counting.py`."""
         self.turn = 0
         """The turn in which the bundle was published, if it waits behind a large message."""
 
@@ -165,15 +177,16 @@ class BundleBuilder:
     def add(self, lane: int, message: Message, size: int) -> None:
         """Add a message of about `size` bytes to its lane's open bundle.
 
-        Messages that expire never share a bundle with messages that do not. A retained value that needs a proof gets a
-        bundle of its own, because the bundle is sent along with the value from then on. So does a value stamped ahead
-        of the clock, because its stamp becomes the bundle's stamp.
+        Messages that expire never share a bundle with messages that do not, nor do counted messages with uncounted
+        ones. A retained value that needs a proof gets a bundle of its own, because the bundle is sent along with the
+        value from then on. So does a value stamped ahead of the clock, because its stamp becomes the bundle's stamp.
         """
         if size > BUNDLE_BYTES_MAX and is_large(message.payload):
             self._add_large(lane_of(lane >> 1, kept=True), message)
             return
         bundle = self.open.get(lane)
         lifetime_ms = message.lifetime_ms
+        is_counted = message.topic != CLIENTS_TOPIC or not lane & KEPT
         alone = message.flags & FLAG_RETAINED != 0 and (
             message.clock > self._clock.last
             or (self._authenticator is not None and self._authenticator.requires_signature(lane))
@@ -184,10 +197,12 @@ class BundleBuilder:
             or bundle.size + size > BUNDLE_BYTES_MAX
             or len(bundle.messages) >= BUNDLE_MESSAGES_MAX
             or (lifetime_ms > 0) is not (bundle.lifetime_ms > 0)
+            or is_counted is not bundle.is_counted
         ):
             if bundle is not None:
                 self.full.append((lane, bundle))
             bundle = self.open[lane] = _OpenBundle()
+            bundle.is_counted = is_counted
         bundle.messages.append(message)
         bundle.size += size
         if lifetime_ms > bundle.lifetime_ms:  # noqa: PLR1730 - `max` costs each message 0.25 us more
@@ -231,8 +246,9 @@ class BundleBuilder:
         # Never backdate to before the boot: if the clock was behind, only stamps since the boot are corrected
         # (`retained/restamp.py`).
         earliest = max(min(self._clock.since, clock), 1)
-        clock = max(clock - (PIECE_AGE_MS << LOGICAL_BITS), earliest)
+        clock = counted_stamp(max(clock - (PIECE_AGE_MS << LOGICAL_BITS), earliest))
         bundle = _OpenBundle()
+        bundle.is_counted = False
         bundle.messages.append(Message(clock, 1 << QOS_SHIFT, 1, 0, topic, payload))
         bundle.lifetime_ms = min(lifetime_ms + PIECE_AGE_MS, LIFETIME_MS_MAX)
         bundle.age_ms = PIECE_AGE_MS
@@ -293,6 +309,7 @@ class BundleBuilder:
                 else:
                     large.digest.update(read_piece(payload).data)
             large.place += 1
+            bundle.is_counted = large.place == total
             piece = self._finish(lane, bundle, kept, now_ns)
             finished.append(piece._replace(following=total - large.place))
         if large.place == total and finished:
@@ -314,13 +331,14 @@ class BundleBuilder:
             before = stream.position
         body, compressed = encode_body(messages)
         lifetime_ms = bundle.lifetime_ms
+        clock = max(messages[-1].clock, bundle.clock)
         header = Header(
             self.device,
             lane,
             self.incarnation,
             sequence,
             len(messages),
-            max(messages[-1].clock, bundle.clock),
+            clock if bundle.is_counted else uncounted_stamp(clock),
             lifetime_ms,
             len(body),
             before if first and before > START else None,

@@ -22,6 +22,7 @@ from flockmq_broker.mesh.limits import (
     RANGE_LIST_MAX,
     RANGES_MAX,
     REQUEST_RANGES_MAX,
+    TALLY_ENTRIES_MAX,
 )
 from flockmq_broker.mesh.wire.frame import (
     ACK,
@@ -39,6 +40,8 @@ from flockmq_broker.mesh.wire.frame import (
     PING,
     PROOFS,
     RANGES,
+    TALLY_REQUEST,
+    TOTALS,
     InvalidFrameError,
     encode_record,
 )
@@ -63,6 +66,8 @@ __all__ = [
     "Ping",
     "Proofs",
     "Ranges",
+    "TallyRequest",
+    "Totals",
     "decode_control",
     "encode_control",
     "encode_control_body",
@@ -79,6 +84,10 @@ DigestEntry = tuple[str, int, int, int, int, int]
 floor."""
 BundleRange = tuple[str, int, int, int, int, int]
 """origin, lane, after (incarnation, sequence), up to and including (incarnation, sequence)."""
+TotalRow = tuple[
+    str, int, Count, Count, Count, Count, Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
+]
+"""origin, lane, after (incarnation, sequence), up to and including (incarnation, sequence), number of messages."""
 EntryRow = tuple[str, bytes, int, int, int, str]
 """topic, payload (empty for a deletion), qos, rank, clock, origin."""
 
@@ -131,6 +140,18 @@ class BundleRequest(msgspec.Struct, array_like=True, frozen=True):
     ranges: list[BundleRange]
     hops: Count = 0
     """Over how many further links the receiver is to request what it lacks. Releases up to 0.4.0 ignore this field."""
+
+
+class TallyRequest(msgspec.Struct, array_like=True, frozen=True):
+    """Requests the totals of reliable streams, to count the messages in holes."""
+
+    streams: Annotated[list[tuple[str, int]], msgspec.Meta(max_length=TALLY_ENTRIES_MAX)]
+
+
+class Totals(msgspec.Struct, array_like=True, frozen=True):
+    """Answers a `TallyRequest`, for the streams whose totals the sender knows."""
+
+    entries: Annotated[list[TotalRow], msgspec.Meta(max_length=TALLY_ENTRIES_MAX)]
 
 
 class Ranges(msgspec.Struct, array_like=True, frozen=True):
@@ -244,6 +265,8 @@ Control = (
     | BootId
     | Digest
     | BundleRequest
+    | TallyRequest
+    | Totals
     | Ranges
     | Entries
     | EntryRequest
@@ -261,6 +284,8 @@ _KINDS: Final[dict[type, int]] = {
     BootId: BOOT_ID,
     Digest: DIGEST,
     BundleRequest: BUNDLE_REQUEST,
+    TallyRequest: TALLY_REQUEST,
+    Totals: TOTALS,
     Ranges: RANGES,
     Entries: ENTRIES,
     EntryRequest: ENTRY_REQUEST,

@@ -62,6 +62,8 @@ DIRECT: Final = 23
 WILLS: Final = 24
 PADDING: Final = 25
 PACKED: Final = 26
+TALLY_REQUEST: Final = 27
+TOTALS: Final = 28
 
 RESENT: Final = 255
 """Value of `hops` in a bundle that was resent on request: it does not describe a path from the origin."""

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.server.clients.sessions.session import Session
     from flockmq_broker.server.migration.checkpoints import VersionVector
     from flockmq_broker.server.migration.merging.history import StreamGap
 
@@ -84,6 +85,8 @@ class MigrationHost:
         """The most recent neighbours whose links went down and have not come up again."""
         self.is_joining = False
         """Whether the device is joining a fleet, so that it does not know yet which messages it will skip."""
+        self.on_merged: Callable[[Session], None] = lambda _: None
+        """Called when a session has taken the messages of another session or of a replica."""
         self._values = {name: value for name, value in values.items() if name.startswith(_PREFIX)}
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_closed = False

@@ -83,6 +83,8 @@ class LogReader:
         self.stored_waiting = stored.waiting
         self.lost = 0
         """Number of messages lost since the start."""
+        self.filters: tuple[str, ...] = ()
+        """The topic filters of a reader that is not a session's backlog."""
         self.wants: Callable[[str, int, int], bool] = lambda *_: True
         """Decides whether to log a message that matches the reader's filters, given topic, QoS and bridge mark."""
         self.allows_batching = False

@@ -152,7 +152,7 @@ async def test_hole_that_is_given_up_is_reported_and_stays_a_gap_of_the_session(
     await asyncio.sleep(3)
     await site.publish("c", numbers(0, 40), each_s=0.01)
     await site.heal(0)
-    await until(lambda: site["a"].statistics().lost_bundles, "the loss")
+    await until(lambda: site["a"].statistics().lost.messages, "the loss")
     assert " messages of c on lane " in site["a"].statistics().last_gap
     await asyncio.sleep(5)
     assert await client.connect("b")

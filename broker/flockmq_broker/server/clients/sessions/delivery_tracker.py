@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from flockmq_broker.mesh.wire.bundle import Position, Stream
     from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
     from flockmq_broker.storage.delivery_log.entry import Stamp
 
@@ -22,6 +23,10 @@ class DeliveryTracker(ABC):
     @abstractmethod
     def is_acknowledged(self, topic: str, payload: bytes, stamp: Stamp) -> bool:
         """Return whether the client has had a message of its backlog on another device, so that it is skipped."""
+
+    @abstractmethod
+    def has_imported(self, gap: tuple[Stream, Position, Position]) -> bool:
+        """Return whether the session has all its messages in a range of a stream from other devices."""
 
     @abstractmethod
     def on_lost(self) -> None:

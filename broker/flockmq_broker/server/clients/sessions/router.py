@@ -314,7 +314,8 @@ class Router:
     ) -> LogReader:
         """Open a log reader for all messages that match these valid filters, with a retention of `keep_s`."""
         reader, before = self.log.open(kind, name, keep_s), self.trie.count
-        for topic_filter in filters:
+        reader.filters = tuple(filters)
+        for topic_filter in reader.filters:
             self.trie.add(topic_filter, reader, 0)
         self.reader_filters += self.trie.count - before
         return reader

@@ -169,6 +169,19 @@ class SessionHistory(Struct, array_like=True):
             span.upto is not None and span.has(topic, stamp) for span in spans
         )
 
+    def imported_filters(self, gap: StreamGap) -> frozenset[str]:
+        """Return the filters for which a whole range of a stream was collected on another device."""
+        stream, after, upto = gap
+        return frozenset(
+            each
+            for span in self.collected
+            if span.upto is not None
+            and span.after.get(stream, START) <= after
+            and upto <= span.upto.get(stream, START)
+            and not any(overlaps(gap, missed) for missed in span.gaps)
+            for each in span.filters
+        )
+
     def is_acknowledged(self, topic: str, stamp: Stamp) -> bool:
         """Return whether the client has acknowledged a message on another device."""
         spans = self.acknowledged

@@ -228,6 +228,7 @@ class SessionMerger:
             is_repeated=(device, revision) in history.merged_revisions,
         )
         await merge.run()
+        host.on_merged(held.session)
         if not gaps:
             history.add_merged(device, revision)
             held.tracker.store()

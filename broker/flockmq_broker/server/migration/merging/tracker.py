@@ -157,6 +157,11 @@ class SessionTracker(DeliveryTracker):
         is_repeat = self.history.is_acknowledged(topic, stamp)
         return is_repeat and not self._is_current_value(topic, payload, stamp)
 
+    def has_imported(self, gap: StreamGap) -> bool:
+        """Return whether the session has all its messages in a range of a stream from other devices."""
+        filters = collected_filters(self._session.subscriptions)
+        return bool(filters) and filters <= self.history.imported_filters(gap)
+
     def _is_current_value(self, topic: str, payload: bytes, stamp: Stamp) -> bool:
         """Return whether a message is its topic's retained value. It is repeated, in case an older one came since."""
         value = self._host.mesh.retained.get(topic)

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import secrets
 from collections import deque
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.mesh.clock import ClockOffset
-from flockmq_broker.mesh.events import Forgotten, OwnBundle, RestoredState
+from flockmq_broker.mesh.events import Forgotten, OwnBundle, RestoredState, Shortfall, StoredTally
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
     CLOCK_SET_MS,
@@ -28,11 +28,14 @@ from flockmq_broker.mesh.wire.bundle import Span
 
 if TYPE_CHECKING:
     import sqlite3
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator, Mapping
 
     from flockmq_broker.mesh.events import MeshChanges
+    from flockmq_broker.mesh.wire.bundle import Stream
 
 __all__ = ["MeshTable", "unstored_incarnation"]
+
+T = TypeVar("T")
 
 RANDOM_INCARNATION_MAX: Final = 1 << 24
 """A device without stored state whose clock is implausible starts with a random incarnation up to this number."""
@@ -46,6 +49,8 @@ OWN_BYTES_MAX: Final = LOG_BYTES_MAX
 
 _decode_own: Final = msgspec.msgpack.Decoder(list[OwnBundle]).decode
 _decode_spans: Final = msgspec.msgpack.Decoder(list[Span]).decode
+_decode_tally: Final = msgspec.msgpack.Decoder(StoredTally).decode
+_decode_shortfalls: Final = msgspec.msgpack.Decoder(list[Shortfall]).decode
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -85,6 +90,28 @@ def _rows(database: sqlite3.Connection, table: str, *types: type) -> Iterator[tu
         yield row
 
 
+def _by_stream(
+    database: sqlite3.Connection, table: str, decode: Callable[[bytes], T]
+) -> dict[Stream, T]:
+    """Load a table that has one encoded value for each stream."""
+    rows = _rows(database, table, str, int, bytes)
+    return {(origin, lane): decode(value) for origin, lane, value in rows}
+
+
+def _write_by_stream(
+    database: sqlite3.Connection, table: str, values: Mapping[Stream, object]
+) -> None:
+    """Store one encoded value for each stream. An empty value deletes the row."""
+    database.executemany(
+        f"DELETE FROM {table} WHERE origin = ? AND lane = ?",  # noqa: S608 - constant names
+        [stream for stream, value in values.items() if not value],
+    )
+    database.executemany(
+        f"INSERT OR REPLACE INTO {table} VALUES (?, ?, ?)",  # noqa: S608 - constant names
+        [(*stream, _encode(value)) for stream, value in values.items() if value],
+    )
+
+
 class MeshTable:
     """The tables for the mesh's state."""
 
@@ -100,6 +127,10 @@ CREATE TABLE IF NOT EXISTS passed (
     PRIMARY KEY (origin, lane)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS holes (
     origin TEXT, lane INTEGER, spans BLOB NOT NULL, PRIMARY KEY (origin, lane)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS tallies (
+    origin TEXT, lane INTEGER, tally BLOB NOT NULL, PRIMARY KEY (origin, lane)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS shortfalls (
+    origin TEXT, lane INTEGER, ranges BLOB NOT NULL, PRIMARY KEY (origin, lane)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS retained (
     topic TEXT PRIMARY KEY, rank INTEGER NOT NULL, clock INTEGER NOT NULL, origin TEXT NOT NULL,
     payload BLOB NOT NULL, qos INTEGER NOT NULL) WITHOUT ROWID;
@@ -148,10 +179,9 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                     database, "passed", str, int, int, int
                 )
             },
-            holes={
-                (origin, lane): _decode_spans(spans)
-                for origin, lane, spans in _rows(database, "holes", str, int, bytes)
-            },
+            holes=_by_stream(database, "holes", _decode_spans),
+            tallies=_by_stream(database, "tallies", _decode_tally),
+            shortfalls=_by_stream(database, "shortfalls", _decode_shortfalls),
             retained=retained,
             retained_expiries={
                 topic: expires
@@ -253,7 +283,9 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
                 "INSERT OR REPLACE INTO passed VALUES (?, ?, ?, ?)",
                 [(*stream, *position) for stream, position in changes.passed.items()],
             )
-        self._write_holes(database, changes)
+        _write_by_stream(database, "holes", changes.holes)
+        _write_by_stream(database, "tallies", changes.tallies)
+        _write_by_stream(database, "shortfalls", changes.shortfalls)
         self._write_retained(database, changes)
         if changes.wills:
             numbers = [(number,) for number in changes.wills[-WILLS_KNOWN_MAX:]]
@@ -268,6 +300,7 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
         if changes.forgotten is not None:
             origins = [(origin,) for origin in changes.departed]
             database.executemany("DELETE FROM passed WHERE origin = ?", origins)
+            database.executemany("DELETE FROM tallies WHERE origin = ?", origins)
             database.executemany("DELETE FROM heard WHERE device = ?", origins)
             database.executemany("DELETE FROM activity WHERE origin = ?", origins)
             database.execute("DELETE FROM forgotten")
@@ -276,13 +309,6 @@ CREATE TABLE IF NOT EXISTS forgotten (upto INTEGER NOT NULL, names BLOB NOT NULL
             "INSERT OR REPLACE INTO activity VALUES (?, ?, ?)",
             [(origin, *active) for origin, active in changes.activity.items()],
         )
-
-    @staticmethod
-    def _write_holes(database: sqlite3.Connection, changes: MeshChanges) -> None:
-        for stream, spans in changes.holes.items():
-            database.execute("DELETE FROM holes WHERE origin = ? AND lane = ?", stream)
-            if spans:
-                database.execute("INSERT INTO holes VALUES (?, ?, ?)", (*stream, _encode(spans)))
 
     @staticmethod
     def _write_retained(database: sqlite3.Connection, changes: MeshChanges) -> None:

@@ -1,0 +1,294 @@
+"""Counts the messages in holes.
+
+Positions number bundles, and a bundle holds any number of messages. So each device also keeps a *tally* per stream: the
+running total of its messages. After a gap this device's total is too low, and the difference from a neighbour's total
+is the gap's *shortfall*: the number of messages in it. Bundles that arrive late reduce the shortfall.
+
+Totals are comparable only if they count from the same position. All devices count from a stream's first bundle. An
+origin that has no tally for its stream, as after an upgrade, starts one with its next incarnation. Every other device
+without a tally adopts a neighbour's (`tally_exchange.py`).
+
+A hole without a shortfall is reported with the number of its bundles, as a lower bound.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from flockmq_broker.mesh.events import Loss, Shortfall, StoredTally
+from flockmq_broker.mesh.limits import BUNDLE_MESSAGES_MAX, HOLES_MAX
+from flockmq_broker.mesh.spread.log import gaps_between
+from flockmq_broker.mesh.wire.bundle import START, bundles_between
+from flockmq_broker.mesh.wire.counting import counted_messages
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.events import MeshChanges, RestoredState
+    from flockmq_broker.mesh.repair.holes import Holes
+    from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
+    from flockmq_broker.mesh.spread.streams import ReliableStream
+    from flockmq_broker.mesh.wire.bundle import Position, Span, Stream
+
+__all__ = ["MessageCount", "Tallies", "Total"]
+
+
+class MessageCount(NamedTuple):
+    """A number of missing or lost messages."""
+
+    messages: int = 0
+    is_exact: bool = True
+    """False if the number is a lower bound."""
+
+    def plus(self, other: MessageCount) -> MessageCount:
+        """Return the sum of two counts."""
+        return MessageCount(self.messages + other.messages, self.is_exact and other.is_exact)
+
+
+class Total(NamedTuple):
+    """The number of messages in a range of a stream."""
+
+    since: Position
+    """The position after which the count begins. Its sequence is 0 if that is the beginning of the stream."""
+    upto: Position
+    messages: int
+
+
+class _Tally:
+    """The running total of one stream."""
+
+    __slots__ = ("gap", "messages", "position", "since")
+
+    def __init__(
+        self, since: Position, position: Position, messages: int, gap: Span | None = None
+    ) -> None:
+        self.since = since
+        """As in `Total`; START if the stream's first bundle is in the gap."""
+        self.position = position
+        self.messages = messages
+        self.gap = gap
+        """The range whose missing messages are not in the total yet. It spans all gaps since the last comparison."""
+
+
+class Tallies:
+    """The tallies and shortfalls of all reliable streams."""
+
+    __slots__ = (
+        "_holes",
+        "_kept",
+        "_log",
+        "_shortfalls",
+        "_tallies",
+        "_unstored_shortfalls",
+        "needs_totals",
+        "unstored",
+    )
+
+    def __init__(
+        self,
+        kept: dict[Stream, ReliableStream],
+        log: BundleLog,
+        holes: Holes,
+        restored: RestoredState,
+    ) -> None:
+        self._kept, self._log, self._holes = kept, log, holes
+        self._tallies = {
+            stream: _Tally(*stored)
+            for stream, stored in restored.tallies.items()
+            # An earlier release moves the position without the tally.
+            if stored.position == restored.passed.get(stream)
+        }
+        self._shortfalls = dict(restored.shortfalls)
+        """By stream: its shortfalls, in order. They do not touch each other."""
+        self.unstored: dict[Stream, None] = {}
+        """The streams whose tallies or shortfalls have changed since the last commit."""
+        self._unstored_shortfalls: dict[Stream, None] = {}
+        self.needs_totals = True
+        """Whether `incomplete` may have new streams. Whoever asks the neighbours resets it."""
+        for stream in restored.shortfalls:
+            self._drop_closed(stream)
+
+    # Running totals.
+
+    def on_passed(self, stored: EncodedBundle, *, is_own: bool = False) -> None:
+        """Count the next bundle of a stream."""
+        stream, header = stored.stream, stored.header
+        if header.sequence == 1:
+            self._on_new_incarnation(stored, is_own=is_own)
+        tally = self._tallies.get(stream)
+        if tally is not None:
+            tally.position = stored.position
+            tally.messages += counted_messages(header)
+            self.unstored[stream] = None
+
+    def _on_new_incarnation(self, first: EncodedBundle, *, is_own: bool) -> None:
+        stream, previous = first.stream, first.header.previous
+        tally = self._tallies.pop(stream, None)
+        if previous == START:
+            self._tallies[stream] = _Tally((first.position[0], 0), previous, 0)
+        # This device may have passed bundles that the origin had sent, but not stored. No other total has them.
+        elif tally is not None and (messages := self._total_at(stream, previous, tally)) >= 0:
+            self._tallies[stream] = _Tally(tally.since, previous, messages, tally.gap)
+        elif is_own:
+            self._tallies[stream] = _Tally(previous, previous, 0)
+        else:
+            self.needs_totals = True
+
+    def _total_at(self, stream: Stream, position: Position, tally: _Tally) -> int:
+        """Return the total at an earlier position; -1 if the log lacks a bundle since then."""
+        later = self._log.count_messages(stream, position, tally.position)
+        return -1 if later is None else tally.messages - later
+
+    def on_skipped(self, stream: Stream, after: Position, upto: Position) -> None:
+        """Note that a stream has moved past a gap."""
+        if after == START:
+            self._tallies[stream] = _Tally(START, START, 0)
+        if (tally := self._tallies.get(stream)) is not None:
+            tally.position, tally.gap = upto, (tally.gap[0] if tally.gap else after, upto)
+            self.unstored[stream] = None
+        self.needs_totals = True
+
+    def forget(self, stream: Stream) -> None:
+        """Discard the tally of a stream that is forgotten, or whose bundles have new positions."""
+        self._tallies.pop(stream, None)
+        self.unstored.pop(stream, None)
+
+    # Comparisons with neighbours.
+
+    def total(self, stream: Stream) -> Total | None:
+        """Return the total of a stream; None if it is unknown."""
+        tally = self._tallies.get(stream)
+        if tally is None or tally.gap is not None:
+            return None
+        return Total(tally.since, tally.position, tally.messages)
+
+    def incomplete(self) -> list[Stream]:
+        """Return the streams for which this device needs a neighbour's total."""
+        return [stream for stream in self._kept if self.is_incomplete(stream)]
+
+    def is_incomplete(self, stream: Stream) -> bool:
+        """Return whether a stream has begun here, and its total is unknown."""
+        kept = self._kept.get(stream)
+        return kept is not None and kept.position > START and self.total(stream) is None
+
+    def is_comparable(self, stream: Stream, total: Total) -> bool:
+        """Return whether a neighbour's total counts from the same position as this device's tally, if there is one."""
+        tally = self._tallies.get(stream)
+        if tally is None or tally.since == total.since:
+            return True
+        return tally.since == START and not total.since[1]
+
+    def adopt(self, stream: Stream, total: Total) -> None:
+        """Continue from a neighbour's total, and count the stream's gap with it.
+
+        Nothing changes unless the log has all bundles from the total's position to the stream's.
+        """
+        position, tally = self._kept[stream].position, self._tallies.get(stream)
+        later = self._log.count_messages(stream, total.upto, position)
+        if later is None:
+            return
+        messages = total.messages + later
+        if tally is not None and tally.gap is not None and self.is_comparable(stream, total):
+            shortfall = Shortfall(*tally.gap, messages - tally.messages)
+            if _is_plausible(shortfall):
+                self.add_shortfall(stream, shortfall)
+        self._tallies[stream] = _Tally(total.since, position, messages)
+        self.unstored[stream] = None
+
+    # Shortfalls.
+
+    def add_shortfall(self, stream: Stream, new: Shortfall) -> None:
+        """Record the number of messages in a range with holes, and merge it with the shortfalls that it touches."""
+        others = []
+        for each in self._shortfalls.get(stream, ()):
+            if each.upto < new.after or new.upto < each.after:
+                others.append(each)
+            else:
+                after, upto = min(each.after, new.after), max(each.upto, new.upto)
+                new = Shortfall(after, upto, each.messages + new.messages)
+        self._replace(stream, sorted([*others, new])[-HOLES_MAX:])
+        self._drop_closed(stream)
+
+    def on_filled(self, stream: Stream, position: Position, messages: int) -> None:
+        """Count messages that have arrived late. Call it after their range is removed from the holes."""
+        shortfalls = self._shortfalls.get(stream, [])
+        for at, each in enumerate(shortfalls):
+            if each.after < position <= each.upto:
+                left = each._replace(messages=max(0, each.messages - messages))
+                still_open = [left] if self._holes.overlaps(stream, each.after, each.upto) else []
+                self._replace(stream, [*shortfalls[:at], *still_open, *shortfalls[at + 1 :]])
+                return
+        tally = self._tallies.get(stream)
+        if tally is not None and tally.gap is not None and tally.gap[0] < position <= tally.gap[1]:
+            tally.messages += messages
+            self.unstored[stream] = None
+
+    def give_up(self, stream: Stream, after: Position, upto: Position) -> Loss:
+        """Return the loss for a hole that was just removed. A shortfall counts with the last of its holes."""
+        count = self._uncounted(stream, [(after, upto)])
+        count = count.plus(MessageCount(self._drop_closed(stream)))
+        tally = self._tallies.get(stream)
+        if tally is not None and tally.gap is not None and tally.gap[0] < upto:
+            del self._tallies[stream]  # a comparison would count these messages again
+        return Loss(stream[0], stream[1], after, upto, *count)
+
+    def missing(self) -> dict[str, MessageCount]:
+        """Return how many messages are missing, for each origin that has any."""
+        counts: dict[str, MessageCount] = {}
+        for stream in sorted(self._holes.by_stream):
+            count = self._uncounted(stream, self._holes.spans(stream))
+            counted = sum([each.messages for each in self._shortfalls.get(stream, ())])
+            counts[stream[0]] = counts.get(stream[0], MessageCount()).plus(
+                MessageCount(count.messages + counted, count.is_exact)
+            )
+        return {origin: count for origin, count in counts.items() if count.messages}
+
+    def _uncounted(self, stream: Stream, holes: list[Span]) -> MessageCount:
+        """Return a lower bound for the parts of some holes that are in no shortfall."""
+        counted = [(each.after, each.upto) for each in self._shortfalls.get(stream, ())]
+        bundles = 0
+        for after, upto in holes:
+            inside = [span for span in counted if span[0] < upto and after < span[1]]
+            bundles += sum([bundles_between(*span) for span in gaps_between(inside, after, upto)])
+        return MessageCount(bundles, is_exact=not bundles)
+
+    def _drop_closed(self, stream: Stream) -> int:
+        """Remove the shortfalls of a stream that have no hole left, and return their messages."""
+        still_open, messages = [], 0
+        shortfalls = self._shortfalls.get(stream, [])
+        for each in shortfalls:
+            if self._holes.overlaps(stream, each.after, each.upto):
+                still_open.append(each)
+            else:
+                messages += each.messages
+        if len(still_open) < len(shortfalls):
+            self._replace(stream, still_open)
+        return messages
+
+    def _replace(self, stream: Stream, shortfalls: list[Shortfall]) -> None:
+        self._shortfalls[stream] = shortfalls
+        if not shortfalls:
+            del self._shortfalls[stream]
+        self.unstored[stream] = self._unstored_shortfalls[stream] = None
+
+    # Storage.
+
+    def store(self, changes: MeshChanges) -> None:
+        """Add what has changed to the changes of this turn."""
+        streams, self.unstored = self.unstored, {}
+        for stream in streams:
+            if (tally := self._tallies.get(stream)) is None:
+                continue
+            position, messages = self._kept[stream].position_to_store, tally.messages
+            if position != tally.position:  # a large message is in progress
+                messages = self._total_at(stream, position, tally)
+            if messages >= 0:
+                changes.tallies[stream] = StoredTally(tally.since, position, messages, tally.gap)
+        if self._unstored_shortfalls:
+            streams, self._unstored_shortfalls = self._unstored_shortfalls, {}
+            changes.shortfalls = {stream: self._shortfalls.get(stream, []) for stream in streams}
+
+
+def _is_plausible(shortfall: Shortfall) -> bool:
+    """Return whether a range can hold this many messages. The bundles of earlier incarnations cannot be counted."""
+    after, upto, messages = shortfall
+    fits = after[0] != upto[0] or messages <= bundles_between(after, upto) * BUNDLE_MESSAGES_MAX
+    return fits and messages >= 0

@@ -1,0 +1,102 @@
+"""Asks neighbours for the totals of streams whose tallies are incomplete (`tallies.py`), and answers their requests.
+
+Nothing is sent while all tallies are complete. A device asks after a gap and when a link comes up, and then with pauses
+that double up to TALLY_PAUSE_MAX_MS. Releases up to 0.4.0 ignore the request.
+
+A total is as untrusted as a digest. A false one changes only the number in a report.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.mesh.limits import (
+    MS,
+    SEARCH_PAUSE_MS,
+    TALLY_ENTRIES_MAX,
+    TALLY_PAUSE_MAX_MS,
+    WORK_REQUEST,
+    WORK_RESEND,
+)
+from flockmq_broker.mesh.repair.tallies import Total
+from flockmq_broker.mesh.wire.control import TallyRequest, Totals
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.peer.peer import Peer
+    from flockmq_broker.mesh.repair.tallies import Tallies
+    from flockmq_broker.mesh.spread.log import BundleLog
+    from flockmq_broker.mesh.spread.streams import ReliableStream
+    from flockmq_broker.mesh.wire.bundle import Stream
+
+__all__ = ["TallyExchange"]
+
+
+class TallyExchange:
+    """Sends and answers the requests for totals of one device."""
+
+    __slots__ = ("_due_ns", "_kept", "_log", "_pause_ms", "_peers", "_tallies", "asks", "deferred")
+
+    def __init__(
+        self,
+        tallies: Tallies,
+        kept: dict[Stream, ReliableStream],
+        log: BundleLog,
+        peers: dict[str, Peer],
+    ) -> None:
+        self._tallies, self._kept, self._log, self._peers = tallies, kept, log, peers
+        self.asks = True
+        """Whether to ask at all. A node that joins the mesh only briefly does not."""
+        self.deferred: dict[Stream, Total] = {}
+        """The totals that wait until their stream has caught up, or for a comparable one from another neighbour."""
+        self._pause_ms = SEARCH_PAUSE_MS
+        self._due_ns = 0
+
+    def on_timer(self, now_ns: int) -> None:
+        """Apply the deferred totals, and ask all neighbours for those that are still needed if that is due."""
+        tallies = self._tallies
+        for stream, total in list(self.deferred.items()):
+            if not tallies.is_incomplete(stream):
+                del self.deferred[stream]
+            elif total.upto <= self._kept[stream].position:
+                tallies.adopt(stream, self.deferred.pop(stream))
+        if tallies.needs_totals:
+            tallies.needs_totals, self._pause_ms, self._due_ns = False, SEARCH_PAUSE_MS, 0
+        if not self.asks or now_ns < self._due_ns:
+            return
+        self._due_ns = now_ns + self._pause_ms * MS
+        self._pause_ms = min(2 * self._pause_ms, TALLY_PAUSE_MAX_MS)
+        streams = tallies.incomplete()
+        for at in range(0, len(streams), TALLY_ENTRIES_MAX):
+            request = TallyRequest(streams[at : at + TALLY_ENTRIES_MAX])
+            for peer in self._peers.values():
+                if peer.accepts_bundles:
+                    peer.send(request)
+
+    def on_request(self, peer: Peer, request: TallyRequest, now_ns: int) -> None:
+        """Send a neighbour the requested totals that are known here."""
+        peer.work_budget.charge(WORK_REQUEST + len(request.streams), "tally requests", now_ns)
+        rows = [
+            (*stream, *total.since, *total.upto, total.messages)
+            for stream in request.streams
+            if (total := self._tallies.total(stream)) is not None
+        ]
+        if rows:
+            peer.send(Totals(rows))
+
+    def on_totals(self, peer: Peer, totals: Totals, now_ns: int) -> None:
+        """Apply the totals that this device needs."""
+        tallies = self._tallies
+        peer.work_budget.charge(WORK_REQUEST + len(totals.entries), "totals", now_ns)
+        for origin, lane, *numbers in totals.entries:
+            stream = (origin, lane)
+            total = Total((numbers[0], numbers[1]), (numbers[2], numbers[3]), numbers[4])
+            if not tallies.is_incomplete(stream):
+                continue
+            if not tallies.is_comparable(stream, total):
+                self.deferred.setdefault(stream, total)
+            elif total.upto > self._kept[stream].position:
+                self.deferred[stream] = total
+            else:
+                steps = len(self._log.positions(stream, total.upto, self._kept[stream].position))
+                peer.work_budget.charge(WORK_RESEND * steps, "totals", now_ns)
+                tallies.adopt(stream, total)

@@ -1,0 +1,35 @@
+"""Tells from a bundle's header how many published messages it holds (`repair/tallies.py`).
+
+Some bundles hold only what devices send each other: notices about clients, requests for large values, and the parts of
+a large message other than its last piece. These must not count as missing messages. An expired bundle has no body, and
+the header has no spare field, so the header's stamp shows it: it ends in `LARGE_MARK`, like that of a placeholder.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.clock import LARGE_MARK
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.wire.bundle import Header
+
+__all__ = ["CLIENTS_TOPIC", "counted_messages", "counted_stamp", "uncounted_stamp"]
+
+CLIENTS_TOPIC: Final = "flock/v1/clients"
+"""The topic of the notices about clients (`topics/clients_topic.py`). They share no bundle with other messages."""
+
+
+def uncounted_stamp(clock: int) -> int:
+    """Return the header's stamp for a bundle that does not count. It is in the same millisecond as `clock`."""
+    return clock | LARGE_MARK
+
+
+def counted_stamp(clock: int) -> int:
+    """Return `clock`, or the stamp before it if a bundle with `clock` would not count."""
+    return clock - 1 if clock & LARGE_MARK == LARGE_MARK else clock
+
+
+def counted_messages(header: Header) -> int:
+    """Return how many published messages a bundle stands for."""
+    return 0 if header.clock & LARGE_MARK == LARGE_MARK else header.messages

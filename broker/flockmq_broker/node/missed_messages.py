@@ -1,0 +1,181 @@
+"""Names the subscribers that a gap of the mesh may affect, while its messages are missing and when they are lost.
+
+The topics of missing messages are unknown. So a gap is attributed to all clients and bridges that were subscribed when
+it opened, at QoS 1 or 2, to a topic that can travel in its stream. A client is taken off the list once its session has
+those messages from another device. The lists are stored, since a gap stays open over restarts.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.mesh.events import Gap
+from flockmq_broker.mesh.limits import HOLES_MAX
+from flockmq_broker.mesh.repair.tallies import MessageCount
+from flockmq_broker.mesh.wire.bundle import Position, Stream  # noqa: TC001 - msgspec reads them, too
+from flockmq_broker.mqtt.client_packets import QOS_MASK
+from flockmq_broker.node.lanes import may_travel_on
+from flockmq_broker.node.statistics import MissedMessages
+from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
+from flockmq_broker.storage.delivery_log.losses import ReaderKind
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from flockmq_broker.mesh.events import Loss
+    from flockmq_broker.mesh.state_machine import Mesh
+    from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.server.clients.sessions.session import Session
+
+__all__ = ["GapSubscribers"]
+
+logger = get_logger(__name__)
+
+NAMES_MAX: Final = 32
+"""Subscribers that are named for one gap. With the most gaps and the longest names, the lists take 7 MB."""
+NAME_CHARACTERS_MAX: Final = 100
+"""Longer names are cut. MQTT allows client ids of 65,535 bytes."""
+GAPS_MAX: Final = 2 * HOLES_MAX
+"""Gaps whose lists are kept. Beyond this limit the oldest closed gap is forgotten, or else the oldest open one."""
+_PREFIX: Final = "gap "
+"""Prefix of the stored lists, which share a namespace with the values of the delivery log."""
+
+
+class _AttributedGap(msgspec.Struct, array_like=True):
+    """The stored list of one gap."""
+
+    stream: Stream
+    after: Position
+    upto: Position
+    subscribers: list[str]
+    has_more: bool
+
+    @property
+    def key(self) -> str:
+        return f"{_PREFIX}{self.stream} {self.after} {self.upto}"
+
+    def overlaps(self, stream: Stream, after: Position, upto: Position) -> bool:
+        return stream == self.stream and self.after < upto and after < self.upto
+
+
+class GapSubscribers:
+    """Attributes the gaps of one device to its subscribers.
+
+    Args:
+        mesh: The device's mesh.
+        router: The device's sessions and bridges.
+        values: The values that were stored with the delivery log.
+    """
+
+    def __init__(self, mesh: Mesh, router: Router, values: dict[str, bytes]) -> None:
+        self._mesh, self._router = mesh, router
+        self._gaps: dict[str, _AttributedGap] = {}
+        self.lost = MissedMessages(0, is_exact=True)
+        """All messages that were given up since the start."""
+        for key in [key for key in values if key.startswith(_PREFIX)]:
+            try:
+                self._gaps[key] = msgspec.msgpack.decode(values[key], type=_AttributedGap)
+            except ValueError:
+                logger.error("ignoring the corrupt stored value %r", key)
+                router.log.entries.set_value(key, None)
+
+    def start(self) -> None:
+        """Delete the lists of closed gaps, and attribute the gaps that a kill has left without a list."""
+        listed: dict[Stream, list[_AttributedGap]] = {}
+        for gap in list(self._gaps.values()):
+            if self._is_open(gap):
+                listed.setdefault(gap.stream, []).append(gap)
+            else:
+                self._forget(gap)
+        for stream, holes in self._mesh.holes().items():
+            for after, upto in holes:
+                if not any(gap.overlaps(stream, after, upto) for gap in listed.get(stream, ())):
+                    self.on_gap(Gap(*stream, after, upto))
+
+    def on_gap(self, gap: Gap) -> None:
+        """Record who is subscribed to the stream of a new gap."""
+        if len(self._gaps) >= GAPS_MAX:
+            closed = (each for each in self._gaps.values() if not self._is_open(each))
+            self._forget(next(closed, next(iter(self._gaps.values()))))
+        names = list(islice(self._subscribers(gap), NAMES_MAX + 1))
+        stream, has_more = (gap.origin, gap.lane), len(names) > NAMES_MAX
+        self._store(_AttributedGap(stream, gap.after, gap.upto, names[:NAMES_MAX], has_more))
+
+    def _subscribers(self, gap: Gap) -> Iterator[str]:
+        stream = (gap.origin, gap.lane)
+        for session in self._router.sessions.values():
+            filters = (
+                matched_filter(f) for f, qos in session.subscriptions.items() if qos & QOS_MASK
+            )
+            if _any_on_lane(filters, gap.lane) and not _has(session, stream, gap.after, gap.upto):
+                yield _name(ReaderKind.CLIENT, session.client_id)
+        for reader in self._router.log.readers.values():
+            if reader.kind is ReaderKind.BRIDGE and _any_on_lane(reader.filters, gap.lane):
+                yield _name(reader.kind, reader.name)
+
+    def on_merged(self, session: Session) -> None:
+        """Take a client off the lists of the gaps whose messages its session now has from another device."""
+        name = _name(ReaderKind.CLIENT, session.client_id)
+        for gap in self._gaps.values():
+            if name in gap.subscribers and _has(session, gap.stream, gap.after, gap.upto):
+                gap.subscribers.remove(name)
+                self._store(gap)
+
+    def on_loss(self, loss: Loss) -> MissedMessages:
+        """Add a loss to `lost`, and return it with its subscribers."""
+        stream, count = (loss.origin, loss.lane), MessageCount(loss.messages, loss.is_exact)
+        gaps = [gap for gap in self._gaps.values() if gap.overlaps(stream, loss.after, loss.upto)]
+        missed = _attributed(count, gaps)
+        if loss.messages:
+            total = count.plus(MessageCount(self.lost.messages, self.lost.is_exact))
+            self.lost = _attributed(total, [self.lost, missed])
+        return missed
+
+    def missing(self, counts: dict[str, MessageCount]) -> dict[str, MissedMessages]:
+        """Add the subscribers to the numbers of missing messages, which are given by origin."""
+        by_origin: dict[str, list[_AttributedGap]] = {origin: [] for origin in counts}
+        for gap in self._gaps.values():
+            if gap.stream[0] in by_origin and self._is_open(gap):
+                by_origin[gap.stream[0]].append(gap)
+        return {origin: _attributed(count, by_origin[origin]) for origin, count in counts.items()}
+
+    def _is_open(self, gap: _AttributedGap) -> bool:
+        return self._mesh.has_hole(gap.stream, gap.after, gap.upto)
+
+    def _store(self, gap: _AttributedGap) -> None:
+        self._gaps[gap.key] = gap
+        self._router.log.entries.set_value(gap.key, msgspec.msgpack.encode(gap))
+        self._router.ingress.request_flush()
+
+    def _forget(self, gap: _AttributedGap) -> None:
+        del self._gaps[gap.key]
+        self._router.log.entries.set_value(gap.key, None)
+
+
+def _name(kind: ReaderKind, name: str) -> str:
+    return f"{kind} {name[:NAME_CHARACTERS_MAX]}"
+
+
+def _any_on_lane(filters: Iterable[str], lane: int) -> bool:
+    return any(may_travel_on(each, lane) for each in filters)
+
+
+def _has(session: Session, stream: Stream, after: Position, upto: Position) -> bool:
+    return session.tracker is not None and session.tracker.has_imported((stream, after, upto))
+
+
+def _attributed(
+    count: MessageCount, lists: Iterable[_AttributedGap | MissedMessages]
+) -> MissedMessages:
+    """Return a count with the union of some lists of subscribers."""
+    names: set[str] = set()
+    has_more = False
+    for each in lists:
+        names.update(each.subscribers)
+        has_more |= each.has_more
+    subscribers = tuple(sorted(names)[:NAMES_MAX])
+    return MissedMessages(*count, subscribers, has_more or len(names) > NAMES_MAX)

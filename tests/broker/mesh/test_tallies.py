@@ -1,0 +1,242 @@
+"""Missing and lost messages are counted one by one, however they were bundled."""
+
+from random import Random
+
+import pytest
+
+from flockmq_broker.mesh.events import Loss, RestoredState, StoredTally
+from flockmq_broker.mesh.limits import GAP_TIMEOUT_AWAY_MS, HOLE_MS, MS, TALLY_PAUSE_MAX_MS
+from flockmq_broker.mesh.repair.holes import Holes
+from flockmq_broker.mesh.repair.tallies import Tallies, Total
+from flockmq_broker.mesh.repair.tally_exchange import TallyExchange
+from flockmq_broker.mesh.spread.log import BundleLog
+from flockmq_broker.mesh.spread.streams import ReliableStream
+from flockmq_broker.mesh.wire.bundle import Header
+from flockmq_broker.mesh.wire.counting import CLIENTS_TOPIC
+from sim.faults.fault_mix import FaultMix
+from sim.faults.tight import tightened
+from sim.network import Network
+from sim.runs.simulation import Options, Simulation
+from sim.watcher import CrashKind
+from tests.broker.mesh.messages import new_payloads
+
+STREAM = ("a", 5)
+LARGE = Random(1).randbytes(300_000)
+
+
+def publish_bundles(network, *sizes, topics=("t",), **options):
+    """Publish at a, in one turn for each size: that many messages on each topic."""
+    for size in sizes:
+        for topic in size * topics:
+            network.devices["a"].running.publish(topic, b"x", network.now_ns, qos=1, **options)
+        network.turn("a")
+        network.run(20)
+
+
+def in_a_row(*sizes):
+    """Return the devices a, c and b in a row, after all have got some bundles of a."""
+    network = Network("abc", [("a", "c"), ("b", "c")])
+    network.run(4_000)
+    publish_bundles(network, *sizes)
+    network.run(4_000)
+    return network
+
+
+def miss(network, publish):
+    """Let b miss what a publishes. Afterwards a is off, and c has restarted, so that no running device has it."""
+    network.kill("b")
+    publish()
+    network.run(2_000)
+    for name in "ac":
+        network.kill(name)
+    for name in "cb":
+        network.restart(name)
+    network.run(GAP_TIMEOUT_AWAY_MS + 10_000)
+
+
+def missing(network):
+    return network.devices["b"].running.statistics().missing
+
+
+@pytest.mark.parametrize("before", [(), (3, 4)], ids=["from the beginning", "in the middle"])
+def test_messages_of_a_dead_origin_are_counted_also_after_a_restart(before):
+    network = in_a_row(*before)
+    miss(network, lambda: publish_bundles(network, 10, 1, 25))
+    assert missing(network) == {"a": (36, True)}
+    for name in "bc":
+        network.kill(name)
+    network.restart("b")
+    assert missing(network) == {"a": (36, True)}
+
+
+def test_count_spans_restarts_of_the_origin():
+    def publish():
+        for size in (5, 6, 7):
+            publish_bundles(network, size, 2)
+            network.kill("a")
+            network.restart("a")
+            network.run(1_000)
+
+    network = in_a_row(3)
+    miss(network, publish)
+    assert missing(network) == {"a": (24, True)}
+
+
+@pytest.mark.parametrize("options", [{}, {"retained": True}, {"lifetime_ms": 1_000}], ids=str)
+def test_large_message_counts_once(options):
+    def publish():
+        for _ in range(2):
+            network.publish("a", "t", LARGE, qos=1, **options)
+        network.run(500)
+
+    network = in_a_row(3)
+    miss(network, publish)
+    assert missing(network) == {"a": (2, True)}
+
+
+def test_notices_about_clients_do_not_count():
+    network = in_a_row(3)
+    miss(network, lambda: publish_bundles(network, 4, topics=(CLIENTS_TOPIC, "t")))
+    assert missing(network) == {"a": (4, True)}
+
+
+def test_gap_without_published_messages_is_not_reported():
+    network = in_a_row(3)
+    miss(network, lambda: publish_bundles(network, 4, topics=(CLIENTS_TOPIC,)))
+    assert network.devices["b"].running.holes()
+    assert missing(network) == {}
+
+
+def test_device_that_joined_late_adopts_a_total_and_counts_with_it():
+    network = in_a_row(3, 4)
+    network.kill("b", disk_lost=True)
+    network.restart("b")
+    network.run(5_000)
+    miss(network, lambda: publish_bundles(network, 10, 2))
+    assert missing(network) == {"a": (12, True)}
+
+
+def test_stream_from_before_an_upgrade_is_counted_from_the_next_incarnation():
+    network = in_a_row(3, 4)
+    for name, device in network.devices.items():
+        network.kill(name)
+        device.disk._content.tallies.clear()
+    for name in "acb":
+        network.restart(name)
+    network.run(30_000)
+    publish_bundles(network, 2)
+    network.run(5_000)
+    miss(network, lambda: publish_bundles(network, 10, 2))
+    assert missing(network) == {"a": (12, True)}
+
+
+def test_bundles_that_the_origin_sent_and_forgot_leave_the_totals_equal():
+    network = in_a_row(3)
+    origin = network.devices["a"]
+    origin.crash, origin.crash_before_commit = CrashKind.KILLED, True
+    publish_bundles(network, 5)
+    network.run(5_000)
+    assert len(new_payloads(network, "b")) == 8
+    network.restart("a")
+    publish_bundles(network, 2)
+    network.run(2_000)
+    totals = [each.running._state.tallies.total(STREAM) for each in network.devices.values()]
+    assert [total.messages for total in totals] == [5, 5, 5]
+
+
+@pytest.mark.interpreted
+def test_messages_that_come_late_are_subtracted(monkeypatch):
+    monkeypatch.setattr("flockmq_broker.mesh.peer.control_handler.OWN_STORED_BUNDLES", 2)
+    network = in_a_row(3)
+    miss(network, lambda: publish_bundles(network, 10, 20, 4, 5))
+    network.restart("a")
+    network.run(40_000)
+    assert (len(new_payloads(network, "b")), missing(network)) == (3 + 9, {"a": (30, True)})
+
+
+@pytest.mark.interpreted
+def test_count_is_a_lower_bound_while_no_neighbour_answers(monkeypatch):
+    network, requests = in_a_row(3), []
+    monkeypatch.setattr(TallyExchange, "on_request", lambda *each: requests.append(each))
+    miss(network, lambda: publish_bundles(network, 10, 2))
+    network.run(TALLY_PAUSE_MAX_MS)
+    assert missing(network) == {"a": (2, False)}
+    assert len(requests) < 12
+    monkeypatch.undo()
+    network.run(TALLY_PAUSE_MAX_MS)
+    assert missing(network) == {"a": (12, True)}
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+@pytest.mark.parametrize("seed", range(2))
+def test_counts_are_true_under_long_outages_with_small_logs(seed):
+    mix = FaultMix(
+        partitions_per_s=0.1,
+        partition_ms=20_000,
+        restarts_per_s=0.2,
+        down_ms=15_000,
+        burst=6,
+        tight=True,
+    )
+    with tightened(wanted=True, devices=6):
+        result = Simulation(Options(seed, seconds=80, degree=2, rate=20), mix).run()
+    assert result.violations == []
+    assert result.counts["exact counts"]
+
+
+class Skipped:
+    """A stream with 7 messages up to (1, 2), which has then skipped the bundles up to (1, 9)."""
+
+    def __init__(self, stored_position=(1, 2)):
+        tally = StoredTally((1, 0), stored_position, 7, None)
+        restored = RestoredState(passed={STREAM: (1, 2)}, tallies={STREAM: tally})
+        self.holes, kept = Holes(restored, 0), {STREAM: ReliableStream((1, 9))}
+        self.tallies = Tallies(kept, BundleLog(), self.holes, restored)
+        self.tallies.on_skipped(STREAM, (1, 2), (1, 9))
+        self.holes.open(STREAM, (1, 2), (1, 9), 0)
+
+    def fill(self, sequence, messages):
+        self.holes.fill(Header(*STREAM, 1, sequence, messages, 1, 0, 1), (1, sequence))
+        self.tallies.on_filled(STREAM, (1, sequence), messages)
+
+    def give_up(self):
+        return [self.tallies.give_up(*hole) for hole in self.holes.give_up(HOLE_MS * MS)]
+
+
+@pytest.mark.parametrize("counted_first", [True, False])
+def test_gap_that_is_split_is_lost_with_one_count(counted_first):
+    stream = Skipped()
+    steps = [
+        lambda: stream.fill(5, 10),
+        lambda: stream.tallies.adopt(STREAM, Total((1, 0), (1, 9), 107)),
+    ]
+    for step in reversed(steps) if counted_first else steps:
+        step()
+    assert stream.give_up() == [
+        Loss(*STREAM, (1, 2), (1, 4), 0, True),
+        Loss(*STREAM, (1, 5), (1, 9), 90, True),
+    ]
+    assert stream.tallies.missing() == {}
+
+
+@pytest.mark.parametrize(
+    "total",
+    [
+        Total((2, 0), (1, 9), 107),
+        Total((1, 0), (1, 9), 6),
+        Total((1, 0), (1, 9), 2**40),
+        Total((1, 0), (1, 5), 50),
+    ],
+    ids=["of another count", "too low", "too high", "inside the gap"],
+)
+def test_total_that_does_not_fit_leaves_a_lower_bound(total):
+    stream = Skipped()
+    stream.tallies.adopt(STREAM, total)
+    assert stream.give_up() == [Loss(*STREAM, (1, 2), (1, 9), 7, False)]
+
+
+def test_tally_is_discarded_if_an_earlier_release_has_moved_the_position():
+    stream = Skipped(stored_position=(1, 1))
+    stream.tallies.adopt(STREAM, Total((1, 0), (1, 9), 107))
+    assert stream.tallies.missing() == {"a": (7, False)}

@@ -1,0 +1,156 @@
+"""Missing and lost messages are reported with their number, and with the subscribers that they may have been for."""
+
+import asyncio
+
+import msgspec
+import pytest
+
+from flockmq_agent.core.problems.own_problems import own_problems
+from flockmq_agent.core.reports.builder import node_report
+from flockmq_agent.core.reports.fields import DeviceReport
+from flockmq_broker.mesh.events import Gap
+from flockmq_broker.mesh.wire.bundle import lane_of
+from flockmq_broker.node.lanes import may_travel_on
+from flockmq_broker.node.missed_messages import NAMES_MAX, GapSubscribers
+from flockmq_broker.node.statistics import MissedMessages
+from flockmq_broker.topics.contract import Priority
+from tests.broker.server.migration.site import Site, numbers
+
+LOCAL = "127.0.0.1"
+
+
+@pytest.fixture
+async def site(tmp_path):
+    site = Site(tmp_path)
+    yield site
+    await site.close()
+
+
+async def subscribe(site, name, topic_filter="t", qos=1, address=LOCAL):
+    client = await site.subscribed("a", qos, topic_filter, name=name, address=address)
+    await client.leave()
+
+
+async def miss(site, count):
+    """Let a miss messages of c, which then stays off. Only b, which restarts, knows how many there were."""
+    await site.kill("a")
+    await asyncio.sleep(3)
+    await site.publish("c", numbers(0, count))
+    await asyncio.sleep(3)
+    for name in "cb":
+        await site.kill(name)
+    await site.boot("ba", wait_s=25)
+
+
+def problem(node, kind):
+    report = msgspec.convert(node_report(node.statistics(), 1.0), DeviceReport)
+    return next(each.why for each in own_problems(report, {}) if each.kind == kind)
+
+
+@pytest.mark.virtual_time
+async def test_report_names_who_was_subscribed_when_the_gap_opened(site):
+    await site.boot("abc", wait_s=4)
+    await subscribe(site, "panel")
+    await subscribe(site, "worker", "$share/jobs/t")
+    await subscribe(site, "lossy", qos=0)
+    await subscribe(site, "obstacles", "flock/v1/+/obstacle/#")
+    await miss(site, 30)
+    await subscribe(site, "newcomer")
+    for _ in range(2):
+        assert problem(site["a"], "missing") == (
+            "30 that no reachable device has; they may have been for client panel, client worker"
+        )
+        await site.kill("a")
+        await site.boot("a")
+    await site.boot("c", wait_s=40)
+    assert site["a"].statistics().missing == {}
+
+
+@pytest.mark.virtual_time
+@pytest.mark.interpreted
+async def test_loss_is_reported_with_its_number_and_subscribers(site, monkeypatch, caplog):
+    await site.boot("abc", wait_s=4)
+    await subscribe(site, "panel")
+    await miss(site, 30)
+    monkeypatch.setattr("flockmq_broker.mesh.repair.holes.HOLE_MS", 10_000)
+    await asyncio.sleep(40)
+    assert site["a"].statistics().lost == MissedMessages(30, True, ("client panel",))
+    assert problem(site["a"], "lost_for_good").startswith(
+        "30 in all, most recently: 30 messages of c"
+    )
+    assert problem(site["a"], "lost_for_good").endswith("they may have been for client panel")
+    assert "they may have been for client panel" in caplog.text
+
+
+@pytest.mark.virtual_time
+async def test_client_whose_replica_had_the_messages_is_not_named(site):
+    await site.boot("ab", wait_s=4)
+    roamer = await site.subscribed("a", name="roamer")
+    await roamer.leave()
+    await subscribe(site, "panel")
+    await site.boot("c", wait_s=4)
+    await miss(site, 30)
+    assert site["a"].statistics().missing == {"c": MissedMessages(30, True, ("client panel",))}
+    assert await roamer.connect("a")
+    await asyncio.sleep(2)
+    assert roamer.got == numbers(0, 30)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.interpreted
+async def test_gap_whose_list_a_kill_has_lost_is_attributed_at_the_next_start(site, monkeypatch):
+    await site.boot("abc", wait_s=4)
+    await subscribe(site, "panel")
+    with monkeypatch.context() as patch:
+        patch.setattr(GapSubscribers, "on_gap", lambda *_: None)
+        await miss(site, 30)
+    await site.kill("a")
+    await site.boot("a")
+    assert site["a"].statistics().missing["c"].subscribers == ("client panel",)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.interpreted
+async def test_lists_are_bounded_and_name_bridges(site, monkeypatch):
+    monkeypatch.setattr("flockmq_broker.node.missed_messages.GAPS_MAX", 3)
+    await site.boot("a")
+    for number in range(NAMES_MAX + 1):
+        site["a"].clients.log_reader(f"{number}", ["t"], 60)
+    for number in range(5):
+        site["a"]._gaps.on_gap(Gap("c", 5, (1, number), (1, number + 1)))
+    lists = list(site["a"]._gaps._gaps.values())
+    assert [each.after[1] for each in lists] == [2, 3, 4]
+    assert (len(lists[0].subscribers), lists[0].has_more) == (NAMES_MAX, True)
+    assert lists[0].subscribers[0] == "bridge 0"
+
+
+@pytest.mark.parametrize(
+    ("missed", "text"),
+    [
+        (MissedMessages(1, True), "no client or bridge is affected"),
+        (MissedMessages(1, True, tuple("abcdefg")), "for a, b, c, d, e and 2 more"),
+        (MissedMessages(1, True, ("a",), has_more=True), "for a and others"),
+        (MissedMessages(1, True, has_more=True), "for clients that are not listed"),
+    ],
+)
+def test_description_of_subscribers(missed, text):
+    assert missed.describe_subscribers().endswith(text)
+
+
+@pytest.mark.parametrize(
+    ("topic_filter", "priorities"),
+    [
+        ("#", "CONTROL URGENT NORMAL"),
+        ("home/+/door", "NORMAL"),
+        ("flock/v1/farm/obstacle/+/+", "URGENT"),
+        ("flock/v1/+/status/#", "CONTROL"),
+        ("flock/v1/farm/sensor/barn/door", "NORMAL"),
+        ("local/#", ""),
+        ("$SYS/#", ""),
+    ],
+)
+def test_lanes_of_a_filter(topic_filter, priorities):
+    found = [
+        each.name for each in Priority if may_travel_on(topic_filter, lane_of(each, kept=True))
+    ]
+    assert found == priorities.split()
