@@ -55,6 +55,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.client_list import ClientRow
     from flockmq_broker.server.ingress import KnownWills
     from flockmq_broker.server.links.link import Neighbour
+    from flockmq_broker.storage.delivery_log.early_expiry import Correction
     from flockmq_broker.storage.store.state_store import Store
 
 __all__ = ["Delivered", "Node", "NodeStatistics", "RetainedStatistics"]
@@ -139,6 +140,7 @@ class Node:
             log=store.log,
         )
         self._broker.log.on_clock_set = self._broker.on_clock_set
+        self._broker.log.on_corrected = self._on_clock_corrected
         self._upkeep = LogCompactor(self._broker.log, self._commits.saved, self.request_flush)
         self.border = SiteFilter(self._mesh.retained, self._broker, self.clock, self.request_flush)
         self._publisher.serve(self._broker)
@@ -570,6 +572,11 @@ class Node:
         self.watch_links(moving.on_link)
         host.on_merged = self._gaps.on_merged
         return moving
+
+    def _on_clock_corrected(self, correction: Correction) -> None:
+        self._problems.report_early_expiry(correction)
+        if correction.ahead_ms:
+            self._broker.router.postpone_expiries(correction.ahead_ms)
 
     def _on_gap(self, gap: Gap) -> None:
         self._problems.report_gap(gap)

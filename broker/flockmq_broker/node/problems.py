@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import CloseLink, DuplicateName, Gap, Loss
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
     from flockmq_broker.node.statistics import MissedMessages
+    from flockmq_broker.storage.delivery_log.early_expiry import Correction
 
 __all__ = ["NodeProblems"]
 
@@ -128,6 +129,14 @@ class NodeProblems:
         if missed.messages:
             self.last_gap = f"{missed.describe_count()} messages of {_describe(loss)}"
             self.report(f"lost: {self.last_gap}; {missed.describe_subscribers()}")
+
+    def report_early_expiry(self, correction: Correction) -> None:
+        """Report what the mesh has restored with too short a lifetime."""
+        if correction.retained or correction.own:
+            self.report(
+                "this machine booted with a clock that was ahead, which shortened the lifetime of stored messages: "
+                f"{correction.retained} retained, {correction.own} kept for neighbours"
+            )
 
     def report_closed_link(self, closed: CloseLink) -> None:
         """Record why this device closed a link."""

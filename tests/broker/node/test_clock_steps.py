@@ -7,7 +7,6 @@ from contextlib import contextmanager
 import pytest
 
 from flockmq.testing.network import Network
-from flockmq_broker.base.runtime import wall_clock
 from flockmq_broker.mesh.wire.expiry import expiry_ms, with_expiry
 from flockmq_broker.mqtt.client_packets import Will
 from flockmq_broker.mqtt.packets import string_field
@@ -23,37 +22,18 @@ from flockmq_broker.storage.delivery_log.losses import ReaderKind
 from flockmq_broker.storage.store.commits import Durability
 from flockmq_broker.storage.store.session_journal import StoredMessage, StoredSession
 from flockmq_broker.storage.store.state_store import Store
+from tests.broker.node.machine_clocks import UPTIME_S, MachineClocks
 
 LIFETIME_S, HOUR_S, DAY_S = 600, 3_600, 86_400
 PLACES = ("own bundle", "relayed bundle", "retained value", "queue", "delivery log")
-UPTIME_S = 20
-"""The time from a reboot to the start of the node."""
 
 
-class Machine:
+class Machine(MachineClocks):
     """The clocks of a machine, and the node on it."""
 
     def __init__(self, monkeypatch, folder):
-        self._folder, self._boots, self._booted_ns = folder, 0, 0
-        self._slept_ns = 0
-        self.skew_s, self.is_synchronised = 0, True
-        wall_ns, steady_ns = time.time_ns, time.monotonic_ns
-        monkeypatch.setattr(time, "time_ns", lambda: wall_ns() + self.skew_s * 10**9)
-        monkeypatch.setattr(time, "monotonic_ns", lambda: steady_ns() - self._booted_ns)
-        monkeypatch.setattr(time, "clock_gettime_ns", self._read_clock)
-        monkeypatch.setattr(wall_clock, "is_synchronised", lambda: self.is_synchronised)
-        monkeypatch.setattr(wall_clock, "machine_boot", lambda: f"boot {self._boots}")
-
-    def _read_clock(self, clock):
-        return time.monotonic_ns() + (0 if clock == time.CLOCK_MONOTONIC else self._slept_ns)
-
-    def suspend(self, seconds):
-        self.skew_s += seconds
-        self._slept_ns += seconds * 10**9
-
-    def reboot(self, uptime_s=UPTIME_S):
-        self._boots, self._slept_ns = self._boots + 1, 0
-        self._booted_ns += time.monotonic_ns() - uptime_s * 10**9
+        super().__init__(monkeypatch)
+        self._folder = folder
 
     async def start(self, name="a"):
         store = Store(self._folder / name, relay_log_on_disk=True)

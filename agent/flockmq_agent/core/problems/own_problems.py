@@ -356,6 +356,7 @@ _LOSS_ADVICE: Final[dict[str, str]] = {
     LossCause.NOT_STORED: _FIX_DISK,
     LossCause.DAMAGED: "replace the disk if this happens again",
     LossCause.NO_RIGHTS: "no action is needed if the rights were withdrawn on purpose",
+    LossCause.CLOCK_AHEAD: "set the machine's real-time clock, or start flockmq only after the time is synchronised",
     LossCause.REFUSED: "check the access rules and limits of the bridge's broker",
     LossCause.WOULD_RETURN: "use a broker with MQTT 5, or different topics for in and out",
     LossCause.SOURCE_LACKS: "raise the sensor's keep, or log_mb in [store] of its device",

@@ -199,6 +199,10 @@ class Backlog:
         at_ms = self._log.entries.clock.now_ms() - age_ms
         self._log.lose(self.reader.kind, self.reader.name, 1, (at_ms, at_ms), cause)
 
+    def note_expired(self, entry: LogEntry) -> None:
+        """Count an expired message, which is lost if the clock turns out to be ahead."""
+        self._log.early_expiry.on_entry_dropped(self.reader.kind, self.reader.name, entry)
+
     def put_back(self) -> None:
         """Return all taken messages to the buffer, starting with the oldest that is not done."""
         self.settle()

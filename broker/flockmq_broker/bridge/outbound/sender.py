@@ -560,6 +560,7 @@ class OutwardForwarder:
             if not entry.has_expired:
                 return False
             self.queue.expired += 1
+            backlog.note_expired(entry)
         if entry.retained and not active:
             self.send_retained(topic)  # the broker's value is outdated
         return True

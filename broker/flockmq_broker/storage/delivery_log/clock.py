@@ -110,18 +110,19 @@ class LogClock:
     def __init__(self, end: int, shifts: list[Shift], resumed: StoredClock | None = None) -> None:
         self.shifts = shifts
         self.first = min(resumed.first, end) if resumed else end
-        self._offset_ms = resumed.offset_ms if resumed else _system_offset_ms()
+        self.offset_ms = resumed.offset_ms if resumed else _system_offset_ms()
+        """The wall time minus the time since boot."""
         self._boot = wall_clock.machine_boot()
         self._doubted_until_ms = 0
 
     @property
     def stored(self) -> StoredClock:
         """This clock, as it is stored for the next process."""
-        return StoredClock(self._boot, self._offset_ms, self.first)
+        return StoredClock(self._boot, self.offset_ms, self.first)
 
     def now_ms(self) -> int:
         """Return the wall time. A step of the system clock takes effect only when `follow` is called."""
-        return _running_ms() + self._offset_ms
+        return _running_ms() + self.offset_ms
 
     @property
     def may_be_wrong(self) -> bool:
@@ -130,10 +131,10 @@ class LogClock:
 
     def follow(self, end: int) -> int:
         """Apply any step of the system clock, also to the entries from `first` to `end`. Return the step in ms."""
-        step_ms = _system_offset_ms() - self._offset_ms
+        step_ms = _system_offset_ms() - self.offset_ms
         if abs(step_ms) <= CLOCK_STEP_MS:
             return 0
-        self._offset_ms += step_ms
+        self.offset_ms += step_ms
         if step_ms > DOUBT_MS:
             self._doubted_until_ms = _running_ms() + DOUBT_MS
         if end > self.first:

@@ -176,7 +176,8 @@ class LogEntries:
             if clock.shifts:
                 entry.at_ms = clock.corrected(entry.position, entry.at_ms)
             if entry.properties and (lifetime_ms := expiry_ms(entry.properties)):
-                entry.has_expired |= now_ms - entry.at_ms >= lifetime_ms
+                if not entry.has_expired and now_ms - entry.at_ms >= lifetime_ms:
+                    entry.has_expired, entry.expired_ms = True, entry.at_ms + lifetime_ms
                 entry.properties = reduce_expiry(entry.properties, now_ms - entry.at_ms)
 
     def _encode_new(self) -> None:

@@ -69,6 +69,8 @@ class LogEntry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     """For reliable readings at their source: the sequence number of their bundle."""
     stamp: Stamp | None = None
     """Set only on devices with sessions that can migrate, or with their replicas."""
+    expired_ms: int = 0
+    """The wall time at which it has expired. Set when the entry is read, unless its payload was dropped."""
 
     @property
     def size_bytes(self) -> int:

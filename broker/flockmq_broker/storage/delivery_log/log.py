@@ -18,6 +18,11 @@ from msgspec.structs import replace
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.storage.delivery_log.back_pressure import FEW_BYTES, PublisherThrottle
 from flockmq_broker.storage.delivery_log.clock import CLOCK, LogClock, Shift
+from flockmq_broker.storage.delivery_log.early_expiry import (
+    EARLY_EXPIRY,
+    EarlyExpiry,
+    StoredExpiries,
+)
 from flockmq_broker.storage.delivery_log.entries import LogEntries
 from flockmq_broker.storage.delivery_log.entry import (
     OVERHEAD_BYTES,
@@ -38,6 +43,7 @@ if TYPE_CHECKING:
 
     from flockmq_broker.mesh.events import Event
     from flockmq_broker.storage.delivery_log.continuity import RunTracker
+    from flockmq_broker.storage.delivery_log.early_expiry import Correction
     from flockmq_broker.storage.delivery_log.store_interface import LogChanges
 
 __all__ = ["DeliveryLog"]
@@ -62,7 +68,8 @@ class DeliveryLog:
     """The delivery log. Without `stored`, it is held in memory only."""
 
     def __init__(self, stored: StoredLog | None = None) -> None:
-        segments, values, batches, resumed = stored or StoredLog(SegmentFiles(Path()), {}, [])
+        empty = StoredLog(SegmentFiles(Path()), {}, [])
+        segments, values, batches, resumed, shutdown = stored or empty
         states = _stored_readers(values)
         end = max(
             segments.end,
@@ -76,6 +83,10 @@ class DeliveryLog:
             self.entries.set_value(CLOCK, _encode(clock.stored))
         self.on_clock_set: Callable[[], None] = lambda: None
         """Called after a step of the wall clock, so that other stored times are corrected in the same commit."""
+        expiries = _decode(values, EARLY_EXPIRY, StoredExpiries)
+        self.early_expiry = EarlyExpiry(self.entries, expiries, shutdown)
+        self.on_corrected: Callable[[Correction], None] = lambda _: None
+        """Called before `on_clock_set`, with what the step means for messages from before the last reboot."""
         self.bytes_max = segments.bytes_max
         """The current size limit on disk."""
         self.pace = PublisherThrottle(lambda: self.bytes_max)
@@ -253,7 +264,17 @@ class DeliveryLog:
                 entries.set_value(_SHIFTS, _encode(clock.shifts))
                 entries.set_value(_END, _encode(entries.end))
             entries.set_value(CLOCK, _encode(clock.stored))
+            self._correct_expiries()
             self.on_clock_set()
+        elif self.early_expiry.has_losses:
+            self._correct_expiries()
+
+    def _correct_expiries(self) -> None:
+        if (correction := self.early_expiry.correct()) is not None:
+            times_ms = 0, self.entries.clock.now_ms()
+            for (kind, name), messages in correction.lost.items():
+                self.lose(kind, name, messages, times_ms, LossCause.CLOCK_AHEAD)
+            self.on_corrected(correction)
 
     def store_counts(self) -> None:
         """Store each reader's number of pending entries, so that the next start notices if some are missing."""
@@ -267,6 +288,8 @@ class DeliveryLog:
         if self._has_lost:
             self._has_lost = False
             self.entries.set_value(_LOSSES, _encode(self.losses))
+        if (expiries := self.early_expiry.take()) is not None:
+            self.entries.set_value(EARLY_EXPIRY, _encode(expiries))
         return self.entries.take()
 
     def _count_waiting(self, batches: list[bytes]) -> None:

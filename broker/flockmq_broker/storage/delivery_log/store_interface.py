@@ -15,6 +15,7 @@ from flockmq_broker.storage.delivery_log.entry import end_of
 
 if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.clock import StoredClock
+    from flockmq_broker.storage.delivery_log.early_expiry import Shutdown
     from flockmq_broker.storage.delivery_log.segments import SegmentFiles
 
 __all__ = ["LogChanges", "StoredLog"]
@@ -56,3 +57,5 @@ class StoredLog(NamedTuple):
     """Entries that follow the segments and are only in memory, because the disk is unwritable."""
     clock: StoredClock | None = None
     """The clock to continue with; None for the system clock."""
+    shutdown: Shutdown | None = None
+    """Set if this is the first process since a reboot."""

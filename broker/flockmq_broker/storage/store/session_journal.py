@@ -68,7 +68,9 @@ class SessionJournal:
         self.binding = False
         self.changes: list[Change] = []
         self.whole = False
-        self._serial = FIRST_SERIAL
+        self.on_expired: Callable[[str, int, int], None] = lambda *_: None
+        """Called with the session name and serial of an expired message, and by how many ms it is overdue."""
+        self.last_serial = FIRST_SERIAL
         self._front = FIRST_SERIAL
 
     def record(self, verb: str, *values: object) -> None:
@@ -84,8 +86,8 @@ class SessionJournal:
 
     def next_serial(self) -> int:
         """Return a serial above all others."""
-        self._serial += 1
-        return self._serial
+        self.last_serial += 1
+        return self.last_serial
 
     def next_front_serial(self) -> int:
         """Return a serial below all others."""
@@ -95,7 +97,7 @@ class SessionJournal:
     def reserve_serials(self, messages: Iterable[StoredMessage]) -> None:
         """Move the counters past the serials of restored messages."""
         for message in messages:
-            self._serial = max(self._serial, message.serial, message.sent)
+            self.last_serial = max(self.last_serial, message.serial, message.sent)
             self._front = min(self._front, message.serial)
 
     def take(

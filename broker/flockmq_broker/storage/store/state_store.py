@@ -45,6 +45,7 @@ from flockmq_broker.base.files.journal import Journal, sync_directory
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.events import MeshChanges
 from flockmq_broker.storage.delivery_log.clock import resume_clocks
+from flockmq_broker.storage.delivery_log.early_expiry import shutdown_of
 from flockmq_broker.storage.delivery_log.segments import LOG_BYTES_MAX, SegmentFiles
 from flockmq_broker.storage.delivery_log.store_interface import StoredLog
 from flockmq_broker.storage.store.database import Database
@@ -160,7 +161,8 @@ class Store:
             logger.error("%s; until that is fixed, nothing is acknowledged at QoS 1 and 2", error)
             restored, sessions = self._load_copy()
         self.sessions = iter(sessions)
-        self.log = self.log._replace(clock=resume_clocks(self.log.values, restored))
+        clock = resume_clocks(self.log.values, restored)
+        self.log = self.log._replace(clock=clock, shutdown=shutdown_of(restored))
         return restored
 
     @property

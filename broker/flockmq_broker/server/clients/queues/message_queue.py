@@ -14,7 +14,9 @@ from operator import itemgetter
 from flockmq_broker.server.clients.queues.queued_message import (
     EXPIRES_SHIFT,
     has_expired,
+    overdue_ms,
     restored_flags,
+    shift_expiry,
     stored_flags,
 )
 from flockmq_broker.server.limits import Limits
@@ -139,8 +141,24 @@ class MessageQueue:
     def drop_expired(self) -> bool:
         """Drop the messages that have expired, and return whether there were any."""
         before = len(self.messages)
-        self.keep(lambda message: not has_expired(message[0]))
+        self.keep(lambda message: not self.note_if_expired(message[0], message[3]))
         return len(self.messages) < before
+
+    def note_if_expired(self, flags: int, serial: int) -> bool:
+        """Return whether a message has expired. The caller must then drop it."""
+        if not has_expired(flags):
+            return False
+        if serial > FIRST_SERIAL and self._journal is not None:
+            self._journal.on_expired(self._client_id, serial, overdue_ms(flags))
+        return True
+
+    def postpone(self, last_serial: int, by_ms: int) -> None:
+        """Let the messages up to a serial expire later. Retained messages that were put back keep their time."""
+        for _ in range(len(self.messages)):
+            flags, topic_field, content, serial = self.messages.popleft()
+            if FIRST_SERIAL < serial <= last_serial:
+                flags = shift_expiry(flags, by_ms)
+            self.messages.append((flags, topic_field, content, serial))
 
     def drop_older_half(self) -> int:
         """Drop the older half of the queue, and return the number of dropped messages."""

@@ -19,11 +19,13 @@ WAS_RETAINED: Final = 0x20
 """Marks a message that was published as retained. Every PUBLISH has this bit, so earlier releases ignore it."""
 EXPIRES_SHIFT: Final = 8
 _KIND: Final = PUBLISH_FLAGS | HAS_PROPERTIES | WAS_RETAINED
+_BOOT_MS: Final = 1 << 42
+"""The monotonic time of the boot. It is 139 years, so that times from before the boot are positive, too."""
 
 
 def now_ms() -> int:
     """Return the monotonic time in milliseconds."""
-    return time.monotonic_ns() // 1_000_000
+    return time.monotonic_ns() // 1_000_000 + _BOOT_MS
 
 
 def expires_flags(properties: bytes) -> int:
@@ -41,6 +43,11 @@ def left_ms(flags: int) -> int:
 def has_expired(flags: int) -> bool:
     """Return whether a message has expired."""
     return 0 < flags >> EXPIRES_SHIFT <= now_ms()
+
+
+def overdue_ms(flags: int) -> int:
+    """Return the milliseconds since an expired message has expired."""
+    return now_ms() - (flags >> EXPIRES_SHIFT)
 
 
 def encode_queued(
@@ -81,12 +88,12 @@ def stored_flags(flags: int) -> int:
     """Convert flags for storage: the expiry time becomes wall time."""
     if flags < 1 << EXPIRES_SHIFT:  # fast path: most messages do not expire
         return flags
-    return _shift_expiry(flags, time.time_ns() // 1_000_000 - now_ms())
+    return shift_expiry(flags, time.time_ns() // 1_000_000 - now_ms())
 
 
 def restored_flags(flags: int) -> int:
     """Convert stored flags back to monotonic time. A message that expired while the device was off expires at once."""
-    return _shift_expiry(flags, now_ms() - time.time_ns() // 1_000_000)
+    return shift_expiry(flags, now_ms() - time.time_ns() // 1_000_000)
 
 
 def postpone_expiries(stored: StoredSession, step_ms: int) -> StoredSession:
@@ -96,10 +103,11 @@ def postpone_expiries(stored: StoredSession, step_ms: int) -> StoredSession:
     """
     if step_ms <= 0 or is_will(stored.client_id):  # the flags of a will hold its delay
         return stored
-    messages = [each._replace(flags=_shift_expiry(each.flags, step_ms)) for each in stored.messages]
+    messages = [each._replace(flags=shift_expiry(each.flags, step_ms)) for each in stored.messages]
     return stored._replace(messages=messages)
 
 
-def _shift_expiry(flags: int, by_ms: int) -> int:
+def shift_expiry(flags: int, by_ms: int) -> int:
+    """Return the flags with a later expiry time, if they have one."""
     expires_ms = flags >> EXPIRES_SHIFT
     return flags & _KIND | max(1, expires_ms + by_ms) << EXPIRES_SHIFT if expires_ms else flags

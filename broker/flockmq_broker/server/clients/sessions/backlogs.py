@@ -226,7 +226,10 @@ class Backlogs:
         subscriptions: dict[str, tuple[bytes, int, tuple[int, ...]]] = {}
         is_checked = session.access is not None and session.access.asks_plugins
         for entry in entries:
-            if entry.has_expired or _is_repeat(session, entry):
+            if _is_repeat(session, entry):
+                continue
+            if entry.has_expired:
+                self._log.early_expiry.on_entry_dropped(ReaderKind.CLIENT, session.client_id, entry)
                 continue
             if is_checked and not self.is_subscribed(session, entry.topic):
                 continue

@@ -155,6 +155,7 @@ class Router:
         )
         self.log = DeliveryLog(log)
         self.log.on_lost, self.log.device = self._count_lost, device
+        self.journal.on_expired = self.log.early_expiry.on_queued_dropped
         self.records = SessionRecords(self.log.entries)
         self.backlogs = Backlogs(self.log, ingress, self.trie.match, self.flush_session)
         self.writes.fill, self.writes.slowed_topics = self.backlogs.fill, self.log.pace.topics
@@ -322,10 +323,12 @@ class Router:
 
     def _count_lost(self, kind: ReaderKind, name: str, messages: int, cause: LossCause) -> None:
         """Count lost messages as a problem, unless their session has expired and was removed."""
-        if kind is ReaderKind.CLIENT and (name in self.sessions or not messages):
+        session = self.sessions.get(name)
+        is_problem = session is not None or not messages or cause is LossCause.CLOCK_AHEAD
+        if kind is ReaderKind.CLIENT and is_problem:
             self.counters.dropped_offline += messages
             self.counters.last_dropped_offline = name
-            tracker = self.sessions[name].tracker if messages else None
+            tracker = session.tracker if session is not None and messages else None
             if tracker is not None and cause is not LossCause.STAYED:
                 tracker.on_lost()
 
@@ -471,6 +474,7 @@ class Router:
         for stored_session in shared:  # after their members have been restored
             self.shares.restore(stored_session)
         self.backlogs.restore(self.sessions)
+        self.log.early_expiry.on_queues_restored(self.journal.last_serial)
 
     def _restore_session(self, stored: StoredSession) -> Session:
         session = Session(stored.client_id, self.limits, self.counters, self.journal)
@@ -505,6 +509,13 @@ class Router:
                 for change in session.changes()
             ),
         ]
+
+    def postpone_expiries(self, by_ms: int) -> None:
+        """Let the queued messages from before the last reboot expire later. `on_clock_set` must follow."""
+        last_serial = self.log.early_expiry.last_serial
+        self.shares.postpone_expiries(last_serial, by_ms)
+        for session in self.sessions.values():
+            session.queue.postpone(last_serial, by_ms)
 
     def on_clock_set(self) -> None:
         """Rewrite all stored wall-clock times, after the clock was set."""

@@ -55,7 +55,6 @@ from flockmq_broker.server.clients.queues.queued_message import (
     PUBLISH_FLAGS,
     WAS_RETAINED,
     encode_queued,
-    has_expired,
 )
 from flockmq_broker.server.clients.queues.replies import ReplyQueue
 from flockmq_broker.server.clients.sessions.output import SessionOutput
@@ -468,7 +467,7 @@ class Session:
                 self._replay.popleft()
                 continue
             self._replay.popleft()
-            if self._is_obsolete(flags, topic_field, payload):
+            if self._is_obsolete(flags, topic_field, payload, 0):
                 continue
             if flags & 0x06:
                 self._ready.append(self.window.send(flags, topic_field, payload))
@@ -488,7 +487,7 @@ class Session:
                     break
                 queue.remove(payload, serial)
                 continue
-            if self._is_obsolete(flags, topic_field, payload):
+            if self._is_obsolete(flags, topic_field, payload, serial):
                 queue.remove(payload, serial)
                 continue
             queue.remove(payload)
@@ -507,11 +506,10 @@ class Session:
             self._ready += self._qos0_queue.take(mqtt5=self.mqtt5)
         self._blocked = False
 
-    def _is_obsolete(self, flags: int, topic_field: bytes, content: bytes) -> bool:
+    def _is_obsolete(self, flags: int, topic_field: bytes, content: bytes, serial: int) -> bool:
         """Return whether a queued message has expired, or exceeds the client's current maximum packet size."""
-        return (flags > PUBLISH_FLAGS and has_expired(flags)) or not self.takes(
-            flags, topic_field, content
-        )
+        has_expired = flags > PUBLISH_FLAGS and self.queue.note_if_expired(flags, serial)
+        return has_expired or not self.takes(flags, topic_field, content)
 
     def _take_allowed_qos0(self, access: TopicAccess) -> None:
         """Move QoS 0 messages to the next write, up to the first that the plugins have not decided about."""

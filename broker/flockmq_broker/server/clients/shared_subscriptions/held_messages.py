@@ -6,7 +6,12 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from flockmq_broker.server.clients.queues.message_queue import DESCRIBED_AT_ONCE
-from flockmq_broker.server.clients.queues.queued_message import EXPIRES_SHIFT
+from flockmq_broker.server.clients.queues.queued_message import (
+    EXPIRES_SHIFT,
+    has_expired,
+    overdue_ms,
+    shift_expiry,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -68,6 +73,20 @@ class HeldMessages:
         if message.serial:
             self._journal.record("done", self._stored_as, message.serial)
         return True
+
+    def note_if_expired(self, message: SharedMessage) -> bool:
+        """Return whether a message has expired. The caller must then drop it."""
+        if not has_expired(message.flags):
+            return False
+        if message.serial:
+            self._journal.on_expired(self._stored_as[1:], message.serial, overdue_ms(message.flags))
+        return True
+
+    def postpone(self, last_serial: int, by_ms: int) -> None:
+        """Let the stored messages up to a serial expire later."""
+        for message in self.by_id.values():
+            if 0 < message.serial <= last_serial:
+                message.flags = shift_expiry(message.flags, by_ms)
 
     def start_storing(self) -> None:
         """Store the held messages, and all that follow."""

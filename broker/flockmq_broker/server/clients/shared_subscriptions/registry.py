@@ -374,6 +374,11 @@ class SharedSubscriptions:
         """Yield batches of journal changes for the stored messages that expire."""
         return chain.from_iterable([group.held.expiring() for group in self._groups.values()])
 
+    def postpone_expiries(self, last_serial: int, by_ms: int) -> None:
+        """Let the stored messages up to a journal serial expire later."""
+        for group in self._groups.values():
+            group.held.postpone(last_serial, by_ms)
+
     # The other devices.
 
     def start(self) -> None:

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mqtt.client_packets import QOS_MASK, RETAIN_AS_PUBLISHED
 from flockmq_broker.mqtt.packets import FLAG_RETAIN
-from flockmq_broker.server.clients.queues.queued_message import encode_queued, has_expired
+from flockmq_broker.server.clients.queues.queued_message import encode_queued
 from flockmq_broker.server.clients.queues.routed_message import with_properties
 from flockmq_broker.server.clients.shared_subscriptions.backlog import ReplicationQueue
 from flockmq_broker.server.clients.shared_subscriptions.members import (
@@ -287,7 +287,7 @@ class SharedSubscription:
 
     def drop_expired(self) -> None:
         """Drop the messages that have expired."""
-        self.drop([message for message in self.held.by_id.values() if has_expired(message.flags)])
+        self.drop(list(filter(self.held.note_if_expired, self.held.by_id.values())))
 
     def drop_oldest(self) -> None:
         """Drop the oldest message, since there are too many."""
@@ -331,7 +331,7 @@ class SharedSubscription:
                 or self.held.by_id.get(message_id) is not message  # done elsewhere
             ):
                 self._ready.popleft()
-            elif has_expired(message.flags):
+            elif self.held.note_if_expired(message):
                 self._ready.popleft()
                 self._finish(message)
             elif self._hand_to_next(message):
@@ -625,7 +625,7 @@ class SharedSubscription:
 
     def _check_refused(self, message: SharedMessage, now_s: float) -> bool:
         """Claim, keep or drop a refused message. Return False if topic-access plugins must answer first."""
-        if has_expired(message.flags):
+        if self.held.note_if_expired(message):
             self._forget(message.message_id)
             return True
         for session in self.sessions:
