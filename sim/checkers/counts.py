@@ -3,7 +3,7 @@
 The true number comes from the bodies of the bundles that the origin has stored, not from their headers.
 
 Exceptions:
-- The number may be off by the messages that the origin has sent and then forgotten in a crash.
+- The number may include the messages that the origin has sent and then forgotten in a crash.
 - An origin that has lost its disk begins a new count.
 """
 
@@ -85,7 +85,7 @@ class CountChecker(Checker):
                     for position, messages in self._published.get(stream, {}).items()
                     if any(after < position <= upto for after, upto in holes)
                 )
-                if abs(count.messages - true) > self._forgotten(origin):
+                if not 0 <= count.messages - true <= self._forgotten(origin):
                     text = (
                         f"{count.messages} messages of {origin} are called missing, and {true} are"
                     )

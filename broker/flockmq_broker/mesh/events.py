@@ -190,6 +190,8 @@ class Shortfall(NamedTuple):
     after: Position
     upto: Position
     messages: int
+    is_exact: bool = True
+    """False if `messages` is a lower bound."""
 
 
 class Forgotten(NamedTuple):

@@ -74,6 +74,8 @@ class GapSubscribers:
     def __init__(self, mesh: Mesh, router: Router, values: dict[str, bytes]) -> None:
         self._mesh, self._router = mesh, router
         self._gaps: dict[str, _AttributedGap] = {}
+        self._uncounted: set[str] = set()
+        """The gaps that were given up, and whose messages are counted with a later loss of their stream."""
         self.lost = MissedMessages(0, is_exact=True)
         """All messages that were given up since the start."""
         for key in [key for key in values if key.startswith(_PREFIX)]:
@@ -128,9 +130,16 @@ class GapSubscribers:
     def on_loss(self, loss: Loss) -> MissedMessages:
         """Add a loss to `lost`, and return it with its subscribers."""
         stream, count = (loss.origin, loss.lane), MessageCount(loss.messages, loss.is_exact)
-        gaps = [gap for gap in self._gaps.values() if gap.overlaps(stream, loss.after, loss.upto)]
+        gaps = [
+            gap
+            for key, gap in self._gaps.items()
+            if gap.overlaps(stream, loss.after, loss.upto)
+            or (gap.stream == stream and key in self._uncounted)
+        ]
         missed = _attributed(count, gaps)
+        self._uncounted.update(gap.key for gap in gaps)
         if loss.messages:
+            self._uncounted.difference_update(gap.key for gap in gaps)
             total = count.plus(MessageCount(self.lost.messages, self.lost.is_exact))
             self.lost = _attributed(total, [self.lost, missed])
         return missed
@@ -153,6 +162,7 @@ class GapSubscribers:
 
     def _forget(self, gap: _AttributedGap) -> None:
         del self._gaps[gap.key]
+        self._uncounted.discard(gap.key)
         self._router.log.entries.set_value(gap.key, None)
 
 

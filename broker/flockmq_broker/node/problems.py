@@ -134,8 +134,9 @@ class NodeProblems:
         """Report what the mesh has restored with too short a lifetime."""
         if correction.retained or correction.own:
             self.report(
-                "this machine booted with a clock that was ahead, which shortened the lifetime of stored messages: "
-                f"{correction.retained} retained, {correction.own} kept for neighbours"
+                f"the clock was {correction.ahead_ms / 1000:.0f} s ahead after the reboot, so stored messages may "
+                f"expire that much too early; retained values: {correction.retained}, "
+                f"messages that neighbours may still need: {correction.own}"
             )
 
     def report_closed_link(self, closed: CloseLink) -> None:

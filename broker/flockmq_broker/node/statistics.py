@@ -60,7 +60,7 @@ class MissedMessages(msgspec.Struct, frozen=True):
 
     def describe_count(self) -> str:
         """Return the number of messages as text."""
-        return f"{self.messages}" if self.is_exact else f"at least {self.messages}"
+        return f"{self.messages}" if self.is_exact else f"probably at least {self.messages}"
 
     def describe_subscribers(self) -> str:
         """Return a clause that names the first few subscribers."""
@@ -69,7 +69,11 @@ class MissedMessages(msgspec.Struct, frozen=True):
             names = f"{names} and others" if names else "clients that are not listed"
         elif others > 0:
             names += f" and {others} more"
-        return f"they may have been for {names}" if names else "no client or bridge is affected"
+        return (
+            f"they may have been for {names}"
+            if names
+            else "nobody was subscribed to them at QoS 1 or 2"
+        )
 
 
 @dataclass(frozen=True, slots=True)

@@ -69,7 +69,7 @@ def test_messages_of_a_dead_origin_are_counted_also_after_a_restart(before):
     assert missing(network) == {"a": (36, True)}
 
 
-def test_count_spans_restarts_of_the_origin():
+def test_count_across_restarts_of_the_origin_is_a_lower_bound():
     def publish():
         for size in (5, 6, 7):
             publish_bundles(network, size, 2)
@@ -79,7 +79,22 @@ def test_count_spans_restarts_of_the_origin():
 
     network = in_a_row(3)
     miss(network, publish)
-    assert missing(network) == {"a": (24, True)}
+    assert missing(network) == {"a": (24, False)}
+
+
+@pytest.mark.parametrize(("messages", "count"), [(8, 3), (5, 1), (2, 1)])
+def test_bundles_that_the_origin_forgot_hide_no_gap(messages, count):
+    def publish():
+        network.restart("a")
+        publish_bundles(network, messages)
+
+    network = in_a_row(3)
+    origin = network.devices["a"]
+    origin.crash, origin.crash_before_commit = CrashKind.KILLED, True
+    publish_bundles(network, 5)
+    network.run(5_000)
+    miss(network, publish)
+    assert missing(network) == {"a": (count, False)}
 
 
 @pytest.mark.parametrize("options", [{}, {"retained": True}, {"lifetime_ms": 1_000}], ids=str)
@@ -98,6 +113,18 @@ def test_notices_about_clients_do_not_count():
     network = in_a_row(3)
     miss(network, lambda: publish_bundles(network, 4, topics=(CLIENTS_TOPIC, "t")))
     assert missing(network) == {"a": (4, True)}
+
+
+def test_notice_whose_stamp_looks_like_that_of_a_will_is_delivered():
+    network = Network("ab", [("a", "b")])
+    network.run(120_000)
+    publish_bundles(network, 1)
+    network.set_wall_clock("a", skew_ms=-50_000, synchronised=True)
+    publish_bundles(network, *33 * [1_000])
+    for _ in range(3):
+        network.publish("a", CLIENTS_TOPIC, b"notice", qos=1)
+        network.run(100)
+    assert new_payloads(network, "b").count(b"notice") == 3
 
 
 def test_gap_without_published_messages_is_not_reported():

@@ -319,6 +319,6 @@ async def test_losses_past_the_retention_limit_are_reported_and_retained_values_
     render(msgspec.convert(report, DeviceReport), Console(file=shown, width=200))
     text = " ".join(shown.getvalue().split())
     assert "messages of a are missing" in text
-    assert f"at least {report['missing']['a']}" in text
+    assert f"{60 + 1 + news[0]} that no reachable device has" in text
     await a.stop()
     await b.stop()

@@ -142,7 +142,41 @@ async def test_status_names_the_client_and_the_remedy(tmp_path):
         (finding,) = own_problems(report, {})
         assert finding.why == "5 in all, most recently: c"
         assert "real-time clock" in finding.do
-        assert report.last_problem.endswith("1 retained, 6 kept for neighbours")
+        assert report.last_problem.startswith("the clock was 3600 s ahead")
+        assert report.last_problem.endswith("values: 1, messages that neighbours may still need: 6")
+
+
+async def test_step_after_everything_is_due_reports_nothing(tmp_path):
+    async with device_in(tmp_path) as device:
+        await device.leave_messages("queue")
+        await device.reboot(0)
+        await asyncio.sleep(LIFETIME_S)
+        await device.set_clock(-2)
+        assert not device.site["a"].statistics().last_problem
+
+
+@WAITING
+async def test_clock_that_is_first_set_back_too_far_shortens_no_lifetime(tmp_path, place):
+    async with device_in(tmp_path) as device:
+        await device.leave_messages(place)
+        await device.reboot(HOUR_S)
+        await device.set_clock(-HOUR_S)
+        await device.set_clock(-HOUR_S, while_stopped=True)
+        await device.set_clock()
+        assert await device.fetch() == LIVE
+
+
+@pytest.mark.parametrize("place", ["queue", "delivery log"])
+async def test_messages_that_are_dropped_while_the_session_moves_are_reported(tmp_path, place):
+    async with device_in(tmp_path) as device:
+        device.client = device.site.client(expiry_s=YEAR_S)
+        await device.leave_messages(place)
+        await device.reboot(HOUR_S)
+        await device.site.boot("b", wait_s=10)
+        assert await device.client.connect("b")
+        await asyncio.sleep(10)
+        await device.set_clock()
+        assert (device.client.got, device.lost()) == ([], {"c": len(LIVE)})
 
 
 @WAITING

@@ -8,7 +8,7 @@ import pytest
 from flockmq_agent.core.problems.own_problems import own_problems
 from flockmq_agent.core.reports.builder import node_report
 from flockmq_agent.core.reports.fields import DeviceReport
-from flockmq_broker.mesh.events import Gap
+from flockmq_broker.mesh.events import Gap, Loss
 from flockmq_broker.mesh.wire.bundle import lane_of
 from flockmq_broker.node.lanes import may_travel_on
 from flockmq_broker.node.missed_messages import NAMES_MAX, GapSubscribers
@@ -124,10 +124,23 @@ async def test_lists_are_bounded_and_name_bridges(site, monkeypatch):
     assert lists[0].subscribers[0] == "bridge 0"
 
 
+@pytest.mark.virtual_time
+async def test_loss_that_counts_several_gaps_names_the_subscribers_of_all(site):
+    await site.boot("a")
+    gaps = site["a"]._gaps
+    for name, after in (("early", 1), ("late", 5)):
+        client = await site.subscribed("a", name=name, address=LOCAL)
+        gaps.on_gap(Gap("c", 5, (1, after), (1, after + 2)))
+        await client.connect("a", clean=True)
+    gaps.on_loss(Loss("c", 5, (1, 1), (1, 3), 0, True))
+    gaps.on_loss(Loss("c", 5, (1, 5), (1, 7), 9, True))
+    assert gaps.lost == MissedMessages(9, True, ("client early", "client late"))
+
+
 @pytest.mark.parametrize(
     ("missed", "text"),
     [
-        (MissedMessages(1, True), "no client or bridge is affected"),
+        (MissedMessages(1, True), "nobody was subscribed to them at QoS 1 or 2"),
         (MissedMessages(1, True, tuple("abcdefg")), "for a, b, c, d, e and 2 more"),
         (MissedMessages(1, True, ("a",), has_more=True), "for a and others"),
         (MissedMessages(1, True, has_more=True), "for clients that are not listed"),
@@ -145,6 +158,7 @@ def test_description_of_subscribers(missed, text):
         ("flock/v1/farm/obstacle/+/+", "URGENT"),
         ("flock/v1/+/status/#", "CONTROL"),
         ("flock/v1/farm/sensor/barn/door", "NORMAL"),
+        ("flock/v1/farm/status/barn/other", "NORMAL"),
         ("local/#", ""),
         ("$SYS/#", ""),
     ],

@@ -8,7 +8,9 @@ Totals are comparable only if they count from the same position. All devices cou
 origin that has no tally for its stream, as after an upgrade, starts one with its next incarnation. Every other device
 without a tally adopts a neighbour's (`tally_exchange.py`).
 
-A hole without a shortfall is reported with the number of its bundles, as a lower bound.
+A shortfall is only a lower bound if the origin has restarted within the gap. This device may have counted bundles that
+the origin had sent and not stored, and these are in no neighbour's total. A hole without a shortfall is reported with
+the number of its bundles.
 """
 
 from __future__ import annotations
@@ -187,7 +189,9 @@ class Tallies:
             return
         messages = total.messages + later
         if tally is not None and tally.gap is not None and self.is_comparable(stream, total):
-            shortfall = Shortfall(*tally.gap, messages - tally.messages)
+            after, upto = tally.gap
+            is_exact = upto[0] == (total.since if after == START else after)[0]
+            shortfall = Shortfall(after, upto, messages - tally.messages, is_exact)
             if _is_plausible(shortfall):
                 self.add_shortfall(stream, shortfall)
         self._tallies[stream] = _Tally(total.since, position, messages)
@@ -203,7 +207,7 @@ class Tallies:
                 others.append(each)
             else:
                 after, upto = min(each.after, new.after), max(each.upto, new.upto)
-                new = Shortfall(after, upto, each.messages + new.messages)
+                new = Shortfall(after, upto, *_count_of(each).plus(_count_of(new)))
         self._replace(stream, sorted([*others, new])[-HOLES_MAX:])
         self._drop_closed(stream)
 
@@ -213,7 +217,8 @@ class Tallies:
         for at, each in enumerate(shortfalls):
             if each.after < position <= each.upto:
                 left = each._replace(messages=max(0, each.messages - messages))
-                still_open = [left] if self._holes.overlaps(stream, each.after, each.upto) else []
+                is_open = self._holes.overlaps(stream, each.after, each.upto)
+                still_open = [left] if is_open and _is_plausible(left) else []
                 self._replace(stream, [*shortfalls[:at], *still_open, *shortfalls[at + 1 :]])
                 return
         tally = self._tallies.get(stream)
@@ -223,8 +228,7 @@ class Tallies:
 
     def give_up(self, stream: Stream, after: Position, upto: Position) -> Loss:
         """Return the loss for a hole that was just removed. A shortfall counts with the last of its holes."""
-        count = self._uncounted(stream, [(after, upto)])
-        count = count.plus(MessageCount(self._drop_closed(stream)))
+        count = self._uncounted(stream, [(after, upto)]).plus(self._drop_closed(stream))
         tally = self._tallies.get(stream)
         if tally is not None and tally.gap is not None and tally.gap[0] < upto:
             del self._tallies[stream]  # a comparison would count these messages again
@@ -235,10 +239,9 @@ class Tallies:
         counts: dict[str, MessageCount] = {}
         for stream in sorted(self._holes.by_stream):
             count = self._uncounted(stream, self._holes.spans(stream))
-            counted = sum([each.messages for each in self._shortfalls.get(stream, ())])
-            counts[stream[0]] = counts.get(stream[0], MessageCount()).plus(
-                MessageCount(count.messages + counted, count.is_exact)
-            )
+            for each in self._shortfalls.get(stream, ()):
+                count = count.plus(_count_of(each))
+            counts[stream[0]] = counts.get(stream[0], MessageCount()).plus(count)
         return {origin: count for origin, count in counts.items() if count.messages}
 
     def _uncounted(self, stream: Stream, holes: list[Span]) -> MessageCount:
@@ -250,18 +253,18 @@ class Tallies:
             bundles += sum([bundles_between(*span) for span in gaps_between(inside, after, upto)])
         return MessageCount(bundles, is_exact=not bundles)
 
-    def _drop_closed(self, stream: Stream) -> int:
+    def _drop_closed(self, stream: Stream) -> MessageCount:
         """Remove the shortfalls of a stream that have no hole left, and return their messages."""
-        still_open, messages = [], 0
+        still_open, count = [], MessageCount()
         shortfalls = self._shortfalls.get(stream, [])
         for each in shortfalls:
             if self._holes.overlaps(stream, each.after, each.upto):
                 still_open.append(each)
             else:
-                messages += each.messages
+                count = count.plus(_count_of(each))
         if len(still_open) < len(shortfalls):
             self._replace(stream, still_open)
-        return messages
+        return count
 
     def _replace(self, stream: Stream, shortfalls: list[Shortfall]) -> None:
         self._shortfalls[stream] = shortfalls
@@ -287,8 +290,12 @@ class Tallies:
             changes.shortfalls = {stream: self._shortfalls.get(stream, []) for stream in streams}
 
 
+def _count_of(shortfall: Shortfall) -> MessageCount:
+    return MessageCount(shortfall.messages, shortfall.is_exact)
+
+
 def _is_plausible(shortfall: Shortfall) -> bool:
-    """Return whether a range can hold this many messages. The bundles of earlier incarnations cannot be counted."""
-    after, upto, messages = shortfall
+    """Return whether a range can hold this many messages. A lower bound of 0 would hide the gap."""
+    after, upto, messages, is_exact = shortfall
     fits = after[0] != upto[0] or messages <= bundles_between(after, upto) * BUNDLE_MESSAGES_MAX
-    return fits and messages >= 0
+    return fits and messages >= (0 if is_exact else 1)

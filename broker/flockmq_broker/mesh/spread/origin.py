@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.clock import LOGICAL_BITS, is_will
 from flockmq_broker.mesh.limits import (
     BUNDLE_BYTES_MAX,
     BUNDLE_MESSAGES_MAX,
@@ -186,7 +186,8 @@ class BundleBuilder:
             return
         bundle = self.open.get(lane)
         lifetime_ms = message.lifetime_ms
-        is_counted = message.topic != CLIENTS_TOPIC or not lane & KEPT
+        # After the clock was set back, a notice's stamp may look like a will's. Under a marked header it would be one.
+        is_counted = message.topic != CLIENTS_TOPIC or not lane & KEPT or is_will(message.clock)
         alone = message.flags & FLAG_RETAINED != 0 and (
             message.clock > self._clock.last
             or (self._authenticator is not None and self._authenticator.requires_signature(lane))

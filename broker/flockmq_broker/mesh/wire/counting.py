@@ -26,7 +26,7 @@ def uncounted_stamp(clock: int) -> int:
 
 
 def counted_stamp(clock: int) -> int:
-    """Return `clock`, or the stamp before it if a bundle with `clock` would not count."""
+    """Return `clock`, or the stamp before it if it has the mark. The last piece of a large message must count."""
     return clock - 1 if clock & LARGE_MARK == LARGE_MARK else clock
 
 

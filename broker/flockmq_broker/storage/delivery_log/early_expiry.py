@@ -3,9 +3,10 @@
 The time for which a machine was off is known only from its wall clock. If that clock is ahead, messages from before the
 reboot seem older than they are. The error shows only when the clock is set back.
 
-So each such message that is dropped as expired is counted, under the clock offset (wall time minus time since boot)
-that it needed in order to expire. If the clock is later set to a lower offset, the message is reported as lost. The
-counts are stored until the next reboot, since the clock may be set while no process runs.
+So each such message that is dropped as expired is counted, together with how far it was overdue. A message that was ten
+minutes overdue is reported as lost if the clock is later set back by more than ten minutes. To make the counts
+independent of steps in between, they are kept by clock offset (wall time minus time since boot): here, the offset at
+the drop minus ten minutes. They are stored until the next reboot, since the clock may be set while no process runs.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ _OTHERS: Final = "(others)"
 
 Reader = tuple[ReaderKind, str]
 Counts = dict[int, int]
-"""Numbers of messages, by the clock offset below which they have expired early."""
+"""Numbers of messages, by a time in milliseconds."""
 
 
 class Shutdown(NamedTuple):
@@ -75,25 +76,31 @@ class StoredExpiries(msgspec.Struct, array_like=True):
     offset_min_ms: int
     """The offset at which no time has passed during the reboot. A lower one shows that the clock was ahead before the
     reboot, too, or that it is wrong now."""
+    first_offset_ms: int
+    """The offset at the first start after the reboot."""
     offset_ms: int
     """The offset on which the expiry times in the sessions' queues are based."""
     last_serial: int | None = None
     """None until the queues are restored."""
     rounding_ms: int = CLOCK_STEP_MS
     dropped: dict[Reader, Counts] = {}
+    """The dropped messages, by the offset below which they were not due."""
     retained: Counts = {}
     own: Counts = {}
+    """As in `Shutdown`."""
 
 
 class Correction(NamedTuple):
     """What a step of the clock means for the messages from before the last reboot."""
 
     ahead_ms: int
+    """How far the clock was ahead at the first start after the reboot."""
+    postponed_ms: int
     """How much longer the queued messages from before the reboot have to live."""
     lost: dict[Reader, int]
     retained: int
     own: int
-    """How many retained values, and messages that are kept for neighbours, have expired early or will."""
+    """How many retained values, and messages that are kept for neighbours, are not due but may expire early."""
 
 
 class EarlyExpiry:
@@ -110,26 +117,29 @@ class EarlyExpiry:
     ) -> None:
         self._entries, self._is_changed = entries, False
         clock = self._clock = entries.clock
-        self.has_losses = False
-        """Whether `correct` is due without a step: an entry that was read before the last step was dropped after it."""
-        self._state = stored or StoredExpiries(clock.offset_ms, clock.offset_ms, last_serial=0)
+        self.needs_correction = False
+        """True if an entry that was read before the last step was dropped after it, so that `correct` is due."""
+        offset_ms = clock.offset_ms
+        self._state = stored or StoredExpiries(offset_ms, offset_ms, offset_ms, last_serial=0)
         if shutdown is not None:
             offset_min_ms = self._offset_at(shutdown.last_ms) - CLOCK_STEP_MS
-            state = self._state = StoredExpiries(offset_min_ms, clock.offset_ms)
+            state = self._state = StoredExpiries(offset_min_ms, offset_ms, offset_ms)
             for counts, held in ((state.retained, shutdown.retained), (state.own, shutdown.own)):
                 for expires_ms, messages in held.items():
                     if expires_ms > shutdown.last_ms:
-                        offset_ms = min(self._offset_at(expires_ms), clock.offset_ms)
-                        self._count(counts, offset_ms, messages)
+                        self._count(counts, expires_ms, messages)
 
     def on_queues_restored(self, last_serial: int) -> None:
-        """Note the highest journal serial of the restored messages. Their expiry times now follow the system clock."""
-        state, offset_ms = self._state, self._clock.offset_ms + self._clock.stored.step_ms
+        """Note the highest journal serial of the restored messages.
+
+        If the clock was set back while no process ran, restoring them has already postponed their expiry by that step.
+        """
+        state, step_ms = self._state, self._clock.stored.step_ms
         if state.last_serial is None or last_serial < state.last_serial:
             state.last_serial = last_serial
             self._mark_changed()
-        if offset_ms < state.offset_ms - CLOCK_STEP_MS:
-            state.offset_ms = offset_ms
+        if step_ms < -CLOCK_STEP_MS:
+            state.offset_ms += step_ms
             self._mark_changed()
 
     @property
@@ -146,21 +156,25 @@ class EarlyExpiry:
         """Count a log entry that a reader has found expired."""
         if entry.expired_ms and entry.position < self._clock.first:
             self._on_dropped((kind, name), self._offset_at(entry.expired_ms))
+            entry.expired_ms = 0  # a bridge goes through its entries again after a reconnect
 
     def correct(self) -> Correction | None:
         """Return and forget what the clock now shows to have expired early; None if its time is implausible."""
-        state, offset_ms, self.has_losses = self._state, self._clock.offset_ms, False
+        state, offset_ms, self.needs_correction = self._state, self._clock.offset_ms, False
         if offset_ms < state.offset_min_ms:
             return None
-        ahead_ms = max(0, state.offset_ms - offset_ms)
-        state.offset_ms -= ahead_ms
+        ahead_ms = max(0, state.first_offset_ms - offset_ms)
+        postponed_ms = max(0, state.offset_ms - offset_ms)
+        state.offset_ms -= postponed_ms
         lost = {reader: _take_above(counts, offset_ms) for reader, counts in state.dropped.items()}
         self._mark_changed()
+        now_ms, was_ahead = self._clock.now_ms(), ahead_ms > CLOCK_STEP_MS
         return Correction(
             ahead_ms,
+            postponed_ms,
             {reader: messages for reader, messages in lost.items() if messages},
-            _take_above(state.retained, offset_ms),
-            _take_above(state.own, offset_ms),
+            _take_above(state.retained, now_ms) if was_ahead else 0,
+            _take_above(state.own, now_ms) if was_ahead else 0,
         )
 
     def take(self) -> StoredExpiries | None:
@@ -183,14 +197,14 @@ class EarlyExpiry:
         if reader not in dropped and len(dropped) >= READERS_MAX:
             reader = kind, _OTHERS
         self._count(dropped.setdefault(reader, {}), offset_ms, 1)
-        self.has_losses |= offset_ms > self._clock.offset_ms
+        self.needs_correction |= offset_ms > self._clock.offset_ms
 
-    def _count(self, counts: Counts, offset_ms: int, messages: int) -> None:
+    def _count(self, counts: Counts, time_ms: int, messages: int) -> None:
         self._mark_changed()
         state = self._state
-        offset_ms -= offset_ms % state.rounding_ms
-        is_new = offset_ms not in counts
-        counts[offset_ms] = counts.get(offset_ms, 0) + messages
+        time_ms -= time_ms % state.rounding_ms
+        is_new = time_ms not in counts
+        counts[time_ms] = counts.get(time_ms, 0) + messages
         tables = [state.retained, state.own, *state.dropped.values()] if is_new else []
         while sum(map(len, tables)) > COUNTS_MAX:
             state.rounding_ms *= 2
@@ -201,10 +215,10 @@ class EarlyExpiry:
 def _round_down(counts: Counts, rounding_ms: int) -> None:
     before = dict(counts)
     counts.clear()
-    for offset_ms, messages in before.items():
-        rounded_ms = offset_ms - offset_ms % rounding_ms
+    for time_ms, messages in before.items():
+        rounded_ms = time_ms - time_ms % rounding_ms
         counts[rounded_ms] = counts.get(rounded_ms, 0) + messages
 
 
-def _take_above(counts: Counts, offset_ms: int) -> int:
-    return sum([counts.pop(each) for each in list(counts) if each > offset_ms])
+def _take_above(counts: Counts, time_ms: int) -> int:
+    return sum([counts.pop(each) for each in list(counts) if each > time_ms])

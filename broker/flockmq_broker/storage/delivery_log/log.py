@@ -266,7 +266,7 @@ class DeliveryLog:
             entries.set_value(CLOCK, _encode(clock.stored))
             self._correct_expiries()
             self.on_clock_set()
-        elif self.early_expiry.has_losses:
+        elif self.early_expiry.needs_correction:
             self._correct_expiries()
 
     def _correct_expiries(self) -> None:

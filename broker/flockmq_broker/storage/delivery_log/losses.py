@@ -45,7 +45,7 @@ class LossCause(StrEnum):
     TOO_MANY_FILTERS = "there were too many subscriptions, and it had not returned to its own"
     NO_RIGHTS = "its user was removed, or its certificate revoked"
     EXPIRED = "it stayed away until its session expired"
-    CLOCK_AHEAD = "they expired early, since the machine booted with a clock that was ahead"
+    CLOCK_AHEAD = "they may have expired early, since the clock was ahead after a reboot"
     PAST_LEFT = "it left before it had all past messages that it had asked for"
     PAST_GONE = "it read past messages so slowly that some were no longer kept"
     NOT_IN_COPY = "its session came from another device, which may not have had all of them"

@@ -19,13 +19,13 @@ WAS_RETAINED: Final = 0x20
 """Marks a message that was published as retained. Every PUBLISH has this bit, so earlier releases ignore it."""
 EXPIRES_SHIFT: Final = 8
 _KIND: Final = PUBLISH_FLAGS | HAS_PROPERTIES | WAS_RETAINED
-_BOOT_MS: Final = 1 << 42
-"""The monotonic time of the boot. It is 139 years, so that times from before the boot are positive, too."""
+_BIAS_MS: Final = 1 << 42
+"""139 years. They are added to the monotonic time, so that expiry times from before the boot are positive, too."""
 
 
 def now_ms() -> int:
     """Return the monotonic time in milliseconds."""
-    return time.monotonic_ns() // 1_000_000 + _BOOT_MS
+    return time.monotonic_ns() // 1_000_000 + _BIAS_MS
 
 
 def expires_flags(properties: bytes) -> int:

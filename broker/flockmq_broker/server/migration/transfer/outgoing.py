@@ -115,6 +115,9 @@ class SessionTransfer:
             self._unread -= len(entries)
             for entry in () if isinstance(self._source, SessionReplica) else entries:
                 entry.clock *= bool(entry.origin)  # clear the packet id of an earlier migration
+                if entry.has_expired and self._visit is not None:  # the destination drops it
+                    reader = self._reader
+                    self._host.log.early_expiry.on_entry_dropped(reader.kind, reader.name, entry)
         else:
             entries = []
         is_last = not self._head and (self._position >= self._end or self._unread <= 0)
@@ -167,6 +170,8 @@ class SessionTransfer:
         session, tracker, name = held.session, held.tracker, held.name
         self._host.router.pause(session)
         self._revision = held.revision
+        if self._visit is not None:
+            session.queue.drop_expired()  # here they are counted, in case the clock is ahead
         tracker.note_filled()
         self._head.extend(backlog_head(held))
         released = [packet_id for packet_id, each in session.window.unfinished() if each is None]
