@@ -228,6 +228,21 @@ async def test_messages_of_a_bridge_are_reported(tmp_path):
         assert device.lost() == {"cloud (keep)": len(LIVE)}
 
 
+async def test_many_retained_values_do_not_blur_the_count_of_a_client(tmp_path):
+    async with device_in(tmp_path) as device:
+        await device.leave_messages("queue")
+        for hours in range(2, 3_002):
+            properties = with_expiry(hours * HOUR_S)
+            device.site["a"].publish_nowait(
+                f"r/{hours}", b"x", qos=1, retained=True, properties=properties
+            )
+        await asyncio.sleep(1)
+        await device.reboot(HOUR_S)
+        await device.fetch()
+        await device.set_clock()
+        assert device.lost() == {"c": len(LIVE)}
+
+
 @pytest.mark.interpreted
 async def test_counts_beyond_the_limit_name_no_message_that_was_due(tmp_path, monkeypatch):
     monkeypatch.setattr(early_expiry, "COUNTS_MAX", 30)

@@ -38,6 +38,8 @@ NAME_CHARACTERS_MAX: Final = 200
 COUNTS_MAX: Final = 2_048
 """Counts that are kept, which take 20 KB in each commit that changes them. Beyond this limit, offsets are rounded down
 more coarsely, so that messages which were almost due are not reported."""
+SUMMARY_COUNTS_MAX: Final = 128
+"""The same limit for the expiry times of retained values, and for those of own messages."""
 _OTHERS: Final = "(others)"
 
 Reader = tuple[ReaderKind, str]
@@ -124,10 +126,9 @@ class EarlyExpiry:
         if shutdown is not None:
             offset_min_ms = self._offset_at(shutdown.last_ms) - CLOCK_STEP_MS
             state = self._state = StoredExpiries(offset_min_ms, offset_ms, offset_ms)
-            for counts, held in ((state.retained, shutdown.retained), (state.own, shutdown.own)):
-                for expires_ms, messages in held.items():
-                    if expires_ms > shutdown.last_ms:
-                        self._count(counts, expires_ms, messages)
+            state.retained = _summary(shutdown.retained, shutdown.last_ms)
+            state.own = _summary(shutdown.own, shutdown.last_ms)
+            self._mark_changed()
 
     def on_queues_restored(self, last_serial: int) -> None:
         """Note the highest journal serial of the restored messages.
@@ -196,20 +197,29 @@ class EarlyExpiry:
         reader = kind, name[:NAME_CHARACTERS_MAX]
         if reader not in dropped and len(dropped) >= READERS_MAX:
             reader = kind, _OTHERS
-        self._count(dropped.setdefault(reader, {}), offset_ms, 1)
         self.needs_correction |= offset_ms > self._clock.offset_ms
-
-    def _count(self, counts: Counts, time_ms: int, messages: int) -> None:
         self._mark_changed()
+        counts = dropped.setdefault(reader, {})
+        offset_ms -= offset_ms % self._state.rounding_ms
+        counts[offset_ms] = counts.get(offset_ms, 0) + 1
+        if counts[offset_ms] == 1:
+            self._limit_counts()
+
+    def _limit_counts(self) -> None:
         state = self._state
-        time_ms -= time_ms % state.rounding_ms
-        is_new = time_ms not in counts
-        counts[time_ms] = counts.get(time_ms, 0) + messages
-        tables = [state.retained, state.own, *state.dropped.values()] if is_new else []
-        while sum(map(len, tables)) > COUNTS_MAX:
+        while sum(map(len, state.dropped.values())) > COUNTS_MAX:
             state.rounding_ms *= 2
-            for table in tables:
-                _round_down(table, state.rounding_ms)
+            for counts in state.dropped.values():
+                _round_down(counts, state.rounding_ms)
+
+
+def _summary(by_expiry: Counter[int], after_ms: int) -> Counts:
+    """Return the counts after a time, rounded so that they are few."""
+    counts, rounding_ms = {at: count for at, count in by_expiry.items() if at > after_ms}, 1
+    while len(counts) > SUMMARY_COUNTS_MAX:
+        rounding_ms *= 4
+        _round_down(counts, rounding_ms)
+    return counts
 
 
 def _round_down(counts: Counts, rounding_ms: int) -> None:
