@@ -11,23 +11,21 @@ the drop minus ten minutes. They are stored until the next reboot, since the clo
 
 from __future__ import annotations
 
-from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.limits import CLOCK_STEP_MS
-from flockmq_broker.mesh.wire.bundle import InvalidBundleError, decode_header
-from flockmq_broker.mesh.wire.counting import counted_messages
 from flockmq_broker.storage.delivery_log.losses import ReaderKind
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.events import RestoredState
+    from collections import Counter
+
     from flockmq_broker.storage.delivery_log.entries import LogEntries
     from flockmq_broker.storage.delivery_log.entry import LogEntry
+    from flockmq_broker.storage.delivery_log.shutdown import Shutdown
 
-__all__ = ["EARLY_EXPIRY", "Correction", "EarlyExpiry", "Shutdown", "StoredExpiries", "shutdown_of"]
+__all__ = ["EARLY_EXPIRY", "Correction", "EarlyExpiry", "StoredExpiries"]
 
 EARLY_EXPIRY: Final = "early expiry"
 """The name of the `StoredExpiries` among the log's values."""
@@ -45,31 +43,6 @@ _OTHERS: Final = "(others)"
 Reader = tuple[ReaderKind, str]
 Counts = dict[int, int]
 """Numbers of messages, by a time in milliseconds."""
-
-
-class Shutdown(NamedTuple):
-    """What the mesh had stored before a reboot. All times are wall times."""
-
-    last_ms: int
-    retained: Counter[int]
-    own: Counter[int]
-    """The numbers of retained values, and of own messages that are kept for neighbours, by expiry time."""
-
-
-def shutdown_of(mesh: RestoredState) -> Shutdown | None:
-    """Return the stored times of the mesh; None unless the machine has rebooted since they were stored."""
-    if not mesh.rebooted or not mesh.clock_bound:
-        return None
-    own: Counter[int] = Counter()
-    for bundle in {(each.lane, each.position): each for each in mesh.own}.values():
-        try:
-            header = decode_header(bundle.head)
-        except InvalidBundleError:  # the mesh reports it
-            continue
-        if header.lifetime_ms:
-            own[wall_ms_of(header.clock) + header.lifetime_ms] += counted_messages(header)
-    retained = Counter(map(wall_ms_of, mesh.retained_expiries.values()))
-    return Shutdown(wall_ms_of(mesh.clock_bound), retained, own)
 
 
 class StoredExpiries(msgspec.Struct, array_like=True):

@@ -15,8 +15,8 @@ from flockmq_broker.storage.delivery_log.entry import end_of
 
 if TYPE_CHECKING:
     from flockmq_broker.storage.delivery_log.clock import StoredClock
-    from flockmq_broker.storage.delivery_log.early_expiry import Shutdown
     from flockmq_broker.storage.delivery_log.segments import SegmentFiles
+    from flockmq_broker.storage.delivery_log.shutdown import Shutdown
 
 __all__ = ["LogChanges", "StoredLog"]
 

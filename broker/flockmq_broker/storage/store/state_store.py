@@ -45,8 +45,8 @@ from flockmq_broker.base.files.journal import Journal, sync_directory
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.events import MeshChanges
 from flockmq_broker.storage.delivery_log.clock import resume_clocks
-from flockmq_broker.storage.delivery_log.early_expiry import shutdown_of
 from flockmq_broker.storage.delivery_log.segments import LOG_BYTES_MAX, SegmentFiles
+from flockmq_broker.storage.delivery_log.shutdown import shutdown_of
 from flockmq_broker.storage.delivery_log.store_interface import StoredLog
 from flockmq_broker.storage.store.database import Database
 from flockmq_broker.storage.store.folder_lock import lock_folder
