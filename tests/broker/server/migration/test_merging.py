@@ -467,3 +467,26 @@ async def test_client_that_claims_its_session_after_an_upgrade_waits_for_the_mer
     assert await client.connect("a")
     await asyncio.sleep(3)
     assert sorted(client.got) == [*numbers(0, 3), b"new"]
+
+
+async def test_resent_qos2_message_is_published_again_if_its_first_device_could_not_store_it(site):
+    await site.boot("ab")
+    watcher = await site.subscribed("a", 2, name="w", address="127.0.0.1")
+    await watcher.leave()
+    client, field = await site.subscribed("a", 1, "u"), packets.string_field("t")
+    site["a"]._commits._store.unusable = "the disk is full"
+    client.send(packets.publish_frame(4, field, b"x", 1))
+    await asyncio.sleep(0.1)
+    await client.leave()
+    assert await client.connect("b")
+    client.send(packets.publish_frame(4 | packets.FLAG_DUP, field, b"x", 1))
+    await asyncio.sleep(0.1)
+    assert client.answers.count(packets.PUBREC) == 1
+    await site.kill("a")
+    site.cut("a")
+    await site.boot("a")
+    await site.publish("a", [b"ends the stream of the last boot"], "v")
+    await site.heal()
+    assert await watcher.connect("a")
+    await asyncio.sleep(1)
+    assert watcher.got == [b"x"]

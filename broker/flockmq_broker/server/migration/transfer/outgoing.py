@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.server.clients.queues.queued_message import has_expired
 from flockmq_broker.server.clients.sessions.migration_interface import is_transferable
 from flockmq_broker.server.migration.backlog_head import HeadMessage, backlog_head
@@ -100,7 +101,21 @@ class SessionTransfer:
         if (history := state.history) is not None:
             state.holes = [each for each in self._host.holes() if history.lacks(each)]
         state.unsure = state.unsure | self._host.compared.lacking(request.compared)
-        return CutResponse(state, self._host.vector(), bytes(self._seen), self._values)
+        response = CutResponse(state, self._host.vector(), bytes(self._seen), self._values)
+        if state.incoming and isinstance(source, OwnedSession):
+            await self._store_incoming(state)
+        return response
+
+    async def _store_incoming(self, state: SessionState) -> None:
+        """Store the QoS 2 messages that the client has not released, or else leave their packet ids out of the state.
+
+        The destination acknowledges a resent message with such an id, and does not publish it again.
+        """
+        try:
+            await self._host.saved()
+        except StoreFailed:
+            state.incoming = []
+        self._check(is_cut=True)
 
     async def read(self) -> BacklogPage:
         """Return the next page of the backlog."""
