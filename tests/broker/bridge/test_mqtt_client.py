@@ -48,6 +48,14 @@ async def test_silent_broker_counts_as_lost_unless_this_device_was_suspended(was
     assert transport.aborted is not was_suspended
 
 
+async def test_abandoned_connection_pings_no_more_even_if_its_loss_is_never_reported():
+    client = Client(b"", handler=None)
+    client._transport = Transport()
+    client._keep_alive()
+    client.abandon()
+    assert client._ping.cancelled()
+
+
 class IgnoreAll:
     """Ignores what the broker sends."""
 

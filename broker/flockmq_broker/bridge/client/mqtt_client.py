@@ -311,6 +311,12 @@ class Client(PacketConnection):
         self.failure = self.failure or str(error)
         super().fail(error)
 
+    def abandon(self) -> None:
+        """Close a connection that is no longer wanted. If its setup was cancelled, uvloop skips `connection_lost`."""
+        if self._ping is not None:
+            self._ping.cancel()
+        super().abandon()
+
     def _keep_alive(self) -> None:
         now_s, unsent_bytes = self._loop.time(), self._all_unsent_bytes()
         was_suspended = now_s - self._ping_due_s > SUSPENDED_S
