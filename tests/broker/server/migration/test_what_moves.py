@@ -225,6 +225,27 @@ async def test_refused_client_that_returns_to_any_device_cancels_its_will(site, 
 
 
 @pytest.mark.interpreted
+async def test_will_stays_due_if_its_device_first_hears_of_the_moved_sessions_replica(site):
+    site.edges = [("a", "c"), ("b", "c")]
+    await site.boot("abc", wait_s=4)
+    watcher = await site.subscribed("a", name="watcher")
+    client = site.client(expiry_s=1000, will=("t", b"will", 1, False), will_delay_s=20)
+    await client.connect("a")
+    client.close()
+    end_delay = site.delay("c", "b")
+    await site.publish("c", [b"slows the migration"], "u")
+    with pytest.raises(Refusal):
+        await client.connect("b")
+    hear_owner = site.delay("b", "a")
+    end_delay()
+    await asyncio.sleep(5)
+    assert site.holders() == ["b"]
+    hear_owner()
+    await asyncio.sleep(60)
+    assert watcher.got == [b"will"]
+
+
+@pytest.mark.interpreted
 async def test_unclaimed_session_that_has_moved_without_its_client_is_absorbed(site):
     await site.boot("abc")
     client = site.client()

@@ -191,7 +191,7 @@ class ConflictResolver:
     def _give_up(self, held: OwnedSession, rival: Source | None) -> None:
         name, session, host = held.name, held.session, self._host
         logger.info("the session of %s has moved or ended", session.client_id)
-        keeps_will = rival is not None and rival.row.awaits_client
+        keeps_will = _may_await_client(rival)
         if rival is None or rival.row.has is not RowKind.END:
             if not keeps_will:
                 host.router.wills.session_moved(session.client_id, was_half_open=False)
@@ -228,7 +228,7 @@ class ConflictResolver:
 
     def _on_abandoned(self, held: OwnedSession) -> None:
         """Handle the end of a contested connection. The session may have got more since it was absorbed."""
-        keeps_will = (rival := self.rival(held)) is not None and rival.row.awaits_client
+        keeps_will = _may_await_client(self.rival(held))
         if not keeps_will and (held.is_absorbed or held.migrated_as is not None):
             self._host.router.wills.session_moved(held.session.client_id, was_half_open=True)
         held.absorbed_revision = None
@@ -239,3 +239,8 @@ class ConflictResolver:
         held.absorbed_revision = held.migrated_as = None
         self._owner.claim(held)
         self._merger.merge(held, self._merger.others(held))
+
+
+def _may_await_client(rival: Source | None) -> bool:
+    """Return whether a session may have moved without its client. The row of its replica does not tell."""
+    return rival is not None and (rival.row.awaits_client or rival.row.has is RowKind.COPY)
