@@ -37,7 +37,7 @@ COUNTS_MAX: Final = 2_048
 """Counts that are kept, which take 20 KB in each commit that changes them. Beyond this limit, offsets are rounded down
 more coarsely, so that messages which were almost due are not reported."""
 SUMMARY_COUNTS_MAX: Final = 128
-"""The same limit for the expiry times of retained values, and for those of own messages."""
+"""Distinct expiry times that are kept for retained values, and for own messages. Beyond this limit they are rounded."""
 _OTHERS: Final = "(others)"
 
 Reader = tuple[ReaderKind, str]
