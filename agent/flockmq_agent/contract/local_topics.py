@@ -8,6 +8,7 @@ __all__ = [
     "LABELS_TOPIC",
     "LABEL_TOPIC",
     "NODE_TOPIC",
+    "RELEASE_TOPIC",
     "REMOVED_TOPIC",
     "REMOVE_TOPIC",
     "SCAN_TOPIC",
@@ -30,6 +31,8 @@ SCAN_TOPIC: Final = "local/flockmq/scan/"
 """Prefix of the topics on which programs publish their scans, each under its own name."""
 FLOOR_TOPIC: Final = "local/flockmq/floor/"
 """Prefix of the topics with each frame's objects and zones. They are built only while a client subscribes."""
+RELEASE_TOPIC: Final = "local/flockmq/release"
+"""Request topic: any message makes the device forget its lost objects, and ends the hold of its commands."""
 VERSIONS_TOPIC: Final = "local/flockmq/versions"
 """The model versions that the device has accepted. Built only for a client that subscribes to exactly this topic."""
 SETTINGS_TOPIC: Final = "local/flockmq/settings"

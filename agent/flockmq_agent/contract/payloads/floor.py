@@ -93,6 +93,8 @@ class Track(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """Time from the last detection to the scan that the report describes."""
     obstacle: Id | None = None
     """The id in the observer's obstacle events."""
+    detected_at: Point | None = None
+    """Where the last detection was, if `position`, moved back along `velocity` by `age_ms`, is not near that place."""
 
     def __post_init__(self) -> None:
         """Reject a covariance that cannot be inverted."""
@@ -109,6 +111,9 @@ class Coverage(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """Areas within the outline that the observer does not see."""
     kinds: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
     """The kinds that the observer detects; empty: all."""
+    is_nominal: bool = False
+    """Whether the outline follows from a range alone. It knows nothing of what blocks the view, so the observer's
+    silence is no testimony against another observer."""
 
     def __post_init__(self) -> None:
         """Reject blind spots that would cost readers too much time."""

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import json
 import math
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 from msgspec import Meta
 
 from flockmq_agent.contract.payloads.command import TOPIC_CHARACTERS_MAX
+from flockmq_agent.contract.payloads.floor import KINDS_MAX, Kind
 from flockmq_agent.core.config.tables.types import ID_WORDS, ConfigTable
 from flockmq_broker.api.topics import TopicError, check_topic_name, is_id
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-__all__ = ["VALUE", "ModelCommandConfig", "commands_problem"]
+__all__ = ["VALUE", "ModelCommandConfig", "WatchedConfig", "commands_problem"]
 
 VALUE: Final = "{value}"
 """The placeholder for the number in a template."""
@@ -23,7 +24,19 @@ REQUIRED_MAX: Final = 64
 """Maximum observers that one command requires. An estimate."""
 TEMPLATE_BYTES_MAX: Final = 900
 """With its number, a template fits into the fallback of a lease (flockmq_broker/mesh/wire/expiry.py)."""
+WATCHED_M_MAX: Final = 25
+"""Maximum range of `watched`. Up to this range, the ground is checked in cells of 0.1 m."""
 _RESERVED: Final = ("flock/", "mesh/", "local/flockmq/", "$")
+
+
+class WatchedConfig(ConfigTable, frozen=True):
+    """`watched` in `[[command]]`: a sector that moves with the device."""
+
+    range_m: Annotated[float, Meta(ge=0.5, le=WATCHED_M_MAX)]
+    view_deg: Annotated[float, Meta(ge=10, le=360)] = 360.0
+    """The sector's angle, centred on the device's heading."""
+    kinds: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
+    """The kinds that observers must detect there; default: those of the model's inputs."""
 
 
 class ModelCommandConfig(ConfigTable, frozen=True):
@@ -46,6 +59,10 @@ class ModelCommandConfig(ConfigTable, frozen=True):
     """How long a result holds after its reading was captured, and a scan of a required observer after it was made."""
     requires: Annotated[tuple[str, ...], Meta(max_length=REQUIRED_MAX)] = ()
     """Observers without which no result is used, as `device` or `device/sensor`. The latter may also name a reading."""
+    watched: WatchedConfig | None = None
+    """The ground that recent scans must cover, by whichever observers, for a result to be used."""
+    safe: Literal["low", "high", "zero"] | None = None
+    """The direction in which values are safer. With it, losing knowledge never moves the value the other way."""
 
 
 def commands_problem(commands: Sequence[ModelCommandConfig], *, has_model: bool) -> str:

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 __all__ = [
+    "BodyConfig",
     "FloorConfig",
     "ObserverConfig",
     "PlanConfig",
@@ -41,6 +42,8 @@ Points: TypeAlias = tuple[tuple[float, float], ...]
 Place: TypeAlias = tuple[float, float, float]
 HEADING_RAD_MAX: Final = 2 * math.pi + 0.01
 """A heading beyond a full turn is taken to be in degrees."""
+SOLIDS_MAX: Final = 10_000
+"""Maximum polygons in `solid`. A large warehouse has about a thousand shelves and pillars."""
 
 
 class ObserverConfig(ConfigTable, frozen=True):
@@ -63,6 +66,19 @@ class ObserverConfig(ConfigTable, frozen=True):
     needs_witness: bool | None = None
     """Whether a detection that two other devices cover counts only once a second observer sees it. Default: for
     cameras."""
+    rename: Annotated[dict[Kind, Kind], Meta(max_length=KINDS_MAX)] = msgspec.field(
+        default_factory=dict
+    )
+    """By the observer's own word for a kind: the fleet's word, as in `{ pedestrian = "person" }`."""
+
+
+class BodyConfig(ConfigTable, frozen=True):
+    """`body` in `[floor]`: makes this device an object at its pose, for all devices but itself."""
+
+    kind: Kind
+    """The object's kind, spelt as the observers that see it do."""
+    radius_m: Annotated[float, Meta(ge=0.05, le=10)] = 0.4
+    """The radius of the ground that the device stands on."""
 
 
 class PlanConfig(ConfigTable, frozen=True):
@@ -99,6 +115,13 @@ class FloorConfig(ConfigTable, frozen=True):
     """By the name of a sensor or of a scan topic. A sensor without a name is `sensor`."""
     plan: PlanConfig | None = None
     """If absent, the map has no floor plan."""
+    body: BodyConfig | None = None
+    """If absent, the device's pose is no object, and sightings of the device count like any other."""
+    walls: Points | None = None
+    """The outline of the hall. This device needs no ground outside of it to be watched."""
+    solid: Annotated[tuple[Points, ...], Meta(max_length=SOLIDS_MAX)] = ()
+    """Polygons in which nobody can stand, such as shelves. This device needs none of them to be watched, and they block
+    the view of its observers with `range_m`."""
 
     @property
     def pose_reading(self) -> str:
