@@ -57,8 +57,9 @@ from flockmq_agent.world.crdt.maps import JoinMap, NewestMap
 from flockmq_agent.world.crdt.orset import OrSet
 from flockmq_agent.world.crdt.registers import Register
 from flockmq_agent.world.earlier_views import JunctionReadings, OtherReadings
+from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.floor.state import FloorState
-from flockmq_agent.world.floor.view import Floor, OwnPose
+from flockmq_agent.world.floor.view import Floor
 from flockmq_agent.world.liveness import Liveness
 from flockmq_agent.world.outcomes import Applied, Invalid, Outcome, Statistics
 from flockmq_agent.world.replicas import counter_of, prune_context, task_set_of

@@ -26,7 +26,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from flockmq_agent.core.interfaces.backend import FloatArray, TensorInfo
-    from flockmq_agent.world.floor.view import Floor, OwnPose
+    from flockmq_agent.world.floor.own_pose import OwnPose
+    from flockmq_agent.world.floor.view import Floor
 
 __all__ = [
     "FloorReader",

@@ -24,8 +24,9 @@ from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.sensors.floor.poses import PlacementError, PoseHistory
+from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.floor.summary import nearest_summary, objects_summary, zone_summary
-from flockmq_agent.world.floor.view import POSE_AGE_MAX_S, POSE_REPORT, OwnPose
+from flockmq_agent.world.floor.view import POSE_AGE_MAX_S, POSE_REPORT
 from flockmq_broker.api.topics import topic_matcher, topic_names
 
 if TYPE_CHECKING:

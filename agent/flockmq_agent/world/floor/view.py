@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     )
     from flockmq_agent.world.floor.objects import FloorObject
 
-__all__ = ["POSE_AGE_MAX_S", "POSE_REPORT", "Floor", "FloorInputs", "Observing", "OwnPose", "Zone"]
+__all__ = ["POSE_AGE_MAX_S", "POSE_REPORT", "Floor", "FloorInputs", "Observing", "Zone"]
 
 POSE_REPORT: Final = "pose-of-this-device"
 """The name under which a robot reports its own pose, without tracks. Names of sensors are shorter."""
@@ -65,14 +65,6 @@ class Observing(NamedTuple):
     def expires_ns(self) -> int:
         """When the observer no longer counts as living."""
         return self.published_ns + self.report.ttl_ms * 1_000_000
-
-
-class OwnPose(NamedTuple):
-    """The newest pose of this robot, which it reports to others at a limited rate."""
-
-    frame: str
-    at_ns: int
-    pose: Pose
 
 
 class FloorInputs(NamedTuple):

@@ -18,8 +18,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from flockmq_agent.contract.text.names import as_id
+from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.floor.state import kind_name
-from flockmq_agent.world.floor.view import POSE_AGE_MAX_S, Floor, OwnPose
+from flockmq_agent.world.floor.view import POSE_AGE_MAX_S, Floor
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
 from flockmq_agent.inference.local.field_inputs import make
 from flockmq_agent.world.floor.geometry import from_pose
-from flockmq_agent.world.floor.view import OwnPose
+from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.reducer import World
 from tests.agent.world.floor_messages import HALL, layout, pose, scan, thing
 from tests.agent.world.world_inputs import SITE, S, measurement

@@ -21,7 +21,7 @@ from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
 from flockmq_agent.inference.local.field_inputs import EXAMPLE, ValueFields, WindowFields, make
 from flockmq_agent.inference.local.pipeline import FLOOR_PERIOD_NS
 from flockmq_agent.sensors.floor.poses import PlacementError, read_pose
-from flockmq_agent.world.floor.view import OwnPose
+from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.reducer import Outcome, World
 from flockmq_broker.api.node import LOGICAL_BITS
 from flockmq_broker.api.topics import Delivered, parse, topic_names

@@ -1,0 +1,138 @@
+"""`OwnPose`: where this robot is at any moment, from the poses that it has given lately. This module does no I/O."""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_right
+from operator import itemgetter
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.contract.text.names import short_hash
+from flockmq_agent.world.floor.geometry import from_pose, to_pose
+
+if TYPE_CHECKING:
+    from flockmq_agent.contract.payloads.floor import Point, Pose
+
+    _Sample = tuple[int, Pose]
+
+__all__ = ["POSE_LIFETIME_NS", "OwnPose", "body_id"]
+
+POSE_LIFETIME_NS: Final = 1_500_000_000
+"""For how long a pose is extrapolated, and by default counts. Poses that come once a second may be half a period late."""
+HISTORY_NS: Final = 5_000_000_000
+"""For how long poses are kept, which is the greatest age of a scan."""
+SLOT_NS: Final = 20_000_000
+"""Only the last pose of each such interval is kept. That bounds the history, and makes one pose of a burst."""
+BASELINE_NS: Final = 150_000_000
+"""The least time over which a speed is measured, so that a jitter of some milliseconds hardly changes it."""
+ACCELERATION_MPS2_MAX: Final = 1.5
+TURN_ACCELERATION_RADPS2_MAX: Final = 2.0
+"""A sharper change of speed or turn rate is taken for a jump of the localisation. Both are estimates for indoor robots."""
+RATE_NOISE: Final = 0.3
+"""By how many m/s or rad/s two measurements of a steady motion may differ (an estimate)."""
+_time: Final = itemgetter(0)
+
+
+def body_id(device: str) -> str:
+    """Return the object id of a device's body. It has the most senior number, so observers adopt it."""
+    return f"0-{short_hash(device)}"
+
+
+class _Motion(NamedTuple):
+    """A constant motion relative to the robot, which describes an arc, and the time over which it was measured."""
+
+    velocity_mps: Point = (0.0, 0.0)
+    """Ahead, and to the left."""
+    turn_radps: float = 0.0
+    seconds: float = 0.0
+
+
+class OwnPose(NamedTuple):
+    """The newest pose of this robot, and the poses before it."""
+
+    frame: str
+    at_ns: int
+    """When `pose` was measured."""
+    pose: Pose
+    earlier: tuple[_Sample, ...] = ()
+    """The time and value of the poses before, the oldest first."""
+    lifetime_ns: int = POSE_LIFETIME_NS
+    problem: str = ""
+    """Why the robot's newest reading was refused, which has ended this pose; empty if it was accepted."""
+
+    @property
+    def expires_ns(self) -> int:
+        """The time after which the pose does not count at all. With a `problem`, that time has passed."""
+        return self.at_ns - 1 if self.problem else self.at_ns + self.lifetime_ns
+
+    @property
+    def velocity_mps(self) -> Point:
+        """The velocity along the floor's x and y at `at_ns`."""
+        return from_pose((0.0, 0.0, self.pose[2]), *self._motion().velocity_mps)
+
+    def followed_by(self, at_ns: int, pose: Pose) -> OwnPose:
+        """Return this history with a newer pose. A pose that has ended says nothing about the motion since."""
+        earlier = self.earlier[bisect_right(self.earlier, at_ns - HISTORY_NS, key=_time) :]
+        if self.problem or at_ns > self.expires_ns:
+            earlier = ()
+        elif at_ns // SLOT_NS != self.at_ns // SLOT_NS:
+            earlier += ((self.at_ns, self.pose),)
+        return OwnPose(self.frame, at_ns, pose, earlier, self.lifetime_ns)
+
+    def at(self, at_ns: int) -> Pose:
+        """Return the pose at a time: interpolated, or extrapolated along an arc for at most `POSE_LIFETIME_NS`."""
+        if at_ns >= self.at_ns:
+            seconds = min(at_ns - self.at_ns, POSE_LIFETIME_NS) / 1e9
+            return _moved(self.pose, self._motion(), seconds)
+        (start_ns, start), (end_ns, end) = self._around(at_ns)
+        share = (at_ns - start_ns) / (end_ns - start_ns) if start_ns < end_ns else 0.0
+        x, y = (a + share * (b - a) for a, b in zip(start[:2], end[:2], strict=True))
+        turn = math.remainder(end[2] - start[2], math.tau)
+        return x, y, math.remainder(start[2] + share * turn, math.tau)
+
+    def gap_ns(self, at_ns: int) -> int:
+        """Return how far a time is from the nearest measured pose. The error of `at` grows with it."""
+        return min(abs(at_ns - each_ns) for each_ns, _ in self._around(at_ns))
+
+    def _around(self, at_ns: int) -> tuple[_Sample, _Sample]:
+        """Return the poses before and after a time; outside of the history, the nearest one twice."""
+        samples = (*self.earlier, (self.at_ns, self.pose))
+        index = bisect_right(samples, at_ns, key=_time)
+        return samples[max(index - 1, 0)], samples[min(index, len(samples) - 1)]
+
+    def _motion(self) -> _Motion:
+        """Return the latest motion. If no robot could have changed to it from the one before, the slower one counts."""
+        middle = self._around(self.at_ns - BASELINE_NS)[0]
+        last = _motion_between(middle, (self.at_ns, self.pose))
+        before = _motion_between(self._around(middle[0] - BASELINE_NS)[0], middle)
+        velocity, turn, seconds = last
+        if math.dist(velocity, before.velocity_mps) > RATE_NOISE + ACCELERATION_MPS2_MAX * seconds:
+            velocity = min(velocity, before.velocity_mps, key=lambda each: math.hypot(*each))
+        if abs(turn - before.turn_radps) > RATE_NOISE + TURN_ACCELERATION_RADPS2_MAX * seconds:
+            turn = min(turn, before.turn_radps, key=abs)
+        return _Motion(velocity, turn, seconds)
+
+
+def _motion_between(start: _Sample, end: _Sample) -> _Motion:
+    """Return the motion that leads from one pose to another; none if they are too close in time to tell."""
+    if end[0] - start[0] < BASELINE_NS:
+        return _Motion()
+    (x, y, heading), seconds = start[1], (end[0] - start[0]) / 1e9
+    turn = math.remainder(end[1][2] - heading, math.tau)
+    ahead_m, left_m = to_pose((x, y, heading + turn / 2), *end[1][:2])
+    chord_s = seconds * _chord_share(turn)
+    return _Motion((ahead_m / chord_s, left_m / chord_s), turn / seconds, seconds)
+
+
+def _moved(pose: Pose, motion: _Motion, seconds: float) -> Pose:
+    (x, y, heading), (ahead_mps, left_mps) = pose, motion.velocity_mps
+    turn = motion.turn_radps * seconds
+    chord_s = seconds * _chord_share(turn)
+    x, y = from_pose((x, y, heading + turn / 2), ahead_mps * chord_s, left_mps * chord_s)
+    return x, y, math.remainder(heading + turn, math.tau)
+
+
+def _chord_share(turn_rad: float) -> float:
+    """Return the length of an arc's chord as a share of the arc's."""
+    half = turn_rad / 2
+    return math.sin(half) / half if half else 1.0
