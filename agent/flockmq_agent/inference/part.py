@@ -110,7 +110,11 @@ class InferencePart(Part):
             "model": lambda message, _: self.models.on_manifest(message.topic),
             "outdone": lambda message, _: self.conflicts.take(message.topic, message.payload),
             ObservationEvent: lambda observed: self.observe(observed.observation),
-            **({BatchEvent: own.hear} if own is not None and own.follows_world else {}),
+            **(
+                {BatchEvent: own.inputs.hear}
+                if own is not None and own.inputs.follows_world
+                else {}
+            ),
         }
 
     async def start(self) -> None:
@@ -175,7 +179,7 @@ class InferencePart(Part):
     def observe(self, observation: Observation) -> None:
         """Pass an observation to the device's own model."""
         if self._own_model is not None:
-            self._own_model.observe(observation)
+            self._own_model.inputs.observe(observation)
 
     def _share(self, config: Config, world: World) -> OffloadManager:
         from flockmq_agent.inference.offload.service import OffloadManager  # noqa: PLC0415 - only devices that share need it

@@ -86,7 +86,7 @@ class ResultEvent(PartEvent, frozen=True):
     outputs: Mapping[str, Array]
     """The outputs by name; empty if the model ran on a flat array."""
     captured_ns: int
-    """When the reading was captured that the result is based on."""
+    """When the reading was captured that the result is based on; without one, when the model was triggered."""
     filled_ns: int
     """When the model's input was taken from the world."""
 

@@ -127,12 +127,13 @@ async def test_robot_without_a_sensor_decides_from_the_floor(tmp_path):
         await each.node.publish(
             f"flock/v1/{SITE}/sensor/a/pose", '{"x_m": 1, "y_m": 1, "heading_rad": 0}'
         )
-        report = scan(thing(1, 4, 3), ttl_ms=60_000, delay_ms=250).payload
+        report = scan(thing(1, 4, 3), ttl_ms=60_000, delay_ms=1250).payload
         await each.node.publish(f"flock/v1/{SITE}/tracks/a/door", report)
         await until(lambda: result(each), "a result")
         assert result(each).outputs == {"y": [[[3, 2], [0, 0]]]}
-        assert result(each).state_age_ms >= 250
-        assert json.loads(results[0].payload)["latency_ms"] >= 250
+        assert result(each).state_age_ms >= 1250
+        # The scan is older than deadline_ms, which limits only the wait for the model.
+        assert json.loads(results[0].payload)["latency_ms"] >= 1250
         runs = each.report()["worker"]["inferences"]
         await until(
             lambda: each.report()["worker"]["inferences"] > runs + 1, "runs without messages"

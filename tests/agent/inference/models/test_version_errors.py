@@ -73,7 +73,7 @@ class Harness:
         """Pass an observation to the device, and wait for its forecast."""
         loop = self.own_model._loop
         decided = loop.statistics().decided
-        self.own_model.observe(Observation(time.monotonic_ns(), self, None))
+        self.own_model.inputs.observe(Observation(time.monotonic_ns(), self, None))
         await until(lambda: loop.statistics().decided > decided, "a forecast")
         self.second += STEP_S
 
@@ -168,7 +168,7 @@ async def test_odd_measured_values_do_not_end_inference(tmp_path, truth):
         right, it.own_model._features.truth = it.own_model._features.truth, truth
         for _ in range(5):
             if truth == "much":  # the features failed, so there is no forecast
-                it.own_model.observe(Observation(time.monotonic_ns(), it, None))
+                it.own_model.inputs.observe(Observation(time.monotonic_ns(), it, None))
             else:
                 await it.observe()
         it.own_model._features.truth = right
@@ -185,7 +185,7 @@ async def test_odd_inputs_do_not_end_inference_while_versions_are_compared(tmp_p
     async with harness(tmp_path, make_named, first) as it:
         await it.publish(second)
         it.own_model._features.odd = [[1.0, 2.0], [3.0]]
-        it.own_model.observe(Observation(time.monotonic_ns(), it, None))
+        it.own_model.inputs.observe(Observation(time.monotonic_ns(), it, None))
         await until(lambda: it.device.report()["worker"]["failed"], "the refused input")
         await it.observe()
         assert it.device.report()["worker"]["ended"] == ""

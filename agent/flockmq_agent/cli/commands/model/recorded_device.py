@@ -18,8 +18,8 @@ from flockmq_agent.contract.messages import PayloadInvalid, decode_reading
 from flockmq_agent.core.interfaces.backend import InferenceError, OutputNotFinite
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
+from flockmq_agent.inference.local.built_in_inputs import FLOOR_PERIOD_NS
 from flockmq_agent.inference.local.field_inputs import EXAMPLE, ValueFields, WindowFields, make
-from flockmq_agent.inference.local.pipeline import FLOOR_PERIOD_NS
 from flockmq_agent.sensors.floor.poses import PlacementError, read_pose
 from flockmq_agent.world.floor.own_pose import OwnPose
 from flockmq_agent.world.reducer import Outcome, World

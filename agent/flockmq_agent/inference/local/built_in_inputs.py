@@ -1,0 +1,96 @@
+"""Adapts `[model.inputs]` (`field_inputs.py`) to the device's own model."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
+from flockmq_agent.inference.local.input_adapter import FilledInput, InputAdapter
+from flockmq_agent.inference.loop import InputAge
+from flockmq_broker.api.runtime import reason_of
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.parts.events import BatchEvent
+    from flockmq_agent.inference.engine.results import ModelInfo
+    from flockmq_agent.inference.local.field_inputs import ValueFields
+    from flockmq_agent.inference.local.input_adapter import AdapterContext, Trigger
+
+__all__ = ["FLOOR_PERIOD_NS", "BuiltInInputs"]
+
+FLOOR_PERIOD_NS: Final = 100_000_000
+"""Longest time between two runs of a model with floor inputs, which change without messages as objects move on."""
+
+
+class BuiltInInputs(InputAdapter):
+    """Inputs from values of the world and from the floor."""
+
+    def __init__(self, context: AdapterContext, fields: ValueFields) -> None:
+        super().__init__(context, fields, fields.paths)
+        self._fields = fields
+        self._floors: object = None
+        """The floors that last triggered the model. The world hands out the same object until they change."""
+        self._scan_ns = 0
+        """The time of the newest scan that the model has been given."""
+
+    async def run(self) -> None:
+        """Trigger a model with floor inputs whenever nothing else has for `FLOOR_PERIOD_NS`."""
+        while self._fields.floor is not None:
+            if time.monotonic_ns() - self._triggered_ns >= FLOOR_PERIOD_NS - 2_000_000:
+                self._trigger()  # the margin allows for timers, which are rounded to milliseconds
+            await asyncio.sleep((self._triggered_ns + FLOOR_PERIOD_NS - time.monotonic_ns()) / 1e9)
+
+    def hear(self, batch: BatchEvent) -> None:
+        """Trigger the model if a batch that the world has applied changes the floor, or one of its values."""
+        if self._fields.floor is not None:
+            before, self._floors = self._floors, self._context.world.floors()
+            if self._floors is not before:
+                self._trigger()
+        super().hear(batch)
+
+    def describe_misfit(self, info: ModelInfo, running: ModelInfo | None, *, is_first: bool) -> str:
+        """Try to fill the inputs. Any first version fits, except with floor inputs, whose shapes are configured."""
+        del is_first
+        if running is None:
+            return "" if self._fields.floor is None else self._shape_misfit(info)
+        if not self._try_filling(running):
+            return self._try_filling(info)
+        # Values are missing at the moment, but the shapes are known without them.
+        return "" if self._shape_misfit(running) else self._shape_misfit(info)
+
+    def _shape_misfit(self, info: ModelInfo) -> str:
+        """Return why the configured names or shapes do not fit a model; empty if they do."""
+        try:
+            self._fields.fit(info.inputs)
+        except InputRefused as problem:
+            return problem.reason
+        return ""
+
+    def _try_filling(self, info: ModelInfo) -> str:
+        """Return why the inputs of a model cannot be filled now; empty if they can."""
+        try:
+            self._fields.fit(info.inputs)
+            arrays_of(self._fields.inputs(), info.inputs)
+        except Exception as error:  # noqa: BLE001 - whatever fails here would fail in a run, too
+            return reason_of(error)
+        return ""
+
+    def fill(self, trigger: Trigger, into: Any, running: ModelInfo | None) -> FilledInput:
+        """Fill the inputs from the world as it is now."""
+        del running
+        fields, now_ns = self._fields, time.monotonic_ns()
+        fields.look(self._context.world, now_ns)
+        fields.fit(into.tensors)
+        into.update(fields.inputs())
+        captured_ns = trigger.observation.captured_ns
+        age = InputAge(captured_ns, fields.state_age_ns(), fields.oldest)
+        return FilledInput(age, now_ns, self._latency_from_ns(captured_ns))
+
+    def _latency_from_ns(self, triggered_ns: int) -> int:
+        """Return where a decision's latency starts: at the newest scan if that is new, else at the trigger."""
+        if self._fields.floor is None:
+            return triggered_ns
+        before_ns, self._scan_ns = self._scan_ns, self._fields.floor.newest_scan_ns()
+        return self._scan_ns if self._scan_ns > before_ns else triggered_ns

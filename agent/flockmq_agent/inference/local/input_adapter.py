@@ -1,0 +1,170 @@
+"""The interface between a device's own model and the source of its inputs.
+
+An adapter decides when the model runs, checks whether a version fits, fills the inputs and says how old they are.
+`user_features.py` adapts the released protocols of users' features, and `built_in_inputs.py` adapts `[model.inputs]`.
+Only `fill` lets an exception from the features through; the other methods record it.
+"""
+
+from __future__ import annotations
+
+import time
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from flockmq_agent.core.interfaces.features import FitsModel, HearsMessages
+from flockmq_agent.core.interfaces.sensor import Observation
+from flockmq_agent.world.outcomes import Outcome
+from flockmq_broker.api.runtime import get_logger, reason_of, traceback_of
+from flockmq_broker.api.topics import topic_names
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from flockmq_agent.core.parts.events import BatchEvent
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.inference.engine.results import ModelInfo
+    from flockmq_agent.inference.loop import InputAge
+    from flockmq_agent.world.reducer import World
+    from flockmq_agent.world.values.paths import ValuePath
+
+__all__ = ["AdapterContext", "FilledInput", "InputAdapter", "Trigger"]
+
+logger = get_logger(__name__)
+
+LOGGED_MAX: Final = 8
+"""Maximum number of distinct feature errors that are logged. An error that quotes a value differs for each reading. An
+estimate."""
+
+
+class Trigger(NamedTuple):
+    """A reason to run the model."""
+
+    observation: Observation
+    """An observation of this device's sensor; it has no reading if the world or a timer triggered the model."""
+    outcome: Sequence[float] | None = None
+    """The ground truth: measured values of the quantities that the model forecasts, if the features provide them."""
+
+    @property
+    def tick_s(self) -> float:
+        """The time in seconds: the reading's `tick_s`, or else its monotonic capture time."""
+        tick_s: float | None = getattr(self.observation.reading, "tick_s", None)
+        return self.observation.captured_ns / 1e9 if tick_s is None else tick_s
+
+
+class FilledInput(NamedTuple):
+    """The times of the data in a model's input, on the monotonic clock."""
+
+    age: InputAge
+    """The trigger's time, which `deadline_ms` limits, and the age of the state, which `state_age_max_ms` limits."""
+    filled_ns: int
+    """When the input was taken from the world."""
+    latency_from_ns: int
+    """Where the measured latency starts. It serves statistics only, and limits nothing."""
+
+
+class AdapterContext(NamedTuple):
+    """What an adapter needs from the device and the model."""
+
+    here: LocalDevice
+    world: World
+    results_topic: str
+    submit: Callable[[Trigger], None]
+    """Requests a run of the model."""
+    refuse: Callable[[str], None]
+    """Records that a run is left out, with the reason."""
+
+
+class InputAdapter(ABC):
+    """Triggers a model and fills its inputs.
+
+    Args:
+        context: The device and the model.
+        features: The adapted object.
+        paths: The values whose updates trigger the model.
+    """
+
+    by_name = True
+    """Whether `fill` takes a dictionary of named inputs, rather than one array."""
+    follows_world = True
+    """Whether changes of the world trigger the model, rather than this device's sensor."""
+
+    def __init__(
+        self, context: AdapterContext, features: object, paths: Sequence[ValuePath]
+    ) -> None:
+        self._context = context
+        self._fitting = features if isinstance(features, FitsModel) else None
+        self._hearing = features if isinstance(features, HearsMessages) else None
+        filters = dict.fromkeys(path.topic_filter(context.here.site) for path in paths)
+        self._matchers = [topic_names.topic_matcher(each) for each in filters]
+        self._triggered_ns = 0
+        """When the world or a timer last triggered the model."""
+        self._error = ""
+        self._logged: set[str] = set()
+
+    @abstractmethod
+    def describe_misfit(self, info: ModelInfo, running: ModelInfo | None, *, is_first: bool) -> str:
+        """Return why the inputs do not fit the model `info`; empty if they do, or if that is not known yet.
+
+        `running` is the model in the worker, and `is_first` says that no version is active. If named inputs do not fit
+        the running version either, device.toml may be wrong, so the new version must not be marked as failed.
+        """
+
+    @abstractmethod
+    def fill(self, trigger: Trigger, into: Any, running: ModelInfo | None) -> FilledInput:
+        """Overwrite all inputs of the model `running`. Raises InputRefused, or whatever the features raise."""
+
+    async def run(self) -> None:  # noqa: B027 - optional
+        """Trigger the model as time passes, if the inputs need that."""
+
+    def observe(self, observation: Observation) -> None:  # noqa: B027 - optional
+        """Trigger the model if it uses this observation of the device's sensor."""
+
+    def hear(self, batch: BatchEvent) -> None:
+        """Trigger the model if a batch that the world has applied changes one of its values."""
+        if not self._matchers:
+            return
+        messages = [
+            message
+            for message, outcome in zip(batch.messages, batch.outcomes, strict=True)
+            if outcome is Outcome.APPLIED
+            and any(matches(message.topic) for matches in self._matchers)
+        ]
+        if not messages:
+            return
+        # The model's own results must not trigger it, or it would run in an endless loop.
+        runs = any(message.topic != self._context.results_topic for message in messages)
+        if self._hearing is not None:
+            try:
+                runs = self._hearing.hear(messages, self._context.world.snapshot()) and runs
+            except Exception as error:  # noqa: BLE001 - users' features may raise anything
+                self._context.refuse(self._record_error(error))
+                return
+        if runs:
+            self._trigger()
+
+    def missing(self) -> str:
+        """Describe the values that the features are waiting for; empty if none is missing."""
+        if self._fitting is None:
+            return ""
+        try:
+            return str(self._fitting.missing(self._context.world.snapshot()))
+        except Exception as error:  # noqa: BLE001 - users' features may raise anything
+            return self._record_error(error)
+
+    @property
+    def problem(self) -> str:
+        """The last error of the features; empty if there was none."""
+        return self._error
+
+    def _trigger(self) -> None:
+        self._triggered_ns = time.monotonic_ns()
+        self._context.submit(Trigger(Observation(self._triggered_ns, None)))
+
+    def _record_error(self, error: Exception) -> str:
+        """Record and log an exception from the features, and return its description."""
+        self._error = reason_of(error)
+        if self._error not in self._logged and len(self._logged) < LOGGED_MAX:
+            self._logged.add(self._error)
+            device = self._context.here.device
+            logger.error("%s: the features failed: %s", device, traceback_of(error))
+        return self._error

@@ -1,0 +1,113 @@
+"""Adapts features that a user wrote (`core/interfaces/features.py`) to the device's own model."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+import numpy as np
+
+from flockmq_agent.core.interfaces.features import FollowsValues, MeasuresOutcome
+from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
+from flockmq_agent.inference.local.input_adapter import FilledInput, InputAdapter, Trigger
+from flockmq_agent.inference.loop import InputAge
+from flockmq_broker.api.runtime import reason_of
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from flockmq_agent.core.interfaces.backend import TensorInfo
+    from flockmq_agent.core.interfaces.features import Features, GivesInputs
+    from flockmq_agent.core.interfaces.sensor import Observation
+    from flockmq_agent.inference.engine.results import ModelInfo
+    from flockmq_agent.inference.local.input_adapter import AdapterContext
+
+__all__ = ["UserFeatures"]
+
+NEEDS_NAMES: Final = "the model takes text, so the features need inputs() instead of fill()"
+
+
+class UserFeatures(InputAdapter):
+    """Features with `fill` or `inputs`, which follow this device's sensor or values of the world."""
+
+    def __init__(self, context: AdapterContext, features: Any) -> None:
+        # Features written for earlier releases may use the newer method names for something else, but they all have
+        # `fill`.
+        self.by_name = not hasattr(features, "fill")
+        self._features: Features = features
+        self._named: GivesInputs = features
+        """The same object, for use if `by_name` is set."""
+        paths = features.paths if self.by_name and isinstance(features, FollowsValues) else ()
+        super().__init__(context, features, paths)
+        self.follows_world = bool(paths)
+        self._has_noted = self._has_ignored = False
+        """Whether the features have accepted an observation, and whether they have ignored one."""
+
+    def observe(self, observation: Observation) -> None:
+        """Pass an observation to the features, and trigger the model unless they ignore it."""
+        if self.follows_world:
+            return
+        try:
+            if self._features.note(observation, self._context.world.snapshot()) is False:
+                self._has_ignored = True
+                return
+            self._has_noted = True
+            outcome = None
+            if isinstance(self._features, MeasuresOutcome):
+                measured: Any = self._features.outcome(observation)
+                if measured is not None:  # a number, a list or an array
+                    outcome = np.ravel(measured).astype(float).tolist()
+        except Exception as error:  # noqa: BLE001 - a failure must not stop the sensor
+            self._context.refuse(self._record_error(error))
+            return
+        self._context.submit(Trigger(observation, outcome))
+
+    @property
+    def problem(self) -> str:
+        """The last error of the features, or that they ignore every reading; else empty."""
+        if self._error or self._has_noted or not self._has_ignored:
+            return self._error
+        return "the features use none of this device's readings"
+
+    def describe_misfit(self, info: ModelInfo, running: ModelInfo | None, *, is_first: bool) -> str:
+        """Try to fill the inputs. Features may need an observation first; until then, any first version fits."""
+        if self.by_name:
+            can_tell = running is not None and not self._try_filling(running)
+        else:
+            can_tell = self._has_noted or not is_first
+        return self._try_filling(info) if can_tell else ""
+
+    def _try_filling(self, info: ModelInfo) -> str:
+        """Return why the features cannot fill the inputs of a model now; empty if they can."""
+        try:
+            if self.by_name:
+                arrays_of(self._inputs(info.inputs), info.inputs)
+            elif info.takes_text:
+                return NEEDS_NAMES
+            else:
+                self._features.fill(np.zeros(info.input.shape, np.float32))
+        except Exception as error:  # noqa: BLE001 - users' features may raise anything
+            return reason_of(error)
+        return ""
+
+    def _inputs(self, tensors: Sequence[TensorInfo]) -> Mapping[str, Any]:
+        if self._fitting is not None:
+            self._fitting.fit(tensors)
+        return self._named.inputs()
+
+    def fill(self, trigger: Trigger, into: Any, running: ModelInfo | None) -> FilledInput:
+        """Have the features fill the inputs."""
+        oldest = ""
+        if self.by_name:
+            if self.follows_world:
+                self._features.note(trigger.observation, self._context.world.snapshot())
+            into.update(self._inputs(into.tensors))
+            oldest = "" if self._fitting is None else self._fitting.oldest
+        elif running is not None and running.takes_text:
+            raise InputRefused(NEEDS_NAMES)
+        else:
+            self._features.fill(into)
+        captured_ns = trigger.observation.captured_ns
+        age = InputAge(captured_ns, int(self._features.state_age_ns()), oldest)
+        return FilledInput(age, time.monotonic_ns(), captured_ns)
