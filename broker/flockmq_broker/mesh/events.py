@@ -61,6 +61,8 @@ class DeliveryEvent(NamedTuple):
     """The header of the bundle that carried the messages, or their last piece; None if they belong to no stream."""
     fills_gap: bool = False
     """Whether the stream had moved past these messages, so that later ones were delivered before them."""
+    is_will: bool = False
+    """Whether the only message is a will that another device has published."""
 
 
 class ValueReplaced(NamedTuple):

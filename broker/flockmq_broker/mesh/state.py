@@ -438,13 +438,22 @@ class MeshState:
         late: bool = False,
         header: Header | None = None,
         fills_gap: bool = False,
+        by_will: bool = False,
     ) -> None:
         """Deliver messages to this device's subscribers."""
         if messages:
             self.counters["rebuilt" if rebuild else "delivered"] += len(messages)
             self.events.append(
                 DeliveryEvent(
-                    origin, incarnation, messages, rebuild, made_ns, late, header, fills_gap
+                    origin,
+                    incarnation,
+                    messages,
+                    rebuild,
+                    made_ns,
+                    late,
+                    header,
+                    fills_gap,
+                    by_will,
                 )
             )
 

@@ -11,8 +11,12 @@ connection. So a lease also names its end on the publisher's monotonic clock. Th
 clock, over all messages of the topic, is that of the quickest delivery, and converts the end to local time. A message
 that arrives after its end is dropped. No wall clock is involved.
 
-Assumes: one publisher for each topic, which repeats its message. On failure: a delay that all messages have from the
-first one on is not noticed, and one that lasts for LATE_MS_MAX is taken for a step of the publisher's clock.
+Every message on such a topic passes `Leases.check_own` or `Leases.admit`. Only the leases of its owner count
+(`ownership.py`). On an exclusive topic all other messages are refused, and when the owner has gone silent, its safest
+payload follows the fallback. On any other topic, plain messages are delivered, since a stop button may rely on them.
+
+Assumes: a publisher repeats its message once a second. On failure: a delay that all messages have from the first one on
+is not noticed, and one that lasts for LATE_MS_MAX is taken for a step of the publisher's clock.
 """
 
 from __future__ import annotations
@@ -21,8 +25,12 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Final
 
+from flockmq_broker.base.errors import NotBelieved
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.wire.expiry import Lease, read_lease, with_lease
+from flockmq_broker.mesh.wire.bundle import VIA_SHIFT
+from flockmq_broker.mesh.wire.expiry import Lease, read_lease, with_expiry, with_lease
+from flockmq_broker.node.claims import may_be_leased
+from flockmq_broker.node.ownership import SILENT_MS, Ownership, describe_writer
 from flockmq_broker.topics.topic_names import topic_matcher
 
 if TYPE_CHECKING:
@@ -34,7 +42,8 @@ if TYPE_CHECKING:
 __all__ = ["Leases"]
 
 LEASES_MAX: Final = 1_024
-"""Topics with a lease: four commands for each of 256 devices, and 2 MB at most. The least recently renewed one goes."""
+"""Topics with a lease: four commands for each of 256 devices, and 2 MB at most. The least recently renewed one goes,
+unless it is exclusive or this device's own."""
 PAYLOAD_BYTES_MAX: Final = 2_048
 """A longer message is delivered, but holds no lease. This bounds the table's memory."""
 DRIFT: Final = 0.001
@@ -42,18 +51,21 @@ DRIFT: Final = 0.001
 LATE_MS_MAX: Final = 30_000
 """If all messages of a topic are late for this long, its publisher was suspended and its clock stood still. A stalled
 link is closed long before."""
-_RESERVED: Final = ("flock/", "mesh/", "$")
-"""A fallback is published in this device's name, which must give a publisher no further rights."""
+_COMMAND_WILL: Final = with_expiry(1)
+"""The properties by which the will of a command is recognised, in all releases."""
 
 
 class _Held:
-    """The newest leased message of one topic."""
+    """The owner and the newest leased message of one topic."""
 
-    def __init__(self, publisher: tuple[str, int]) -> None:
-        self.publisher = publisher
+    def __init__(self) -> None:
+        self.ownership = Ownership()
+        self.publisher = "", 0
         """The publisher's device and incarnation, whose clock `offset_ms` refers to."""
-        self.payload = self.fallback = b""
-        self.ends_ms = 0
+        self.payload = b""
+        self.fallback: bytes | None = None
+        """None until a message or a claim has named one."""
+        self.ends_ms = _now_ms()
         self.offset_ms = float("inf")
         """This device's clock minus the publisher's, plus the quickest delivery."""
         self.heard_ms = 0
@@ -88,98 +100,200 @@ class Leases:
     Args:
         device: This device's id.
         fall_back: Delivers a payload on a topic to this device's subscribers only.
+        report: Called with the description of a refusal that the topic's owner cannot report.
     """
 
-    def __init__(self, device: str, fall_back: Callable[[str, bytes], None]) -> None:
+    def __init__(
+        self, device: str, fall_back: Callable[[str, bytes], None], report: Callable[[str], None]
+    ) -> None:
         self._device = device
         self._fall_back = fall_back
-        self._held: dict[str, _Held] = {}
+        self._report = report
+        self.held: dict[str, _Held] = {}
         """By topic, the least recently renewed first."""
+        self.exclusive: set[str] = set()
+        """The topics that have a claimant."""
 
-    def __contains__(self, topic: str) -> bool:
-        return topic in self._held
+    # Owners.
+
+    def own(self, topic: str, *, is_exclusive: bool) -> None:
+        """Make this device the owner of a topic."""
+        ownership = self._held_of(topic).ownership
+        ownership.is_own, ownership.holder = True, self._device
+        if is_exclusive:
+            ownership.on_claim(self._device, b"")
+            self.exclusive.add(topic)
+
+    def on_claim(self, topic: str, device: str, safest: bytes | None) -> None:
+        """Follow another device's claim, or its end."""
+        held = self._held_of(topic)
+        ownership = held.ownership
+        ownership.on_claim(device, safest)
+        if ownership.claimants:
+            self.exclusive.add(topic)
+        else:
+            self.exclusive.discard(topic)
+        if not ownership.is_live(_now_ms()):
+            if held.timer is not None:
+                self._end(topic, held)
+            held.fallback = ownership.safest
+            if not ownership.claimants:
+                del self.held[topic]
+
+    def other_writers(self, topic: str) -> list[str]:
+        """See `Node.other_writers`."""
+        held = self.held.get(topic)
+        return [] if held is None else held.ownership.other_writers(_now_ms())
+
+    # Messages.
 
     def hold_own(self, topic: str, payload: bytes, lease: Lease) -> None:
         """Hold a message that this device publishes."""
-        self._renew(topic, self._held_of(topic, (self._device, 0)), payload, lease, lease.until_ms)
+        held = self._held_of(topic)
+        held.ownership.on_lease(self._device, _now_ms())
+        self._renew(topic, held, payload, lease, lease.until_ms)
 
-    def admit(self, event: DeliveryEvent) -> DeliveryEvent:
-        """Hold the leased messages of another device's delivery, and return it without those that came too late."""
-        if event.origin == self._device:
-            return event
-        late = [m for m in event.messages if m.properties and not self._admit(m, event)]
-        if not late:
-            return event
-        return event._replace(messages=[m for m in event.messages if m not in late])
+    def check_own(
+        self, topic: str, payload: bytes, properties: bytes, via: int, *, is_will: bool
+    ) -> bool:
+        """Check a message of this device on a held topic. Return False for the will of a command that is not due.
+
+        Raises:
+            NotBelieved: The topic is exclusive, or the message imitates a command.
+        """
+        held = self.held[topic]
+        if is_will and properties == _COMMAND_WILL:
+            return self._admit_will(held, payload)
+        ownership = held.ownership
+        writer = describe_writer(self._device, properties, via, is_will=is_will)
+        ownership.on_other_writer(writer, _now_ms())
+        if ownership.claimants or read_lease(properties) is not None:
+            raise NotBelieved(
+                f"{topic} belongs to a command of {ownership.owner}; use another topic"
+            )
+        return True
+
+    def admit(self, message: Message, event: DeliveryEvent) -> bool:
+        """Return whether subscribers get a message that the mesh delivers, and hold it if it has a lease."""
+        topic, properties = message.topic, message.properties
+        is_kept = message.qos > 0 or message.retained
+        if event.origin == self._device:  # checked before, unless it is older than the claim
+            return not (is_kept and topic in self.exclusive)
+        lease = read_lease(properties) if event.made_ns and not is_kept else None
+        via = message.flags >> VIA_SHIFT
+        fits = may_be_leased(topic) and len(message.payload) <= PAYLOAD_BYTES_MAX
+        if lease is not None and fits and not (via or event.is_will):
+            return self._admit_lease(message, lease, event)
+        held = self.held.get(topic)
+        if held is None:
+            return True
+        if event.is_will and properties == _COMMAND_WILL:
+            return self._admit_will(held, message.payload)
+        if not event.rebuild and (message.payload or not message.retained):
+            writer = describe_writer(event.origin, properties, via, is_will=event.is_will)
+            held.ownership.on_other_writer(writer, _now_ms())
+        return lease is None and topic not in self.exclusive
 
     def matching(self, topic_filter: str) -> list[tuple[str, bytes, int]]:
         """Return topic, payload and QoS of what holds now on the leased topics that match a filter."""
-        if not self._held:
-            return []
         matches, now_ms = topic_matcher(topic_filter), _now_ms()
         return [
             (topic, held.payload if held.ends_ms > now_ms else held.fallback, 0)
-            for topic, held in self._held.items()
-            if matches(topic)
+            for topic, held in self.held.items()
+            if held.fallback is not None and matches(topic)
         ]
 
     def end_ns(self, topic: str) -> int:
         """Return when the newest lease of a topic ends or has ended, on the monotonic clock; 0 if there is none."""
-        held = self._held.get(topic)
+        held = self.held.get(topic)
         return 0 if held is None else held.ends_ms * MS
 
     def properties(self, topic: str) -> bytes:
         """Return the MQTT 5 properties of what holds now on a leased topic. A fallback has none: it does not expire."""
-        held = self._held[topic]
+        held = self.held[topic]
         left_ms = held.ends_ms - _now_ms()
-        return with_lease(Lease(left_ms, held.ends_ms, held.fallback)) if left_ms > 0 else b""
+        if left_ms <= 0 or held.fallback is None:
+            return b""
+        return with_lease(Lease(left_ms, held.ends_ms, held.fallback))
 
     def close(self) -> None:
         """Deliver no more fallbacks."""
-        for held in self._held.values():
+        for held in self.held.values():
             held.cancel_timer()
 
-    def _admit(self, message: Message, event: DeliveryEvent) -> bool:
-        """Hold a message if it has a lease. Return False if that has ended."""
-        lease, topic = read_lease(message.properties), message.topic
-        if lease is None or message.qos or message.retained:
-            return True
-        if topic.startswith(_RESERVED) or len(message.payload) > PAYLOAD_BYTES_MAX:
-            return True
-        held, now_ms = self._held_of(topic, (event.origin, event.incarnation)), _now_ms()
-        ends_ms = held.local_end_ms(lease, event.made_ns // MS, now_ms)
-        if ends_ms <= now_ms:
-            held.fallback = lease.fallback
+    def _admit_lease(self, message: Message, lease: Lease, event: DeliveryEvent) -> bool:
+        """Hold a leased message. Return False if it is not the owner's, or has come too late."""
+        topic, origin = message.topic, event.origin
+        held, now_ms = self._held_of(topic), _now_ms()
+        ownership = held.ownership
+        if not ownership.admits(origin, event.incarnation, now_ms):
+            ownership.on_other_writer(f"the command of {origin}", now_ms)
+            if not ownership.is_live(now_ms):
+                remedy = f"if it replaces {ownership.owner}, run `flockmq fleet remove {ownership.owner}`"
+                self._report(f"{topic} by the command of {origin}: {remedy}")
             return False
+        if held.publisher != (origin, event.incarnation):
+            held.publisher, held.offset_ms = (origin, event.incarnation), float("inf")
+        ends_ms = held.local_end_ms(lease, event.made_ns // MS, now_ms)
+        sent_ms = ends_ms - lease.left_ms
+        if ownership.claimants:
+            ends_ms = min(ends_ms, sent_ms + SILENT_MS)
+        if ends_ms <= now_ms:
+            return False
+        ownership.on_lease(origin, sent_ms)
         self._renew(topic, held, message.payload, lease, ends_ms)
         return True
 
-    def _held_of(self, topic: str, publisher: tuple[str, int]) -> _Held:
+    def _admit_will(self, held: _Held, payload: bytes) -> bool:
+        """Return whether the will of a command is due. If so, it ends the lease and replaces the fallback."""
+        ownership, now_ms = held.ownership, _now_ms()
+        known = ownership.safest if ownership.claimants else held.fallback
+        if ownership.is_live(now_ms) or payload != known:
+            return False
+        held.cancel_timer()
+        held.fallback, held.ends_ms = payload, min(held.ends_ms, now_ms)
+        return True
+
+    def _held_of(self, topic: str) -> _Held:
         """Return the entry of a topic, which becomes the most recently renewed."""
-        held = self._held.pop(topic) if topic in self._held else _Held(publisher)
-        self._held[topic] = held
-        if held.publisher != publisher:
-            held.publisher, held.offset_ms = publisher, float("inf")
-        if len(self._held) > LEASES_MAX:
-            self._held.pop(next(iter(self._held))).cancel_timer()
+        held = self.held.pop(topic, None)
+        if held is None and len(self.held) >= LEASES_MAX:
+            for oldest, each in self.held.items():
+                if not (each.ownership.is_own or each.ownership.claimants):
+                    self.held.pop(oldest).cancel_timer()
+                    break
+        held = self.held[topic] = held or _Held()
         return held
 
     def _renew(self, topic: str, held: _Held, payload: bytes, lease: Lease, ends_ms: int) -> None:
         held.payload, held.fallback, held.ends_ms = payload, lease.fallback, ends_ms
         # A postponed timer is only set again when it fires, which is cheaper than with each message.
         if held.timer is None or ends_ms < held.timer_ms:
-            self._set_timer(topic, held)
+            self._set_timer(topic, held, ends_ms)
 
-    def _set_timer(self, topic: str, held: _Held) -> None:
+    def _set_timer(self, topic: str, held: _Held, at_ms: int) -> None:
         held.cancel_timer()
-        held.timer_ms, delay_s = held.ends_ms, max(1, held.ends_ms - _now_ms()) / 1000
+        held.timer_ms, delay_s = at_ms, max(1, at_ms - _now_ms()) / 1000
         held.timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer, topic, held)
 
     def _on_timer(self, topic: str, held: _Held) -> None:
-        held.timer = None
-        if held.ends_ms > _now_ms():
-            self._set_timer(topic, held)
+        due_ms = max(held.ends_ms, held.timer_ms)
+        if due_ms > _now_ms():
+            self._set_timer(topic, held, due_ms)
         else:  # also after a leased fallback, which may have expired in a client's queue
+            self._end(topic, held)
+
+    def _end(self, topic: str, held: _Held) -> None:
+        """End a lease with its fallback, or with the safest payload if its owner is gone."""
+        ownership, now_ms = held.ownership, _now_ms()
+        held.cancel_timer()
+        held.ends_ms = min(held.ends_ms, now_ms)
+        if ownership.safest not in {None, held.fallback}:
+            if ownership.is_live(now_ms):
+                self._set_timer(topic, held, ownership.silent_from_ms)
+            else:
+                held.fallback = ownership.safest
+        if held.fallback is not None:
             self._fall_back(topic, held.fallback)
 
 

@@ -185,6 +185,7 @@ class Node:
         self._problems.defects = loop_defects()
         self._broker.log.follow_clock()  # the clock may have been set while no process ran
         self.border.refresh(starts=True)
+        self._publisher.claims.start(self.border.site)
         self._moving.start()
         self._gaps.start()
         await self._broker.start()
@@ -335,7 +336,8 @@ class Node:
 
         Raises:
             Refused: A limit is reached; try again later.
-            NotBelieved: No device would accept it: a manifest that no operator has signed, or another device's status.
+            NotBelieved: No device would accept it: a manifest that no operator has signed, another device's status, or
+                a message on the topic of an exclusive command.
             ValueError: The topic name, the QoS, or the deadline of unicast is invalid, or the payload contains NaN.
             TypeError: The payload cannot be written as JSON.
         """
@@ -376,6 +378,21 @@ class Node:
         if qos:
             await self._broker.log.pace.wait(topic)
         return clock
+
+    def own_topic(self, topic: str, *, is_exclusive: bool) -> None:
+        """Declare, before the start, that this device publishes leased messages on a topic (`ownership.py`).
+
+        On an exclusive topic, no device delivers anything else. The fallback of the first message must then be the
+        safest payload: other devices store it, and give it to their subscribers whenever this device is gone.
+        """
+        self._publisher.own_topic(topic, is_exclusive=is_exclusive)
+
+    def other_writers(self, topic: str) -> list[str]:
+        """Describe who else has written an own topic in the last minute, such as "the command of r2".
+
+        A message that another device has refused does not come here. That device reports it.
+        """
+        return self._publisher.leases.other_writers(topic)
 
     def publish_leased(self, topic: str, payload: bytes, left_ms: int, fallback: bytes) -> None:
         """Publish a value that holds for a limited time (`leases.py`), at QoS 0. Clients here get it during this call.

@@ -26,9 +26,18 @@ from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.events import MeshFullError, MessageTooLongError
 from flockmq_broker.mesh.limits import LIFETIME_MS_MAX, MS
 from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT, VIA_SHIFT
-from flockmq_broker.mesh.wire.expiry import Lease, expiry_ms, reduce_expiry, with_lease
+from flockmq_broker.mesh.wire.expiry import (
+    Lease,
+    expiry_ms,
+    read_lease,
+    reduce_expiry,
+    with_lease,
+    without_lease,
+)
 from flockmq_broker.mqtt.user_properties.timestamp import with_time
+from flockmq_broker.node.claims import Claims
 from flockmq_broker.node.leases import Leases
+from flockmq_broker.node.ownership import describe_writer
 from flockmq_broker.security.acl.permissions import needs_signature, refusal_of
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 from flockmq_broker.topics.contract import (
@@ -47,6 +56,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.events import DeliveryEvent
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
     from flockmq_broker.mesh.state_machine import Mesh
+    from flockmq_broker.mesh.wire.bundle import Message
     from flockmq_broker.mesh.wire.tags import Authenticator
     from flockmq_broker.node.problems import NodeProblems
     from flockmq_broker.server.clients.broker import EmbeddedBroker
@@ -100,7 +110,9 @@ class Publisher:
         """How many neighbours are linked."""
         self.listeners = 0
         """How many callbacks programs of this process have registered."""
-        self.leases = Leases(device, self._fall_back)
+        self.leases = Leases(device, self._fall_back, self._count_forbidden)
+        self.claims = Claims(device, mesh.retained, self._retain, self._on_claim)
+        self._leased = self.leases.held
 
     def serve(self, broker: EmbeddedBroker) -> None:
         """Deliver to this broker. Must be called before anything is published."""
@@ -120,10 +132,22 @@ class Publisher:
         deadline_ms: int = CALL_DEADLINE_MS,
         properties: bytes = b"",
         will: int = 0,
+        is_of_client: bool = False,
     ) -> int:
-        """Publish a message: see `Node.publish_nowait`."""
+        """Publish a message: see `Node.publish_nowait`. The broker counts the refusal of one that `is_of_client`."""
         if qos not in {0, 1, 2}:
             raise ValueError(f"QoS is 0, 1 or 2, not {qos!r}")
+        if topic in self._leased:
+            try:
+                if not self.leases.check_own(topic, payload, properties, via, is_will=will > 0):
+                    return 0
+            except NotBelieved as error:
+                if not is_of_client:
+                    writer = describe_writer(self._device, properties, via, is_will=will > 0)
+                    self._count_forbidden(f"{topic} by {writer}: {error}")
+                raise
+        if properties:
+            properties = without_lease(properties)
         is_kept = qos > 0
         qos, retained, route, priority, lifetime_ms, rank = place(topic, payload, qos, retained)
         if priority is _CONTROL or (retained and needs_signature(topic)):
@@ -184,15 +208,44 @@ class Publisher:
     ) -> int:
         """Publish for an MQTT client: see `Ingress.client_publish`."""
         is_only_here = not (qos or retained or self.links or self.listeners or self._is_deferring)
-        if is_only_here and not topic.startswith(_CONTRACT):
-            self._broker.route(topic, payload, 0, properties=properties)
+        if is_only_here and not topic.startswith(_CONTRACT) and topic not in self._leased:
+            self._broker.route(
+                topic, payload, 0, properties=properties and without_lease(properties)
+            )
             return 0
         if not self._mesh.has_room_for_clients(kept=qos > 0) and not topic.startswith("local/"):
             # Reserve capacity for this device's own messages, since clients may not wait for acknowledgements.
             raise Refused("a neighbour is far behind; publish when it has caught up")
         return self.publish(
-            topic, payload, qos, retained=retained, properties=properties, will=will
+            topic,
+            payload,
+            qos,
+            retained=retained,
+            properties=properties,
+            will=will,
+            is_of_client=True,
         )
+
+    def own_topic(self, topic: str, *, is_exclusive: bool) -> None:
+        """See `Node.own_topic`."""
+        self.leases.own(topic, is_exclusive=is_exclusive)
+        if is_exclusive:
+            self.claims.reserve(topic)
+            self._router.drop_waiting(topic)
+
+    def _on_claim(self, topic: str, device: str, safest: bytes | None) -> None:
+        if safest is not None and topic not in self.leases.exclusive:
+            self._router.drop_waiting(topic)
+        self.leases.on_claim(topic, device, safest)
+
+    def _retain(self, topic: str, payload: bytes) -> None:
+        self._mesh.publish(topic, payload, time.monotonic_ns(), qos=1, retained=True)
+        self.has_published = True
+        self.request_flush()
+
+    def _count_forbidden(self, description: str) -> None:
+        self._broker.counters.forbidden += 1
+        self._broker.counters.last_forbidden = description
 
     def publish_leased(self, topic: str, payload: bytes, left_ms: int, fallback: bytes) -> None:
         """Publish a leased message: see `Node.publish_leased`."""
@@ -200,6 +253,7 @@ class Publisher:
         is_local = topic.startswith("local/")
         self._publish_at_once(topic, payload, with_lease(lease), left_ms, local=is_local)
         self.leases.hold_own(topic, payload, lease)
+        self.claims.on_own_lease(topic, fallback)
 
     def _fall_back(self, topic: str, payload: bytes) -> None:
         self._publish_at_once(topic, payload, b"", 0, local=True)
@@ -249,13 +303,14 @@ class Publisher:
         self._mesh.expire_retained(time.monotonic_ns())
         maps, site = (self._mesh.retained, self._mesh.retained_local), self._broker.site
         values = [v for each in maps for v in retained_values(each, topic_filter, site=site)]
-        if leased := self.leases.matching(topic_filter):
-            values = [each for each in values if each[0] not in self.leases] + leased
+        if self._leased:
+            values = [each for each in values if each[0] not in self._leased]
+            values += self.leases.matching(topic_filter)
         return [*values, *self.find_current(topic_filter)]
 
     def retained_properties(self, topic: str) -> bytes:
         """Return the MQTT 5 properties of an initial value of a new subscription; empty if there are none."""
-        if topic in self.leases:
+        if topic in self._leased:
             return self.leases.properties(topic)
         if clock := self.current_clock(topic):
             return with_time(b"", wall_ms_of(clock))
@@ -263,7 +318,11 @@ class Publisher:
 
     def is_leased(self, topic: str) -> bool:
         """Return whether a topic's initial value is a leased message or its fallback."""
-        return topic in self.leases
+        return topic in self._leased
+
+    def is_exclusive(self, topic: str) -> bool:
+        """Return whether only one device's command may reach the subscribers of a topic."""
+        return topic in self.leases.exclusive
 
     def stored_properties(self, topic: str) -> bytes:
         """Return the MQTT 5 properties of a retained value; empty if there are none."""
@@ -294,6 +353,23 @@ class Publisher:
         return self.links > 0
 
     # Called at the end of each turn.
+
+    def admit(self, event: DeliveryEvent) -> DeliveryEvent:
+        """Return a delivery without the messages that the owners of topics rule out (`leases.py`)."""
+        for (
+            message
+        ) in event.messages:  # first, since a claim also covers the values that come with it
+            if message.flags & FLAG_RETAINED:
+                self.claims.on_retained(message.topic)
+        if not (event.made_ns or self._leased):
+            return event
+        admitted: list[Message] = [
+            m
+            for m in event.messages
+            if not (m.topic in self._leased or (m.properties and read_lease(m.properties)))
+            or self.leases.admit(m, event)
+        ]
+        return event if len(admitted) == len(event.messages) else event._replace(messages=admitted)
 
     def deliver(self, event: DeliveryEvent) -> None:
         """Route the messages of a mesh event to this device's sessions, except those that were routed early."""

@@ -55,6 +55,7 @@ STAYS_IN_SITE: Final = frozenset(
         "outdone",
         "picture",
         "lesson",
+        "commands",
         "wanted",
         "other",
     }

@@ -271,6 +271,7 @@ class Turn:
         """Schedule no further turns. `flush` may still be called."""
         self._schedule.close()
         self._publisher.leases.close()
+        self._publisher.claims.close()
         self._congestion_ended.set()
 
     def finish(self) -> None:
@@ -391,8 +392,8 @@ class Turn:
 
     def _route(self, event: Event) -> None:
         """Pass an event to its watchers and to MQTT sessions, and keep it if it needs handling after the commit."""
-        if isinstance(event, DeliveryEvent) and event.made_ns:
-            event = self._publisher.leases.admit(event)
+        if isinstance(event, DeliveryEvent):
+            event = self._publisher.admit(event)
         for watcher in self.event_watchers:
             try:
                 watcher(event)

@@ -111,6 +111,9 @@ class Ingress(Protocol):
     def is_leased(self, topic: str) -> bool:
         """Return whether a topic's initial value comes from a lease, so that no subscriber may store it."""
 
+    def is_exclusive(self, topic: str) -> bool:
+        """Return whether only a command may reach a topic's subscribers. Commands are never stored for sessions."""
+
     @property
     def known_wills(self) -> KnownWills:
         """The mesh's knowledge of published wills."""

@@ -193,6 +193,8 @@ _FLOCK_ROWS: Final[tuple[_Row, ...]] = (
     ("bridge/{device}/{name}", 0, False, _TREE, _TELEMETRY, 3_000, _UNRANKED, _DEVICE, "newest"),
     ("picture/{device}/{sensor}", 0, False, _TREE, _TELEMETRY, 10_000, _UNRANKED,
      "that device, a JPEG", "newest"),
+    ("commands/{device}", 1, True, _TREE, _NORMAL, 0, _UNRANKED,
+     "that device, not its programs; any deletes it", "newest"),
     ("wanted/{device}", 1, True, _TREE, _NORMAL, 0, _UNRANKED,
      "that device, not its programs", "newest"),
     ("certificate/{device}", 1, True, _TREE, _CONTROL, 0, _UNRANKED,

@@ -22,6 +22,7 @@ __all__ = [
     "check_topic_filter",
     "check_topic_name",
     "chunk_topic",
+    "commands_topic",
     "count_topic",
     "fleet_key_topic",
     "floor_topic",
@@ -272,6 +273,11 @@ def lesson_topic(*, site: str, device: str, name: str) -> str:
 def bridge_topic(*, site: str, device: str, name: str) -> str:
     """Topic on which a device claims to be active, or on standby, at a foreign broker."""
     return _join(f"flock/v1/{_id(site)}/bridge", device, name)
+
+
+def commands_topic(*, site: str, device: str) -> str:
+    """Topic of a device's claim to the topics of its exclusive commands."""
+    return _join(f"flock/v1/{_id(site)}/commands", device)
 
 
 def wanted_topic(*, site: str, device: str) -> str:

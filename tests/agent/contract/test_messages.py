@@ -104,7 +104,7 @@ VALID = {
 
 UNTYPED = {
     "call", "reply", "chunk", "bridge", "certificate", "revocation", "fleet-key", "local", "frame",
-    "announcement", "other", "picture", "wanted", "setting", "device-setting", "outdone"}  # fmt: skip
+    "announcement", "other", "picture", "wanted", "commands", "setting", "device-setting", "outdone"}  # fmt: skip
 """Topic classes whose payloads have their own decoders."""
 
 

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import time
-from types import SimpleNamespace
 
 import pytest
 
@@ -22,38 +21,22 @@ from flockmq_broker.server.clients.queues.qos0_queue import Qos0Queue
 from flockmq_broker.server.clients.queues.queued_message import expires_flags
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.statistics import Counters
+from tests.broker.node.command_topics import (
+    TOPIC,
+    first,
+    heard,
+    listening,
+    payloads,
+    publish_unchecked,
+)
 from tests.broker.server.clients.client5 import client5
 from tests.broker.server.clients.harness import client
 
-TOPIC = "robot/speed"
 on_virtual_time = pytest.mark.virtual_time
-
-
-def heard(node, topic=TOPIC):
-    """Return a list that collects the time and payload of each message on a topic."""
-    got = []
-    node._node.subscribe(
-        lambda batch: got.extend((time.monotonic(), each.payload) for each in batch),
-        prefixes=(topic,),
-    )
-    return got
-
-
-def payloads(got):
-    return [payload for _, payload in got]
 
 
 def lease(node, payload, left_ms=500, topic=TOPIC):
     node._node.publish_leased(topic, payload, left_ms, b"stop")
-
-
-async def first(node, topic=TOPIC):
-    async with node.messages(topic) as stream:
-        return (await anext(stream)).payload
-
-
-def listening(node):
-    return SimpleNamespace(broker=node)
 
 
 def test_lease_is_counted_in_milliseconds_and_keeps_other_properties():
@@ -130,7 +113,7 @@ async def test_publisher_whose_clock_stood_still_counts_again_after_a_while():
         for behind_ms in (0, *[600] * 35):
             until_ms = time.monotonic_ns() // 1_000_000 + 500 - behind_ms
             properties = with_lease(Lease(500, until_ms, b"stop"))
-            fleet["a"]._node.publish_nowait(TOPIC, b"%d" % behind_ms, properties=properties)
+            publish_unchecked(fleet["a"], b"%d" % behind_ms, properties=properties)
             await asyncio.sleep(1)
         assert payloads(got)[:3] == [b"0", b"stop", b"600"]
         assert got[2][0] - began > leases.LATE_MS_MAX / 1000

@@ -31,6 +31,7 @@ BUILT = {
     "landmark": topic_names.landmark_topic(site="town", object_id="7-abc"),
     "floor": topic_names.floor_topic(site="town", device="j-1", name="hall"),
     "picture": topic_names.picture_topic(site="town", device="j-1", sensor="door"),
+    "commands": topic_names.commands_topic(site="town", device="j-1"),
     "wanted": topic_names.wanted_topic(site="town", device="j-1"),
     "certificate": topic_names.certificate_topic(site="town", device="j-1"),
     "revocation": topic_names.revocation_topic(site="town", fleet="town"),

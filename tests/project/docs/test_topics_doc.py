@@ -11,13 +11,14 @@ import pytest
 from flockmq_agent.contract.messages import CLASSES, decode
 from flockmq_agent.fleet.sites.messages import SubscriptionInterest
 from flockmq_broker.bridge.election.claims import Claim
+from flockmq_broker.node.claims import CommandsClaim
 from flockmq_broker.topics.contract import TABLE, Lifetime, TopicClass
 from tests.project.docs.pages import blocks, section, topic_heading
 
 ROWS = [row for row in TABLE if row.pattern.startswith("flock/")]
 WITHOUT_EXAMPLE = {"picture", "chunk", "outdone"}
 """Two are binary, and the third has the payload of another topic."""
-OTHER_TYPES = {"bridge": Claim, "wanted": SubscriptionInterest}
+OTHER_TYPES = {"bridge": Claim, "commands": CommandsClaim, "wanted": SubscriptionInterest}
 
 
 def _row(row: TopicClass) -> list[str]:

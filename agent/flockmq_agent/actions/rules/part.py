@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -26,7 +27,7 @@ from flockmq_agent.core.parts.events import BatchEvent
 from flockmq_agent.core.reports.fields import RuleStatus
 from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import entries, missing_field_text
-from flockmq_broker.api.errors import Refused
+from flockmq_broker.api.errors import NotBelieved, Refused
 from flockmq_broker.api.mqtt import read_mark
 from flockmq_broker.api.runtime import TokenBucket, get_logger
 from flockmq_broker.api.topics import classify, topic_names
@@ -255,9 +256,10 @@ class RulesPart(Part):
         try:
             payload = encode(alert)  # encode first: commands must not be sent without their alert
             for topic, text, retained, mark, _ in act.commands:
-                self._here.node.publish_nowait(
-                    topic, text, qos=1, retained=retained, properties=mark.encoded()
-                )
+                with suppress(NotBelieved):  # a command owns the topic, and the node reports that
+                    self._here.node.publish_nowait(
+                        topic, text, qos=1, retained=retained, properties=mark.encoded()
+                    )
                 self._engine.note(mark)
             topic = self._topic(alert.rule, alert.device, alert.name)
             clock = self._here.node.publish_nowait(topic, payload, qos=1, retained=True)

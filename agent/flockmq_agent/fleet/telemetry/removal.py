@@ -51,6 +51,9 @@ def remove_device(
             for (rule, about, value), heard in world.alerts.items()
             if device in {about, heard.message.by}
         ]
+        if topic_names.is_id(device):
+            claim = topic_names.commands_topic(site=site, device=device)
+            topics += [claim] if here.node.retained_value(claim) else []
     if not alive and not secured:
         if device in world.status:
             topics.append(topic_names.status_topic(site=site, device=device))

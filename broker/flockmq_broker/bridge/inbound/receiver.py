@@ -31,7 +31,7 @@ from enum import Enum, auto
 from itertools import count
 from typing import TYPE_CHECKING, Final, Protocol
 
-from flockmq_broker.base.errors import MalformedPacket, Refused, StoreFailed, TooLong
+from flockmq_broker.base.errors import MalformedPacket, NotBelieved, Refused, StoreFailed, TooLong
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.bridge.client.subscriptions import in_packets
 from flockmq_broker.bridge.echo import EchoFilter, standby_mark
@@ -561,9 +561,13 @@ class InwardForwarder:
                 return
         if properties:
             properties = reduce_expiry(properties, (time.monotonic_ns() - received_ns) // MS)
-        clock = self._owner.publish_nowait(
-            topic, payload, qos=qos, retained=retained, via=self._via, properties=properties
-        )
+        try:
+            clock = self._owner.publish_nowait(
+                topic, payload, qos=qos, retained=retained, via=self._via, properties=properties
+            )
+        except NotBelieved:  # a command owns the topic, and the node reports that
+            self.counters["in_ignored"] += 1
+            return
         if may_be_old:
             self._note_old(clock)
         self.counters["in"] += 1

@@ -47,6 +47,7 @@ _SHARES_BY_CLASS: Final = {
     "device-setting": (OWN, 6),
     "link": (OWN, 6),
     "alert": (OWN, 7),
+    "commands": (OWN, 5),
     "wanted": (OWN, 5),
 }
 """By the fourth level of a topic: its share, and its number of levels. Lessons and landmarks count as program

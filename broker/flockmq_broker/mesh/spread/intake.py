@@ -350,7 +350,7 @@ class BundleIntake:
             return
         if guard.checks and header.lane & KEPT:
             rebuild = rebuild or guard.predates_join(header, now_ns)
-        flags = 0
+        flags, by_will = 0, False
         for message in messages:
             flags |= message.flags
         if (
@@ -360,6 +360,7 @@ class BundleIntake:
             or stored.hops == RESENT
             or (messages and messages[-1].clock != header.clock)  # a will, or notices
         ):
+            by_will = bool(messages) and _is_will(header, messages[0])
             messages = self._current_messages(stored, messages, now_ns, rebuild=rebuild)
         state.deliver(
             header.origin,
@@ -370,6 +371,7 @@ class BundleIntake:
             late=stored.hops == RESENT,
             header=header,
             fills_gap=fills_gap,
+            by_will=by_will,
         )
 
     def _current_messages(
@@ -384,7 +386,7 @@ class BundleIntake:
         proves = len(messages) == 1 and stored.hops == RESENT and stored.expires_ns is None
         if proves and state.has_expired(first, state.made_ns(first, now_ns), now_ns):
             return []
-        by_will = header.messages == 1 and first.clock != header.clock and is_will(first.clock)
+        by_will = _is_will(header, first)
         if by_will and not self.wills.is_new(first):
             return []
         if header.lifetime_ms:
@@ -563,6 +565,10 @@ class BundleIntake:
         if len(newest) > FRESH_TOPICS_MAX:
             newest.popitem(last=False)
         return True
+
+
+def _is_will(header: Header, first: Message) -> bool:
+    return header.messages == 1 and first.clock != header.clock and is_will(first.clock)
 
 
 def _made_ns(stored: EncodedBundle) -> int:

@@ -20,6 +20,7 @@ __all__ = [
     "reduce_expiry",
     "with_expiry",
     "with_lease",
+    "without_lease",
 ]
 
 FALLBACK_BYTES_MAX: Final = 1_024
@@ -65,6 +66,14 @@ def read_lease(properties: bytes) -> Lease | None:
     if numbers is None or end - numbers.end() > FALLBACK_BYTES_MAX:
         return None
     return Lease(int(numbers[1]), int(numbers[2]), properties[numbers.end() : end])
+
+
+def without_lease(properties: bytes) -> bytes:
+    """Return properties in which `read_lease` finds nothing."""
+    while read_lease(properties) is not None:
+        end = _LEASE_AT + int.from_bytes(properties[_LEASE_AT - 2 : _LEASE_AT], "big")
+        properties = properties[:_END] + properties[end:]
+    return properties
 
 
 def expiry_ms(properties: bytes) -> int:

@@ -130,7 +130,7 @@ def origin_may_publish(origin: str, topic: str, payload: bytes, rank: int) -> bo
     return (
         _may_always_publish(origin, topic)
         or _reports_lost(origin, topic, payload, rank)
-        or _deletes_link(topic, payload, rank)
+        or _deletes_remains(topic, payload, rank)
     )
 
 
@@ -240,12 +240,12 @@ class _Lost(msgspec.Struct):
 _read_lost: Final = msgspec.json.Decoder(_Lost).decode
 
 
-def _deletes_link(topic: str, payload: bytes, rank: int) -> bool:
-    """Return whether a message deletes the statistics of a link, which any device may do.
+def _deletes_remains(topic: str, payload: bytes, rank: int) -> bool:
+    """Return whether a message deletes the statistics of a link or a claim to topics, which any device may do.
 
-    Otherwise the statistics of removed devices would stay for ever. A device that still exists publishes them again.
+    Otherwise those of removed devices would stay for ever. A device that still exists publishes them again.
     """
-    return not payload and not rank and classify(topic).name == "link"
+    return not payload and not rank and classify(topic).name in {"link", "commands"}
 
 
 def _reports_lost(by: str, topic: str, payload: bytes, rank: int) -> bool:

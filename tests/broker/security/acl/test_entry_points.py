@@ -34,6 +34,7 @@ NEEDED = {
     f"{SITE}/certificate/b": Right.SIGNED,
     f"{SITE}/revocation/town": Right.SIGNED,
     f"{SITE}/fleet-key/town": Right.SIGNED,
+    f"{SITE}/commands/a": None,
     f"{SITE}/wanted/a": None,
     "flock/v1/clients": None,
     "mesh/v1/a/b": None,

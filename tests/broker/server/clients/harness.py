@@ -79,6 +79,9 @@ class FakeNode:
     def retained_properties(self, topic) -> bytes:
         return self.properties.get(topic, b"")
 
+    def is_exclusive(self, topic) -> bool:
+        return False
+
     def is_leased(self, topic) -> bool:
         return False
 
@@ -152,6 +155,9 @@ class Nowhere:
 
     def retained_properties(self, topic) -> bytes:
         return b""
+
+    def is_exclusive(self, topic) -> bool:
+        return False
 
     def is_leased(self, topic) -> bool:
         return False

@@ -166,7 +166,9 @@ class Backlogs:
         if session.skips_own:  # a value may be its own, which a bridge would send back
             return
         for topic in sorted(each[2:].decode() for each in fields):
-            entry = self._ingress.retained_entry(topic)
+            entry = (
+                None if self._ingress.is_exclusive(topic) else self._ingress.retained_entry(topic)
+            )
             if entry is not None and not entry.qos and self.is_subscribed(session, topic):
                 field, granted, options = self._subscription(session, topic)
                 properties = self._ingress.retained_properties(topic)
@@ -226,7 +228,7 @@ class Backlogs:
         subscriptions: dict[str, tuple[bytes, int, tuple[int, ...]]] = {}
         is_checked = session.access is not None and session.access.asks_plugins
         for entry in entries:
-            if _is_repeat(session, entry):
+            if _is_repeat(session, entry) or self._ingress.is_exclusive(entry.topic):
                 continue
             if entry.has_expired:
                 self._log.early_expiry.on_entry_dropped(ReaderKind.CLIENT, session.client_id, entry)
@@ -269,7 +271,8 @@ class Backlogs:
             [
                 _past_message(entry, past.options, mqtt5=session.mqtt5)
                 for entry in batch.entries
-                if entry.position < past.end and not entry.has_expired
+                if entry.position < past.end
+                and not (entry.has_expired or self._ingress.is_exclusive(entry.topic))
             ]
         )
         if past.position >= past.end:

@@ -270,6 +270,16 @@ class Router:
             if self._unchecked_bytes > self.limits.queued_bytes_max // 64:
                 self._limit_queued_bytes()
 
+    def drop_waiting(self, topic: str) -> None:
+        """Drop the messages that wait in memory on a topic that has become exclusive. `Backlogs` skips the others."""
+        field = string_field(topic)
+        for session in self.sessions.values():
+            session.queue.keep(lambda message: message[1] != field)
+        self.shares.drop_waiting(field)
+
+    def _may_wait(self, topic: str) -> bool:
+        return not self.ingress.is_exclusive(topic)
+
     def _log(
         self,
         readers: list[LogReader],
@@ -440,6 +450,7 @@ class Router:
         self.expiry.client_connected(session, expiry_s)
         if present:
             self.records.on_resumed(session)
+            session.window.keep(self._may_wait)
         session.attach(output, options, bridge=bridge)
         self.shares.client_connected(session)
         self.connected += 1
@@ -488,6 +499,7 @@ class Router:
     def adopt(self, stored: StoredSession) -> Session:
         """Open a session that has migrated here. Its backlog must be in the log, under a reader with its name."""
         session = self._restore_session(stored)
+        session.keep_waiting(self._may_wait)
         self.journal.changes += session.changes()
         self.backlogs.reader_of(session)
         self.expiry.client_connected(session, stored.expiry_s)

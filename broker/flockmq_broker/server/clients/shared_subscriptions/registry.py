@@ -331,6 +331,13 @@ class SharedSubscriptions:
         group.offer(message, late=late)
         self._limit_held()
 
+    def drop_waiting(self, topic_field: bytes) -> None:
+        """Drop the held messages with this encoded topic."""
+        for group in self._groups.values():
+            group.drop(
+                [each for each in group.held.by_id.values() if each.topic_field == topic_field]
+            )
+
     def _limit_held(self) -> None:
         limits, total = self._limits, self._total
         while (

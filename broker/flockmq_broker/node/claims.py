@@ -1,0 +1,161 @@
+"""Claims: the retained values with which devices reserve the topics of their exclusive commands.
+
+A device retains its exclusive topics on `flock/v1/{site}/commands/{device}`, each with its safest payload. So the claim
+outlives its device, and reaches devices that restart or join later. `leases.py` enforces the claims.
+
+A device repairs its own claim whenever the retained one differs, and so withdraws it after a command was removed. It
+also deletes retained values on its exclusive topics, which a joining device could receive before the claim.
+
+On failure: a claim that is unreadable, or that another device has written, claims nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Annotated, Final
+
+import msgspec
+
+from flockmq_broker.mesh.events import MeshFullError
+from flockmq_broker.mesh.wire.expiry import FALLBACK_BYTES_MAX
+from flockmq_broker.topics.contract import classify, parse
+from flockmq_broker.topics.topic_names import commands_topic, is_publishable
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_broker.mesh.retained.retained_map import RetainedMap
+
+__all__ = ["Claims", "CommandsClaim", "may_be_leased"]
+
+TOPICS_MAX: Final = 8
+"""Topics in one claim: as many as a device may have commands."""
+REPAIR_S: Final = 0.25
+"""The delay of a repair. It limits the traffic if another writer keeps undoing it. The value is an estimate."""
+_RESERVED: Final = ("flock/", "mesh/", "local/", "$")
+
+
+class CommandsClaim(msgspec.Struct):
+    """The payload of a claim."""
+
+    exclusive: Annotated[
+        dict[str, Annotated[str, msgspec.Meta(max_length=FALLBACK_BYTES_MAX)]],
+        msgspec.Meta(max_length=TOPICS_MAX),
+    ]
+    """The safest payload of each topic."""
+
+
+def may_be_leased(topic: str) -> bool:
+    """Return whether another device may own a topic. A fallback is published in this device's name, with its rights."""
+    return not topic.startswith(_RESERVED)
+
+
+class Claims:
+    """Reads the claims of other devices, and maintains that of this one.
+
+    Args:
+        device: This device's id.
+        values: The mesh's retained values.
+        retain: Publishes a retained payload on a topic without any check, or raises `MeshFullError`.
+        on_claim: Called with a topic, another device, and the safest payload; None if the claim has ended.
+    """
+
+    def __init__(
+        self,
+        device: str,
+        values: RetainedMap,
+        retain: Callable[[str, bytes], None],
+        on_claim: Callable[[str, str, bytes | None], None],
+    ) -> None:
+        self._device, self._values = device, values
+        self._retain, self._on_claim = retain, on_claim
+        self._topic = ""
+        """The topic of this device's claim; empty while the node does not run."""
+        self._own: dict[str, str] = {}
+        self._pending: set[str] = set()
+        """Own topics whose safest payload is not known yet. Until it is, the claim of the previous run stays."""
+        self._known: dict[str, dict[str, str]] = {}
+        """The contents of the retained claims, by their topics. The quotas of the retained map bound them."""
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self, site: str) -> None:
+        """Read the stored claims. A node that knows no site uses the default one for its own claim."""
+        self._topic = commands_topic(site=site or "home", device=self._device)
+        for topic, _ in self._values.beginning_with("flock/v1/"):
+            self.on_retained(topic)
+
+    def close(self) -> None:
+        """Repair nothing any more."""
+        self._topic = ""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def reserve(self, topic: str) -> None:
+        """Claim a topic with its first message, unless it stays on this device."""
+        if may_be_leased(topic):
+            self._pending.add(topic)
+
+    def on_own_lease(self, topic: str, fallback: bytes) -> None:
+        """Take the first fallback on a reserved topic as its safest payload."""
+        if topic in self._pending:
+            self._pending.remove(topic)
+            self._own[topic] = fallback.decode()
+            self._repair()
+
+    def on_retained(self, topic: str) -> None:
+        """Follow a change of any retained value."""
+        if topic in self._own:
+            self._repair_soon()
+        if "/commands/" not in topic or classify(topic).name != "commands":
+            return
+        device = parse(topic)["device"]
+        before, claimed = self._known.pop(topic, {}), self._read(topic, device)
+        if claimed:
+            self._known[topic] = claimed
+        if device == self._device:
+            self._repair_soon()
+            return
+        for each in before:
+            if each not in claimed:
+                self._on_claim(each, device, None)
+        for each, safest in claimed.items():
+            self._on_claim(each, device, safest.encode())
+
+    def _read(self, topic: str, device: str) -> dict[str, str]:
+        entry = self._values.get(topic)
+        if entry is None or entry.origin != device:
+            return {}
+        try:
+            claimed = msgspec.json.decode(entry.payload, type=CommandsClaim).exclusive
+        except (ValueError, RecursionError):  # also a deletion
+            return {}
+        return {
+            t: safest for t, safest in claimed.items() if is_publishable(t) and may_be_leased(t)
+        }
+
+    def _repair_soon(self) -> None:
+        if self._timer is None and self._topic:
+            self._timer = asyncio.get_running_loop().call_later(REPAIR_S, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._repair()
+
+    def _repair(self) -> None:
+        if self._pending or not self._topic:
+            return
+        claims = [topic for topic in self._known if parse(topic)["device"] == self._device]
+        unwanted = [topic for topic in claims if topic != self._topic or not self._own]
+        try:
+            for topic in unwanted:
+                self._delete(topic)
+            if self._own and self._read(self._topic, self._device) != self._own:
+                self._retain(self._topic, msgspec.json.encode(CommandsClaim(self._own)))
+            for topic in self._own:  # after the claim, which hides the deletion from subscribers
+                self._delete(topic)
+        except MeshFullError:
+            self._repair_soon()
+
+    def _delete(self, topic: str) -> None:
+        if (entry := self._values.get(topic)) is not None and entry.payload:
+            self._retain(topic, b"")

@@ -1,0 +1,113 @@
+"""Who may write the topic of a command, as one device sees it.
+
+A device always follows its own command. Any other device follows the first publisher that it hears, the *holder*, until
+that has been silent for SILENT_MS. A topic is *exclusive* while a device claims it (`claims.py`), and then only a
+claimant can hold it. A claimant that has published beside the living holder is a *rival*: probably another robot with a
+copied configuration, whose speeds must not move this one when its device dies. It takes over only after its restart, or
+once the holder's claim has ended.
+
+This module does no I/O. Times are milliseconds on this device's monotonic clock.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from flockmq_broker.mqtt.user_properties.alert import read_mark
+
+__all__ = ["SILENT_MS", "Ownership", "describe_writer"]
+
+SILENT_MS: Final = 3_000
+"""A publisher is gone when its newest message is this old: three repetitions of a command. A will takes longer."""
+NAMED_MS: Final = 60_000
+"""How long another writer is named, so that a person or a monitor has time to see it."""
+NAMED_MAX: Final = 4
+"""The most recent other writers that are named for one topic. More would not fit into a line of the status."""
+
+
+class Ownership:
+    """The owner of one topic, and its other writers."""
+
+    def __init__(self) -> None:
+        self.is_own = False
+        """Whether this device has a command on the topic."""
+        self.holder = ""
+        self.silent_from_ms = 0
+        """When the holder is gone, unless it is heard again."""
+        self.claimants: dict[str, bytes] = {}
+        """The devices that claim the topic, with their safest payloads. If there are any, the topic is exclusive."""
+        self._challengers: dict[str, int] = {}
+        """The claimants that were refused since the holder's last message, with their incarnations."""
+        self._rivals: dict[str, int] = {}
+        """The challengers after which the holder was heard again."""
+        self._others: dict[str, int] = {}
+        """When other writers have last written, the least recent first."""
+
+    @property
+    def owner(self) -> str:
+        """The holder, or a claimant while none has been heard."""
+        return self.holder or min(self.claimants, default="")
+
+    @property
+    def safest(self) -> bytes | None:
+        """What subscribers get when the owner is gone; None unless that is another device with a claim."""
+        return None if self.is_own else self.claimants.get(self.owner)
+
+    def is_live(self, now_ms: int) -> bool:
+        """Return whether the holder is there."""
+        return self.is_own or now_ms < self.silent_from_ms
+
+    def admits(self, device: str, incarnation: int, now_ms: int) -> bool:
+        """Return whether another device's lease counts."""
+        if device == self.holder:
+            return True
+        if self.is_own or (self.claimants and device not in self.claimants):
+            return False
+        if not self.is_live(now_ms):
+            return self._rivals.get(device) != incarnation
+        if self.claimants:
+            self._challengers[device] = incarnation
+        return False
+
+    def on_lease(self, device: str, sent_ms: int) -> None:
+        """Note an admitted lease that has come in time."""
+        if device == self.holder:
+            self._rivals.update(self._challengers)
+        self._challengers.clear()
+        self.holder, self.silent_from_ms = device, sent_ms + SILENT_MS
+
+    def on_claim(self, device: str, safest: bytes | None) -> None:
+        """Note another device's claim, or its end. The holder may lose the topic by either."""
+        if safest is not None:
+            self.claimants[device] = safest
+        else:
+            self.claimants.pop(device, None)
+            self._rivals.pop(device, None)
+        if not self.is_own and self.holder not in self.claimants:
+            self.holder, self.silent_from_ms = "", 0
+            self._rivals.clear()
+
+    def on_other_writer(self, writer: str, now_ms: int) -> None:
+        """Remember a writer that is not the owner."""
+        self._others.pop(writer, None)
+        self._others[writer] = now_ms
+        if len(self._others) > NAMED_MAX:
+            del self._others[next(iter(self._others))]
+
+    def other_writers(self, now_ms: int) -> list[str]:
+        """Return the recent other writers, and a claimant that keeps this device's command from other devices."""
+        writers = {each for each, at_ms in self._others.items() if now_ms - at_ms < NAMED_MS}
+        if self.claimants and self.holder not in self.claimants:
+            writers.add(f"the command of {min(self.claimants)}")
+        return sorted(writers)
+
+
+def describe_writer(device: str, properties: bytes, via: int, *, is_will: bool) -> str:
+    """Describe who has published a message that is no command."""
+    if via:
+        return f"a bridge of {device}"
+    if is_will:
+        return f"a last will at {device}"
+    if (mark := read_mark(properties)) is not None:
+        return f"the rule {mark.rule} of {device}"
+    return f"a client of {device}"
