@@ -109,6 +109,8 @@ class PublishingSensor:
         given = observation.sightings
         if given is not None and self._is_on_floor(observation):
             observation = observation._replace(sightings=await self._put_on_floor(observation))
+        elif self._observer and observation.floor and not observation.floor.is_whole:
+            await self._put_on_floor(observation)  # the coverage ends, and the obstacles stay
         appeared, rejected = obstacles.appeared, self.runner.readings_rejected
         published = self._observations.publish(observation)
         if given is not None:

@@ -12,7 +12,8 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_agent.apps.hall.layout import CAMERAS, DEVICES, LANE_ENDS_M, LANES, WALKWAY, Box
-from flockmq_agent.apps.hall.sight import View, relative_to
+from flockmq_agent.apps.hall.sight import View
+from flockmq_agent.world.floor.geometry import to_pose
 
 if TYPE_CHECKING:
     from flockmq_agent.apps.hall.layout import Point, Pose
@@ -152,7 +153,7 @@ class Hall:
         for name, robot in self.robots.items():
             robot.advance(step_s)
             for number, position in enumerate(self.people):
-                ahead, left = relative_to(robot.pose, position)
+                ahead, left = to_pose(robot.pose, *position)
                 if math.hypot(ahead, left) > CLOSE_M:
                     self._close.discard((name, number))
                 elif (
@@ -184,7 +185,7 @@ class Hall:
         """Return a device that sees a person near and ahead of a robot, if the robot itself has seen nobody there."""
         pose, witness = self.robots[robot].pose, None
         for number, position in enumerate(self.people):
-            ahead, left = relative_to(pose, position)
+            ahead, left = to_pose(pose, *position)
             if ahead > -CLOSE_M and math.hypot(ahead, left) < NEAR_M:
                 if self.time_s - self._seen_s.get((robot, number), -math.inf) < REMEMBERED_S:
                     return None

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from flockmq_agent.world.floor.own_pose import body_id
+
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
@@ -30,8 +32,15 @@ def floor_sources(world: Snapshot) -> dict[str, Mapping[_Key, Any]]:
     """Return the values of the map's sections, by section and key."""
     fixed = {(each.frame, device) for (device, _), each in world.layouts.items() if each.pose}
     floors = world.floors.items()
+    # A robot is drawn once: as a place, with its name and heading.
+    bodies = {(at, body_id(device)) for at, floor in floors for device in floor.poses}
     return {
-        "objects": {(at, key): each for at, floor in floors for key, each in floor.objects.items()},
+        "objects": {
+            (at, key): each
+            for at, floor in floors
+            for key, each in floor.objects.items()
+            if (at, key) not in bodies
+        },
         "observers": {(at, each.name): each for at, floor in floors for each in floor.observers},
         "zones": {(at, key): each for at, floor in floors for key, each in floor.zones.items()},
         "places": {

@@ -11,22 +11,23 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import orjson
 
 from flockmq_agent.contract.local_topics import FLOOR_TOPIC
-from flockmq_agent.contract.messages import PayloadInvalid, decode_reading, encode, encode_reading
-from flockmq_agent.contract.payloads.floor import FloorLayout, TrackReport
+from flockmq_agent.contract.messages import PayloadInvalid, encode, encode_reading
+from flockmq_agent.contract.payloads.floor import FloorLayout
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.contract.text.names import as_id
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.sensors.floor.poses import PlacementError, PoseHistory
-from flockmq_agent.world.floor.own_pose import OwnPose
+from flockmq_agent.sensors.floor.pose_reports import PoseReporter
+from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.world.floor.summary import nearest_summary, objects_summary, zone_summary
-from flockmq_agent.world.floor.view import POSE_AGE_MAX_S, POSE_REPORT
+from flockmq_agent.world.floor.view import POSE_REPORT
+from flockmq_agent.world.floor.zone_conflicts import zone_conflicts
 from flockmq_broker.api.topics import topic_matcher, topic_names
 
 if TYPE_CHECKING:
@@ -41,10 +42,6 @@ __all__ = ["FloorPart"]
 
 ANSWER_S: Final = 0.1
 """Minimum time between two messages on a `local/flockmq/floor/` topic."""
-POSE_S: Final = 0.04
-"""Minimum time between two reports of a robot's pose, in which it moves a few centimetres."""
-STANDING_S: Final = 0.3
-"""Minimum time between two reports of a robot's pose while the pose does not change."""
 START_S: Final = 10.0
 """How long a robot's software may take to publish its first pose, or another device its first report."""
 
@@ -56,7 +53,7 @@ class FloorPart(Part):
         self._here, self._world = context.here, context.world
         self._is_configured = context.config.floor is not None
         self._config = config = context.config.floor or FloorConfig()
-        self.poses = PoseHistory(config)
+        self.poses = PoseHistory(config, context.config.command)
         """This device's poses, which its observers share."""
         self._pose_topic = ""
         if config.pose_reading:
@@ -65,8 +62,7 @@ class FloorPart(Part):
             )
         self._is_pose_direct = False
         """Whether a sensor of this device gives the pose, with the time of its capture."""
-        self._reported: tuple[int, Any] = (0, None)
-        """The time and value of the last pose that was reported."""
+        self._reporter = PoseReporter(self._here.device, config.body)
         self._changed = asyncio.Event()
         self._answers: dict[str, bytes] = {}
         """By topic: the last answer, so that an unchanged one is not repeated."""
@@ -80,8 +76,7 @@ class FloorPart(Part):
     async def start(self) -> None:
         config, here = self._config, self._here
         if self.names():
-            fixed = None if isinstance(config.pose, str) else config.pose
-            layout = FloorLayout(frame=config.frame, zones=config.zones, pose=fixed)
+            layout = FloorLayout(frame=config.frame, zones=config.zones, pose=config.fixed_pose)
             topic = topic_names.floor_topic(
                 site=here.site, device=here.device, name=_level(config.frame)
             )
@@ -103,29 +98,33 @@ class FloorPart(Part):
                 yield topic, payload, 0
 
     def problems(self) -> Iterable[ProblemFinding]:
-        if self._pose_topic:
-            try:
-                self.poses.at(time.monotonic_ns())
-            except PlacementError as error:
-                why, _, do = str(error).partition("; ")
-                after_s = START_S if self.poses.newest is None and not self.poses.problem else 2.0
-                yield ProblemFinding(
-                    "pose", "its place on the floor is unknown", why, do, after_s=after_s
-                )
+        own = self.poses.own
+        if self._pose_topic and (own is None or time.monotonic_ns() > own.expires_ns):
+            why, _, do = self.poses.why_unknown().partition("; ")
+            yield ProblemFinding(
+                "pose",
+                "its place on the floor is unknown",
+                why,
+                do,
+                after_s=2.0 if own else START_S,
+            )
+        if self._config.zones:
+            yield from self._zone_problems()
         if self._is_configured:
-            yield from self._floor_problems()
+            yield from self._frame_problems()
 
     def take_reading(self, name: str, reading: object, captured_ns: int) -> None:
         """Take a reading of one of this device's sensors, before its sightings are placed."""
         if self._pose_topic and name == self._config.pose_reading:
             self._is_pose_direct = True
             try:
-                self._add_pose(encode_reading(reading), captured_ns)
+                self.poses.add_payload(encode_reading(reading), captured_ns)
             except PayloadInvalid as error:
-                self.poses.problem = f"the pose is invalid: {str(error).removeprefix('sensor: ')}"
+                self.poses.refuse(error, captured_ns)
+            self._share_pose()
 
-    def _floor_problems(self) -> Iterator[ProblemFinding]:
-        """Yield a frame that nobody else has, and each zone of this device that is not watched."""
+    def _frame_problems(self) -> Iterator[ProblemFinding]:
+        """Yield a frame that nobody else has."""
         frame, device = self._config.frame, self._here.device
         others = {
             name
@@ -137,9 +136,22 @@ class FloorPart(Part):
                 "frame", f'no other observer uses the frame "{frame}"', f"they use {', '.join(sorted(others))}",
                 "write the same frame in [floor] on all devices of one floor", NOTE, after_s=START_S,
             )  # fmt: skip
+
+    def _zone_problems(self) -> Iterator[ProblemFinding]:
+        """Yield each zone of this device that another defines differently, or that is not watched."""
+        frame, layouts = self._config.frame, self._world.snapshot().layouts
+        conflicts = zone_conflicts(
+            {device: each for (device, _), each in layouts.items() if each.frame == frame}
+        )
         zones = self._world.floor(frame).zones
         for name in self._config.zones:
-            if name in zones and not zones[name].is_watched():
+            if name in conflicts:
+                yield ProblemFinding(
+                    "zones", f"the zone {name} has different outlines on {' and '.join(conflicts[name][:2])}",
+                    "it counts as not watched until they agree",
+                    "define it in [floor] of one device only, or rename one of the zones", about=name,
+                )  # fmt: skip
+            elif name in zones and not zones[name].is_watched():
                 yield ProblemFinding(
                     "zone", f"the zone {name} is not watched", "living observers do not cover all of it",
                     "look at the map; an observer that is no camera needs range_m or covers in [floor.observers]",
@@ -152,25 +164,16 @@ class FloorPart(Part):
     def _on_reading(self, message: Delivered, _: object) -> None:
         """Take a pose that a program has published as a reading of this device."""
         if message.topic == self._pose_topic and not (self._is_pose_direct or message.rebuild):
-            with contextlib.suppress(PayloadInvalid):  # counted by the world
-                self._add_pose(message.payload, message.made_ns or time.monotonic_ns())
+            self.poses.add_payload(message.payload, message.made_ns or time.monotonic_ns())
+            self._share_pose()
 
-    def _add_pose(self, payload: bytes, at_ns: int) -> None:
-        self.poses.add(decode_reading(payload).values, at_ns)
-        if self.poses.problem or self.poses.newest is None:
-            return
-        self._world.own_pose = OwnPose(self._config.frame, *self.poses.newest)
-        x, y, heading = self.poses.newest[1]
-        pose = round(x, 2), round(y, 2), round(heading, 3)
-        if at_ns - self._reported[0] >= (STANDING_S if pose == self._reported[1] else POSE_S) * 1e9:
-            self._reported, here = (at_ns, pose), self._here
-            period_ms = round(POSE_AGE_MAX_S * 1_000)
-            here.publish(
-                topic_names.tracks_topic(site=here.site, device=here.device, sensor=POSE_REPORT),
-                TrackReport(
-                    frame=self._config.frame, ttl_ms=2 * period_ms, period_ms=period_ms, pose=pose
-                ),
-            )
+    def _share_pose(self) -> None:
+        """Hand the newest pose to this device's decisions, and report it to the others if that is due."""
+        own = self._world.own_pose = self.poses.own
+        if own and (report := self._reporter.report(own, time.monotonic_ns())):
+            here = self._here
+            topic = topic_names.tracks_topic(site=here.site, device=here.device, sensor=POSE_REPORT)
+            here.publish(topic, report)
 
     async def _serve(self) -> None:
         """Expire reports, and publish the answers that have changed to the clients that subscribe to them."""

@@ -16,10 +16,10 @@ from flockmq_agent.contract.payloads.floor import (
     POLYGON_POINTS_MAX,
     Coverage,
 )
-from flockmq_agent.core.config.tables.floor import place_problem
+from flockmq_agent.core.config.tables.floor import place_problem, wrapped
 from flockmq_agent.core.interfaces.sensor import FloorDetection
-from flockmq_agent.sensors.floor.poses import PlacementError
-from flockmq_agent.world.floor.geometry import from_pose
+from flockmq_agent.sensors.floor.position_keys import PlacementError
+from flockmq_agent.world.floor.geometry import depth_in, from_pose
 from flockmq_agent.world.floor.state import kind_name
 
 if TYPE_CHECKING:
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Point, Polygon, Pose
     from flockmq_agent.core.config.tables.floor import ObserverConfig
     from flockmq_agent.core.interfaces.sensor import FloorScan, Sighting
+    from flockmq_agent.world.floor.visibility import Occluders
 
 __all__ = [
     "check_polygon",
@@ -35,13 +36,19 @@ __all__ = [
     "detection_of",
     "event_distance_m",
     "mounted",
+    "pixel_problem",
     "with_invertible_error",
+    "with_pose_error",
 ]
 
 RANGE_ERROR: Final = 0.04
 """The error of a distance as a share of it, as measured for the cameras of small robots (MRCLAM)."""
-ARC_STEP_DEG: Final = 15.0
-"""The angle between the points of a field of view's arc. Its polygon is then at most 1 % short of the range."""
+SPEED_ERROR_MPS: Final = 0.3
+TURN_ERROR_RADPS: Final = 0.4
+"""The standard deviations of a robot's speed and turn rate between its poses. The tracker's gate of four deviations
+then admits a sudden stop from 1.2 m/s, and the sudden start of a turn at 90 degrees a second."""
+STRAY_M: Final = 100.0
+"""A sighting this far outside of its observer's coverage is not in metres. No indoor sensor sees that far."""
 ERROR_M_RANGE: Final = (0.01, 100.0)
 """The errors that a sighting may state. Others are clamped, so that every covariance can be inverted."""
 THINNESS_MAX: Final = 1_000
@@ -58,7 +65,7 @@ def event_distance_m(pose: Pose | None, position: Point) -> float:
 def mounted(device: Pose | None, mount: Pose | None) -> Pose | None:
     """Return an observer's pose on the floor, from its device's pose and its place on the device."""
     if device is None or mount is None:
-        return device or mount
+        return device or (mount and wrapped(mount))
     return (*from_pose(device, *mount[:2]), math.remainder(device[2] + mount[2], math.tau))
 
 
@@ -100,6 +107,28 @@ def detection_of(
     return FloorDetection(kind, x, y, covariance, sighting.id, is_tracked=bool(sighting.id))
 
 
+def with_pose_error(detection: FloorDetection, pose: Pose, gap_s: float) -> FloorDetection:
+    """Return a relative detection with the added error of a pose that was measured `gap_s` before or after it."""
+    (xx, xy, yy), turn = detection.covariance, TURN_ERROR_RADPS * gap_s
+    dx, dy = (pose[1] - detection.y_m) * turn, (detection.x_m - pose[0]) * turn
+    shift = (SPEED_ERROR_MPS * gap_s) ** 2
+    return detection._replace(covariance=(xx + shift + dx * dx, xy + dx * dy, yy + shift + dy * dy))
+
+
+def pixel_problem(detection: FloorDetection, covers: Coverage, range_m: float | None) -> str:
+    """Return why a detection cannot be one of an observer with this coverage and range; empty if it can."""
+    x, y, limit_m = detection.x_m, detection.y_m, STRAY_M + (range_m or 0.0)
+    if (
+        math.dist((x, y), covers.outline[0]) <= limit_m
+        or -depth_in(covers.outline, x, y) <= limit_m
+    ):
+        return ""
+    return (
+        f"a {detection.kind} is at ({x:g}, {y:g}), over {STRAY_M:g} m outside of what the observer covers; "
+        "give metres, not pixels or centimetres"
+    )
+
+
 def with_invertible_error(detection: FloorDetection) -> FloorDetection:
     """Return a detection whose error is widened if it is as thin as a needle, as that of a distant object is."""
     xx, xy, yy = detection.covariance
@@ -110,16 +139,25 @@ def with_invertible_error(detection: FloorDetection) -> FloorDetection:
 
 
 def coverage_of(
-    config: ObserverConfig, scan: FloorScan, pose: Pose | None, extent_m: float
+    config: ObserverConfig,
+    scan: FloorScan,
+    pose: Pose | None,
+    extent_m: float,
+    occluders: Occluders,
 ) -> Coverage | None:
-    """Return what an observer covers in a scan; None if that is unknown. The settings outrank the sensor.
+    """Return what an observer covers in a scan; None if that is unknown. The settings' outline outranks the scan's.
 
     Raises:
-        PlacementError: The sensor's polygons are not on the floor, or there are too many.
+        PlacementError: The sensor's polygons are not on the floor, there are too many, or it stands in a solid.
     """
     outline: Polygon | None = config.covers
+    is_nominal = False
     if config.range_m is not None and pose is not None:
-        outline = _field_of_view(pose, config.range_m, config.view_deg)
+        outline, is_nominal = occluders.visible(pose, config.range_m, config.view_deg), True
+        if outline is None:
+            raise PlacementError(
+                "the observer is inside a solid or outside of the walls; check its pose, and solid and walls in [floor]"
+            )
     if outline is None and scan.covers:
         check_polygon("covers", outline := scan.covers, extent_m)
     if outline is None:
@@ -132,8 +170,8 @@ def coverage_of(
             f"it has too many blind spots or masks; give at most {BLIND_SPOTS_MAX}, "
             f"with {BLIND_POINTS_MAX} points in all"
         )
-    kinds = sorted({kind_name(each) for each in config.kinds or scan.kinds})
-    return Coverage(_rounded(outline), blind, tuple(kinds[:KINDS_MAX]))
+    kinds = sorted({kind_name(each) for each in scan.kinds})
+    return Coverage(_rounded(outline), blind, tuple(kinds[:KINDS_MAX]), is_nominal)
 
 
 def check_polygon(name: str, points: Polygon, extent_m: float) -> None:
@@ -143,13 +181,6 @@ def check_polygon(name: str, points: Polygon, extent_m: float) -> None:
     for x, y in points:
         if problem := place_problem(x, y, extent_m):
             raise PlacementError(f"a point of {name} {problem}")
-
-
-def _field_of_view(pose: Pose, range_m: float, view_deg: float) -> Polygon:
-    steps = math.ceil(view_deg / ARC_STEP_DEG)
-    angles = [math.radians(view_deg * (step / steps - 0.5)) for step in range(steps + 1)]
-    arc = [from_pose(pose, range_m * math.cos(each), range_m * math.sin(each)) for each in angles]
-    return tuple(arc[:-1]) if view_deg == 360 else (pose[:2], *arc)
 
 
 def _rounded(points: Iterable[Point]) -> Polygon:

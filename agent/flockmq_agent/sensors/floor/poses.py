@@ -1,54 +1,85 @@
-"""Where this device is: a fixed place, or the recent poses of a robot, from which that of any scan is interpolated."""
+"""Where this device is: a fixed place, or the poses that a robot gives. A refused pose ends the current one at once."""
 
 from __future__ import annotations
 
 import math
 import sys
-from collections import deque
 from numbers import Real
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq_agent.core.config.tables.floor import pose_problem
-from flockmq_agent.world.floor.view import POSE_AGE_MAX_S
+from flockmq_agent.contract.messages import PayloadInvalid, decode_reading
+from flockmq_agent.core.config.tables.floor import heading_problem, place_problem, wrapped
+from flockmq_agent.sensors.floor.position_keys import PlacementError, read_meaning
+from flockmq_agent.world.floor.own_pose import POSE_LIFETIME_NS, OwnPose
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
     from flockmq_agent.contract.payloads.floor import Pose
+    from flockmq_agent.core.config.tables.commands import ModelCommandConfig
     from flockmq_agent.core.config.tables.floor import FloorConfig
+    from flockmq_agent.sensors.floor.position_keys import Meaning
 
-__all__ = ["PlacementError", "PoseHistory", "read_pose"]
+__all__ = ["PlacementError", "PoseHistory", "PoseReader", "check_same_angle"]
 
-POSES_MAX: Final = 256
-"""Poses that are kept: over two seconds at 100 Hz, which is longer than a detector takes."""
+TURN_NS: Final = 1_000_000_000
+"""No robot makes a full turn in this time, but a heading in degrees changes by more than 2π in it."""
+SAME_ANGLE_RAD: Final = 0.06
+"""By how much an angle in radians may differ from the same in degrees, if it is rounded to one decimal."""
 _WANTED: Final = "x_m, y_m, and heading_rad or heading_deg"
 
 
-class PlacementError(ValueError):
-    """A sighting or a pose cannot be put on the floor. The text names the cause and the remedy."""
+def check_same_angle(name: str, radians: float, degrees: float) -> None:
+    """Raise PlacementError if an angle is given in both units, and these contradict each other."""
+    if (
+        abs(math.remainder(radians % math.tau - math.radians(degrees % 360), math.tau))
+        > SAME_ANGLE_RAD
+    ):
+        raise PlacementError(f"{name}_rad is {radians:g}, but {name}_deg is {degrees:g}; give one")
 
 
-def read_pose(fields: Mapping[str, Any], extent_m: float) -> Pose:
-    """Return the pose in a reading, with its heading from -π to π.
+class PoseReader:
+    """Reads the successive poses of one source.
 
-    Raises:
-        PlacementError: A field is missing, is no number, or is evidently in another unit.
+    A heading may count any number of turns if it has got there as a robot turns. That tells it from one in degrees.
     """
-    heading = "heading_deg" if "heading_deg" in fields else "heading_rad"
-    values = []
-    for name in ("x_m", "y_m", heading):
-        if name not in fields:
-            given = ", ".join(map(str, list(fields)[:6])) or "nothing"
-            raise PlacementError(f"the pose has {given}; give {_WANTED}")
-        if not isinstance(fields[name], Real) or isinstance(fields[name], bool):
-            raise PlacementError(f"{name} of the pose is {fields[name]!r:.40}; give a number")
-        values.append(float(fields[name]) if abs(fields[name]) < sys.float_info.max else math.nan)
-    x, y, angle = values
-    if heading == "heading_deg":
-        angle = math.radians(angle % 360)
-    if problem := pose_problem((x, y, angle), extent_m):
-        raise PlacementError(f"the pose {problem}")
-    return x, y, math.remainder(angle, math.tau)
+
+    def __init__(self, extent_m: float) -> None:
+        self._extent_m = extent_m
+        self._heading_rad, self._due_ns = 0.0, 0
+        """A recent heading as it was given, and when it is replaced."""
+
+    def read(self, fields: Mapping[str, Any], frame: str, at_ns: int) -> tuple[Pose, Meaning]:
+        """Return the pose in a JSON object, with its heading from -π to π, and what the other keys say about it.
+
+        Raises:
+            PlacementError: A field is missing, is no number or is evidently in another unit, or the frame is another.
+        """
+        meaning = read_meaning(fields)
+        # ROS 1 writes a slash before the name of a frame.
+        if meaning.frame not in {"", frame, f"/{frame}"}:
+            raise PlacementError(
+                f'the pose is in the frame {meaning.frame!r:.40}; give it in "{frame}", or set frame in [floor]'
+            )
+        x, y = _number(fields, "x_m"), _number(fields, "y_m")
+        if fields.get("heading_deg") is None:
+            heading = _number(fields, "heading_rad")
+        else:
+            heading = math.radians((degrees := _number(fields, "heading_deg")) % 360)
+            if fields.get("heading_rad") is not None:
+                check_same_angle("heading", _number(fields, "heading_rad"), degrees)
+        return self.checked((x, y, heading), at_ns), meaning
+
+    def checked(self, pose: Pose, at_ns: int) -> Pose:
+        """Return a pose with its heading from -π to π. Raises PlacementError if it is evidently in other units."""
+        x, y, heading = map(float, pose)
+        has_turned_there = abs(heading - self._heading_rad) <= math.tau
+        problem = "" if has_turned_there else heading_problem(heading)
+        if problem := problem or place_problem(x, y, self._extent_m):
+            raise PlacementError(f"the pose {problem}")
+        if at_ns >= self._due_ns:
+            self._heading_rad, self._due_ns = heading, at_ns + TURN_NS
+        return wrapped((x, y, heading))
 
 
 class PoseHistory:
@@ -56,62 +87,89 @@ class PoseHistory:
 
     Args:
         config: The device's `[floor]`.
+        commands: The device's commands. A pose lasts as long as the most patient of them accepts it.
     """
 
-    def __init__(self, config: FloorConfig) -> None:
+    def __init__(self, config: FloorConfig, commands: Iterable[ModelCommandConfig] = ()) -> None:
         self._config = config
-        self._poses: deque[tuple[int, Pose]] = deque(maxlen=POSES_MAX)
-        self.problem = ""
-        """Why the newest reading was no pose; empty if it was one."""
+        self._reader = PoseReader(config.extent_m)
+        self._lifetime_ns = max(
+            [POSE_LIFETIME_NS, *(each.age_max_ms * 1_000_000 for each in commands)]
+        )
+        self._last: tuple[Pose, list[object]] | None = None
+        """The pose and the time stamps of the last valid reading."""
+        self._is_repeating = False
+        self.own: OwnPose | None = None
+        """A robot's newest pose, which may have expired; None before its first reading."""
 
     @property
-    def newest(self) -> tuple[int, Pose] | None:
-        """The time and value of a robot's newest pose."""
-        return self._poses[-1] if self._poses else None
+    def problem(self) -> str:
+        """Why the newest reading was no pose; empty if it was one."""
+        return self.own.problem if self.own else ""
+
+    def add_payload(self, payload: bytes, at_ns: int) -> None:
+        """Take the reading that `pose` names, as it was published."""
+        try:
+            self.add(decode_reading(payload).values, at_ns)
+        except PayloadInvalid as error:
+            self.refuse(error, at_ns)
 
     def add(self, fields: Mapping[str, Any], at_ns: int) -> None:
-        """Take the reading that `pose` names. One that is invalid becomes the `problem`."""
+        """Take the fields of the reading that `pose` names. A repetition with the same time stamp renews nothing."""
         try:
-            pose = read_pose(fields, self._config.extent_m)
+            pose, meaning = self._reader.read(fields, self._config.frame, at_ns)
         except PlacementError as error:
-            self.problem = str(error)
+            self.refuse(error, at_ns)
             return
-        self.problem = ""
-        if not self._poses or at_ns >= self._poses[-1][0]:
-            self._poses.append((at_ns, pose))
+        self._is_repeating = bool(meaning.stamps) and (pose, meaning.stamps) == self._last
+        if self._is_repeating:
+            return
+        self._last = pose, meaning.stamps
+        at_ns -= int(meaning.age_ms * 1e6)
+        if self.own is None or self.problem:
+            self.own = OwnPose(self._config.frame, at_ns, pose, lifetime_ns=self._lifetime_ns)
+        elif at_ns >= self.own.at_ns:
+            self.own = self.own.followed_by(at_ns, pose)
+
+    def refuse(self, error: PlacementError | PayloadInvalid, at_ns: int) -> None:
+        """End the current pose, because the newest reading is none."""
+        problem = str(error)
+        if isinstance(error, PayloadInvalid):
+            problem = f"the pose is invalid: {problem.removeprefix('sensor: ')}"
+        own = self.own or OwnPose(self._config.frame, at_ns, (0.0, 0.0, 0.0))
+        self.own = own._replace(problem=problem)
 
     def at(self, at_ns: int) -> Pose | None:
-        """Return the device's pose at a time; None if `[floor]` gives it none.
+        """Return the pose with which a scan of that time is placed; None if `[floor]` gives the device none.
+
+        Other devices rely on the scan, so a command that accepts an older pose changes nothing here.
 
         Raises:
             PlacementError: There is no pose near that time.
         """
-        configured = self._config.pose
-        if not isinstance(configured, str):
-            return configured
-        later: tuple[int, Pose] | None = None
-        earlier: tuple[int, Pose] | None = None
-        for each in reversed(self._poses):
-            if each[0] <= at_ns:
-                earlier = each
-                break
-            later = each
-        ages_s = [abs(each[0] - at_ns) / 1e9 for each in (earlier, later) if each]
-        if not ages_s or min(ages_s) > POSE_AGE_MAX_S:
-            raise PlacementError(self.problem or self._missing(ages_s))
-        if earlier and later:
-            return _between(earlier[1], later[1], (at_ns - earlier[0]) / (later[0] - earlier[0]))
-        nearest = earlier or later
-        return nearest and nearest[1]
+        if not self._config.pose_reading:
+            return self._config.fixed_pose
+        if self.own is None or self.problem or self.own.gap_ns(at_ns) > POSE_LIFETIME_NS:
+            raise PlacementError(self.why_unknown())
+        return self.own.at(at_ns)
 
-    def _missing(self, ages_s: list[float]) -> str:
+    def why_unknown(self) -> str:
+        """Return the cause and the remedy for a robot that has no current pose."""
         name = self._config.pose_reading
-        if not ages_s:
+        if self.own is None:
             return f'the reading "{name}" with the pose has not come yet; publish it with {_WANTED}'
-        return f'the pose is too old; publish the reading "{name}" at least once a second'
+        if self._is_repeating and not self.problem:
+            return f'the reading "{name}" repeats a pose with the same time stamp; check the localisation'
+        return (
+            self.problem
+            or f'the pose is too old; publish the reading "{name}" at least once a second'
+        )
 
 
-def _between(one: Pose, other: Pose, share: float) -> Pose:
-    turn = math.remainder(other[2] - one[2], math.tau)
-    x, y = (a + share * (b - a) for a, b in zip(one[:2], other[:2], strict=True))
-    return x, y, math.remainder(one[2] + share * turn, math.tau)
+def _number(fields: Mapping[str, Any], name: str) -> float:
+    if name not in fields:
+        given = ", ".join(map(str, list(fields)[:6]))[:80] or "nothing"
+        raise PlacementError(f"the pose has {given}; give {_WANTED}")
+    if not isinstance(fields[name], Real) or isinstance(fields[name], bool):
+        raise PlacementError(f"{name} of the pose is {fields[name]!r:.40}; give a number")
+    return float(fields[name]) if abs(fields[name]) < sys.float_info.max else math.nan

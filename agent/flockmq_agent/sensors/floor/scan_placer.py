@@ -9,15 +9,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.payloads.floor import OWN_FRAME
-from flockmq_agent.core.config.tables.floor import FloorConfig, place_problem, pose_problem
+from flockmq_agent.core.config.tables.floor import FloorConfig, place_problem
 from flockmq_agent.core.interfaces.sensor import FloorScan
 from flockmq_agent.sensors.floor.placement import (
     coverage_of,
     detection_of,
     mounted,
+    pixel_problem,
     with_invertible_error,
+    with_pose_error,
 )
-from flockmq_agent.sensors.floor.poses import PlacementError
+from flockmq_agent.sensors.floor.poses import PoseReader
+from flockmq_agent.sensors.floor.position_keys import PlacementError
+from flockmq_agent.world.floor.state import kind_name
+from flockmq_agent.world.floor.visibility import Occluders
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -57,6 +62,16 @@ class PlacedScan(NamedTuple):
         return self.is_partial and not self.detections
 
 
+class _Viewpoint(NamedTuple):
+    """Where an observer was during a scan."""
+
+    pose: Pose | None
+    gap_s: float = 0.0
+    """The time between the scan and the nearest pose that the robot has given."""
+    problem: str = ""
+    """Why a robot has no pose."""
+
+
 class ScanPlacer:
     """Places the scans of one observer.
 
@@ -78,6 +93,9 @@ class ScanPlacer:
         self._is_configured = floor is not None
         self._floor = floor or FloorConfig()
         self._frame = floor.frame if floor else ""
+        self._scan_poses = PoseReader(self._floor.extent_m)
+        self._occluders = Occluders(self._floor.walls, self._floor.solid if config.range_m else ())
+        self._renames = {kind_name(old): kind_name(new) for old, new in config.rename.items()}
 
     def place(
         self, sightings: Sequence[Sighting], scan: FloorScan | None, at_ns: int
@@ -85,28 +103,47 @@ class ScanPlacer:
         """Return a scan on the floor. What cannot be placed is passed to `reject`."""
         # A sensor that knows nothing of floors, on a device without one, may use any frames and any extent.
         is_strict = self._is_configured or scan is not None
-        scan = scan or FloorScan()
+        sightings, scan = self._in_fleet_words(sightings, scan or FloorScan())
         self._frame = self._frame or self._first_frame(sightings, scan)
-        pose, no_pose = self._pose(scan, at_ns)
+        pose, _, no_pose = viewpoint = self._viewpoint(scan, at_ns)
         if pose is None and (scan.pose is not None or self._config.range_m is not None):
             needed = "range_m needs the observer's pose; set pose in [floor]"
             self._reject("pose", no_pose or needed)
+        covers = self._coverage(scan, pose)
         if scan.detections is not None:  # a camera has placed both itself
             detections = [each for each in scan.detections if self._is_within_extent(each)]
-            is_whole = len(detections) == len(scan.detections)
+            is_whole = scan.is_whole and len(detections) == len(scan.detections)
             placed = [each if each.x_m is None else self._on_floor(each) for each in sightings]
         else:
-            detections, placed = self._place_all(sightings, pose, no_pose, is_strict=is_strict)
+            detections, placed = self._place_all(sightings, viewpoint, covers, is_strict=is_strict)
             is_whole = scan.is_whole and len(detections) == len(sightings)
         if problem := self._frame_problem(scan.frame):
             self._reject("scan", problem)
             is_whole = False
-        covers = self._coverage(scan, pose) if is_whole else None
+        covers = covers if is_whole else None
         is_camera = scan.detections is not None
         detections = [with_invertible_error(each) for each in detections]
         return PlacedScan(
             self._frame, at_ns, pose, covers, detections, placed, is_camera, not is_whole
         )
+
+    def _in_fleet_words(
+        self, sightings: Sequence[Sighting], scan: FloorScan
+    ) -> tuple[Sequence[Sighting], FloorScan]:
+        """Return a scan with the `kinds` of the settings, and with all kinds renamed."""
+        kinds, detections = self._config.kinds or scan.kinds, scan.detections
+        if self._renames:
+            kinds = tuple(map(self._renamed, kinds))
+            sightings = [each._replace(kind=self._renamed(each.kind)) for each in sightings]
+            if detections:
+                detections = tuple(
+                    each._replace(kind=self._renamed(each.kind)) for each in detections
+                )
+        return sightings, scan._replace(kinds=kinds, detections=detections)
+
+    def _renamed(self, kind: str) -> str:
+        # A user's sensor may give the number of a class.
+        return self._renames.get(kind_name(str(kind)), kind)
 
     def _first_frame(self, sightings: Iterable[Sighting], scan: FloorScan) -> str:
         frames: list[object] = [scan.frame]
@@ -114,21 +151,18 @@ class ScanPlacer:
         named = (each for each in frames if isinstance(each, str) and each not in {"", OWN_FRAME})
         return next(named, self._floor.frame)[:FRAME_CHARACTERS_MAX]
 
-    def _pose(self, scan: FloorScan, at_ns: int) -> tuple[Pose | None, str]:
-        """Return the observer's pose during a scan, or None and the reason why a robot has none."""
-        if scan.pose is not None:
-            if problem := pose_problem(scan.pose, self._floor.extent_m):
-                return None, f"the pose {problem}"
-            x, y, heading = map(float, scan.pose)
-            return (x, y, heading), ""
+    def _viewpoint(self, scan: FloorScan, at_ns: int) -> _Viewpoint:
         try:
-            return mounted(self._poses.at(at_ns), self._config.mount), ""
+            if scan.pose is not None:
+                return _Viewpoint(self._scan_poses.checked(scan.pose, at_ns))
+            pose, own = mounted(self._poses.at(at_ns), self._config.mount), self._poses.own
         except PlacementError as error:
-            return None, str(error)
+            return _Viewpoint(None, problem=str(error))
+        return _Viewpoint(pose, own.gap_ns(at_ns) / 1e9 if own else 0.0)
 
     def _coverage(self, scan: FloorScan, pose: Pose | None) -> Coverage | None:
         try:
-            return coverage_of(self._config, scan, pose, self._floor.extent_m)
+            return coverage_of(self._config, scan, pose, self._floor.extent_m, self._occluders)
         except PlacementError as error:
             self._reject("coverage", str(error))
             return None
@@ -139,9 +173,14 @@ class ScanPlacer:
         return not problem
 
     def _place_all(
-        self, sightings: Iterable[Sighting], pose: Pose | None, no_pose: str, *, is_strict: bool
+        self,
+        sightings: Iterable[Sighting],
+        viewpoint: _Viewpoint,
+        covers: Coverage | None,
+        *,
+        is_strict: bool,
     ) -> tuple[list[FloorDetection], list[Sighting]]:
-        """Return the `detections` and `sightings` of a `PlacedScan`. `no_pose` is why a robot has no pose."""
+        """Return the `detections` and `sightings` of a `PlacedScan`."""
         extent_m = self._floor.extent_m if is_strict else EXTENT_M_MAX
         detections, placed = [], []
         for sighting in sightings:
@@ -150,8 +189,7 @@ class ScanPlacer:
                 placed.append(sighting)
                 continue
             try:
-                self._check_frame(sighting, no_pose)
-                detection = detection_of(sighting, pose, self._config, extent_m)
+                detection = self._detection(sighting, viewpoint, covers, extent_m)
             except PlacementError as error:
                 self._reject("sighting", str(error))
                 if sighting.id and sighting.frame not in ("", self._frame):
@@ -163,13 +201,19 @@ class ScanPlacer:
                 placed.append(sighting._replace(x_m=x_m, y_m=y_m, frame=self._frame, tracked=True))
         return detections, placed
 
-    def _check_frame(self, sighting: Sighting, no_pose: str) -> None:
-        problem = no_pose if sighting.frame == OWN_FRAME else self._frame_problem(sighting.frame)
-        if problem:
+    def _detection(
+        self, sighting: Sighting, viewpoint: _Viewpoint, covers: Coverage | None, extent_m: float
+    ) -> FloorDetection:
+        (pose, gap_s, no_pose), is_relative = viewpoint, sighting.frame == OWN_FRAME
+        if problem := no_pose if is_relative else self._frame_problem(sighting.frame):
             raise PlacementError(problem)
+        detection = detection_of(sighting, pose, self._config, extent_m)
+        if covers and (problem := pixel_problem(detection, covers, self._config.range_m)):
+            raise PlacementError(problem)
+        return with_pose_error(detection, pose, gap_s) if is_relative and pose else detection
 
     def _frame_problem(self, frame: object) -> str:
-        if frame in ("", OWN_FRAME, self._frame):
+        if frame in ("", OWN_FRAME, self._frame, f"/{self._frame}"):  # ROS 1 writes the slash
             return ""
         return (
             f'its frame {frame!r:.40} is unknown; use "{self._frame}", or "{OWN_FRAME}" for '

@@ -3,7 +3,8 @@
     [{"kind": "person", "x": 12.5, "y": 7.5}, {"id": "Pallet_7", "kind": "pallet", "x": 3, "y": 4}]
 
 A scan may also be an object with the list in `objects`, and with `frame`, `pose` and `covers`. An entry that cannot be
-read is refused with its reason, and the others count. An empty payload ends the observer. docs/floor.md has all fields.
+read is refused with its reason, and the others count. A scan that cannot be read ends the observer's coverage. An empty
+payload ends the observer. docs/floor.md has all fields.
 """
 
 from __future__ import annotations
@@ -16,10 +17,18 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.payloads.floor import OWN_FRAME, TRACKS_MAX
+from flockmq_agent.core.config.tables.floor import HEADING_RAD_MAX
 from flockmq_agent.core.interfaces.sensor import FloorScan, Observation, Sighting
 from flockmq_agent.sensors.floor.placement import check_polygon, event_distance_m
-from flockmq_agent.sensors.floor.poses import PlacementError, read_pose
-from flockmq_agent.world.floor.geometry import from_pose
+from flockmq_agent.sensors.floor.poses import PoseReader, check_same_angle
+from flockmq_agent.sensors.floor.position_keys import (
+    PlacementError,
+    is_common_key,
+    read_meaning,
+    read_number,
+    read_text,
+)
+from flockmq_agent.world.floor.geometry import from_pose, opened
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping
@@ -33,8 +42,10 @@ FORGET_S: Final = 3_600.0
 """How long a program that has fallen silent is a problem. After that its observer ends, unless `[floor]` names it."""
 SCAN_BYTES_MAX: Final = 256 * 1024
 """A kilobyte for each of the most objects that an observer follows."""
-AGE_MS_MAX: Final = 5_000
-"""The oldest scan that is still worth tracking."""
+AGE_SPREAD_MS: Final = 200
+"""By how much the ages within one scan may differ: a turn of a slow LiDAR, in which a walker moves 0.3 m."""
+SAME_M: Final = 0.06
+"""By how much `x` and `x_m` may differ, if one is rounded to one decimal."""
 _EXAMPLE: Final = '[{"kind": "person", "x": 1.5, "y": 2}]'
 _SCAN_KEYS: Final = frozenset({"objects", "frame", "pose", "covers", "age_ms"})
 
@@ -51,6 +62,7 @@ class ScanSensor:
 
     def __init__(self, config: FloorConfig, *, is_expected: bool) -> None:
         self._config = config
+        self._poses = PoseReader(config.extent_m)
         self._patience_s = None if is_expected else FORGET_S
         self._newest: tuple[bytes, int] | None = None
         self._arrived = asyncio.Event()
@@ -79,15 +91,22 @@ class ScanSensor:
                     return
                 continue
             try:
-                yield read_scan(payload, arrived_ns, self._config, self.reject)
+                yield read_scan(payload, arrived_ns, self._config, self.reject, self._poses)
             except PlacementError as error:
                 self.reject("scan", str(error))
+                yield Observation(arrived_ns, None, floor=FloorScan(is_whole=False))
 
 
 def read_scan(
-    payload: bytes, arrived_ns: int, config: FloorConfig, reject: Callable[[str, str], None]
+    payload: bytes,
+    arrived_ns: int,
+    config: FloorConfig,
+    reject: Callable[[str, str], None],
+    poses: PoseReader | None = None,
 ) -> Observation:
     """Return a scan as an observation, without the entries that are passed to `reject`.
+
+    The scan is as old as its oldest sighting. `poses` has read the poses of the observer's earlier scans.
 
     Raises:
         PlacementError: The scan as a whole cannot be read.
@@ -96,25 +115,30 @@ def read_scan(
     entries = scan.get("objects")
     if not isinstance(entries, list):
         raise PlacementError(f"it has no list of objects; send {_EXAMPLE}, or [] for an empty view")
-    if unknown := sorted(scan.keys() - _SCAN_KEYS):
+    if unknown := sorted(key for key in scan.keys() - _SCAN_KEYS if not is_common_key(key)):
         raise PlacementError(
             f"it has the unknown key {unknown[0]!r:.40}; use {', '.join(sorted(_SCAN_KEYS))}"
         )
     if len(entries) > TRACKS_MAX:
         raise PlacementError(f"it has {len(entries)} objects; send at most {TRACKS_MAX}")
-    frame = _text(scan, "frame") or config.frame
-    pose = _pose(scan["pose"], config.extent_m) if scan.get("pose") is not None else None
-    age_ms = _number(scan, "age_ms") or 0.0
-    if not 0 <= age_ms <= AGE_MS_MAX:
-        raise PlacementError(
-            f"age_ms is {age_ms:g}; give the milliseconds since the scan, up to {AGE_MS_MAX}"
+    frame, age_ms, _ = read_meaning(scan, may_count_images=True)
+    frame, pose = frame or config.frame, None
+    if scan.get("pose") is not None:
+        pose, meaning = (poses or PoseReader(config.extent_m)).read(
+            _pose_fields(scan["pose"]), config.frame if frame == OWN_FRAME else frame, arrived_ns
         )
-    sightings = []
+        if meaning.age_ms > age_ms + AGE_SPREAD_MS:
+            raise PlacementError(
+                f"the pose has age_ms {meaning.age_ms:g}, but the scan {age_ms:g}; give the pose during the scan"
+            )
+    aged = []
     for entry in entries:
         try:
-            sightings.append(_sighting(entry, frame, pose))
+            sighting, own_ms = _sighting(entry, frame, pose)
+            aged.append((sighting, max(own_ms, age_ms)))
         except PlacementError as error:
             reject("sighting", str(error))
+    sightings, age_ms = _of_one_moment(aged, reject) if aged else ([], age_ms)
     covers = _covers(scan.get("covers"), frame, pose, config.extent_m)
     floor = FloorScan(
         frame=frame, pose=pose, covers=covers, is_whole=len(sightings) == len(entries)
@@ -133,21 +157,41 @@ def _decoded(payload: bytes) -> dict[str, Any]:
     return scan if isinstance(scan, dict) else {"objects": scan}
 
 
-def _sighting(entry: object, frame: str, pose: Pose | None) -> Sighting:
+def _of_one_moment(
+    aged: list[tuple[Sighting, float]], reject: Callable[[str, str], None]
+) -> tuple[list[Sighting], float]:
+    """Return the sightings that are about as young as the youngest, and the age of the oldest of them."""
+    limit_ms = min(age_ms for _, age_ms in aged) + AGE_SPREAD_MS
+    kept, oldest_ms = [], 0.0
+    for sighting, age_ms in aged:
+        if age_ms <= limit_ms:
+            kept.append(sighting)
+            oldest_ms = max(oldest_ms, age_ms)
+        else:
+            reject(
+                "sighting",
+                f"age_ms of a {sighting.kind} exceeds that of another sighting by over {AGE_SPREAD_MS}; "
+                "list only what this scan has detected",
+            )
+    return kept, oldest_ms
+
+
+def _sighting(entry: object, frame: str, pose: Pose | None) -> tuple[Sighting, float]:
+    """Return an entry as a sighting, and the age that it states."""
     if not isinstance(entry, dict):
         raise PlacementError(f"{entry!r:.40} is not a JSON object; send {_EXAMPLE}")
-    kind = _text(entry, "kind")
+    kind = read_text(entry, "kind")
     if not kind:
         raise PlacementError(f"an entry has no kind, but {_keys(entry)}; send {_EXAMPLE}")
-    x, y = _number(entry, "x", "x_m"), _number(entry, "y", "y_m")
-    frame, distance_m = _text(entry, "frame") or frame, _number(entry, "range_m")
-    bearing, degrees = _number(entry, "bearing_rad"), _number(entry, "bearing_deg")
-    bearing = bearing if degrees is None else math.radians(degrees % 360)
-    if x is None and y is None and distance_m is not None and bearing is not None:
-        if abs(bearing) > math.tau + 0.01:
-            raise PlacementError(
-                f"bearing_rad is {bearing:g}, more than a full turn; use bearing_deg"
-            )
+    x, y = _coordinate(entry, "x"), _coordinate(entry, "y")
+    meaning = read_meaning(entry, may_count_images=True)
+    frame, distance_m = meaning.frame or frame, read_number(entry, "range_m")
+    if (
+        x is None
+        and y is None
+        and distance_m is not None
+        and (bearing := _bearing(entry)) is not None
+    ):
         if distance_m < 0:
             raise PlacementError(f"range_m is {distance_m:g}; leave out what has no known position")
         x, y, frame = distance_m * math.cos(bearing), distance_m * math.sin(bearing), OWN_FRAME
@@ -155,12 +199,16 @@ def _sighting(entry: object, frame: str, pose: Pose | None) -> Sighting:
         raise PlacementError(
             f"a {kind[:32]} has no position, only {_keys(entry)}; give x and y in metres, or range_m and bearing_rad"
         )
+    if frame == OWN_FRAME and _is_pose(entry.get("pose")):
+        raise PlacementError(
+            f"a {kind[:32]} has a pose; give the observer's pose in the scan, beside objects"
+        )
     distance_m = event_distance_m((0.0, 0.0, 0.0) if frame == OWN_FRAME else pose, (x, y))
-    score = _number(entry, "score")
+    score = read_number(entry, "score")
     if score is not None and not 0 <= score <= 1:
         raise PlacementError(f"score is {score:g}; give a number from 0 to 1")
     return Sighting(
-        _text(entry, "id"),
+        read_text(entry, "id"),
         kind[:32],
         "",
         distance_m,
@@ -168,25 +216,52 @@ def _sighting(entry: object, frame: str, pose: Pose | None) -> Sighting:
         y,
         frame=frame,
         score=score,
-        error_m=_number(entry, "error_m"),
+        error_m=read_number(entry, "error_m"),
+    ), meaning.age_ms
+
+
+def _coordinate(entry: Mapping[str, Any], axis: str) -> float | None:
+    plain, metres = read_number(entry, axis), read_number(entry, f"{axis}_m")
+    if plain is not None and metres is not None and abs(plain - metres) > SAME_M:
+        raise PlacementError(
+            f"{axis} is {plain:g}, but {axis}_m is {metres:g}; give one, in metres"
+        )
+    return metres if plain is None else plain
+
+
+def _bearing(entry: Mapping[str, Any]) -> float | None:
+    radians, degrees = read_number(entry, "bearing_rad"), read_number(entry, "bearing_deg")
+    if degrees is not None:
+        if radians is not None:
+            check_same_angle("bearing", radians, degrees)
+        return math.radians(degrees % 360)
+    if radians is not None and abs(radians) > HEADING_RAD_MAX:
+        raise PlacementError(f"bearing_rad is {radians:g}, more than two turns; use bearing_deg")
+    return radians
+
+
+def _is_pose(given: object) -> bool:
+    """Return whether a value has the form of an observer's pose, unlike a posture or the joints of a person."""
+    return (isinstance(given, list) and len(given) == 3) or (
+        isinstance(given, dict) and "x_m" in given
     )
 
 
-def _pose(given: object, extent_m: float) -> Pose:
+def _pose_fields(given: object) -> dict[str, Any]:
     if isinstance(given, list) and len(given) == 3:
         given = dict(zip(("x_m", "y_m", "heading_rad"), given, strict=True))
     if not isinstance(given, dict):
         raise PlacementError(
             f"the pose is {given!r:.40}; give [x, y, heading] in metres and radians"
         )
-    return read_pose(given, extent_m)
+    return given
 
 
 def _covers(given: Any, frame: str, pose: Pose | None, extent_m: float) -> Polygon | None:
     if given is None:
         return None
     try:
-        points = tuple((float(x), float(y)) for x, y in given)
+        points = opened(tuple((float(x), float(y)) for x, y in given))
     except (TypeError, ValueError, OverflowError):
         raise PlacementError(
             "covers is not a list of points; give [[x, y], ...] in metres"
@@ -197,32 +272,6 @@ def _covers(given: Any, frame: str, pose: Pose | None, extent_m: float) -> Polyg
     if pose is None:
         raise PlacementError(f'covers in the frame "{OWN_FRAME}" needs the pose in the same scan')
     return tuple(from_pose(pose, *point) for point in points)
-
-
-def _text(fields: Mapping[str, Any], key: str) -> str:
-    """Return a name, which may be written as a number; empty if there is none."""
-    value = fields.get(key)
-    if value is None:
-        return ""
-    if isinstance(value, bool) or not isinstance(value, str | int):
-        raise PlacementError(f"{key} is {value!r:.40}; give text")
-    return str(value).strip().encode(errors="replace").decode()
-
-
-def _number(fields: Mapping[str, Any], *keys: str) -> float | None:
-    """Return the finite number under the first of these keys that is there; it may be written as text."""
-    for key in keys:
-        if (value := fields.get(key)) is not None:
-            try:
-                number = math.nan if isinstance(value, bool) else float(value)
-            except (TypeError, ValueError, OverflowError):
-                number = math.nan
-            if not math.isfinite(number):
-                raise PlacementError(
-                    f"{key} is {value!r:.40}; give a number, or leave the entry out"
-                )
-            return number
-    return None
 
 
 def _keys(entry: Mapping[str, Any]) -> str:

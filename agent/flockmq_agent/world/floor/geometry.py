@@ -23,6 +23,7 @@ __all__ = [
     "depth_in",
     "flaw_of",
     "from_pose",
+    "opened",
     "sides_of",
     "to_pose",
 ]
@@ -157,6 +158,11 @@ def flaw_of(points: Sequence[Point], points_max: int, *, is_line: bool = False) 
         if _meet(first, second, adjacent=adjacent):
             return "crosses itself; give its points in the order in which you would draw it"
     return ""
+
+
+def opened(points: Polygon) -> Polygon:
+    """Return a polygon without the repetition of its first point, with which GeoJSON and drawing programs close it."""
+    return points[:-1] if len(points) > 1 and points[0] == points[-1] else points
 
 
 def sides_of(points: Sequence[Point]) -> list[tuple[Point, Point]]:

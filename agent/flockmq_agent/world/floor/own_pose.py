@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 __all__ = ["POSE_LIFETIME_NS", "OwnPose", "body_id"]
 
 POSE_LIFETIME_NS: Final = 1_500_000_000
-"""For how long a pose is extrapolated, and by default counts. Poses that come once a second may be half a period late."""
+"""For how long a pose is extrapolated, and by default counts. With one a second, each may be half a second late."""
 HISTORY_NS: Final = 5_000_000_000
 """For how long poses are kept, which is the greatest age of a scan."""
 SLOT_NS: Final = 20_000_000
@@ -27,7 +27,7 @@ BASELINE_NS: Final = 150_000_000
 """The least time over which a speed is measured, so that a jitter of some milliseconds hardly changes it."""
 ACCELERATION_MPS2_MAX: Final = 1.5
 TURN_ACCELERATION_RADPS2_MAX: Final = 2.0
-"""A sharper change of speed or turn rate is taken for a jump of the localisation. Both are estimates for indoor robots."""
+"""A sharper change of speed or turn rate is taken for a jump of the localisation (estimates for indoor robots)."""
 RATE_NOISE: Final = 0.3
 """By how many m/s or rad/s two measurements of a steady motion may differ (an estimate)."""
 _time: Final = itemgetter(0)
@@ -71,9 +71,9 @@ class OwnPose(NamedTuple):
         return from_pose((0.0, 0.0, self.pose[2]), *self._motion().velocity_mps)
 
     def followed_by(self, at_ns: int, pose: Pose) -> OwnPose:
-        """Return this history with a newer pose. A pose that has ended says nothing about the motion since."""
+        """Return this history with a newer pose. A pose that has expired says nothing about the motion since."""
         earlier = self.earlier[bisect_right(self.earlier, at_ns - HISTORY_NS, key=_time) :]
-        if self.problem or at_ns > self.expires_ns:
+        if at_ns > self.expires_ns:
             earlier = ()
         elif at_ns // SLOT_NS != self.at_ns // SLOT_NS:
             earlier += ((self.at_ns, self.pose),)

@@ -100,7 +100,7 @@ async def test_program_gives_the_pose_and_a_robot_whose_pose_stops_is_blind():
             await asyncio.sleep(0.1)
         assert places(robot) == [("person", 1, 1)]
         assert robot.world.floor("hall").zones["press"].count() == 1
-        await asyncio.sleep(1.3)
+        await asyncio.sleep(1.8)
         assert robot.world.floor("hall").zones["press"].count() is None
         await until(lambda: "lidar is blind" in problems(robot))
         await until(lambda: "its place on the floor is unknown" in problems(robot))

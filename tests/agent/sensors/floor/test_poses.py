@@ -29,11 +29,11 @@ def test_pose_of_a_scan_is_interpolated_the_short_way_round():
     assert (x, y, math.degrees(heading)) == pytest.approx((0.5, 1, -170))
 
 
-def test_pose_lasts_for_a_second():
+def test_pose_lasts_for_a_second_and_a_half():
     poses = history(pose(1, 2, 0))
-    assert poses.at(S) == (1, 2, 0)
+    assert poses.at(3 * S // 2) == (1, 2, 0)
     with pytest.raises(PlacementError, match='too old; publish the reading "pose"'):
-        poses.at(S + 1)
+        poses.at(3 * S // 2 + 1)
     with pytest.raises(PlacementError, match="has not come yet"):
         history().at(0)
 

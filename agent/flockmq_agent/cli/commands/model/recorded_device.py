@@ -7,21 +7,19 @@ models are loaded into this process, so their files must be the operator's own.
 
 from __future__ import annotations
 
-import contextlib
 from itertools import groupby
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 
 from flockmq_agent.contract.errors import ConfigError
-from flockmq_agent.contract.messages import PayloadInvalid, decode_reading
+from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.backend import InferenceError, OutputNotFinite
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
 from flockmq_agent.inference.local.built_in_inputs import FLOOR_PERIOD_NS
 from flockmq_agent.inference.local.field_inputs import EXAMPLE, ValueFields, WindowFields, make
-from flockmq_agent.sensors.floor.poses import PlacementError, read_pose
-from flockmq_agent.world.floor.own_pose import OwnPose
+from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.world.reducer import Outcome, World
 from flockmq_broker.api.node import LOGICAL_BITS
 from flockmq_broker.api.topics import Delivered, parse, topic_names
@@ -76,8 +74,9 @@ class RecordedDevice:
                 f"a recording needs [model] with inputs, as in {EXAMPLE}; features in Python need a running device"
             )
         site, device = config.site, config.device
-        self._model, self._floor_config = config.model, config.floor
+        self._model, self._floor_config = config.model, config.floor or FloorConfig()
         self._world = World(site, device)
+        self._poses = PoseHistory(self._floor_config, config.command)
         self._versions = [
             (_fields_for(config.model, device, name, backend), backend)
             for name, backend in backends
@@ -151,15 +150,14 @@ class RecordedDevice:
     def _take_pose(self, message: Delivered) -> None:
         """Use the robot's own reading of its pose, which is newer and more exact than the pose that it reports."""
         floor, world = self._floor_config, self._world
-        if floor is None or not floor.pose_reading:
+        if not floor.pose_reading:
             return
         topic = topic_names.sensor_topic(
             site=world.site, device=world.device, name=floor.pose_reading
         )
         if message.topic == topic:
-            with contextlib.suppress(PayloadInvalid, PlacementError):
-                pose = read_pose(decode_reading(message.payload).values, floor.extent_m)
-                world.own_pose = OwnPose(floor.frame, self._now_ns, pose)
+            self._poses.add_payload(message.payload, self._now_ns)
+            world.own_pose = self._poses.own
 
     def _decide(self, now_ns: int) -> Moment:
         decisions = []

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, TypeAlias
 
 import msgspec
 from msgspec import Meta
+from msgspec.structs import force_setattr
 
 from flockmq_agent.contract.limits import SENSORS_MAX
 from flockmq_agent.contract.payloads.floor import (
@@ -21,27 +22,29 @@ from flockmq_agent.contract.payloads.floor import (
 )
 from flockmq_agent.core.config.tables.sensors import SENSOR_NAME_PATTERN, SENSOR_NAME_WORDS
 from flockmq_agent.core.config.tables.types import ID_WORDS, ConfigTable
-from flockmq_agent.world.floor.geometry import flaw_of
+from flockmq_agent.world.floor.geometry import flaw_of, opened
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 __all__ = [
+    "HEADING_RAD_MAX",
     "BodyConfig",
     "FloorConfig",
     "ObserverConfig",
     "PlanConfig",
     "floor_problem",
+    "heading_problem",
     "place_problem",
     "polygon_problem",
-    "pose_problem",
+    "wrapped",
 ]
 
 Points: TypeAlias = tuple[tuple[float, float], ...]
 Place: TypeAlias = tuple[float, float, float]
-HEADING_RAD_MAX: Final = 2 * math.pi + 0.01
-"""A heading beyond a full turn is taken to be in degrees."""
+HEADING_RAD_MAX: Final = 2 * math.tau + 0.01
+"""A heading beyond two turns is taken to be in degrees. The sum of two angles stays within them."""
 SOLIDS_MAX: Final = 10_000
 """Maximum polygons in `solid`. A large warehouse has about a thousand shelves and pillars."""
 
@@ -70,6 +73,11 @@ class ObserverConfig(ConfigTable, frozen=True):
         default_factory=dict
     )
     """By the observer's own word for a kind: the fleet's word, as in `{ pedestrian = "person" }`."""
+
+    def __post_init__(self) -> None:
+        """Accept polygons that repeat their first point."""
+        force_setattr(self, "covers", self.covers and opened(self.covers))
+        force_setattr(self, "blind", tuple(map(opened, self.blind)))
 
 
 class BodyConfig(ConfigTable, frozen=True):
@@ -123,6 +131,17 @@ class FloorConfig(ConfigTable, frozen=True):
     """Polygons in which nobody can stand, such as shelves. This device needs none of them to be watched, and they block
     the view of its observers with `range_m`."""
 
+    def __post_init__(self) -> None:
+        """Accept polygons that repeat their first point."""
+        force_setattr(self, "zones", {name: opened(each) for name, each in self.zones.items()})
+        force_setattr(self, "walls", self.walls and opened(self.walls))
+        force_setattr(self, "solid", tuple(map(opened, self.solid)))
+
+    @property
+    def fixed_pose(self) -> Place | None:
+        """The pose of a device that never moves; None for any other."""
+        return None if self.pose is None or isinstance(self.pose, str) else wrapped(self.pose)
+
     @property
     def pose_reading(self) -> str:
         """The name of the reading with the pose; empty if the device has no pose, or a fixed one."""
@@ -143,27 +162,44 @@ def _problems(floor: FloorConfig, device: str) -> Iterator[str]:
         if not is_id(name) or floor.pose not in {name, f"sensor/{device}/{name}"}:
             yield f'pose in [floor] is "{floor.pose[:64]}"; name one of its readings, or write [x, y, heading]'
     elif floor.pose is not None:
-        yield _at("pose in [floor]", pose_problem(floor.pose, extent_m))
+        yield _at("pose in [floor]", _pose_problem(floor.pose, extent_m))
+    if floor.body is not None and not floor.pose_reading:
+        yield 'body in [floor] needs a pose that moves; name its reading, as in pose = "pose", or remove body'
+    if floor.walls is not None:
+        yield _at("walls in [floor]", polygon_problem(floor.walls, extent_m))
+    for number, points in enumerate(floor.solid, 1):
+        yield _at(f"polygon {number} of solid in [floor]", polygon_problem(points, extent_m))
     for name, points in floor.zones.items():
         if not is_id(name):
             yield f'zones in [floor]: the name "{name[:64]}" must be {ID_WORDS}; rename it'
         yield _at(f"zones.{name} in [floor]", polygon_problem(points, extent_m))
     for name, observer in floor.observers.items():
-        where = f"[floor.observers.{name[:64]}]"
-        if not (name and re.match(SENSOR_NAME_PATTERN, name)):
-            yield f"{where}: the name must be that of a sensor or a scan topic, {SENSOR_NAME_WORDS}"
-        if observer.mount is not None:
-            yield _at(f"mount in {where}", pose_problem(observer.mount, extent_m))
-        if observer.covers is not None:
-            yield _at(f"covers in {where}", polygon_problem(observer.covers, extent_m))
-            if observer.range_m is not None:
-                yield f"{where} has covers and range_m; remove one"
-        for points in observer.blind:
-            yield _at(f"blind in {where}", polygon_problem(points, extent_m))
+        yield from _observer_problems(name, observer, extent_m)
     if floor.plan is not None:
         left, bottom, right, top = floor.plan.area
         if not (left < right and bottom < top and math.isfinite(right - left + top - bottom)):
             yield "area in [floor.plan] is empty; write the least x, least y, greatest x and greatest y"
+
+
+def _observer_problems(name: str, observer: ObserverConfig, extent_m: float) -> Iterator[str]:
+    where = f"[floor.observers.{name[:64]}]"
+    if not (name and re.match(SENSOR_NAME_PATTERN, name)):
+        yield f"{where}: the name must be that of a sensor or a scan topic, {SENSOR_NAME_WORDS}"
+    if observer.mount is not None:
+        yield _at(f"mount in {where}", _pose_problem(observer.mount, extent_m))
+    if observer.covers is not None:
+        yield _at(f"covers in {where}", polygon_problem(observer.covers, extent_m))
+        if observer.range_m is not None:
+            yield f"{where} has covers and range_m; remove one"
+    for points in observer.blind:
+        yield _at(f"blind in {where}", polygon_problem(points, extent_m))
+    renamed: dict[str, str] = {}
+    for pair in observer.rename.items():
+        old, new = (each.strip().lower() for each in pair)
+        if not (old and new):
+            yield f'rename in {where} has an empty kind; write it as in {{ pedestrian = "person" }}'
+        if renamed.setdefault(old, new) != new:
+            yield f'rename in {where} has "{old}" twice, since case does not matter; remove one'
 
 
 def _at(where: str, problem: str) -> str:
@@ -182,14 +218,25 @@ def place_problem(x: float, y: float, extent_m: float) -> str:
     return ""
 
 
-def pose_problem(pose: Sequence[float], extent_m: float) -> str:
-    """Return why x, y and heading are no pose on the floor, as the end of a sentence; empty if they are one."""
-    x, y, heading = pose
+def heading_problem(heading: float, limit_rad: float = HEADING_RAD_MAX) -> str:
+    """Return why a number is no heading in radians, as the end of a sentence; empty if it may be one."""
     if not math.isfinite(heading):
         return f"has the heading {heading}; give radians"
-    if abs(heading) > HEADING_RAD_MAX:
-        return f"has the heading {heading:g}, which is more than a full turn; give radians, not degrees"
-    return place_problem(x, y, extent_m)
+    if abs(heading) > limit_rad:
+        return f"has the heading {heading:g}, which is more than a full turn; give radians, not degrees, within a turn"
+    return ""
+
+
+def wrapped(pose: Place) -> Place:
+    """Return a pose with its heading from -π to π."""
+    return pose[0], pose[1], math.remainder(pose[2], math.tau)
+
+
+def _pose_problem(pose: Place, extent_m: float) -> str:
+    x, y, heading = pose
+    # Somebody who types a whole number such as 10 means degrees.
+    limit_rad = HEADING_RAD_MAX if heading % 1 else math.tau
+    return heading_problem(heading, limit_rad) or place_problem(x, y, extent_m)
 
 
 def polygon_problem(points: Sequence[Any], extent_m: float) -> str:
