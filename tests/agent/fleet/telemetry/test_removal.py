@@ -21,9 +21,7 @@ def test_device_that_is_asked_to_remove_itself_is_still_running():
 
 
 def test_name_that_no_device_can_have_removes_nothing():
-    node = SimpleNamespace(
-        retained_value={}.get, retained_entries=lambda _: (), retained_value=lambda _: b"{}"
-    )
+    node = SimpleNamespace(retained_entries=lambda _: (), retained_value=lambda _: b"{}")
     publisher, world = SimpleNamespace(device="a", site="s", node=node), World("s", "a").snapshot()
     for name in (b"", b"Pump 1", b"+", b"a/b", b"\xff"):
         assert remove_device(publisher, world, name, secured=False)["topics"] == 0
