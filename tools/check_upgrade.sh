@@ -4,7 +4,8 @@
 set -eu
 cd "$(dirname "$0")/.."
 environment=$PWD/.venv-upgrade
-if ! [ -e "$environment/ready" ]; then
+releases="0.1.0=072a2fe 0.2.0=b13fdecb 0.3.0=04adbcca 0.4.0=29c0f1a6 0.5.0=7f30d77b"
+if ! grep -qsxF "$releases" "$environment/ready"; then
     .venv/bin/python -m venv --clear --without-pip "$environment"
     grep -v '^onnxruntime==' constraints.txt >"$environment/constraints.txt"  # earlier releases need an earlier one
     install() {
@@ -12,14 +13,14 @@ if ! [ -e "$environment/ready" ]; then
             -c "$environment/constraints.txt" "$@"
     }
     install hatchling pip
-    for release in 0.1.0=072a2fe 0.2.0=b13fdecb 0.3.0=04adbcca 0.4.0=29c0f1a6; do
+    for release in $releases; do
         mkdir "$environment/source"
         git archive "${release#*=}" | tar -x -C "$environment/source"
         (cd "$environment/source" && "$environment/bin/hatchling" build -t wheel -d "$environment/${release%=*}")
         rm -r "$environment/source"
     done
     install "$environment"/0.2.0/*.whl
-    touch "$environment/ready"
+    echo "$releases" >"$environment/ready"
 fi
 rm -rf "$environment/today"
 "$environment/bin/hatchling" build -t sdist -d "$environment/today"

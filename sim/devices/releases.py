@@ -20,9 +20,15 @@ from bench.common.archives import unpack
 
 __all__ = ["COMMITS", "EARLIER", "PRESENT", "Release", "release"]
 
-COMMITS: Final = {"0.1.0": "072a2fe", "0.2.0": "b13fdecb", "0.3.0": "04adbcca", "0.4.0": "29c0f1a6"}
+COMMITS: Final = {
+    "0.1.0": "072a2fe",
+    "0.2.0": "b13fdecb",
+    "0.3.0": "04adbcca",
+    "0.4.0": "29c0f1a6",
+    "0.5.0": "7f30d77b",
+}
 EARLIER: Final = "0.2.0", "0.3.0", "0.4.0"
-"""The releases that can be simulated. Release 0.1.0 has amqtt's broker open its sockets."""
+"""The releases that are simulated. Release 0.1.0 has amqtt's broker open its sockets."""
 PRESENT: Final = "present"
 
 _ROOT: Final = Path(__file__).parents[2]

@@ -7,7 +7,8 @@
 - `device.toml`: every key; from 0.3.0 on, those that are new.
 - `folders.tar.gz`, of 0.1.0 and 0.3.0: a fleet's authority, a device and an operator of it, and the device's state
   after `kill -9`. That of 0.1.0 also has users and a packed model. That of 0.4.0 is only a state, with a rule's
-  values; `tests/data/delivery-log` and `tests/data/moving` have its other new formats.
+  values; `tests/data/delivery-log` and `tests/data/moving` have its other new formats. `test_state_of_0_5.py`
+  describes that of 0.5.0.
 
 The wire format has tests of its own, in `tests/broker/mesh/test_golden.py`.
 """
@@ -27,6 +28,7 @@ from flockmq_agent.cli.program import program
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.signed_documents.history import ManifestHistory
 from flockmq_agent.fleet.history.database import HistoryFile
+from flockmq_agent.inference.local.field_inputs import make
 from flockmq_agent.inference.models.packages.package import read_package
 from flockmq_agent.inference.models.transfer.content_store import ContentStore
 from flockmq_broker.mqtt.client_packets import NEVER_S
@@ -44,7 +46,7 @@ RELEASE = DATA / "release-0.1.0"
 MADE_MS = 1_797_765_900_000
 """When the folders of the release were made: December 2026, in Unix time."""
 
-each_release = pytest.mark.parametrize("release", ["0.1.0", "0.2.0", "0.3.0", "0.4.0"])
+each_release = pytest.mark.parametrize("release", ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"])
 
 
 def lines(release, name):
@@ -170,6 +172,30 @@ def test_device_toml_of_release_0_4_0_has_the_same_meaning():
     assert config.model.options["inputs"]["X"][0] == "sensor/pump/motor/rms"
     assert rule.publish[0].retain
     assert rule.ca_file == str(DATA / "release-0.4.0" / "home-ca.pem")
+
+
+def test_device_toml_of_release_0_5_0_has_the_same_meaning():
+    config = load(DATA / "release-0.5.0" / "device.toml")
+    (bridge,), (door,), (command,) = config.bridge, config.sensor, config.command
+    floor, (lidar, mat) = config.floor, config.floor.observers.values()
+    assert (config.broker.proxies, config.rule[0].pause_s) == (("192.0.2.1",), 0)
+    assert (bridge.messages_s, bridge.local_prefix, bridge.remote_prefix) == (
+        90,
+        "plant/",
+        "lots/1/",
+    )
+    assert (door.options["rotate"], door.options["floor"][1]) == (90, [0.9, 0.9, 4, 0])
+    assert (floor.pose_reading, floor.remember, floor.body) == ("pose", ("pallet",), None)
+    assert floor.plan.file == str(DATA / "release-0.5.0" / "hall.png")
+    assert (lidar.mount, lidar.range_m, lidar.view_deg) == ((0.3, 0, 0), 8, 270)
+    assert (len(mat.covers), len(mat.blind), len(floor.zones["press"])) == (4, 1, 4)
+    assert make(config.device, config.model.options).floor is not None
+    assert (command.fallback, command.min, command.max) == (0.2, 0.3, 1.5)
+    assert (command.requires, command.safe, command.watched) == (
+        ("camera-1", "r1/lidar"),
+        None,
+        None,
+    )
 
 
 # Folders.

@@ -8,9 +8,8 @@ import pytest
 
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.server.links.padding import ConstantRatePacer
-from sim.devices.releases import COMMITS
 from tests.broker.node.fleet import Listener, established, start
-from tests.support.releases import environment, old_broker
+from tests.support.releases import RELEASES, environment, old_broker
 from tests.support.waiting import DEADLINE_S, until
 
 LARGE = os.urandom(600_000) + bytes(448_576)
@@ -23,7 +22,7 @@ SETTING = (
 """On topics that the releases do not know."""
 
 
-@pytest.fixture(scope="module", params=COMMITS)
+@pytest.fixture(scope="module", params=RELEASES)
 def release(request, tmp_path_factory):
     return environment(request.param, tmp_path_factory.mktemp("release"))
 

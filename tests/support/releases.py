@@ -13,22 +13,27 @@ from tests.support.paths import ROOT
 from tests.support.program import started
 
 NAMES = "deploy/earlier_names"
-"""With this folder, release 0.3.0 has the names of the earlier ones."""
+"""With this folder, releases 0.3.0 and 0.4.0 have the names of the earlier ones. Later ones use its installed copy."""
+RELEASES = [
+    pytest.param(name, marks=[pytest.mark.long] * (name in {"0.2.0", "0.4.0"})) for name in COMMITS
+]
+"""All releases as parameters of an expensive test. Those that resemble a neighbour are left to `make test-long`."""
 
 
 def environment(release, folder):
     """Return an environment in which Python imports a release; skip the test where there is no history."""
     folders = ["agent", "broker"]
     if release not in {"0.1.0", "0.2.0"}:
-        folders += ["flockmq", NAMES]
+        folders += ["flockmq"] + [NAMES] * (release in {"0.3.0", "0.4.0"})
     packed = subprocess.run(
         ["git", "archive", COMMITS[release], *folders], cwd=ROOT, capture_output=True, check=False
     )
     if packed.returncode:
         pytest.skip("needs the history of the repository")
     unpack(packed.stdout, folder)
-    paths = os.pathsep.join((f"{folder}/{NAMES}", str(folder)))
-    return os.environ | {"PYTHONPATH": paths, "RELEASE": release}
+    paths = [folder / NAMES, folder]
+    paths += [package.parent for package in folder.glob("*/flockmq_*")]  # from 0.5.0 on
+    return os.environ | {"PYTHONPATH": os.pathsep.join(map(str, paths)), "RELEASE": release}
 
 
 @contextlib.contextmanager

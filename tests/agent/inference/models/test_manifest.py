@@ -139,6 +139,7 @@ def test_releases_read_manifests_of_models_that_they_run_and_refuse_others(relea
         ("0.2.0", "agent.models.package.manifest"),
         ("0.3.0", "agent.models.package.manifest"),
         ("0.4.0", "agent.models.package.manifest"),
+        ("0.5.0", "flockmq_agent.inference.models.manifest"),
     ],
 )
 def test_releases_read_a_rollback_with_cases(release, module, tmp_path):

@@ -1,4 +1,4 @@
-"""A session moves through a device of a release without migration, and to and from one of release 0.4.0."""
+"""A session moves through a device of a release without migration, and to and from those of later releases."""
 
 import asyncio
 from contextlib import AsyncExitStack, suppress
@@ -98,8 +98,9 @@ async def leave(client):
 
 
 @pytest.mark.slow
-async def test_session_moves_to_and_from_release_0_4_and_outlasts_it(tmp_path):
-    with old_broker(environment("0.4.0", tmp_path / "0.4.0"), tmp_path / "old") as (process, old):
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
+async def test_session_moves_to_and_from_a_release_and_outlasts_it(tmp_path, release):
+    with old_broker(environment(release, tmp_path / release), tmp_path / "old") as (process, old):
         node = Node(
             "a", Store(tmp_path / "a"), port=0, neighbours=[Neighbour("old", "127.0.0.1", old)]
         )

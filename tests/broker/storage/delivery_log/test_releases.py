@@ -3,20 +3,17 @@
 import pytest
 
 from flockmq_broker.server.limits import Limits
-from sim.devices.releases import COMMITS
 from tests.broker.node import faithful
 from tests.broker.node.faithful import Faithful
 from tests.support.program import broker
-from tests.support.releases import environment, old_broker
+from tests.support.releases import RELEASES, environment, old_broker
 from tests.support.waiting import until
 
 FULL = Limits().queue_messages_max
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "release", [pytest.param(r, marks=[pytest.mark.long] * (r == "0.2.0")) for r in COMMITS]
-)
+@pytest.mark.parametrize("release", RELEASES)
 async def test_long_backlog_opens_whole_and_the_log_waits_for_the_next_upgrade(
     tmp_path, monkeypatch, release
 ):
@@ -45,7 +42,8 @@ async def test_long_backlog_opens_whole_and_the_log_waits_for_the_next_upgrade(
     with broker("--name", "old", "--state", state) as (process, port):
         await publish(port, 100)
     with old_broker(env, state) as (process, port):
-        await receive(port, long + 100 if release == "0.4.0" else long)  # it reads the log
+        reads_log = release not in {"0.1.0", "0.2.0", "0.3.0"}
+        await receive(port, long + 100 if reads_log else long)
         process.kill()
     with broker("--name", "old", "--state", state) as (process, port):
         await receive(port, long + 100)
