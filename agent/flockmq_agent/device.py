@@ -102,6 +102,11 @@ PARTS: Final = (
         "inference:InferencePart",
         lambda context: context.config.model or _uses_offloading(context),
     ),
+    _PartSpec(
+        "lost objects",
+        "actions.lost_objects:LostObjectsPart",
+        lambda context: context.config.keeps_lost_objects,
+    ),
     _PartSpec("commands", "actions.commands:CommandsPart", lambda context: context.config.command),
     _PartSpec("learning", "inference.learning:LearningPart"),
     _PartSpec("sites", "fleet.sites:SitesPart"),

@@ -26,7 +26,8 @@ from flockmq import Observation, Sighting
 from flockmq.testing import LocalFleet, until
 from flockmq.testing import run as run_on_virtual_time
 from flockmq_agent.contract.payloads.floor import Track, TrackReport
-from flockmq_agent.world.floor.view import Floor, FloorInputs, Observing
+from flockmq_agent.world.floor.observing import Observing
+from flockmq_agent.world.floor.view import Floor, FloorInputs
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

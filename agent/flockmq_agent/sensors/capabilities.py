@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.offload.fleet_models import SharedModels
 
-__all__ = ["AsksOthers", "DynamicFieldSensor", "FindsProblems"]
+__all__ = ["AsksOthers", "CountsObjects", "DynamicFieldSensor", "FindsProblems"]
 
 
 @runtime_checkable
@@ -19,6 +19,14 @@ class AsksOthers(Protocol):
 
     def use(self, models: SharedModels) -> None:
         """Receive the shared models' client. Called once before `observations`, if device.toml has [ask] or [share]."""
+
+
+@runtime_checkable
+class CountsObjects(Protocol):
+    """A camera. Its reading counts what it sees, which does not show that its scans reach the floor. Optional."""
+
+    def counting_reading(self) -> str:
+        """Return the name of that reading."""
 
 
 @runtime_checkable

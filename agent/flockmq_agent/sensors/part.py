@@ -31,7 +31,12 @@ from flockmq_agent.core.interfaces.sensor import WORKING_STATES
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import SilentReadingsEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.sensors.capabilities import AsksOthers, DynamicFieldSensor, FindsProblems
+from flockmq_agent.sensors.capabilities import (
+    AsksOthers,
+    CountsObjects,
+    DynamicFieldSensor,
+    FindsProblems,
+)
 from flockmq_agent.sensors.expected_readings import RegularReadings
 from flockmq_agent.sensors.mqtt.client_messages import ClientMessages, ClientSubscriber
 from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX
@@ -237,7 +242,11 @@ class SensorsPart(Part):
             name or UNNAMED: each.runner.state[:SENSOR_STATE_CHARACTERS_MAX]
             for name, each in self._sensors.items()
         }
-        return msgspec.structs.replace(resources, sensors=states)
+        sensors = self._context.sensors.values()
+        cameras = tuple(
+            each.counting_reading() for each in sensors if isinstance(each, CountsObjects)
+        )
+        return msgspec.structs.replace(resources, sensors=states, cameras=cameras)
 
     def report(self, report: dict[str, Any]) -> None:
         """Add the sensors' states. The key `sensor` is for the unnamed sensor, if it has anything to report."""

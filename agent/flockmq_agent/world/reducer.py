@@ -120,8 +120,6 @@ class World:
         self.own_labels: dict[str, tuple[int, str]] = {}
         """By model: the timestamp and label of this device's newest result, if the label is withheld from other
         devices."""
-        self.own_pose: OwnPose | None = None
-        """The newest pose of this device, if it is a robot."""
         self._kept: NewestMap[Payload] = NewestMap(KEPT_TOPICS_MAX)
         self._fresh: NewestMap[Payload] = NewestMap(FRESH_TOPICS_MAX)
         self._obstacles: NewestMap[Payload] = NewestMap(OBSTACLES_MAX)
@@ -144,7 +142,7 @@ class World:
         }
         """The view of each topic class."""
         self._views["sensor"] = self._readings.newest
-        self._floor = FloorState(self._views["obstacle"], self._views["floor"])
+        self.floor_state = FloorState(self._views["obstacle"], self._views["floor"], device)
         self.settings: View[str, Any] = View()
         """The fleet-wide settings. The device writes them here after checking their signatures."""
         pools = {"kept": self._kept, "fresh": self._fresh, "expiring": self._obstacles}
@@ -205,7 +203,7 @@ class World:
     def expire_until(self, now_ns: int) -> int:
         """Remove the obstacles and track reports that have expired by `now_ns`, and return how many obstacles."""
         self._expired_until = max(self._expired_until, now_ns)
-        self._floor.expire_until(self._expired_until)
+        self.floor_state.expire_until(self._expired_until)
         self._forget(self._reports.pop_until(self._expired_until))
         return self._forget(self._obstacles.pop_until(self._expired_until))
 
@@ -221,15 +219,24 @@ class World:
     @property
     def next_floor_expiry_ns(self) -> int | None:
         """When the next track report expires; None if there is none."""
-        return self._floor.next_expiry_ns
+        return self.floor_state.next_expiry_ns
+
+    @property
+    def own_pose(self) -> OwnPose | None:
+        """The newest pose of this device, if it is a robot."""
+        return self.floor_state.own_pose
+
+    @own_pose.setter
+    def own_pose(self, own: OwnPose | None) -> None:
+        self.floor_state.set_own_pose(own)
 
     def floors(self) -> Mapping[str, Floor]:
         """Return the floor of each frame. Cheaper than a snapshot after each message."""
-        return self._floor.floors()
+        return self.floor_state.floors()
 
     def floor(self, frame: str) -> Floor:
         """Return the floor of a frame; an empty one if nothing is known about it."""
-        return self._floor.floors().get(frame) or Floor(frame)
+        return self.floor_state.floors().get(frame) or Floor(frame)
 
     def counter(self, name: str) -> PnCounter:
         """Return the counter `name`, joined over all devices; writers add to it."""
@@ -243,12 +250,17 @@ class World:
         """Return the newest result of a model; None if there is none."""
         return self._views["inference"].get((device, model))
 
+    def resources(self, device: str) -> Resources | None:
+        """Return the newest `Resources` of a device; None if none have come."""
+        heard: Heard[Resources] | None = self._views["resources"].get(device)
+        return None if heard is None else heard.message
+
     def view_item(self, topic: str) -> tuple[Any, Any]:
         """Return a topic's key and value in the snapshot's mapping for its class, without taking a snapshot."""
         route = self._routes.get(topic) or self._resolve_route(topic)
         key = route.ids["name"] if route.name == "count" else route.key
         if route.name == "obstacle":
-            self._floor.show_moves()
+            self.floor_state.show_moves()
         return key, self._views[route.name].get(key)
 
     def is_deleted(self, topic: str) -> bool:
@@ -274,7 +286,7 @@ class World:
 
     def remove_influence(self, devices: Container[str]) -> None:
         """Hide these devices' values that influence others, such as lessons, model statuses and obstacles."""
-        self._floor.remove_devices(devices)
+        self.floor_state.remove_devices(devices)
         for name in DEVICE_OWNED_CLASSES:
             _remove_keys(self._views[name], devices)
 
@@ -306,7 +318,7 @@ class World:
 
     def snapshot(self) -> Snapshot:
         """Return a snapshot of the world. Only the views that changed since the last call are copied."""
-        self._floor.show_moves()
+        self.floor_state.show_moves()
         readings = self._readings.newest.frozen()
         return Snapshot(
             site=self.site,
@@ -318,7 +330,7 @@ class World:
             readings=JunctionReadings(readings),
             measurements=OtherReadings(readings),
             settings=self.settings.frozen(),
-            floors=self._floor.floors(),
+            floors=self.floor_state.floors(),
             **{CLASSES[name].field: view.frozen() for name, view in self._views.items()},
         )
 
@@ -400,7 +412,7 @@ class World:
             return Outcome.STALE
         device, obstacle = route.key
         seen = Seen(device, obstacle, event, clock) if event.state == "present" else None
-        self._floor.set_obstacle(route.key, seen, published_ns)
+        self.floor_state.set_obstacle(route.key, seen, published_ns)
         if route.cost != route.small_cost or len(payload) > route.small_bytes:
             self._charge_quota(route, message, pool)
         return _APPLIED
@@ -422,7 +434,7 @@ class World:
             message.topic, Register(stamp, payload, None), (until, clock, origin)
         ):
             return Outcome.STALE
-        self._floor.set_report(route.key, report, published_ns, clock)
+        self.floor_state.set_report(route.key, report, published_ns, clock)
         if route.cost != route.small_cost or len(payload) > route.small_bytes:
             self._charge_quota(route, message, self._reports)
         return _APPLIED
@@ -493,9 +505,9 @@ class World:
                 if isinstance(value, Link) and value.state == "down":
                     self.liveness.link_lost(ids["neighbour"])
             case Landmark():
-                self._floor.set_landmark(route.key, value, now_ns)
+                self.floor_state.set_landmark(route.key, value, now_ns)
             case FloorLayout():
-                self._floor.set_layout(route.key, value)
+                self.floor_state.set_layout(route.key, value)
             case SignedModel():
                 self._views["model"].set(route.key, value.manifest)
             case None:
@@ -520,13 +532,13 @@ class World:
         elif name == "sensor":
             self._readings.remove((ids["device"], ids["name"]))
         elif name == "obstacle":
-            self._floor.set_obstacle((ids["device"], ids["id"]), None)
+            self.floor_state.set_obstacle((ids["device"], ids["id"]), None)
         elif name == "tracks":
-            self._floor.set_report((ids["device"], ids["sensor"]), None)
+            self.floor_state.set_report((ids["device"], ids["sensor"]), None)
         elif name == "landmark":
-            self._floor.set_landmark(ids["id"], None)
+            self.floor_state.set_landmark(ids["id"], None)
         elif name == "floor":
-            self._floor.set_layout((ids["device"], ids["name"]), None)
+            self.floor_state.set_layout((ids["device"], ids["name"]), None)
         elif name in self._views:
             self._views[name].set(_key(ids), None)
 

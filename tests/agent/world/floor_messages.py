@@ -3,7 +3,7 @@
 import itertools
 
 from flockmq_agent.contract.payloads.floor import Coverage, FloorLayout, Track, TrackReport
-from flockmq_agent.world.floor.view import POSE_REPORT
+from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_broker.topics import topic_names
 from tests.agent.world.world_inputs import SITE, clock, delivered
 

@@ -1,12 +1,15 @@
 """One command: decides between the model's result and the fallback, and publishes whichever holds.
 
     event                                         published
-    the start, the stop                           the fallback
-    a result, in time, with all observers         the result within its limits
-    a result that is late or no number            the fallback
-    an inference without a result                 the fallback
-    the result or an observer's scan grows old    the fallback, by a timer for that moment
+    the start, the stop                           the fallback; with `safe`, the safest value
+    a result, in time, with all its evidence      the result within its limits
+    a result that is late or lacks evidence       the fallback, which `safe` limits by that result
+    an inference without a result or a number     the fallback
+    the result or its evidence grows old          the fallback, by a timer for that moment
     nothing for REPEAT_NS                         the same again, since messages at QoS 0 may be lost
+
+A result with floor inputs is judged by the floor from which they were filled, so no later scan renews it. Other results
+are judged by the present floor.
 
 Each message is leased (flockmq_broker/node/leases.py): it expires in every queue when its result does, and every device
 falls back by itself if no other message follows.
@@ -19,7 +22,10 @@ import math
 import time
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.actions.commands.fallback import Fallback
+from flockmq_agent.actions.commands.lapses import Lapses
 from flockmq_agent.actions.commands.outputs import OutputMismatchError, find_output
+from flockmq_agent.actions.commands.requirements import NEVER, Deadline
 from flockmq_agent.contract.payloads.command import CommandStatus
 from flockmq_agent.contract.payloads.problem import TEXT_CHARACTERS_MAX
 from flockmq_agent.core.config.tables.commands import VALUE
@@ -27,8 +33,8 @@ from flockmq_agent.core.config.tables.commands import VALUE
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from flockmq_agent.actions.commands.observers import RequiredObservers
     from flockmq_agent.actions.commands.outputs import OutputPlace
+    from flockmq_agent.actions.commands.requirements import Requirements
     from flockmq_agent.core.config.tables.commands import ModelCommandConfig
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.core.parts.events import ResultEvent
@@ -41,6 +47,7 @@ REPEAT_NS: Final = 1_000_000_000
 FALLBACK_NS: Final = 2 * REPEAT_NS
 """The lease of a fallback, which outlasts its repetition."""
 NO_RESULT: Final = "the model has given no result yet"
+UNSTEADY: Final = "its evidence has lapsed repeatedly, and is not steady yet"
 _MS: Final = 1_000_000
 
 
@@ -49,56 +56,65 @@ class Command:
 
     Args:
         config: The command's table.
-        observers: Its required observers.
+        requirements: The evidence that it requires.
         node: Publishes the messages.
-        on_switch: Called when the fallback becomes active, or stops being so.
+        on_switch: Called when the fallback becomes active, changes, or stops being active.
     """
 
     def __init__(
         self,
         config: ModelCommandConfig,
-        observers: RequiredObservers,
+        requirements: Requirements,
         node: Node,
         on_switch: Callable[[], None],
     ) -> None:
         self.config = config
-        self._observers = observers
+        self._requirements = requirements
         self._node = node
         self._on_switch = on_switch
         self._age_max_ns = config.age_max_ms * _MS
         self._low = -math.inf if config.min is None else config.min
         self._high = math.inf if config.max is None else config.max
         self._before, _, self._after = config.template.encode().partition(VALUE.encode())
-        self.fallback_payload = self._payload(config.fallback)
+        self.fallback = Fallback(config)
+        self.lapses = Lapses()
+        self.will_payload = self._payload(self.fallback.safest)
         self._place: tuple[Sequence[TensorInfo], OutputPlace] | None = None
         """The outputs of the model that gave the last result, and where the number is in them."""
-        self._value = config.fallback
+        self._value = self.fallback.value
         self._why = NO_RESULT
         self.fallback_since_ns = time.monotonic_ns()
         self._fallbacks = 0
-        self._result_until_ns = self._published_ns = 0
-        self.missing_observers = ""
-        """Describes the required observers that do not count; empty if all do."""
-        self._observed_since_ns = 0
-        """When the last missing observer returned. An input that was filled before lacked what it sees."""
+        self._published_ns = 0
+        self._result: Deadline | None = None
+        """The end of the newest result; None unless that result is usable."""
+        self._required = NEVER
+        """The end of the required evidence, as of the last check."""
+        self._has_floor_inputs: bool | None = None
+        """None until the first result."""
+        self.lacking = ""
+        """Describes the required evidence that does not count; empty if all does."""
+        self._returned_ns = 0
+        """When the last missing evidence returned. An input that was filled before lacked it."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ns = 0.0
 
     @property
     def status(self) -> CommandStatus:
         """The present value, and why it is the fallback."""
-        why = (self.missing_observers or self._why)[:TEXT_CHARACTERS_MAX]
+        why = (self._why and (self.lacking or self._why))[:TEXT_CHARACTERS_MAX]
         return CommandStatus(self.config.topic, self._value, why, self._fallbacks)
 
     def start(self) -> None:
         """Publish the fallback, and keep the command up to date from now on."""
-        self._check_observers(now_ns := time.monotonic_ns())
+        self._check_present(now_ns := time.monotonic_ns())
         self._publish(now_ns)
 
     def stop(self) -> None:
         """Publish the fallback, and nothing afterwards."""
         if self._timer is not None:
-            self._value, self._why = self.config.fallback, "the device has stopped"
+            self._value = self.fallback.value = self.fallback.safest
+            self._why = "the device has stopped"
             self._publish(time.monotonic_ns())
             self._timer.cancel()
             self._timer = None
@@ -107,75 +123,138 @@ class Command:
         """Publish the command for a result of the model."""
         if self._timer is None:
             return
-        now_ns = time.monotonic_ns()
-        if now_ns >= self._observers.until_ns:
-            self._check_observers(now_ns)
-        if self.missing_observers or result.filled_ns < self._observed_since_ns:
-            self.fall_back(self.missing_observers or self._why)
-            return
         try:
             value = self._place_in(result.tensors).read(result)
         except OutputMismatchError as error:
             self.fall_back(str(error))
             return
-        until_ns = min(result.captured_ns, now_ns) + self._age_max_ns
         if not math.isfinite(value):
             self.fall_back("the model's result is not a finite number")
-        elif until_ns - now_ns < _MS:
-            self.fall_back(f"the model's result came after more than {self.config.age_max_ms} ms")
+            return
+        # Seven digits are what float32 holds; more would publish 0.3 as 0.30000001192092896.
+        value = min(max(float(f"{value:.7g}"), self._low), self._high)
+        now_ns, basis = time.monotonic_ns(), result.basis
+        deadline = self._deadline_of(result, now_ns)
+        is_proven = not _has_passed(deadline, now_ns)
+        # Floor inputs keep lost objects, but an old pose puts them in the wrong place.
+        is_informed = basis is not None and self._requirements.of_pose(basis).at_ns > now_ns
+        self.fallback.on_result(value, is_proven=is_proven, is_informed=is_informed)
+        if is_proven:
+            self._use(value, deadline, now_ns)
         else:
-            was_fallback, self._why = self._why, ""
-            # Seven digits are what float32 holds; more would publish 0.3 as 0.30000001192092896.
-            self._value = min(max(float(f"{value:.7g}"), self._low), self._high)
-            self._result_until_ns = until_ns
-            self._publish(now_ns)
-            if was_fallback:
-                self._on_switch()
+            self._lapse(deadline, now_ns)
 
     def on_observation(self) -> None:
-        """Note that a scan or a reading has arrived, which may be that of a missing observer."""
-        if self.missing_observers:
-            self._check_observers(time.monotonic_ns())
+        """Note that a scan or a reading has arrived, which may be the missing one. It reruns a model of the floor."""
+        if self.lacking and not self._has_floor_inputs:
+            self._check_present(time.monotonic_ns())
 
     def fall_back(self, why: str) -> None:
-        """Publish the fallback, unless it is active already."""
-        was_fallback, self._why = self._why, why
-        if not was_fallback:
-            self._value, self.fallback_since_ns = self.config.fallback, time.monotonic_ns()
-            self._fallbacks += 1
-            self._publish(self.fallback_since_ns)
+        """Publish the fallback for an inference without a usable number, unless it is active already."""
+        self.fallback.on_failure()
+        self._check_present(now_ns := time.monotonic_ns())
+        self._lapse(Deadline(-math.inf, self.lacking or why), now_ns)
+        self._why = why
+
+    def release(self) -> None:
+        """End the hold that earlier results, or the start, have on the fallback."""
+        self.fallback.release()
+        if self._why:
+            self._publish_fallback(self._why, time.monotonic_ns())
+
+    def _deadline_of(self, result: ResultEvent, now_ns: int) -> Deadline:
+        """Return when a result stops being usable, and note whether its evidence is lacking."""
+        self._has_floor_inputs, age_ms = result.basis is not None, self.config.age_max_ms
+        until_ns = min(result.captured_ns, now_ns) + self._age_max_ns
+        own = Deadline(until_ns, f"the model has given no result for {age_ms} ms")
+        if _has_passed(own, now_ns):
+            return Deadline(until_ns, f"the model's result came after more than {age_ms} ms")
+        if result.basis is not None:
+            self._note_required(self._requirements.deadline(result.basis, now_ns), now_ns)
+            return min(own, self._required)
+        self._check_present(now_ns)
+        if self.lacking:
+            return self._required
+        if result.filled_ns < self._returned_ns:
+            return Deadline(-math.inf, "the model has given no result since its observers returned")
+        return own
+
+    def _check_present(self, now_ns: int) -> None:
+        """Check the present floor. Only a result tells for which kinds the ground must be watched."""
+        required = self._requirements
+        check = required.deadline if self._has_floor_inputs is False else required.of_sources
+        self._note_required(check(required.present(), now_ns), now_ns)
+
+    def _note_required(self, deadline: Deadline, now_ns: int) -> None:
+        lacked, self._required = self.lacking, deadline
+        self.lacking = deadline.why if _has_passed(deadline, now_ns) else ""
+        if lacked and not self.lacking:
+            self._returned_ns = now_ns
+            if self._why == lacked:
+                self._why = "the model has given no result since its observers returned"
+
+    def _use(self, value: float, deadline: Deadline, now_ns: int) -> None:
+        if self._result is None:
+            self.lapses.end(now_ns)
+        self._result = deadline
+        if self.config.safe and not self.lapses.is_steady(now_ns):
+            self._publish_fallback(UNSTEADY, now_ns)
+            self._advance_timer(now_ns)
+            return
+        was_fallback, self._why, self._value = self._why, "", value
+        self._publish(now_ns)
+        if was_fallback:
             self._on_switch()
+
+    def _lapse(self, deadline: Deadline, now_ns: int) -> None:
+        if self._result is not None:
+            self.lapses.begin(deadline, now_ns)
+        self._result = None
+        self._publish_fallback(deadline.why, now_ns)
+
+    def _publish_fallback(self, why: str, now_ns: int) -> None:
+        """Publish the fallback, unless it is active with the same value."""
+        was_fallback, self._why = self._why, why
+        if self._timer is None or (was_fallback and self._value == self.fallback.value):
+            return
+        self._value = self.fallback.value
+        self._publish(now_ns)
+        if not was_fallback:
+            self.fallback_since_ns = now_ns
+            self._fallbacks += 1
+        self._on_switch()
 
     def _place_in(self, tensors: Sequence[TensorInfo]) -> OutputPlace:
         if self._place is None or self._place[0] is not tensors:
             self._place = tensors, find_output(self.config.output, tensors)
         return self._place[1]
 
-    def _check_observers(self, now_ns: int) -> None:
-        were_missing, self.missing_observers = self.missing_observers, self._observers.check(now_ns)
-        if were_missing and not self.missing_observers:
-            self._observed_since_ns = now_ns
-            if self._why not in {"", NO_RESULT}:
-                self._why = "the model has given no result since its observers returned"
-
     def _payload(self, value: float) -> bytes:
         return b"%s%r%s" % (self._before, value, self._after)
 
     def _publish(self, now_ns: int) -> None:
-        left_ns = FALLBACK_NS if self._why else self._result_until_ns - now_ns
+        left_ns = (
+            FALLBACK_NS if self._why or self._result is None else int(self._result.at_ns) - now_ns
+        )
         self._node.publish_leased(
-            self.config.topic, self._payload(self._value), left_ns // _MS, self.fallback_payload
+            self.config.topic,
+            self._payload(self._value),
+            left_ns // _MS,
+            self._payload(self.fallback.value),
         )
         self._published_ns = now_ns
-        # A postponed timer is only set again when it fires, which is cheaper than with each result.
+        self._advance_timer(now_ns)
+
+    def _advance_timer(self, now_ns: int) -> None:
+        """Bring the timer forward. A postponed one is only set again when it fires, which is cheaper."""
         if self._timer is None or self._due_ns() < self._timer_ns:
             self._set_timer(now_ns)
 
     def _due_ns(self) -> float:
         repeat_ns = self._published_ns + REPEAT_NS
-        if self._why:
+        if self._result is None:
             return repeat_ns
-        return min(repeat_ns, self._result_until_ns, self._observers.until_ns)
+        return min(repeat_ns, self._result.at_ns, self._required.at_ns)
 
     def _set_timer(self, now_ns: int) -> None:
         if self._timer is not None:
@@ -186,11 +265,17 @@ class Command:
 
     def _on_timer(self) -> None:
         now_ns = time.monotonic_ns()
-        self._check_observers(now_ns)
-        if self.missing_observers:
-            self.fall_back(self.missing_observers)
-        elif not self._why and self._result_until_ns - now_ns < _MS:
-            self.fall_back(f"the model has given no result for {self.config.age_max_ms} ms")
+        if not self._has_floor_inputs:
+            self._check_present(now_ns)
+        if self._result is not None and _has_passed(
+            ended := min(self._result, self._required), now_ns
+        ):
+            self._lapse(ended, now_ns)
         if now_ns >= self._published_ns + REPEAT_NS:
             self._publish(now_ns)
         self._set_timer(now_ns)
+
+
+def _has_passed(deadline: Deadline, now_ns: int) -> bool:
+    """Return whether less is left than the shortest lease."""
+    return deadline.at_ns - now_ns < _MS

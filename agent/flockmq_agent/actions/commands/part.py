@@ -1,7 +1,7 @@
 """The part that turns the results of a device's model into its commands, and reports on them.
 
-Each command that leaves the device also has a will with its fallback. Devices of this release need none, since they
-fall back when a lease ends; the will reaches the subscribers of earlier releases.
+Each command that leaves the device also has a will, which reaches the subscribers of releases without leases. With
+`safe` it has the safest value, since a replica of the will cannot keep up with the results.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
@@ -9,16 +9,23 @@ fall back when a lease ends; the will reaches the subscribers of earlier release
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from flockmq_agent.actions.commands.command import Command
-from flockmq_agent.actions.commands.observers import RequiredObservers
 from flockmq_agent.actions.commands.outputs import OutputMismatchError, find_output
+from flockmq_agent.actions.commands.requirements import Requirements
+from flockmq_agent.contract.local_topics import RELEASE_TOPIC
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import NoResultEvent, ResourcesChangedEvent, ResultEvent
+from flockmq_agent.core.parts.events import (
+    NoResultEvent,
+    ReleasedEvent,
+    ResourcesChangedEvent,
+    ResultEvent,
+)
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_broker.api.mqtt import client_packets
 from flockmq_broker.api.node import with_expiry
@@ -38,6 +45,8 @@ LASTS_S: Final = 3.0
 """A fallback is a problem once it has lasted this long. A shorter one, as when a radio stalls, is only counted."""
 START_S: Final = 10.0
 """The time that replaces LASTS_S after the start, while the model loads and the observers are found."""
+AGE_MARGIN: Final = 1.25
+"""A suggested `age_max_ms` exceeds the usual age by this factor, for jitter."""
 ANNOUNCE_S: Final = 0.25
 """Minimum time between two `Resources` messages that a switch to or from a fallback causes."""
 WILL_KEEP_ALIVE_S: Final = 1
@@ -51,28 +60,28 @@ class CommandsPart(Part):
         config = context.config
         self._node, self._emit = context.node, context.parts.emit
         self._switched = asyncio.Event()
-        frame = None if config.floor is None else config.floor.frame
-        reading = config.floor and config.floor.pose_reading
-        self._pose = f"{context.here.device}/{reading}" if reading else ""
+        tables = [each.for_device(context.here.device) for each in config.command]
         self._commands = [
             Command(
                 each,
-                RequiredObservers(
-                    each.requires, each.age_max_ms * 1_000_000, context.world, frame, self._pose
-                ),
-                context.node,
+                Requirements(each, config.floor, context.world),
+                self._node,
                 self._switched.set,
             )
-            for each in config.command
+            for each in tables
         ]
+        for each in tables:
+            self._node.own_topic(each.topic, is_exclusive=each.safe is not None)
         self._wills: list[HeldWill] = []
         context.parts.get("inference").require_outputs(self._describe_misfit)
 
     def listens(self) -> Listeners:
-        listeners: dict[Any, Any] = {ResultEvent: self._on_result, NoResultEvent: self._on_failure}
-        if self._pose or any(command.config.requires for command in self._commands):
-            listeners |= dict.fromkeys(("tracks", "sensor"), self._on_observation)
-        return listeners
+        return {
+            ResultEvent: self._on_result,
+            NoResultEvent: self._on_failure,
+            ReleasedEvent: self._on_release,
+            **dict.fromkeys(("tracks", "sensor"), self._on_observation),
+        }
 
     async def start(self) -> None:
         wills = self._node.clients.wills
@@ -85,7 +94,7 @@ class CommandsPart(Part):
             topic = command.config.topic
             if not topic.startswith("local/"):
                 will = client_packets.Will(
-                    topic, command.fallback_payload, 0, retained=False, properties=with_expiry(1)
+                    topic, command.will_payload, 0, retained=False, properties=with_expiry(1)
                 )
                 self._wills.append(wills.hold(session, self._node.device, will, WILL_KEEP_ALIVE_S))
 
@@ -106,17 +115,24 @@ class CommandsPart(Part):
 
     def problems(self) -> Iterator[ProblemFinding]:
         for command in self._commands:
-            status = command.status
-            if not status.why:
-                continue
-            do = "see the model's state in `flockmq status`, and output and age_max_ms in [[command]]"
-            if command.missing_observers:
-                do = "check these devices, their sensors and the network, and requires in [[command]]"
-            yield ProblemFinding(
-                "command", f"{status.topic} has its fallback, {status.value:g}", status.why, do,
-                about=status.topic, for_s=(time.monotonic_ns() - command.fallback_since_ns) / 1e9,
-                after_s=LASTS_S if status.fallbacks else START_S,
-            )  # fmt: skip
+            topic = command.config.topic
+            if finding := _chatter_of(command) or _fallback_of(command):
+                yield finding
+            if writers := self._node.other_writers(topic):
+                do = "stop them, or give each command a topic of its own, as in robots/{device}/speed"
+                if not command.config.safe:
+                    do += "; with safe in [[command]], no other message reaches the controller"
+                yield ProblemFinding(
+                    "command_writer",
+                    f"others write to {topic}",
+                    ", ".join(writers),
+                    do,
+                    about=topic,
+                )
+
+    def _on_release(self, _: ReleasedEvent) -> None:
+        for command in self._commands:
+            command.release()
 
     def _on_result(self, result: ResultEvent) -> None:
         for command in self._commands:
@@ -153,3 +169,33 @@ class CommandsPart(Part):
     def _stop_commands(self) -> None:
         for command in self._commands:
             command.stop()
+
+
+def _fallback_of(command: Command) -> ProblemFinding | None:
+    status = command.status
+    if not status.why:
+        return None
+    do = "see the model's state in `flockmq status`, and output and age_max_ms in [[command]]"
+    if command.lacking:
+        do = (
+            "check the observers, the pose and the network, and requires and watched in [[command]]"
+        )
+    if status.value != command.config.fallback:
+        do += f"; if the way is free, `flockmq pub {RELEASE_TOPIC} now` allows {command.config.fallback:g}"
+    return ProblemFinding(
+        "command", f"{status.topic} has its fallback, {status.value:g}", status.why, do,
+        about=status.topic, for_s=(time.monotonic_ns() - command.fallback_since_ns) / 1e9,
+        after_s=LASTS_S if status.fallbacks else START_S,
+    )  # fmt: skip
+
+
+def _chatter_of(command: Command) -> ProblemFinding | None:
+    chatter, config = command.lapses.chatter(time.monotonic_ns()), command.config
+    if chatter is None:
+        return None
+    do = "check that source, and look at the coverage on the map"
+    if math.isfinite(chatter.overdue_ms):
+        fitting_ms = math.ceil((config.age_max_ms + chatter.overdue_ms) * AGE_MARGIN / 100) * 100
+        do = f"make that source quicker; or set age_max_ms = {fitting_ms}, if the machine may react that late"
+    what = f"{config.topic} has lost its result {chatter.lapses} times in a minute, for {chatter.share:.0%} of the time"
+    return ProblemFinding("command", what, chatter.why, do, about=config.topic)

@@ -93,6 +93,7 @@ class RulesPart(Part):
         for name, rule in self._rules.items():
             if rule.webhook:
                 self._webhooks[name] = self._webhook(self._configs[name])
+        self._declare_needs()
 
     def listens(self) -> Listeners:
         # A status can hand a rule over to this device, and a setting can change its limits.
@@ -249,6 +250,12 @@ class RulesPart(Part):
                 changed = config  # match a device that starts with this setting
             self._rules[name].use(changed)
             self._engine.reconsider(self._rules[name], now_ns)
+        self._declare_needs()
+
+    def _declare_needs(self) -> None:
+        self._world.floor_state.needs.update(
+            filter(None, (each.need for each in self._rules.values()))
+        )
 
     def _publish(self, act: RuleAction) -> bool:
         """Publish the commands and the alert in one turn. Return False if any message was refused."""

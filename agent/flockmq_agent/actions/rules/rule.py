@@ -15,6 +15,8 @@ from flockmq_agent.contract.text.written_values import (
     value_of,
 )
 from flockmq_agent.core.config.tables.rules import PLACEHOLDERS
+from flockmq_agent.world.floor.ground import REACH_M, Need, Sector
+from flockmq_agent.world.values.floor_values import FAR_M
 from flockmq_agent.world.values.paths import parse_path
 from flockmq_broker.api.mqtt import AlertMark
 
@@ -77,6 +79,16 @@ class Rule:
         self.silent_ns = None if config.silent_s is None else int(config.silent_s * _S)
         self._config = config
         self._equals = _parsed(config.equals)
+
+    @property
+    def need(self) -> Need | None:
+        """The knowledge that the rule needs of the floor, as far away as its limits reach."""
+        field, config = self.floor_field, self._config
+        if field is None or field.measure == "watched":
+            return None
+        limits = (config.above, config.below, config.until) if field.measure == "distance_m" else ()
+        range_m = min(max([REACH_M, *filter(None, limits)]), FAR_M)
+        return field.need(self.path.name, Sector(FAR_M if field.measure == "present" else range_m))
 
     def holds(self, value: Any) -> bool | None:
         """Return whether the condition holds for a value, or None if the value is inconclusive.

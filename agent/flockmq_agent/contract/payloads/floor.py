@@ -138,6 +138,8 @@ class TrackReport(Payload, frozen=True, omit_defaults=True):
     """Absent if the observer does not say what it covers; it then never makes a zone count as watched."""
     is_partial: bool = False
     """Whether something that the sensor saw is missing, because it was refused or has no position."""
+    kinds: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
+    """The kinds that an observer without `covers` detects; empty: all."""
 
     def __post_init__(self) -> None:
         """Reject an observer that would be its own witness, and whose tracks would take readers long to split."""

@@ -84,3 +84,5 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     """A digest that is equal on devices whose worlds agree (`world/agreement.py`); empty up to release 0.4.0."""
     commands: Annotated[tuple[CommandStatus, ...], Meta(max_length=COMMANDS_MAX)] = ()
     """The device's commands. It publishes this message whenever one switches to or from its fallback."""
+    cameras: Annotated[tuple[Id, ...], Meta(max_length=SENSORS_MAX)] = ()
+    """The names of the readings of the device's cameras, which do not satisfy `requires` in place of scans."""

@@ -280,6 +280,13 @@ class Config(ConfigTable, frozen=True):
         return self.sensor if isinstance(self.sensor, tuple) else (self.sensor,)
 
     @property
+    def keeps_lost_objects(self) -> bool:
+        """Whether the device remembers lost objects: for a command with `safe`, or a rule about the floor."""
+        return any(each.safe for each in self.command) or any(
+            each.when.strip().startswith("floor/") for each in self.rule
+        )
+
+    @property
     def links_port(self) -> int:
         """The default port of a neighbour."""
         return 1883 if self.tls is None else 8883
@@ -418,7 +425,9 @@ def _problem(config: Config) -> str:
         or foreign_problem(config.hub, config.bridge, config.site)
         or _prefix_problem(config.home_assistant)
         or rules_problem(config.rule)
-        or commands_problem(config.command, has_model=config.model is not None)
+        or commands_problem(
+            config.command, config.device, config.floor, has_model=config.model is not None
+        )
         or hourly_problem(config.hourly, config.device)
         or sharing_problem(
             config.share, config.ask, config.model.name if config.model is not None else None

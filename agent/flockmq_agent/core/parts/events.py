@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Array, FloatArray, TensorInfo
     from flockmq_agent.core.interfaces.sensor import Observation
     from flockmq_agent.world.outcomes import Outcome
+    from flockmq_agent.world.values.floor_basis import FloorBasis
     from flockmq_broker.api.topics import Delivered
 
 __all__ = [
@@ -25,6 +26,7 @@ __all__ = [
     "NoteEvent",
     "ObservationEvent",
     "ObstaclePublishedEvent",
+    "ReleasedEvent",
     "ReportEvent",
     "ResourcesChangedEvent",
     "ResultEvent",
@@ -89,6 +91,12 @@ class ResultEvent(PartEvent, frozen=True):
     """When the reading was captured that the result is based on; without one, when the model was triggered."""
     filled_ns: int
     """When the model's input was taken from the world."""
+    basis: FloorBasis | None = None
+    """The evidence behind the model's floor inputs; None if it has none."""
+
+
+class ReleasedEvent(PartEvent, frozen=True):
+    """An operator has checked the device's surroundings, and released it from what it no longer knows."""
 
 
 class NoResultEvent(PartEvent, frozen=True):

@@ -14,7 +14,8 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.floor import Polygon, Pose
     from flockmq_agent.world.floor.objects import FloorObject
-    from flockmq_agent.world.floor.view import Observing, Zone
+    from flockmq_agent.world.floor.observing import Observing
+    from flockmq_agent.world.floor.view import Zone
     from flockmq_agent.world.snapshot import Snapshot
 
 __all__ = ["floor_sources", "object_record", "observer_record", "place_record", "zone_record"]

@@ -30,6 +30,9 @@ class BuiltInInputs(InputAdapter):
     def __init__(self, context: AdapterContext, fields: ValueFields) -> None:
         super().__init__(context, fields, fields.paths)
         self._fields = fields
+        fields.look(
+            context.world, time.monotonic_ns()
+        )  # declares what is needed before the first scan
         self._floors: object = None
         """The floors that last triggered the model. The world hands out the same object until they change."""
         self._scan_ns = 0
@@ -86,7 +89,8 @@ class BuiltInInputs(InputAdapter):
         into.update(fields.inputs())
         captured_ns = trigger.observation.captured_ns
         age = InputAge(captured_ns, fields.state_age_ns(), fields.oldest)
-        return FilledInput(age, now_ns, self._latency_from_ns(captured_ns))
+        basis = None if fields.floor is None else fields.floor.basis()
+        return FilledInput(age, now_ns, self._latency_from_ns(captured_ns), basis)
 
     def _latency_from_ns(self, triggered_ns: int) -> int:
         """Return where a decision's latency starts: at the newest scan if that is new, else at the trigger."""

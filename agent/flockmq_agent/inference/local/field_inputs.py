@@ -127,6 +127,7 @@ class ValueFields:
         """Make `inputs` describe a world at a time. Unlike `note`, this takes no snapshot for floor inputs."""
         self._now_ns = now_ns
         if self.floor is not None:
+            world.floor_state.needs.update(self.floor.needs)
             world.expire_until(now_ns)
             self.floor.look(world.floors(), now_ns, world.own_pose)
         if self.paths:

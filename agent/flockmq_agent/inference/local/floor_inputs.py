@@ -1,6 +1,6 @@
 """Model inputs from the floor: the nearest objects, an occupancy grid, and the values at `floor/` paths.
 
-    inputs.near = { nearest = 4, kinds = ["person"], of = ["x", "y", "vx", "vy", "present"] }
+    inputs.near = { nearest = 4, kinds = ["person"], range_m = 6, view_deg = 180 }
     inputs.around = { grid = [32, 32], cell_m = 0.25 }
     inputs.state = ["floor/hall/zones.press.person", "floor/hall/zones.press.watched"]
 
@@ -12,6 +12,7 @@ unless one of its inputs tells it so. This module does no I/O and reads no clock
 from __future__ import annotations
 
 import math
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import numpy as np
@@ -19,7 +20,9 @@ import numpy as np
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.local.occupancy_grid import OccupancyGrid
+from flockmq_agent.world.floor.ground import EVERYWHERE, Need, Sector
 from flockmq_agent.world.floor.state import kind_name
+from flockmq_agent.world.values.floor_basis import FloorBasis
 from flockmq_agent.world.values.floor_values import FloorField, FloorMoment
 
 if TYPE_CHECKING:
@@ -59,6 +62,7 @@ class NearestObjects(NamedTuple):
     """Indices in `COLUMNS`."""
     kinds: frozenset[str]
     """Empty for objects of all kinds."""
+    sector: Sector = EVERYWHERE
 
     @property
     def shape(self) -> tuple[int, int]:
@@ -70,8 +74,8 @@ class NearestObjects(NamedTuple):
         assert moment.pose is not None
         cos, sin = math.cos(moment.pose[2]), math.sin(moment.pose[2])
         values: list[float] = []
-        for near in moment.nearby(self.kinds)[: self.rows]:
-            ahead, left, each = near.ahead_m, near.left_m, near.object
+        for near in islice(moment.nearby(self.kinds, self.sector), self.rows):
+            ahead, left, each = near.ahead_m, near.left_m, near.source.object
             vx, vy = each.vx_mps, each.vy_mps
             age_s = max(moment.now_ns - each.at_ns, 0) / 1e9
             row = (
@@ -103,7 +107,8 @@ class FloorReader:
 
     def __init__(self, device: str, sources: Sequence[FloorSource]) -> None:
         self._device = device
-        self._frames = {_frame_of(each) for each in sources}
+        self.needs = tuple(dict.fromkeys(map(_need_of, sources)))
+        self._frames = {need.frame for need in self.needs}
         self._flags = [
             each
             for each in sources
@@ -113,15 +118,21 @@ class FloorReader:
             isinstance(each, OccupancyGrid) for each in sources
         )
         """Whether an input tells the model that nobody observes."""
-        self._relative = {_frame_of(each) for each in sources if _needs_pose(each)}
         self._moments: dict[str, FloorMoment] = {}
         self.look({}, 0)
 
     def look(self, floors: Mapping[str, Floor], now_ns: int, own: OwnPose | None = None) -> None:
         """Choose the floors and the moment that the other methods describe."""
         self._moments = {
-            frame: FloorMoment(floors, frame, self._device, now_ns, own) for frame in self._frames
+            frame: FloorMoment(floors, frame, self._device, now_ns, own, counts_itself=False)
+            for frame in self._frames
         }
+        moments = {need: self._moments[need.frame] for need in self.needs}
+        self._basis = FloorBasis(floors, own, moments, tells_blindness=self._sees_blindness)
+
+    def basis(self) -> FloorBasis:
+        """Return the evidence behind the inputs. It stays as it is when the world changes."""
+        return self._basis
 
     def values(self, setting: str, source: FloorSource) -> FloatArray | list[float]:
         """Return the values of one source, flat.
@@ -135,7 +146,7 @@ class FloorReader:
             if value is None and (value := self._lower_bound(source, moment)) is None:
                 raise InputRefused(f"{setting}: {moment.explain(source.field)}")
             return [float(value)]
-        if moment.pose is None or not (self._sees_blindness or moment.is_observed):
+        if moment.pose is None or not (self._sees_blindness or moment.floor.is_observed):
             raise InputRefused(f"{setting}: {moment.explain(_ANY_OBJECT)}")
         if isinstance(source, NearestObjects) and not self._sees_blindness:
             _check_detectable(setting, source.kinds, moment.floor)
@@ -155,14 +166,12 @@ class FloorReader:
     def oldest(self) -> tuple[int, str]:
         """Return the age and the name of the oldest scan or pose on which the inputs rest."""
         oldest = 0, ""
-        for frame, moment in self._moments.items():
-            if frame in self._relative:
+        for need, scan in self._basis.scans.items():
+            moment = self._moments[need.frame]
+            if isinstance(need.where, Sector):
                 oldest = max(oldest, (moment.pose_age_ns, "the pose of this device"))
-            if moment.floor.observers:
-                first = min(moment.floor.observers, key=lambda each: each.scanned_ns)
-                oldest = max(
-                    oldest, (moment.now_ns - first.scanned_ns, f"the scan of {first.name}")
-                )
+            if not scan.is_missing:
+                oldest = max(oldest, (moment.now_ns - int(scan.at_ns), scan.text))
         return oldest
 
     def newest_scan_ns(self) -> int:
@@ -172,11 +181,11 @@ class FloorReader:
 
 
 def _check_detectable(setting: str, kinds: frozenset[str], floor: Floor) -> None:
-    """Raise InputRefused if every observer lists the kinds that it detects, and none detects a wanted kind."""
+    """Raise InputRefused if every observer lists the kinds that it detects, and no wanted kind is detected or known."""
     coverages = floor.coverages
     if kinds and len(coverages) == len(floor.observers) and all(each.kinds for each in coverages):
         detected = {kind for each in coverages for kind in each.kinds}
-        if detected and kinds.isdisjoint(detected):
+        if detected and kinds.isdisjoint(detected | {each.object.kind for each in floor.others}):
             wanted, known = " or ".join(sorted(kinds)), ", ".join(sorted(detected))
             raise InputRefused(f"{setting}: no observer detects {wanted}; they detect {known:.200}")
 
@@ -185,8 +194,10 @@ def _frame_of(source: FloorSource) -> str:
     return source.frame if isinstance(source, FloorValue) else ""
 
 
-def _needs_pose(source: FloorSource) -> bool:
-    return not (isinstance(source, FloorValue) and source.field.zone)
+def _need_of(source: FloorSource) -> Need:
+    if isinstance(source, FloorValue):
+        return source.field.need(source.frame)
+    return Need("", source.sector, source.kinds)
 
 
 def shape_for(
@@ -226,7 +237,11 @@ def read_floor_table(setting: str, table: Mapping[str, Any]) -> NearestObjects |
         ConfigError: The table is invalid.
     """
     is_grid = "grid" in table
-    known = ("grid", "cell_m", "kinds") if is_grid else ("nearest", "of", "kinds")
+    known = (
+        ("grid", "cell_m", "kinds")
+        if is_grid
+        else ("nearest", "of", "kinds", "range_m", "view_deg")
+    )
     example = GRID_EXAMPLE if is_grid else NEAREST_EXAMPLE
     for key in table:
         if key not in known:
@@ -246,22 +261,34 @@ def _read_nearest(setting: str, table: Mapping[str, Any], kinds: frozenset[str])
     if unknown or not names:
         what = f"has {unknown[0]!r:.40}" if unknown else "is empty"
         raise ConfigError(f"{setting}: of {what}; choose from {', '.join(COLUMNS)}")
-    return NearestObjects(rows, tuple(map(COLUMNS.index, names)), kinds)
+    sector = EVERYWHERE
+    if "range_m" in table:
+        sector = Sector(_number(setting, table, "range_m", "metres", 0.5, 100))
+    if "view_deg" in table:  # the least angle is above a full turn in radians
+        sector = Sector(sector.range_m, _number(setting, table, "view_deg", "degrees", 10, 360))
+    return NearestObjects(rows, tuple(map(COLUMNS.index, names)), kinds, sector)
 
 
 def _read_grid(setting: str, table: Mapping[str, Any], kinds: frozenset[str]) -> OccupancyGrid:
-    shape, cell_m = table["grid"], table.get("cell_m")
+    shape = table["grid"]
     is_pair = isinstance(shape, list | tuple) and len(shape) == 2
     if not is_pair or not all(_is_count(side, GRID_SIDE_MAX) for side in shape):
         raise ConfigError(
             f"{setting}: grid is {shape!r:.40}; write rows and columns from 1 to {GRID_SIDE_MAX}, as in {GRID_EXAMPLE}"
         )
-    if isinstance(cell_m, bool) or not isinstance(cell_m, int | float) or not 0.01 <= cell_m <= 100:
-        what = "missing" if cell_m is None else f"{cell_m!r:.40}"
-        raise ConfigError(
-            f"{setting}: cell_m is {what}; write the side of a cell in metres, from 0.01 to 100"
-        )
+    cell_m = _number(setting, table, "cell_m", "the side of a cell in metres", 0.01, 100)
     return OccupancyGrid((shape[0], shape[1]), cell_m, kinds)
+
+
+def _number(
+    setting: str, table: Mapping[str, Any], key: str, meaning: str, least: float, most: float
+) -> float:
+    """Return a number of a table. Raises ConfigError."""
+    value = table.get(key)
+    if isinstance(value, bool) or not isinstance(value, int | float) or not least <= value <= most:
+        what = "missing" if value is None else f"{value!r:.40}"
+        raise ConfigError(f"{setting}: {key} is {what}; write {meaning}, from {least} to {most}")
+    return value
 
 
 def _is_count(value: object, most: int) -> bool:

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.loop import InputAge
     from flockmq_agent.world.reducer import World
+    from flockmq_agent.world.values.floor_basis import FloorBasis
     from flockmq_agent.world.values.paths import ValuePath
 
 __all__ = ["AdapterContext", "FilledInput", "InputAdapter", "Trigger"]
@@ -60,6 +61,8 @@ class FilledInput(NamedTuple):
     """When the input was taken from the world."""
     latency_from_ns: int
     """Where the measured latency starts. It serves statistics only, and limits nothing."""
+    basis: FloorBasis | None = None
+    """The evidence behind the floor inputs, by which commands judge the result."""
 
 
 class AdapterContext(NamedTuple):

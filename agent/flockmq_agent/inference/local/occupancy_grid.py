@@ -1,8 +1,7 @@
 """An occupancy grid around a device: 1 where an object is, 0 where observers see none, and -1 where nobody looks.
 
 The grid is a view from above with the device at its centre, facing up: row 0 is farthest ahead, and column 0 farthest
-to the left. A cell is watched if its centre is. Polygons are filled by the even-odd rule into one integer with a bit
-for each cell, which takes time for each row that an edge crosses, and not for each cell.
+to the left. A cell is watched if its centre is. An object marks every place at which it may be.
 """
 
 from __future__ import annotations
@@ -11,6 +10,9 @@ import math
 from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
+
+from flockmq_agent.world.floor.ground import Sector
+from flockmq_agent.world.floor.raster import filled
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Coverage, Polygon, Pose
@@ -28,6 +30,11 @@ class OccupancyGrid(NamedTuple):
     kinds: frozenset[str]
     """Empty for objects of all kinds."""
 
+    @property
+    def sector(self) -> Sector:
+        """The circle that contains the grid."""
+        return Sector(math.hypot(*self.shape) * self.cell_m / 2)
+
     def values(self, moment: FloorMoment) -> FloatArray:
         """Return the grid. The device must have a pose."""
         assert moment.pose is not None
@@ -42,7 +49,9 @@ class OccupancyGrid(NamedTuple):
         packed = np.frombuffer(watched.to_bytes(cells // 8 + 1, "little"), np.uint8)
         bits = np.unpackbits(packed, count=cells, bitorder="little")
         grid: FloatArray = np.subtract(bits, 1, dtype=np.float32).reshape(self.shape)
-        for each in moment.nearby(self.kinds):
+        for each in moment.places:
+            if self.kinds and each.source.object.kind not in self.kinds:
+                continue
             row = rows / 2 - each.ahead_m / self.cell_m
             column = columns / 2 - each.left_m / self.cell_m
             if 0 <= row < rows and 0 <= column < columns:
@@ -64,14 +73,4 @@ class OccupancyGrid(NamedTuple):
             )
             for x, y in polygon
         ]
-        bits, whole_row = 0, (1 << columns) - 1
-        for (row1, column1), (row2, column2) in zip(points, [*points[1:], points[0]], strict=True):
-            top, bottom = (row1, row2) if row1 < row2 else (row2, row1)
-            if bottom <= 0 or top > rows - 1 or top == bottom or column1 <= 0 >= column2:
-                continue
-            slope = (column2 - column1) / (row2 - row1)
-            for row in range(max(math.ceil(top), 0), min(math.ceil(bottom), rows)):
-                before = math.ceil(column1 + (row - row1) * slope)
-                if before > 0:
-                    bits ^= (whole_row if before >= columns else (1 << before) - 1) << row * columns
-        return bits
+        return filled(points, rows, columns)

@@ -306,6 +306,7 @@ class OwnModel:
                     decision.outputs,
                     decision.captured_ns,
                     filled.filled_ns,
+                    filled.basis,
                 )
             )
         if self._scorer is not None:

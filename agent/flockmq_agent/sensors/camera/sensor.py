@@ -36,7 +36,7 @@ from flockmq_agent.sensors.camera.detection.remote_detector import SharedDetecto
 from flockmq_agent.sensors.camera.frame_rate import FrameRate
 from flockmq_agent.sensors.camera.motion_gate import MotionGate
 from flockmq_agent.sensors.camera.options import Options, read_camera_options
-from flockmq_agent.sensors.camera.scene import Scene
+from flockmq_agent.sensors.camera.scene import OBJECTS_NAME, Scene
 from flockmq_agent.sensors.camera.tracking.lens import Lens
 from flockmq_agent.sensors.camera.tracking.tracker import WEAK_SHARE
 from flockmq_agent.sensors.images.limits import WHOLE_SIDE_MAX
@@ -187,6 +187,10 @@ class CameraSensor:
     def take_name(self, name: str) -> None:
         """See `KnowsName.take_name`."""
         self._scene.name = name
+
+    def counting_reading(self) -> str:
+        """See `CountsObjects.counting_reading`."""
+        return self._scene.name or OBJECTS_NAME
 
     def keep_field(self, reading: str, field: str) -> None:
         """See `DynamicFieldSensor.keep_field`."""

@@ -25,9 +25,9 @@ from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
 from flockmq_agent.sensors.floor.poses import PoseHistory
+from flockmq_agent.sensors.floor.unused_kinds import UnusedKinds
+from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.summary import nearest_summary, objects_summary, zone_summary
-from flockmq_agent.world.floor.view import POSE_REPORT
-from flockmq_agent.world.floor.zone_conflicts import zone_conflicts
 from flockmq_broker.api.topics import topic_matcher, topic_names
 
 if TYPE_CHECKING:
@@ -63,6 +63,9 @@ class FloorPart(Part):
         self._is_pose_direct = False
         """Whether a sensor of this device gives the pose, with the time of its capture."""
         self._reporter = PoseReporter(self._here.device, config.body)
+        self._unused_kinds = UnusedKinds(config, self._world)
+        if config.body is not None:
+            self._world.floor_state.set_own_body(config.body.kind, config.body.radius_m)
         self._changed = asyncio.Event()
         self._answers: dict[str, bytes] = {}
         """By topic: the last answer, so that an unchanged one is not repeated."""
@@ -112,6 +115,7 @@ class FloorPart(Part):
             yield from self._zone_problems()
         if self._is_configured:
             yield from self._frame_problems()
+        yield from self._unused_kinds.problems(time.monotonic_ns())
 
     def take_reading(self, name: str, reading: object, captured_ns: int) -> None:
         """Take a reading of one of this device's sensors, before its sightings are placed."""
@@ -139,11 +143,8 @@ class FloorPart(Part):
 
     def _zone_problems(self) -> Iterator[ProblemFinding]:
         """Yield each zone of this device that another defines differently, or that is not watched."""
-        frame, layouts = self._config.frame, self._world.snapshot().layouts
-        conflicts = zone_conflicts(
-            {device: each for (device, _), each in layouts.items() if each.frame == frame}
-        )
-        zones = self._world.floor(frame).zones
+        floor = self._world.floor(self._config.frame)
+        conflicts, zones = floor.disputed_zones, floor.zones
         for name in self._config.zones:
             if name in conflicts:
                 yield ProblemFinding(
@@ -202,15 +203,11 @@ class FloorPart(Part):
     def _answer_for(
         self, prefix: str, floor: Floor, is_wanted: Callable[[str], object]
     ) -> Iterator[tuple[str, bytes]]:
-        device = self._here.device
-        wants_all = is_wanted(f"{prefix}objects")
-        wants_nearest = device in floor.poses and is_wanted(f"{prefix}nearest")
-        if wants_all or wants_nearest:
-            objects = objects_summary(floor, device, time.monotonic_ns())
-            if wants_all:
-                yield f"{prefix}objects", orjson.dumps(objects)
-            if wants_nearest:
-                yield f"{prefix}nearest", orjson.dumps(nearest_summary(objects))
+        device, now_ns = self._here.device, time.monotonic_ns()
+        if is_wanted(topic := f"{prefix}objects"):
+            yield topic, orjson.dumps(objects_summary(floor, device, now_ns))
+        if device in floor.poses and is_wanted(topic := f"{prefix}nearest"):
+            yield topic, orjson.dumps(nearest_summary(floor, device, now_ns))
         for name in floor.outlines:
             if is_wanted(topic := f"{prefix}zone/{name}"):
                 yield topic, orjson.dumps(zone_summary(floor.zones[name]))

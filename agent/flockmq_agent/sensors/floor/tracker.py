@@ -230,7 +230,7 @@ class FloorTracker:
         x, y = track.filter.x, track.filter.y
         devices = {
             device
-            for device, _, report, _ in floor.observers
+            for device, _, report, *_ in floor.observers
             if device != self._device
             and report.covers
             and covers_point(report.covers, x, y, track.kind)

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Landmark
     from flockmq_agent.world.floor.fusion import Estimate, Member
 
-__all__ = ["FloorObject", "FusionCache", "objects_of", "seniority"]
+__all__ = ["PREDICTION_S_MAX", "FloorObject", "FusionCache", "object_of", "objects_of", "seniority"]
 
 SAME_PLACE_M: Final = 0.4
 """A landmark this near to another object of its kind is that object: half the width of a pallet."""
@@ -121,10 +121,10 @@ def _fuse(object_id: str, frame: str, members: Sequence[Member]) -> dict[str, Fl
         punctual = [each for each in seen if each.due_ns >= at_ns] or seen
     for cluster, estimate in clusters(punctual, at_ns):
         if not objects and _counts(cluster, len(seen) - len(punctual)):
-            objects[object_id] = _object(object_id, frame, cluster, estimate, at_ns)
+            objects[object_id] = object_of(object_id, frame, cluster, estimate, at_ns)
         elif _counts(cluster, 0):
             split_id = f"{object_id}-{cluster[0].device}-{cluster[0].sensor}"
-            objects[split_id] = _object(split_id, frame, cluster, estimate, at_ns)
+            objects[split_id] = object_of(split_id, frame, cluster, estimate, at_ns)
     return objects
 
 
@@ -147,9 +147,10 @@ def _counts(cluster: Sequence[Member], late_observers: int) -> bool:
     return len(cluster) + late_observers > 1 or cluster[0].track.state == "seen"
 
 
-def _object(
+def object_of(
     object_id: str, frame: str, cluster: Sequence[Member], estimate: Estimate, at_ns: int
 ) -> FloorObject:
+    """Return the object that some tracks make, given their estimate at a time."""
     xx, xy, yy = estimate.covariance
     error_m = math.sqrt((xx + yy) / 2 + math.hypot((xx - yy) / 2, xy))
     return FloorObject(

@@ -1,10 +1,12 @@
 """The floor's share of the reducer: holds the newest reports, landmarks and layouts, and hands out views of them.
 
-The reducer has already chosen the newest value of each topic, so the state does not depend on the order of messages.
+The reducer has already chosen the newest value of each topic, so the map does not depend on the order of messages.
+Only the lost objects do (`lost.py`), and the memory of which observers have stated a coverage.
 """
 
 from __future__ import annotations
 
+import math
 from itertools import groupby, islice
 from operator import itemgetter
 from types import MappingProxyType
@@ -12,19 +14,28 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from flockmq_agent.contract.limits import SENSORS_MAX
+from flockmq_agent.contract.limits import SENSORS_MAX, TRACK_REPORTS_MAX
 from flockmq_agent.contract.payloads.floor import OWN_FRAME, Track
 from flockmq_agent.contract.text.names import UNNAMED, short_hash
+from flockmq_agent.world.floor.cautious import detected_place
 from flockmq_agent.world.floor.fusion import Member
+from flockmq_agent.world.floor.geometry import contains
+from flockmq_agent.world.floor.ground import REACH_M
+from flockmq_agent.world.floor.lost import LostObjects
 from flockmq_agent.world.floor.objects import FusionCache
-from flockmq_agent.world.floor.view import POSE_REPORT, Floor, FloorInputs, Observing
+from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
+from flockmq_agent.world.floor.own_body import OwnBody
+from flockmq_agent.world.floor.view import Floor, FloorInputs
 from flockmq_agent.world.view import Seen, View
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterator, Mapping
+    from collections.abc import Container, Iterable, Iterator, Mapping
 
     from flockmq_agent.contract.messages import Obstacle
-    from flockmq_agent.contract.payloads.floor import FloorLayout, Landmark, TrackReport
+    from flockmq_agent.contract.payloads.floor import Coverage, FloorLayout, Landmark, TrackReport
+    from flockmq_agent.world.floor.ground import Need
+    from flockmq_agent.world.floor.lost import LostTrack
+    from flockmq_agent.world.floor.own_pose import OwnPose
 
 __all__ = ["FloorState", "is_on_floor", "kind_name"]
 
@@ -33,6 +44,8 @@ UNTRACKED_VARIANCE: Final = (0.09, 0.0, 0.09, 1.0)
 """The uncertainty assumed for an obstacle without a track: 0.3 m, and 1 m/s for its unknown velocity."""
 UNTRACKED_DUE_NS: Final = 1_000_000_000
 """After this time, such an obstacle places its object only if nobody else sees it: it may have moved unannounced."""
+MARGIN_M: Final = 2.0
+"""How far beyond an input's range an object still matters. It and the robot may move that far before it is lost."""
 
 
 def kind_name(kind: str) -> str:
@@ -52,9 +65,13 @@ class FloorState:
         obstacles: The snapshots' view of obstacles. An obstacle in it has the position of its observer's newest track,
             since movement causes no event. Call `show_moves` before reading it.
         layouts: The snapshots' view of layouts.
+        device: This device's id.
     """
 
-    def __init__(self, obstacles: View[_Key, Seen], layouts: View[_Key, FloorLayout]) -> None:
+    def __init__(
+        self, obstacles: View[_Key, Seen], layouts: View[_Key, FloorLayout], device: str = ""
+    ) -> None:
+        self._device = device
         self._obstacles = obstacles
         self._reports: dict[_Key, Observing] = {}
         self._events: dict[_Key, Seen] = {}
@@ -74,6 +91,36 @@ class FloorState:
         """By frame of the last views."""
         self.next_expiry_ns: int | None = None
         """No report expires before this time; None if there is no report."""
+        self.needs: set[Need] = set()
+        """What this device's inputs and rules read from the floor. They add themselves."""
+        self.own_pose: OwnPose | None = None
+        """The newest pose of this device, if it is a robot. Set it with `set_own_pose`."""
+        self._body: OwnBody | None = None
+        self._views: Mapping[str, Coverage] = {}
+        """By observer, living or not: the last coverage that it has stated. A change makes a new mapping."""
+        self._lost: LostObjects | None = None
+
+    def set_own_pose(self, own: OwnPose | None) -> None:
+        """Replace the robot's pose. The views get it with the next change, or at once if it has begun or ended."""
+        before, self.own_pose = self.own_pose, own
+        if before is None or own is None or before.problem != own.problem:
+            self._floors = None
+
+    def set_own_body(self, kind: str, radius_m: float) -> None:
+        """Leave this robot out of its own decisions."""
+        self._body, self._floors = OwnBody(self._device, kind_name(kind), radius_m), None
+
+    def remember_lost(self, earlier: Iterable[LostTrack], now_ns: int) -> LostObjects:
+        """Keep lost objects from now on, beginning with those from before the device's start."""
+        self._lost, self._floors = LostObjects(self._device, self._matters), None
+        self._lost.restore(earlier, now_ns)
+        return self._lost
+
+    def release_lost(self) -> None:
+        """Forget the lost objects."""
+        if self._lost is not None:
+            self._lost.release()
+            self._floors = None
 
     def set_report(
         self, key: _Key, report: TrackReport | None, published_ns: int = 0, clock: int = 0
@@ -81,16 +128,62 @@ class FloorState:
         """Replace the report of a (device, sensor), or remove it."""
         device, sensor = key
         if report is None:
-            self._reports.pop(key, None)
+            if (ended := self._reports.pop(key, None)) and self._lost is not None:
+                self._lost.on_silence(ended.name)
             self._unshown.pop(key, None)
             self._show_report(key, None)
         else:
             name = "" if sensor == UNNAMED else sensor
-            self._reports[key] = observing = Observing(device, name, report, published_ns)
+            observing = self._note_coverage(Observing(device, name, report, published_ns))
+            if self._lost is not None:
+                self._lost.on_report(observing, self._reports.get(key), self._views)
+            self._reports[key] = observing
             expires_ns = observing.expires_ns
             self.next_expiry_ns = min(self.next_expiry_ns or expires_ns, expires_ns)
             self._unshown[key] = clock
         self._floors = None
+
+    def _note_coverage(self, observing: Observing) -> Observing:
+        """Remember what an observer covers, and return it marked as blind if it no longer says so."""
+        name, covers = observing.name, observing.report.covers
+        if covers is None:
+            return observing._replace(has_lost_coverage=name in self._views)
+        if covers != self._views.get(name):
+            self._views = views = {**self._views, name: covers}
+            if len(views) > TRACK_REPORTS_MAX:
+                del views[next(iter(views))]
+        return observing
+
+    def _matters(self, frame: str, member: Member) -> bool:
+        """Return whether an input or a rule may depend on a track, however the device turns."""
+        own, place = self.own_pose, detected_place(member.track)
+        if own and self._body and self._body.is_seen_in(member, own):
+            return False
+        for _, where, kinds in self.needs:
+            if kinds and member.track.kind not in kinds:
+                continue
+            if isinstance(where, str):
+                outlines = [
+                    each.zones[where] for _, each in self._layouts_of(frame) if where in each.zones
+                ]
+                # After a start, the zone or the pose may not be known yet.
+                if not outlines or any(contains(outline, *place) for outline in outlines):
+                    return True
+            elif self._distance_m(frame, place) <= where.limited(REACH_M).range_m + MARGIN_M:
+                return True
+        return False
+
+    def _distance_m(self, frame: str, place: tuple[float, float]) -> float:
+        """Return the distance from this device to a place; 0 while its pose is unknown."""
+        if (own := self.own_pose) is not None and not own.problem:
+            return math.dist(own.pose[:2], place) if own.frame == frame else math.inf
+        fixed = (each.pose for device, each in self._layouts_of(frame) if device == self._device)
+        return math.dist((next(fixed, None) or place)[:2], place)
+
+    def _layouts_of(self, frame: str) -> Iterator[tuple[str, FloorLayout]]:
+        for (device, _), layout in self._layouts.frozen().items():
+            if layout.frame == frame:
+                yield device, layout
 
     def show_moves(self) -> None:
         """Move the obstacles in the view to their newest tracks. Most reports are replaced before anybody reads it."""
@@ -205,6 +298,11 @@ class FloorState:
             of(held[0].frame).landmarks[object_id] = held
         for (device, _), layout in sorted(self._layouts.frozen().items()):
             of(layout.frame).layouts[device] = layout
+        for lost in self._lost.objects() if self._lost else ():
+            inputs = of(lost.object.frame)
+            frames[lost.object.frame] = inputs._replace(lost=[*inputs.lost, lost])
+        if (own := self.own_pose) is not None and own.frame in frames:
+            frames[own.frame] = frames[own.frame]._replace(own=own, body=self._body)
         return frames
 
 

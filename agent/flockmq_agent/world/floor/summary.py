@@ -44,13 +44,18 @@ def objects_summary(floor: Floor, device: str, now_ns: int) -> list[dict[str, An
     if pose is None:
         ordered = [floor.objects[each] for each in sorted(floor.objects)]
     else:
-        ordered = floor.nearest(pose[0], pose[1], len(floor.objects))
+        ordered = sorted(
+            floor.objects.values(),
+            key=lambda each: (math.dist(pose[:2], (each.x_m, each.y_m)), each.id),
+        )
     return [_object_summary(each, pose, now_ns) for each in ordered]
 
 
-def nearest_summary(objects: list[dict[str, Any]]) -> dict[str, dict[str, Any]]:
-    """Return the nearest object of each kind, from the result of `objects_summary` for a device with a pose."""
-    return {each["kind"]: each for each in reversed(objects)}
+def nearest_summary(floor: Floor, device: str, now_ns: int) -> dict[str, dict[str, Any]]:
+    """Return the nearest object of each kind in the cautious view of a device with a pose."""
+    pose = floor.poses[device]
+    nearest = {each.kind: each for each in reversed(floor.nearest(*pose[:2], len(floor.others)))}
+    return {kind: _object_summary(each, pose, now_ns) for kind, each in nearest.items()}
 
 
 def zone_summary(zone: Zone) -> dict[str, Any]:

@@ -10,16 +10,18 @@ import math
 from collections import Counter
 from functools import cached_property
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from flockmq_agent.world.floor.fusion import Member
-from flockmq_agent.world.floor.geometry import contains, covers_point, covers_zone
+from flockmq_agent.world.floor.cautious import cautious_objects
+from flockmq_agent.world.floor.geometry import covers_point, covers_zone
 from flockmq_agent.world.floor.objects import FusionCache, objects_of
+from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.floor.zone_conflicts import zone_conflicts
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping
+    from collections.abc import Collection, Iterable, Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import (
         Coverage,
@@ -27,44 +29,15 @@ if TYPE_CHECKING:
         Landmark,
         Polygon,
         Pose,
-        TrackReport,
     )
+    from flockmq_agent.world.floor.cautious import CautiousObject
+    from flockmq_agent.world.floor.fusion import Member
     from flockmq_agent.world.floor.objects import FloorObject
+    from flockmq_agent.world.floor.observing import Observing
+    from flockmq_agent.world.floor.own_body import OwnBody
+    from flockmq_agent.world.floor.own_pose import OwnPose
 
-__all__ = ["POSE_AGE_MAX_S", "POSE_REPORT", "Floor", "FloorInputs", "Observing", "Zone"]
-
-POSE_REPORT: Final = "pose-of-this-device"
-"""The name under which a robot reports its own pose, without tracks. Names of sensors are shorter."""
-POSE_AGE_MAX_S: Final = 1.0
-"""For how long a robot's pose is current. An indoor robot is a metre further by then."""
-LATE_PERIODS: Final = 1.5
-"""An observer is late once it has let half a period pass beyond its usual one."""
-
-
-class Observing(NamedTuple):
-    """A living observer and its newest report."""
-
-    device: str
-    sensor: str
-    """Empty for a device's unnamed sensor."""
-    report: TrackReport
-    published_ns: int
-    """When the report was published, on this device's monotonic clock."""
-
-    @property
-    def name(self) -> str:
-        """`device` or `device/sensor`, as in `FloorObject.observers`."""
-        return f"{self.device}/{self.sensor}" if self.sensor else self.device
-
-    @property
-    def scanned_ns(self) -> int:
-        """When the observer made the scan."""
-        return self.published_ns - int(self.report.delay_ms * 1e6)
-
-    @property
-    def expires_ns(self) -> int:
-        """When the observer no longer counts as living."""
-        return self.published_ns + self.report.ttl_ms * 1_000_000
+__all__ = ["Floor", "FloorInputs", "Zone"]
 
 
 class FloorInputs(NamedTuple):
@@ -78,6 +51,10 @@ class FloorInputs(NamedTuple):
     """By device."""
     fusions: FusionCache | None = None
     """The cache of fused objects, which the successive views of the frame share."""
+    lost: Sequence[CautiousObject] = ()
+    own: OwnPose | None = None
+    """The pose of the device whose view this is, if it is a robot in this frame."""
+    body: OwnBody | None = None
 
 
 class Zone(msgspec.Struct, frozen=True):
@@ -137,13 +114,34 @@ class Floor:
 
     def __init__(self, frame: str, inputs: FloorInputs | None = None) -> None:
         self.frame = frame
-        self._inputs = inputs or FloorInputs([], [], {}, {})
+        self._inputs = inputs = inputs or FloorInputs([], [], {}, {})
+        self.own_pose = inputs.own
 
     @cached_property
     def objects(self) -> Mapping[str, FloorObject]:
         """Each real object once, by id."""
         cache = self._inputs.fusions or FusionCache()
         return MappingProxyType(objects_of(self.frame, self.tracks, self.landmarks, cache))
+
+    @cached_property
+    def cautious(self) -> Sequence[CautiousObject]:
+        """Everything that may be there, also if it is new, doubted, missed lately, or lost. Decisions use this view."""
+        inputs = self._inputs
+        return [
+            *cautious_objects(self.frame, inputs.reports, self.tracks, self.objects),
+            *inputs.lost,
+        ]
+
+    @cached_property
+    def others(self) -> Sequence[CautiousObject]:
+        """The cautious view without the body of the device whose view this is."""
+        own, body = self.own_pose, self._inputs.body
+        return list(body.others(self.cautious, own)) if own and body else self.cautious
+
+    @property
+    def is_observed(self) -> bool:
+        """Whether anybody reports on this floor, or has lost an object on it."""
+        return bool(self.observers or self._inputs.untracked or self._inputs.lost)
 
     @cached_property
     def observers(self) -> tuple[Observing, ...]:
@@ -160,9 +158,9 @@ class Floor:
         return MappingProxyType(poses)
 
     def reported_ns(self, device: str) -> int | None:
-        """Return when a robot reported its pose; None for a fixed device, or one without a pose."""
+        """Return when a robot had the pose that it reported; None for a fixed device, or one without a pose."""
         poses = (each for each in self._inputs.reports if each.sensor == POSE_REPORT)
-        return next((each.published_ns for each in poses if each.device == device), None)
+        return next((each.scanned_ns for each in poses if each.device == device), None)
 
     @cached_property
     def outlines(self) -> Mapping[str, Polygon]:
@@ -174,13 +172,20 @@ class Floor:
     @cached_property
     def zones(self) -> Mapping[str, Zone]:
         """By name: each zone with the objects in it."""
-        zones = {}
-        for name, outline in self.outlines.items():
-            inside = (
-                each for each in self.objects.values() if contains(outline, each.x_m, each.y_m)
-            )
-            zones[name] = Zone(name, outline, tuple(inside), self.coverages)
-        return MappingProxyType(zones)
+        return MappingProxyType(
+            {name: self.zone_with(name, self.cautious) for name in self.outlines}
+        )
+
+    @cached_property
+    def disputed_zones(self) -> Mapping[str, tuple[str, ...]]:
+        """By name of each zone that devices define differently: those devices. Such a zone is never watched."""
+        return zone_conflicts(self._inputs.layouts)
+
+    def zone_with(self, name: str, candidates: Iterable[CautiousObject]) -> Zone:
+        """Return a zone with those of some objects that may be in it."""
+        outline = self.outlines[name]
+        inside = tuple(each.object for each in candidates if each.may_be_in(outline))
+        return Zone(name, outline, inside, () if name in self.disputed_zones else self.coverages)
 
     @cached_property
     def coverages(self) -> tuple[Coverage, ...]:
@@ -194,11 +199,13 @@ class Floor:
     def nearest(
         self, x_m: float, y_m: float, count: int = 1, kinds: Collection[str] = ()
     ) -> list[FloorObject]:
-        """Return up to `count` objects, the nearest to a point first. `kinds` limits them; empty: all kinds."""
+        """Return up to `count` objects of the cautious view, the nearest to a point first; with `kinds`, only these."""
         wanted = {each.lower() for each in ([kinds] if isinstance(kinds, str) else kinds)}
-        candidates: Iterable[FloorObject] = self.objects.values()
-        if kinds:
-            candidates = (each for each in candidates if each.kind in wanted)
+        candidates = (
+            each.nearest_to(x_m, y_m)
+            for each in self.others
+            if not kinds or each.object.kind in wanted
+        )
         return heapq.nsmallest(
             count,
             candidates,
@@ -215,15 +222,8 @@ class Floor:
         """By object id: the tracks of all observers, sorted by observer. Observers use it; programs want `objects`."""
         groups: dict[str, list[Member]] = {}
         for each in self._inputs.reports:
-            device, sensor, report, published_ns = each
-            name, at_ns = each.name, each.scanned_ns
-            due_ns = published_ns + int(report.period_ms * LATE_PERIODS * 1e6)
-            for track in report.tracks:
-                member = Member(device, sensor, name, track, at_ns, due_ns)
-                if track.object in groups:
-                    groups[track.object].append(member)
-                else:
-                    groups[track.object] = [member]
+            for member in each.members():
+                groups.setdefault(member.track.object, []).append(member)
         for member in self._inputs.untracked:
             groups.setdefault(member.track.object, []).append(member)
         return groups

@@ -6,30 +6,32 @@
     zones.press.person              the count of one kind; also `zones.press.person.at_least` and `.watched`
     nearest.person.distance_m       also `bearing_rad` and `present`; `nearest.distance_m` is of any kind
 
-This module does no I/O and reads no clock.
+All values come from the cautious view (`floor/cautious.py`). This module does no I/O and reads no clock.
 """
 
 from __future__ import annotations
 
 import math
+from functools import cached_property
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
 from flockmq_agent.contract.text.names import as_id
-from flockmq_agent.world.floor.own_pose import OwnPose
+from flockmq_agent.world.floor.ground import EVERYWHERE, REACH_M, Ground, Need, Sector, zone_ground
+from flockmq_agent.world.floor.own_pose import POSE_LIFETIME_NS, OwnPose
 from flockmq_agent.world.floor.state import kind_name
-from flockmq_agent.world.floor.view import POSE_AGE_MAX_S, Floor
+from flockmq_agent.world.floor.view import Floor
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection, Iterator, Mapping
 
     from flockmq_agent.contract.payloads.floor import Pose
-    from flockmq_agent.world.floor.objects import FloorObject
+    from flockmq_agent.world.floor.cautious import CautiousObject
 
-__all__ = ["FIELD_FORMS", "FloorField", "FloorMoment", "Nearby", "read_field"]
+__all__ = ["FAR_M", "FIELD_FORMS", "NO_POSE", "FloorField", "FloorMoment", "Nearby", "read_field"]
 
 FAR_M: Final = 100.0
 """The distance of the nearest object when none is known, or none is nearer. A model needs a finite number."""
@@ -43,7 +45,7 @@ NO_POSE: Final = (
 )
 _OF_ZONES: Final = ("count", "at_least", "watched")
 _OF_NEAREST: Final = ("distance_m", "bearing_rad", "present")
-_nearest_first: Final = attrgetter("distance_m", "object.id")
+_nearest_first: Final = attrgetter("distance_m", "source.object.id")
 
 
 class FloorField(NamedTuple):
@@ -55,14 +57,18 @@ class FloorField(NamedTuple):
     """Empty for objects of all kinds."""
     measure: str
 
+    def need(self, frame: str, sector: Sector = EVERYWHERE) -> Need:
+        """Return the knowledge that the field needs."""
+        return Need(frame, self.zone or sector, frozenset(filter(None, [self.kind])))
+
 
 class Nearby(msgspec.Struct, frozen=True, gc=False):
-    """An object relative to this device, at its predicted position."""
+    """A place at which an object may be, relative to this device."""
 
     distance_m: float
     ahead_m: float
     left_m: float
-    object: FloorObject
+    source: CautiousObject
 
 
 def read_field(field: str) -> FloorField | None:
@@ -90,6 +96,7 @@ class FloorMoment:
         device: The device's id.
         now_ns: The moment.
         own: The robot's newest pose, which may be newer than the one that it has reported.
+        counts_itself: Whether the device's own body counts in zones, as it does for all other devices.
 
     Attributes:
         pose: The device's x, y and heading; None if it has no current pose on this floor.
@@ -103,30 +110,30 @@ class FloorMoment:
         device: str,
         now_ns: int,
         own: OwnPose | None = None,
+        *,
+        counts_itself: bool = True,
     ) -> None:
         self.floor = floor = _floor_of(floors, frame, device)
         self.now_ns = now_ns
-        pose: Pose | None
+        self._counts_itself = counts_itself
+        own = own or floor.own_pose
+        self._pose_problem = own.problem if own else ""
+        self.pose: Pose | None
         if own is not None and own.frame == floor.frame:
-            pose, at_ns = own.pose, own.at_ns
+            self.pose, at_ns = own.at(now_ns) if now_ns <= own.expires_ns else None, own.at_ns
         else:
-            pose, at_ns = floor.poses.get(device), floor.reported_ns(device) or now_ns
+            at_ns = floor.reported_ns(device) or now_ns
+            self.pose = floor.poses.get(device) if now_ns - at_ns <= POSE_LIFETIME_NS else None
         self.pose_age_ns = max(now_ns - at_ns, 0)
-        self.pose = pose if self.pose_age_ns <= POSE_AGE_MAX_S * 1e9 else None
 
-    @property
-    def is_observed(self) -> bool:
-        """Whether anybody reports on this floor. If not, the absence of objects means nothing."""
-        return bool(self.floor.observers or self.floor.tracks)
-
-    def nearby(self, kinds: Collection[str] = ()) -> list[Nearby]:
-        """Return the objects of these kinds, or of all, the nearest first. The device must have a pose."""
+    @cached_property
+    def places(self) -> list[Nearby]:
+        """Every place at which another object may be, the nearest first. The device must have a pose."""
         assert self.pose is not None
         own_x, own_y, heading = self.pose
         cos, sin, found = math.cos(heading), math.sin(heading), []
-        for each in self.floor.objects.values():
-            if not kinds or each.kind in kinds:
-                x, y = each.position_at(self.now_ns)
+        for each in self.floor.others:
+            for x, y in each.places(self.now_ns):
                 dx, dy = x - own_x, y - own_y
                 found.append(
                     Nearby(math.hypot(dx, dy), dx * cos + dy * sin, dy * cos - dx * sin, each)
@@ -134,38 +141,71 @@ class FloorMoment:
         found.sort(key=_nearest_first)
         return found
 
+    def nearby(self, kinds: Collection[str] = (), sector: Sector = EVERYWHERE) -> Iterator[Nearby]:
+        """Yield each object of these kinds, or of all, at its nearest place in a sector; the nearest first."""
+        done: set[int] = set()
+        for near in self.places:
+            if near.distance_m > sector.range_m:
+                return
+            is_wanted = not kinds or near.source.object.kind in kinds
+            if (
+                is_wanted
+                and id(near.source) not in done
+                and sector.faces(near.ahead_m, near.left_m)
+            ):
+                done.add(id(near.source))
+                yield near
+
+    def objects_on(self, where: Sector | str, kinds: Collection[str]) -> list[CautiousObject]:
+        """Return the other objects of these kinds, or of all, in a sector or a zone."""
+        if isinstance(where, Sector):
+            return [near.source for near in self.nearby(kinds, where)]
+        wanted = (each for each in self.floor.others if not kinds or each.object.kind in kinds)
+        return [each for each in wanted if each.may_be_in(self.floor.outlines[where])]
+
+    def ground(self, where: Sector | str) -> Ground | None:
+        """Return the ground of a sector or a zone; None without a pose, or without such a zone."""
+        if isinstance(where, Sector):
+            return self.pose and where.limited(REACH_M).ground(self.pose)
+        return zone_ground(self.floor.outlines[where]) if where in self.floor.outlines else None
+
     def value(self, field: FloorField) -> float | None:
         """Return the value of a field; None if it has none, for the reason that `explain` gives."""
+        floor = self.floor
         if field.zone:
-            zone = self.floor.zones.get(field.zone)
-            if zone is None:
+            if field.zone not in floor.outlines:
                 return None
+            zone = floor.zone_with(
+                field.zone, floor.cautious if self._counts_itself else floor.others
+            )
             if field.measure == "watched":
                 return zone.is_watched(field.kind)
             return zone.count(field.kind) if field.measure == "count" else zone.at_least(field.kind)
-        return self.nearest_value(field) if self.is_observed else None
+        return self.nearest_value(field) if floor.is_observed else None
 
     def nearest_value(self, field: FloorField) -> float | None:
         """Return a field of the nearest known object, whether or not anybody observes; None without a pose."""
         if self.pose is None:
             return None
-        found = self.nearby((field.kind,) if field.kind else ())
+        found = next(self.nearby((field.kind,) if field.kind else ()), None)
         if field.measure == "present":
             return bool(found)
         if field.measure == "distance_m":
-            return round(min(found[0].distance_m, FAR_M), 3) if found else FAR_M
-        return round(math.atan2(found[0].left_m, found[0].ahead_m), 3) if found else 0.0
+            return round(min(found.distance_m, FAR_M), 3) if found else FAR_M
+        return round(math.atan2(found.left_m, found.ahead_m), 3) if found else 0.0
 
     def explain(self, field: FloorField) -> str:
         """Return why a field has no value, and the remedy."""
         frame = self.floor.frame
         if not field.zone:
             if self.pose is None:
-                return NO_POSE
+                return self._pose_problem or NO_POSE
             return f"no observer reports on the floor {frame}; start one, or correct its frame in [floor]"
         if field.zone not in self.floor.outlines:
             known = ", ".join(self.floor.outlines) or "none"
             return f"the floor {frame} has no zone {field.zone}; its zones are: {known}"
+        if devices := self.floor.disputed_zones.get(field.zone):
+            return f"{' and '.join(devices)} define the zone {field.zone} differently; keep one definition"
         kind = f" for the kind {field.kind}" if field.kind else ""
         return f"the zone {field.zone} is not watched{kind}, so it has no count; look at the map"
 

@@ -10,8 +10,9 @@ import pytest
 
 from flockmq.testing import LocalFleet
 from flockmq_agent.actions.commands.command import Command
-from flockmq_agent.actions.commands.observers import RequiredObservers
+from flockmq_agent.actions.commands.requirements import Requirements
 from flockmq_agent.core.config.tables.commands import ModelCommandConfig
+from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.core.parts.events import ResultEvent
 from tests.agent.actions.commands.robots import TOPIC, controller
@@ -29,13 +30,13 @@ def result(value=1.0, age_s=0.0):
 
 
 @contextlib.asynccontextmanager
-async def hall(*requires, frame=None, pose=""):
+async def hall(*requires, **floor):
     """Yield a fleet with a camera, a robot's command with an age of 500 ms, and the robot's controller."""
     async with LocalFleet() as fleet:
         await fleet.add_device({"device": "camera"})
-        robot = await fleet.add_device({"device": "r1"})
-        config = ModelCommandConfig(topic=TOPIC, fallback=0.2, age_max_ms=500)
-        observers = RequiredObservers(requires, 500_000_000, robot.world, frame, pose)
+        robot = await fleet.add_device({"device": "r1"} | ({"floor": floor} if floor else {}))
+        config = ModelCommandConfig(topic=TOPIC, fallback=0.2, age_max_ms=500, requires=requires)
+        observers = Requirements(config, FloorConfig(**floor) if floor else None, robot.world)
         command = Command(config, observers, robot.node, lambda: None)
         robot.node.subscribe(lambda _: command.on_observation())
         async with controller(robot) as motor:
@@ -174,7 +175,7 @@ async def test_observer_that_leaves_out_an_object_does_not_count():
 
 
 async def test_pose_that_stops_gives_the_fallback_within_the_age():
-    async with hall(pose="r1/pose") as (fleet, command, motor):
+    async with hall(pose="pose") as (fleet, command, motor):
         pose = {"x_m": 0, "y_m": 0, "heading_rad": 0}
         await drive(command, 1, fleet.device("r1"), "flock/v1/home/sensor/r1/pose", pose)
         assert motor.last == 1.0

@@ -9,7 +9,7 @@ from flockmq_agent.contract.payloads.command import CommandStatus
 from flockmq_agent.core.config.tables.floor import PlanConfig
 from flockmq_agent.http.page.caption import CAPTION_TOPIC
 from flockmq_agent.http.page.plan import FloorPlan
-from flockmq_agent.world.floor.view import POSE_REPORT
+from flockmq_agent.world.floor.observing import POSE_REPORT
 from tests.agent.http.page.pages import (
     heartbeat,
     landmark,

@@ -61,8 +61,8 @@ def test_own_pose_is_used_before_it_is_reported():
 )
 def test_robot_without_a_current_pose_has_no_inputs(source):
     world = world_of(pose(0, 0), scan(thing(1, 4, 0), ttl_ms=5_000))
-    assert values(source, world, 0.9)
-    for after_s in (1.1, 3):
+    assert values(source, world, 1.4)
+    for after_s in (1.6, 3):
         with pytest.raises(InputRefused, match="no current pose"):
             values(source, world, after_s)
     assert values(source, world_of(layout("robot", (0, 0, 0)), scan(ttl_ms=5_000)), 3)
@@ -132,8 +132,9 @@ def test_grid_is_watched_where_the_floor_is(seed):
         assert values({"grid": [10, 13], "cell_m": 0.5}, world) == expected
 
 
-def test_age_is_that_of_the_oldest_scan():
-    world = world_of(pose(0, 0), scan(delay_ms=300), scan(device="near", delay_ms=20))
+def test_age_is_that_of_the_oldest_ground():
+    north = Coverage(((-9, 0), (9, 0), (9, 9), (-9, 9)))
+    world = world_of(pose(0, 0), scan(delay_ms=300), scan(device="near", covers=north, delay_ms=20))
     fields = fields_at({"nearest": 1}, world, 0.1)
     fields.inputs()
     assert (fields.state_age_ns(), fields.oldest) == (400_000_000, "the scan of camera/door")

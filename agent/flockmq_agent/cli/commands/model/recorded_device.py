@@ -76,6 +76,10 @@ class RecordedDevice:
         site, device = config.site, config.device
         self._model, self._floor_config = config.model, config.floor or FloorConfig()
         self._world = World(site, device)
+        if body := self._floor_config.body:
+            self._world.floor_state.set_own_body(body.kind, body.radius_m)
+        if config.keeps_lost_objects:
+            self._world.floor_state.remember_lost((), 0)
         self._poses = PoseHistory(self._floor_config, config.command)
         self._versions = [
             (_fields_for(config.model, device, name, backend), backend)

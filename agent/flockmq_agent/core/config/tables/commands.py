@@ -7,6 +7,7 @@ import math
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 from msgspec import Meta
+from msgspec.structs import replace
 
 from flockmq_agent.contract.payloads.command import TOPIC_CHARACTERS_MAX
 from flockmq_agent.contract.payloads.floor import KINDS_MAX, Kind
@@ -16,10 +17,14 @@ from flockmq_broker.api.topics import TopicError, check_topic_name, is_id
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from flockmq_agent.core.config.tables.floor import FloorConfig
+
 __all__ = ["VALUE", "ModelCommandConfig", "WatchedConfig", "commands_problem"]
 
 VALUE: Final = "{value}"
 """The placeholder for the number in a template."""
+DEVICE: Final = "{device}"
+"""The placeholder for the device's id in `topic` and `requires`."""
 REQUIRED_MAX: Final = 64
 """Maximum observers that one command requires. An estimate."""
 TEMPLATE_BYTES_MAX: Final = 900
@@ -56,7 +61,7 @@ class ModelCommandConfig(ConfigTable, frozen=True):
     max: float | None = None
     """A higher result is lowered to this value."""
     age_max_ms: Annotated[int, Meta(ge=10, le=3_600_000)] = 1_000
-    """How long a result holds after its reading was captured, and a scan of a required observer after it was made."""
+    """How long a result holds after the oldest scan, pose or triggering reading behind it was made."""
     requires: Annotated[tuple[str, ...], Meta(max_length=REQUIRED_MAX)] = ()
     """Observers without which no result is used, as `device` or `device/sensor`. The latter may also name a reading."""
     watched: WatchedConfig | None = None
@@ -64,16 +69,28 @@ class ModelCommandConfig(ConfigTable, frozen=True):
     safe: Literal["low", "high", "zero"] | None = None
     """The direction in which values are safer. With it, losing knowledge never moves the value the other way."""
 
+    def for_device(self, device: str) -> ModelCommandConfig:
+        """Return a copy with a device's id in place of `{device}`."""
+        requires = tuple(name.replace(DEVICE, device) for name in self.requires)
+        return replace(self, topic=self.topic.replace(DEVICE, device), requires=requires)
 
-def commands_problem(commands: Sequence[ModelCommandConfig], *, has_model: bool) -> str:
+
+def commands_problem(
+    commands: Sequence[ModelCommandConfig],
+    device: str,
+    floor: FloorConfig | None,
+    *,
+    has_model: bool,
+) -> str:
     """Check the rules that types cannot express. Return the first error, or an empty string."""
     if commands and not has_model:
         return "[[command]] publishes a model's results, and there is no [model]; add it, or use a [[rule]]"
+    commands = [command.for_device(device) for command in commands]
     topics = [command.topic for command in commands]
     for command in commands:
         if topics.count(command.topic) > 1:
             return f"[[command]] {command.topic!r} is configured twice; give each its own topic"
-        for problem in _problems(command):
+        for problem in (*_problems(command), *_guard_problems(command, floor)):
             return f"[[command]] {command.topic!r}: {problem}"
     return ""
 
@@ -83,6 +100,8 @@ def _problems(command: ModelCommandConfig) -> Iterator[str]:
         check_topic_name(command.topic)
     except TopicError as error:
         yield str(error)
+    if len(command.topic) > TOPIC_CHARACTERS_MAX:
+        yield f"the topic is longer than {TOPIC_CHARACTERS_MAX} characters; shorten it"
     for prefix in _RESERVED:
         if command.topic.startswith(prefix):
             yield f"the topic begins with {prefix}, which flockmq uses itself; choose another"
@@ -95,6 +114,24 @@ def _problems(command: ModelCommandConfig) -> Iterator[str]:
     for name in command.requires:
         if name.count("/") > 1 or not all(map(is_id, name.split("/"))):
             yield f'requires has "{name[:80]}"; write "device" or "device/sensor", each {ID_WORDS}'
+
+
+def _guard_problems(command: ModelCommandConfig, floor: FloorConfig | None) -> Iterator[str]:
+    safe, fallback, low, high = command.safe, command.fallback, command.min, command.max
+    if (safe == "low" and low is None) or (safe == "high" and high is None):
+        yield f'safe = "{safe}" needs {"min" if safe == "low" else "max"}, which is the safest value; add it'
+    if safe == "low" and low is not None and low < 0 <= fallback:
+        yield f'safe = "low" makes {low:g} the safest value; for a standstill, write safe = "zero"'
+    is_above = high is not None and fallback > (max(high, 0) if safe == "zero" else high)
+    is_below = low is not None and fallback < (min(low, 0) if safe == "zero" else low)
+    if (is_above and safe in {"low", "zero"}) or (is_below and safe in {"high", "zero"}):
+        yield f"fallback is {fallback:g}, which is less safe than any result; choose it between min and max"
+    if command.watched is None:
+        return
+    if floor is None or floor.pose is None:
+        yield "watched moves with the device, which has no pose; set pose in [floor]"
+    elif floor.body is not None and command.watched.range_m < floor.body.radius_m + 0.5:
+        yield "range_m in watched counts from the pose, and hardly reaches beyond the body; raise it"
 
 
 def _template_problems(template: str) -> Iterator[str]:

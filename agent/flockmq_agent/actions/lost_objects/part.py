@@ -1,0 +1,105 @@
+"""The part that lets a deciding device remember lost objects: stores them, names them, and releases them on request.
+
+They are stored in `lost-objects.json` in the state folder, since a restart must not release a robot either.
+"""
+
+# ruff: noqa: D102 - `Part` documents the overridden methods
+
+from __future__ import annotations
+
+import asyncio
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_agent.contract.local_topics import RELEASE_TOPIC
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import ReleasedEvent
+from flockmq_agent.core.problems.finding import ProblemFinding
+from flockmq_agent.world.floor.cautious import detected_place
+from flockmq_agent.world.floor.lost import LostTrack
+from flockmq_broker.api.errors import SecretUnusable
+from flockmq_broker.api.runtime import StateFile, get_logger
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from flockmq_agent.core.parts.base import Listeners, PartTasks
+    from flockmq_agent.core.parts.context import PartContext
+    from flockmq_broker.api.topics import Delivered
+
+__all__ = ["LostObjectsPart"]
+
+logger = get_logger(__name__)
+
+FILE: Final = "lost-objects.json"
+SAVE_S: Final = 1.0
+"""Time between two looks for a change. An object is stored once two looks have found it, which spares the SD card those
+that are found again at once."""
+LASTS_S: Final = 10.0
+"""A lost object is a problem once it has lasted this long. A robot that merely drives past has left it by then."""
+
+
+class LostObjectsPart(Part):
+    """The lost objects of a device that has a command with `safe`, or a rule about the floor."""
+
+    def __init__(self, context: PartContext) -> None:
+        self._floor, self._emit = context.world.floor_state, context.parts.emit
+        self._file = StateFile(Path(context.config.state) / FILE, "lost objects are forgotten")
+        self._saved = self._read()
+        self._write_error = ""
+        self._lost = self._floor.remember_lost(self._saved, time.monotonic_ns())
+
+    def listens(self) -> Listeners:
+        return {"local": self._on_local}
+
+    def runs(self) -> PartTasks:
+        return {"lost objects": self._keep_saving}
+
+    async def stop(self) -> None:
+        await self._save(self._lost.tracks)
+
+    def problems(self) -> Iterator[ProblemFinding]:
+        for each in self._lost.tracks:
+            x, y = detected_place(each.track)
+            yield ProblemFinding(
+                "lost_object", f"a {each.track.kind} is assumed at ({x:.1f}, {y:.1f})",
+                f"{each.observer} saw it there last, and no longer sees that place",
+                f"restore {each.observer}; or check the place and run `flockmq pub {RELEASE_TOPIC} now` on this device",
+                about=each.track.object, after_s=LASTS_S,
+            )  # fmt: skip
+
+    def _on_local(self, message: Delivered, _: object) -> None:
+        if message.topic == RELEASE_TOPIC and not message.rebuild:
+            logger.info("released on request; lost objects: %d", len(self._lost.tracks))
+            self._floor.release_lost()
+            self._emit(ReleasedEvent())
+
+    def _read(self) -> list[LostTrack]:
+        try:
+            return msgspec.json.decode(self._file.path.read_bytes(), type=list[LostTrack])
+        except FileNotFoundError:
+            return []
+        except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
+            self._file.keep_damaged(str(error))
+            return []
+
+    async def _keep_saving(self) -> None:
+        while True:
+            before = set(self._lost.tracks)
+            await asyncio.sleep(SAVE_S)
+            await self._save([each for each in self._lost.tracks if each in before])
+
+    async def _save(self, tracks: list[LostTrack]) -> None:
+        if tracks == self._saved:
+            return
+        try:
+            await asyncio.to_thread(self._file.write, msgspec.json.encode(tracks))
+        except SecretUnusable as error:
+            if str(error) != self._write_error:
+                logger.warning("lost objects will be forgotten at a restart: %s", error)
+            self._write_error = str(error)
+        else:
+            self._saved, self._write_error = tracks, ""

@@ -1,0 +1,168 @@
+"""The cautious view of a floor, on which models, rules and zones decide.
+
+The map (`objects.py`) weighs a ghost like a missed person, so it leaves out tracks that are new, doubted or hidden, and
+averages the others. A decision must not. This view has every track, and each object has all the *places* at which the
+evidence puts it. A query takes the place that matters to it, such as the nearest. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_agent.world.floor.fusion import clusters
+from flockmq_agent.world.floor.geometry import contains
+from flockmq_agent.world.floor.objects import PREDICTION_S_MAX, FloorObject, object_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+
+    from flockmq_agent.contract.payloads.floor import Point, Polygon, Track
+    from flockmq_agent.world.floor.fusion import Member
+    from flockmq_agent.world.floor.observing import Observing
+
+__all__ = [
+    "SAME_PLACE_M",
+    "CautiousObject",
+    "cautious_objects",
+    "detected_ns",
+    "detected_place",
+    "from_tracks",
+    "gap_m",
+    "is_recent",
+]
+
+MISSED_MS: Final = 1_000
+"""How long a track counts after its last detection. A detector that finds somebody in 70 % of five frames a second
+misses them for longer less than 0.1 % of the time."""
+MISSED_PERIODS: Final = 2.5
+"""The same limit for a slow observer, in its periods: a track outlasts two misses."""
+OWN_PLACE_M: Final = 0.25
+"""A detection that is further than this from the fused position is a place of its own: half the width of a person."""
+SAME_PLACE_M: Final = 0.5
+"""Two detections that are nearer than this cannot be two people."""
+SAME_OBJECT_M: Final = 1.5
+"""A track that is further than this from the map's object with its id counts as a second object."""
+TRUSTED_NS: Final = 500_000_000
+"""How long a prediction replaces its detection. A walker can stop in that time."""
+
+
+class CautiousObject(msgspec.Struct, frozen=True, gc=False):
+    """An object, with the tracks that are the evidence for it. A landmark has none."""
+
+    object: FloorObject
+    members: Sequence[Member] = ()
+    is_lost: bool = False
+    """Whether its observer has stopped looking, and nobody has seen it leave (`lost.py`)."""
+
+    def places(self, at_ns: int) -> list[Point]:
+        """Return where the object may be at a time. The first place is the best estimate."""
+        places = [best := self.object.position_at(at_ns)]
+        for member in self.members:
+            if member.track.age_ms or at_ns > min(member.due_ns, member.at_ns + TRUSTED_NS):
+                places.append(detected_place(member.track))
+            if math.dist(predicted := _predicted(member, at_ns), best) > OWN_PLACE_M:
+                places.append(predicted)
+        return places
+
+    def may_be_in(self, outline: Polygon) -> bool:
+        """Return whether any place of the object, at the time of its newest scan, is in a polygon."""
+        return any(contains(outline, x, y) for x, y in self.places(self.object.at_ns))
+
+    def nearest_to(self, x_m: float, y_m: float) -> FloorObject:
+        """Return the object at the place that is nearest to a point, at the time of its newest scan."""
+        x, y = min(self.places(self.object.at_ns), key=lambda place: math.dist(place, (x_m, y_m)))
+        return msgspec.structs.replace(self.object, x_m=x, y_m=y)
+
+
+def detected_ns(member: Member) -> int:
+    """Return when a track was last detected."""
+    return member.at_ns - int(member.track.age_ms * 1e6)
+
+
+def detected_place(track: Track) -> Point:
+    """Return where a track was last detected."""
+    (x, y), (vx, vy), seconds = track.position, track.velocity, track.age_ms / 1e3
+    return track.detected_at or (x - vx * seconds, y - vy * seconds)
+
+
+def gap_m(earlier: Member, later: Member) -> float:
+    """Return how far a track is from an earlier detection, or was at the time of that detection if that is less."""
+    place = detected_place(earlier.track)
+    now, then = detected_place(later.track), _predicted(later, detected_ns(earlier))
+    return min(math.dist(place, now), math.dist(place, then))
+
+
+def is_recent(track: Track, period_ms: float) -> bool:
+    """Return whether a track still counts, given its observer's period."""
+    return track.state != "hidden" or track.age_ms <= max(MISSED_MS, MISSED_PERIODS * period_ms)
+
+
+def cautious_objects(
+    frame: str,
+    reports: Sequence[Observing],
+    groups: Mapping[str, Sequence[Member]],
+    mapped: Mapping[str, FloorObject],
+) -> list[CautiousObject]:
+    """Return the cautious view, from the reports of a frame, their tracks by id, and the map's objects."""
+    periods_ms = {each.name: each.report.period_ms for each in reports}
+    found = [
+        CautiousObject(each)
+        for each in mapped.values()
+        if not each.observers and each.id not in groups
+    ]
+    for object_id, members in groups.items():
+        shown = mapped.get(object_id)
+        if shown is not None and len(shown.observers) == len(members):
+            found.append(CautiousObject(shown, members))
+            continue
+        counted = [m for m in members if _counts(m, members, periods_ms.get(m.observer, 0))]
+        if shown is not None:
+            found.append(CautiousObject(shown, [m for m in counted if _belongs(m, shown)]))
+            counted = [m for m in counted if m not in found[-1].members]
+        found += from_tracks(frame, counted, is_id_taken=shown is not None)
+    return found
+
+
+def from_tracks(
+    frame: str, members: Sequence[Member], *, is_id_taken: bool
+) -> Iterator[CautiousObject]:
+    """Yield the objects that some tracks of one id make, whatever their state."""
+    if not members:
+        return
+    at_ns = max(each.at_ns for each in members)
+    for number, (cluster, estimate) in enumerate(clusters(members, at_ns)):
+        first = cluster[0]
+        suffix = f"-{first.device}-{first.sensor}" if number or is_id_taken else ""
+        fused = object_of(first.track.object + suffix, frame, cluster, estimate, at_ns)
+        yield CautiousObject(fused, cluster)
+
+
+def _predicted(member: Member, at_ns: int) -> Point:
+    """Return a track's last detection, moved along its velocity to a time."""
+    (x, y), (vx, vy) = detected_place(member.track), member.track.velocity
+    seconds = min(max((at_ns - detected_ns(member)) / 1e9, -PREDICTION_S_MAX), PREDICTION_S_MAX)
+    return x + vx * seconds, y + vy * seconds
+
+
+def _counts(member: Member, group: Sequence[Member], period_ms: float) -> bool:
+    """Return whether a track counts. A hidden one does not if another observer has followed the object from there."""
+    return member.track.state != "hidden" or (
+        is_recent(member.track, period_ms)
+        and not any(
+            detected_ns(other) > detected_ns(member)
+            and other.track.state != "hidden"
+            and other.track.kind == member.track.kind
+            and gap_m(member, other) <= SAME_PLACE_M
+            for other in group
+        )
+    )
+
+
+def _belongs(member: Member, shown: FloorObject) -> bool:
+    return member.observer in shown.observers or (
+        member.track.kind == shown.kind
+        and math.dist(member.track.position, shown.position_at(member.at_ns)) <= SAME_OBJECT_M
+    )

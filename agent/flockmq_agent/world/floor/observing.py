@@ -1,0 +1,70 @@
+"""`Observing`: a living observer and its newest report."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.world.floor.fusion import Member
+
+if TYPE_CHECKING:
+    from flockmq_agent.contract.payloads.floor import TrackReport
+
+__all__ = ["POSE_REPORT", "Observing"]
+
+POSE_REPORT: Final = "pose-of-this-device"
+"""The name under which a robot reports its own pose and body. Names of sensors are shorter."""
+LATE_PERIODS: Final = 1.5
+"""An observer is late once it has let half a period pass beyond its usual one."""
+
+
+class Observing(NamedTuple):
+    """A living observer and its newest report."""
+
+    device: str
+    sensor: str
+    """Empty for a device's unnamed sensor."""
+    report: TrackReport
+    published_ns: int
+    """When the report was published, on this device's monotonic clock."""
+    has_lost_coverage: bool = False
+    """Whether the observer has stated a coverage before, and this report has none."""
+
+    @property
+    def name(self) -> str:
+        """`device` or `device/sensor`, as in `FloorObject.observers`."""
+        return f"{self.device}/{self.sensor}" if self.sensor else self.device
+
+    @property
+    def scanned_ns(self) -> int:
+        """When the observer made the scan."""
+        return self.published_ns - int(self.report.delay_ms * 1e6)
+
+    @property
+    def expires_ns(self) -> int:
+        """When the observer no longer counts as living."""
+        return self.published_ns + self.report.ttl_ms * 1_000_000
+
+    @property
+    def due_ns(self) -> int:
+        """By when the next report is expected."""
+        return self.published_ns + int(self.report.period_ms * LATE_PERIODS * 1e6)
+
+    @property
+    def is_blind(self) -> bool:
+        """Whether the scan does not show that the rest of the view is empty."""
+        return self.report.is_partial or self.has_lost_coverage
+
+    @property
+    def kinds(self) -> tuple[str, ...]:
+        """The kinds that the observer detects; empty if it does not say."""
+        return self.report.covers.kinds if self.report.covers else self.report.kinds
+
+    def detects(self, kind: str) -> bool:
+        """Return whether the observer lists a kind, or lists none."""
+        return not self.kinds or kind in self.kinds
+
+    def members(self) -> list[Member]:
+        """Return the report's tracks, each with this observer and its times."""
+        device, sensor, name = self.device, self.sensor, self.name
+        at_ns, due_ns = self.scanned_ns, self.due_ns
+        return [Member(device, sensor, name, each, at_ns, due_ns) for each in self.report.tracks]

@@ -1,0 +1,52 @@
+"""`OwnBody`: tells which tracks are this robot itself, so that it is not its own obstacle. This module does no I/O."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+from flockmq_agent.world.floor.cautious import detected_ns, detected_place, from_tracks
+from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.floor.own_pose import body_id
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from flockmq_agent.world.floor.cautious import CautiousObject
+    from flockmq_agent.world.floor.fusion import Member
+    from flockmq_agent.world.floor.own_pose import OwnPose
+
+__all__ = ["OwnBody"]
+
+
+class OwnBody:
+    """The body of this device, as `body` in `[floor]` describes it."""
+
+    def __init__(self, device: str, kind: str, radius_m: float) -> None:
+        self._id, self._kind, self._radius_m = body_id(device), kind, radius_m
+
+    def is_seen_in(self, member: Member, own: OwnPose) -> bool:
+        """Return whether a track is this body. A sighting of a person never is.
+
+        An id is only a claim, so the place decides. Even with the body's id, a sighting must be nearer than the centre
+        of a second such body could be.
+        """
+        track = member.track
+        if member.sensor == POSE_REPORT:
+            return track.object == self._id
+        if track.kind != self._kind or track.kind == "person":
+            return False
+        limit_m = self._radius_m * (2 if track.object == self._id else 1)
+        return math.dist(own.at(detected_ns(member))[:2], detected_place(track)) < limit_m
+
+    def others(self, objects: Iterable[CautiousObject], own: OwnPose) -> Iterator[CautiousObject]:
+        """Yield objects without the tracks of this body."""
+        for each in objects:
+            if each.object.kind != self._kind or each.is_lost:
+                yield each
+                continue
+            rest = [member for member in each.members if not self.is_seen_in(member, own)]
+            if len(rest) == len(each.members):
+                yield each
+            else:
+                yield from from_tracks(each.object.frame, rest, is_id_taken=True)
