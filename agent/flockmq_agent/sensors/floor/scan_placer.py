@@ -152,6 +152,8 @@ class ScanPlacer:
         return next(named, self._floor.frame)[:FRAME_CHARACTERS_MAX]
 
     def _viewpoint(self, scan: FloorScan, at_ns: int) -> _Viewpoint:
+        if scan.pose is not None and (problem := self._frame_problem(scan.frame)):
+            return _Viewpoint(None, problem=problem)
         try:
             if scan.pose is not None:
                 return _Viewpoint(self._scan_poses.checked(scan.pose, at_ns))

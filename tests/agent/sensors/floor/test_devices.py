@@ -275,3 +275,21 @@ async def test_changes_tell_of_objects_that_come_move_and_go_and_of_their_zones(
         assert [each.value.count() for each in zones] == [None, 0, 1, None]
         assert {each.key for each in zones} == {("hall", "press")}
         assert not {each.kind for each in usual} & {"object", "zone"}
+
+
+async def test_unreadable_scan_ends_the_coverage_at_once_and_keeps_the_objects():
+    async with LocalFleet() as fleet:
+        device = await fleet.add_device(observer("post"))
+        await send(device, [PERSON])
+        assert device.world.floor("hall").is_watched(0, 0)
+        await send(device, b"[{")
+        assert not device.world.floor("hall").is_watched(0, 0)
+        assert (places(device), len(device.world.snapshot().obstacles)) == ([("person", 1, 1)], 1)
+
+
+async def test_zone_with_two_outlines_in_one_frame_is_a_problem_that_names_both_devices():
+    async with LocalFleet() as fleet:
+        await fleet.add_device(observer("a", zones={"press": box(0, 0, 9, 9)}, frame="yard"))
+        await fleet.add_device(observer("b", zones=PRESS))
+        edited = await fleet.add_device(observer("c", zones={"press": box(5, 5, 7, 7)}))
+        await until(lambda: "the zone press has different outlines on b and c" in problems(edited))

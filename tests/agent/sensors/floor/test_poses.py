@@ -1,6 +1,7 @@
 """The poses of robots, the places of fixed sensors, and `[floor]` of device.toml."""
 
 import math
+from types import SimpleNamespace
 
 import pytest
 
@@ -59,6 +60,12 @@ def test_bad_pose_is_named_until_a_good_one_comes(reading, cause):
     [
         ({"frame": "self"}, "relative to an observer"),
         ({"pose": [1, 2, 90]}, "radians, not degrees"),
+        ({"pose": [1, 2, 10]}, "radians, not degrees"),
+        ({"pose": [1, 2, 0], "body": {"kind": "robot"}}, "body in .* needs a pose that moves"),
+        ({"walls": []}, "walls in .* too few points"),
+        ({"solid": [box(0, 0, 1, 1), box(0, 0, 3_000, 1)]}, "polygon 2 of solid .* 3 km"),
+        ({"observers": {"eye": {"rename": {"Man": "person", "man": "cart"}}}}, '"man" twice'),
+        ({"observers": {"eye": {"rename": {"man": " "}}}}, "an empty kind"),
         ({"pose": [math.nan, 2, 0]}, "floor.pose is nan"),
         ({"pose": "sensor/other/pose"}, "name one of its readings"),
         ({"zones": {"Press 1": box(0, 0, 1, 1)}}, "the name .Press 1. must be"),
@@ -74,3 +81,79 @@ def test_bad_pose_is_named_until_a_good_one_comes(reading, cause):
 def test_bad_floor_in_device_toml_is_named(floor, cause):
     with pytest.raises(ConfigError, match=cause):
         load({"device": "robot", "floor": floor})
+
+
+def test_polygons_in_device_toml_may_repeat_their_first_point():
+    def floor(points):
+        observers = {"eye": {"covers": points, "blind": [points]}}
+        table = {"zones": {"a": points}, "walls": points, "solid": [points], "observers": observers}
+        return load({"device": "robot", "floor": table}).floor
+
+    assert floor([*box(0, 0, 1, 1), (0, 0)]) == floor(box(0, 0, 1, 1))
+
+
+@pytest.mark.parametrize(
+    ("more", "cause"),
+    [
+        ({"frame": "level-2"}, "in the frame 'level-2'"),
+        ({"header": {"frame_id": "odom"}}, "in the frame 'odom'"),
+        ({"mapId": 2}, "in the frame '2'"),
+        ({"frame_id": 2}, "in the frame '2'"),
+        ({"positionInitialized": False}, "localise the vehicle"),
+        ({"heading_rad": 1}, "heading_rad is 1, but heading_deg is 0"),
+        ({"age_ms": -40}, "age_ms is -40"),
+    ],
+)
+def test_refused_pose_ends_the_current_one(more, cause):
+    poses = history(pose(1, 2, 0), pose(1, 2, 0) | more)
+    assert poses.own.expires_ns < S
+    with pytest.raises(PlacementError, match=cause):
+        poses.at(S)
+
+
+def test_pose_may_name_its_frame_its_age_and_other_things():
+    more = {
+        "frame_id": "/map",
+        "child_frame_id": "base_link",
+        "z_m": 4,
+        "heading_rad": 1.57,
+        "age_ms": 250,
+    }
+    own = history(pose(1, 2, 90), pose(1, 2, 90) | more).own
+    assert (own.problem, own.at_ns) == ("", 0.75 * S)
+
+
+def test_pose_that_is_older_than_the_current_one_does_not_replace_it():
+    assert history(pose(1, 2, 0), pose(0, 0, 0) | {"age_ms": 1_200}).own.pose == (1, 2, 0)
+
+
+@pytest.mark.parametrize(
+    "stamp", [{"timestamp": "12:00"}, {"header": {"stamp": {"sec": 7, "nanosec": 0}}}]
+)
+def test_repeated_pose_with_the_same_time_stamp_is_not_fresh(stamp):
+    with pytest.raises(PlacementError, match="with the same time stamp"):
+        history(*[pose(1, 2, 0) | stamp] * 3).at(2 * S)
+    assert history(pose(1, 2, 0) | stamp, pose(2, 2, 0) | stamp).own.at_ns == S
+
+
+@pytest.mark.parametrize("stamps", [(None, None), (1, 2), ({"sec": 0}, {"sec": 0})])
+def test_pose_of_a_standing_robot_is_fresh(stamps):
+    assert history(*(pose(1, 2, 0) | {"stamp": each} for each in stamps)).own.at_ns == S
+
+
+@pytest.mark.parametrize(("age_max_ms", "lasts_s"), [(500, 1.5), (3_000, 3)])
+def test_patient_command_keeps_a_pose_for_longer(age_max_ms, lasts_s):
+    poses = PoseHistory(FloorConfig(pose="pose"), [SimpleNamespace(age_max_ms=age_max_ms)])
+    for at_ns in (0, S):
+        poses.add(pose(1, 2, 0), at_ns)
+        assert poses.own.expires_ns == at_ns + lasts_s * S
+
+
+@pytest.mark.parametrize(("per_second", "is_refused"), [(2, False), (20, True)])
+def test_heading_may_count_turns_but_not_degrees(per_second, is_refused):
+    poses = history()
+    for step in range(1_000):
+        poses.add(
+            {"x_m": 0, "y_m": 0, "heading_rad": 6.5 + per_second * step / 100}, step * S // 100
+        )
+    assert ("not degrees" in poses.problem) == is_refused

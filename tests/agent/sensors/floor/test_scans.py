@@ -13,6 +13,7 @@ from tests.agent.sensors.floor.devices import thing
 
 ARRIVED_NS = 60_000_000_000
 PERSON = thing("person", 1.5, 2)
+POSE = {"x_m": 1, "y_m": 2, "heading_rad": 0}
 
 
 def read(scan):
@@ -26,6 +27,9 @@ def read(scan):
     "scan",
     [
         [PERSON],
+        {"objects": [PERSON], "timestamp": 1.7e9, "header": {"seq": 3}, "units": "m"},
+        [{**PERSON, "z": 0.9, "x_px": 640, "age": 31, "pose": "sitting", "unit": "degC"}],
+        [{**PERSON, "frame_id": 1234, "timestamp": "12:00", "x_m": 1.5, "relative": False}],
         {"objects": [PERSON], "pose": None, "covers": None, "age_ms": None},
         codecs.BOM_UTF8 + json.dumps([PERSON]).encode() + b"\r\n",
         [thing(" person ", "1.5", " 2 ")],
@@ -78,6 +82,14 @@ def test_scan_may_give_its_age_its_pose_and_what_it_covers():
         ({**PERSON, "score": 87}, "score is 87"),
         ({"kind": "person", "range_m": 3, "bearing_rad": 90}, "use bearing_deg"),
         ({"kind": "person", "range_m": -1, "bearing_rad": 0}, "range_m is -1"),
+        ({**PERSON, "id": 7.5}, "id is 7.5"),
+        ({**PERSON, "Unit": "CM"}, "Unit is 'CM'; convert"),
+        ({**PERSON, "normalized": True}, "convert the position to metres"),
+        ({**PERSON, "x_m": 9}, "x is 1.5, but x_m is 9"),
+        ({"kind": "person", "x_mm": 900, "y_mm": 0}, "only kind, x_mm, y_mm"),
+        ({**PERSON, "frame": "hall", "frame_id": "laser"}, "the frames 'hall' and 'laser'"),
+        ({**PERSON, "age_ms": 900}, "age_ms of a person exceeds"),
+        ({**PERSON, "frame": "self", "pose": [1, 2, 0]}, "pose in the scan"),
         (["person", 1, 2], "is not a JSON object"),
     ],
 )
@@ -103,6 +115,8 @@ def test_bad_entry_is_named_and_the_others_count(entry, cause):
         ({"objects": [], "pose": [1_500, 2_000, 0]}, "2.5 km from the origin"),
         ({"objects": [], "pose": [10**400, 0, 0]}, "the pose has the position"),
         ({"objects": [], "pose": {"x": 1, "y": 2, "theta": 0}}, "has x, y, theta; give x_m"),
+        ({"objects": [], "pose": POSE | {"frame": "odom"}}, "in the frame 'odom'"),
+        ({"objects": [], "pose": POSE | {"age_ms": 900}}, "the pose during the scan"),
         ({"objects": [], "covers": [1, 2, 3]}, "not a list of points"),
         ({"objects": [], "covers": [[0, 0], [1, 1]]}, "covers has 2 points"),
         ({"objects": [], "covers": [[0, 0], [1, 0], [1, 5_000]]}, "km from the origin"),
@@ -113,3 +127,32 @@ def test_bad_entry_is_named_and_the_others_count(entry, cause):
 def test_unreadable_scan_is_refused_with_its_cause(scan, cause):
     with pytest.raises(PlacementError, match=cause):
         read(scan)
+
+
+@pytest.mark.parametrize(
+    "frame",
+    [
+        {"Frame": "self"},
+        {"frame_id": "self"},
+        {"frameId": "self"},
+        {"header": {"frame_id": "self"}},
+        {"relative": True},
+    ],
+)
+def test_frame_is_used_however_its_key_is_spelt(frame):
+    for scan in ([PERSON | frame], {"objects": [PERSON], **frame}):
+        assert read(scan)[0].sightings[0].frame == "self"
+
+
+def test_scan_is_as_old_as_its_oldest_sighting():
+    observation, _ = read(
+        {"objects": [PERSON | {"age_s": 0.4}, PERSON | {"age_ms": 300}], "age_ms": 50}
+    )
+    assert (len(observation.sightings), observation.captured_ns) == (2, ARRIVED_NS - 400_000_000)
+
+
+def test_whole_numbers_may_be_floats_and_a_polygon_may_be_closed():
+    observation, _ = read(
+        {"objects": [thing(0.0, 1, 2, id=7.0)], "covers": [[0, 0], [4, 0], [0, 4], [0, 0]]}
+    )
+    assert (observation.sightings[0][:2], len(observation.floor.covers)) == (("7", "0"), 3)
