@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from flockmq_broker.api.topics import SCAN_TOPIC
+
 __all__ = [
     "COUNT_TOPIC",
     "FLOOR_TOPIC",
@@ -27,8 +29,6 @@ NODE_TOPIC: Final = "local/flockmq/node"
 """The status report of a broker without an agent, retained."""
 WORLD_TOPIC: Final = "local/flockmq/world"
 """The device's view of the fleet. Built only for a client that subscribes to exactly this topic."""
-SCAN_TOPIC: Final = "local/flockmq/scan/"
-"""Prefix of the topics on which programs publish their scans, each under its own name."""
 FLOOR_TOPIC: Final = "local/flockmq/floor/"
 """Prefix of the topics with each frame's objects and zones. They are built only while a client subscribes."""
 RELEASE_TOPIC: Final = "local/flockmq/release"

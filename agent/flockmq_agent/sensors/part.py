@@ -25,7 +25,7 @@ from flockmq_agent.contract.limits import (
 from flockmq_agent.contract.local_topics import SCAN_TOPIC
 from flockmq_agent.contract.messages import Obstacle, PayloadInvalid, decode
 from flockmq_agent.contract.payloads.alert import Alert
-from flockmq_agent.contract.text.names import UNNAMED, as_id
+from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.sensor import WORKING_STATES
 from flockmq_agent.core.parts.base import Part
@@ -42,7 +42,7 @@ from flockmq_agent.sensors.mqtt.client_messages import ClientMessages, ClientSub
 from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX
 from flockmq_agent.sensors.publisher import PublishingSensor
 from flockmq_broker.api.node import ReadingsLog
-from flockmq_broker.api.topics import contract
+from flockmq_broker.api.topics import contract, observer_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -56,8 +56,6 @@ if TYPE_CHECKING:
 
 __all__ = ["SensorsPart"]
 
-SCAN_NAME_CHARACTERS_MAX: Final = 15
-"""Maximum length of a scan's name. Like a sensor's name, it must leave room for the ids of its obstacles."""
 SILENCE_CHECK_S: Final = 5.0
 """Interval between `SilentReadingsEvent`s; equal to the interval at which sensor states are published."""
 
@@ -78,6 +76,10 @@ class SensorsPart(Part):
         """By id: obstacles from before a restart that belong to programs which have not scanned since."""
         self._refused_scan: tuple[str, int] = ("", 0)
         """Why the last scan topic got no sensor, and how often that has happened."""
+        self._scan_topics: dict[str, str] = {}
+        """By scan sensor: the topic of its last scan."""
+        self._mixed_scans: tuple[str, int] = ("", 0)
+        """Which two topics have last fed one sensor, and how often that has happened."""
         for name in context.config.floor.observers if context.config.floor else ():
             if name not in self._sensors and not (name == UNNAMED and "" in self._sensors):
                 self._add_scan_sensor(name, is_expected=True)
@@ -131,6 +133,12 @@ class SensorsPart(Part):
         if times:
             why, _, do = why.rpartition("; ")
             yield ProblemFinding("scan", "scans are dropped", why, do, times=times)
+        why, times = self._mixed_scans
+        if times:
+            do = "give each program a name that differs in more than case and punctuation"
+            yield ProblemFinding(
+                "scan-topics", "two topics feed one observer", why, do, times=times
+            )
 
     def _publishing(self, name: str, sensor: Sensor) -> PublishingSensor:
         others = partial(self._in_sight_of_others, name)
@@ -138,9 +146,9 @@ class SensorsPart(Part):
 
     def _on_local(self, message: Delivered, _: object) -> None:
         """Pass a program's scan to the sensor of its topic, which the first scan creates."""
-        if not f"{message.topic}/".startswith(SCAN_TOPIC) or message.rebuild:
+        name = observer_of(message.topic)
+        if not name or message.rebuild:
             return
-        name = as_id(message.topic[len(SCAN_TOPIC) :], SCAN_NAME_CHARACTERS_MAX) or "scan"
         if name in self._context.sensors or name == UNNAMED:
             why = f"{message.topic} has the name of a sensor; choose another last level"
         elif name not in self._sensors and len(self._sensors) >= SENSORS_MAX:
@@ -148,9 +156,19 @@ class SensorsPart(Part):
         else:
             if name not in self._sensors:
                 self._add_scan_sensor(name, is_expected=False)
+            self._note_scan_topic(name, message.topic)
             cast("ScanSensor", self._sensors[name].sensor).put(message.payload)
             return
         self._refused_scan = why, self._refused_scan[1] + 1
+
+    def _note_scan_topic(self, name: str, topic: str) -> None:
+        before, self._scan_topics[name] = self._scan_topics.get(name, topic), topic
+        if before != topic:
+            first, second = sorted((before, topic))
+            why = (
+                f"{first:.60} and {second:.60} both mean {name}, so each replaces the other's scans"
+            )
+            self._mixed_scans = why, self._mixed_scans[1] + 1
 
     def _add_scan_sensor(self, name: str, *, is_expected: bool) -> None:
         from flockmq_agent.sensors.floor.scans import ScanSensor  # noqa: PLC0415 - few devices get scans
@@ -167,6 +185,7 @@ class SensorsPart(Part):
         async def run(name: str) -> None:
             await self._sensors[name].runner.run()
             del self._sensors[name]
+            self._scan_topics.pop(name, None)
 
         async with asyncio.TaskGroup() as group:
             while True:

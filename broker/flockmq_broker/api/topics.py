@@ -23,6 +23,14 @@ if TYPE_CHECKING:
         place,
     )
     from flockmq_broker.topics.delivered import Delivered
+    from flockmq_broker.topics.device_topics import SCAN_TOPIC, observer_of
+    from flockmq_broker.topics.slugs import (
+        ID_CHARACTERS_MAX,
+        as_id,
+        short_hash,
+        shortened,
+        shortened_distinct,
+    )
     from flockmq_broker.topics.topic_names import (
         Id,
         TopicError,

@@ -245,13 +245,11 @@ class Leases:
         return True
 
     def _admit_will(self, held: _Held, payload: bytes) -> bool:
-        """Return whether the will of a command is due. If so, it ends the lease and replaces the fallback."""
+        """Return whether the will of a command is due. If so, it ends the lease."""
         ownership, now_ms = held.ownership, _now_ms()
-        known = ownership.safest if ownership.claimants else held.fallback
-        if ownership.is_live(now_ms) or payload != known:
+        if ownership.is_live(now_ms) or ownership.safest not in {None, payload}:
             return False
-        held.cancel_timer()
-        held.fallback, held.ends_ms = payload, min(held.ends_ms, now_ms)
+        held.ends_ms = min(held.ends_ms, now_ms)
         return True
 
     def _held_of(self, topic: str) -> _Held:

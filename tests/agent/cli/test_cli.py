@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from flockmq.testing import LocalFleet
 from flockmq_agent.cli.connection.connect import Target, _no_device
 from flockmq_agent.cli.connection.device_client import ConnectionEndedError
 from tests.broker.bridge.brokers import foreign, needs_mosquitto
@@ -226,19 +227,24 @@ def test_watch_fails_when_the_broker_stops():
 
 
 @pytest.mark.slow
-def test_invalid_report_is_a_one_line_error(monkeypatch):
+async def test_invalid_report_is_a_one_line_error(monkeypatch):
     monkeypatch.setattr("flockmq_agent.core.signed_documents.retained.WAIT_S", 0.1)
-    with broker() as (_, port):
-        publish(port, "local/flockmq/status", '{"device": 7}', "-r")
-        assert_one_line(
-            run_cli("status", "-p", port),
-            "sent an invalid device report: .*device.*does another program",
-        )
-        publish(port, "local/flockmq/status", '{"more":' + "[" * 2_000, "-r")
-        assert_one_line(run_cli("status", "-p", port), "sent an invalid device report")
-        assert_one_line(
-            run_cli("model", "status", "-p", port), "published no report of a flockmq device"
-        )
+    async with LocalFleet("a") as fleet:
+        for payload, words, error in (
+            (
+                '{"device": 7}',
+                ["status"],
+                "sent an invalid device report: .*device.*does another program",
+            ),
+            ('{"more":' + "[" * 2_000, ["status"], "sent an invalid device report"),
+            (
+                '{"more":' + "[" * 2_000,
+                ["model", "status"],
+                "published no report of a flockmq device",
+            ),
+        ):
+            await fleet["a"].publish("local/flockmq/status", payload, retain=True)
+            assert_one_line(await asyncio.to_thread(run_cli, *words, "-p", fleet["a"].port), error)
 
 
 @needs_mosquitto

@@ -115,6 +115,41 @@ def test_refused_messages_are_reported_and_left_out(target, tmp_path):
     )
 
 
+def test_live_data_is_published_only_below_a_prefix(target, tmp_path):
+    def line(topic, payload="1", **more):
+        return (
+            json.dumps(json.loads(LINE) | {"topic": topic, "payload": payload} | more).encode()
+            + b"\n"
+        )
+
+    path = written(
+        tmp_path / "shift",
+        line("r1/speed"),  # a fallback, which has no lease
+        line(
+            "r1/speed",
+            properties={"expiry_s": 1, "user": [["lease", "0000480 000000006439671 0.2"]]},
+        ),
+        line("r2/speed"),
+        line("flock/v1/home/resources/r2", '{"commands": [{"topic": "r2/speed"}]}'),
+        line("flock/v1/home/sensor/r1/pose", '{"x_m": 1, "y_m": 2, "heading_deg": 0}'),
+        line("flock/v1/home/tracks/r1/lidar"),
+        line("local/flockmq/scan/lidar", "[]"),
+        line("local/flockmq/release"),
+        line("flat", properties={"user": [["lease", "a year"]]}),
+    )
+    shown = run_cli("replay", path, "-p", target.port).out.splitlines()
+    assert shown[:4] == [
+        "published 1 message",
+        "skipped 3 commands, first r1/speed",
+        "skipped 1 pose, first flock/v1/home/sensor/r1/pose",
+        "skipped 1 floor report, first flock/v1/home/tracks/r1/lidar",
+    ]
+    assert shown[-1].startswith("3 messages refused")
+    assert (
+        output_of("replay", path, "-p", target.port, "--prefix", "lab") == "published 9 messages\n"
+    )
+
+
 def test_messages_keep_their_distance_in_time(tmp_path):
     late = LINE.replace(b'"at_ms":1', b'"at_ms":200001')
     with open_recording(written(tmp_path / "day", LINE, late, LINE)) as recording:

@@ -33,6 +33,7 @@ from flockmq_broker.topics.contract import (
     parse,
     status_rank,
 )
+from flockmq_broker.topics.device_topics import is_answer_topic
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -94,7 +95,7 @@ _RIGHTS: Final = {
 
 def right_for(topic: str, device: str) -> Right | None:
     """Return the right that a client of a device needs to publish on a valid topic; None if no client may."""
-    if topic == CLIENTS_TOPIC or topic[:1] == "$":
+    if topic == CLIENTS_TOPIC or topic[:1] == "$" or is_answer_topic(topic):
         return None
     writer = _WRITERS[classify(topic).name]
     if writer is _Writer.DEVICE and parse(topic)["device"] != device:

@@ -8,7 +8,7 @@
 
 A client's `topic` lines decide first, and the patterns only if none of those lines allows or denies the access. Within
 each of the two groups `deny` wins. What no line allows is forbidden. Rules only narrow what a role may do
-(`rights.py`).
+(`rights.py`). A line that denies the topic of an observer's scans also denies writing its other spellings.
 
 Source: the manual page mosquitto.conf(5), `acl_file`.
 """
@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from flockmq_broker.base.errors import UsersUnusable
 from flockmq_broker.mqtt.topic_filters import covers, is_well_formed, levels_overlap
+from flockmq_broker.topics.device_topics import SCAN_TOPIC, observer_of
 
 __all__ = ["Access", "Acl", "TopicRules"]
 
@@ -42,6 +43,14 @@ class _Rule(NamedTuple):
     access: Access
     levels: tuple[str, ...]
 
+    def denies_observer(self, observer: str) -> bool:
+        """Return whether this rule denies the topic of an observer, in its plain spelling or in the rule's own."""
+        if self.access is not Access.DENY:
+            return False
+        named = self.levels[:-1] if self.levels[-1] == "#" else self.levels
+        is_named = "+" not in named and observer_of("/".join(named)) == observer
+        return is_named or levels_overlap(self.levels, f"{SCAN_TOPIC}{observer}".split("/"))
+
 
 _LINK_RULE: Final = _Rule(Access.READWRITE, ("mesh", "v1", "#"))
 
@@ -55,7 +64,10 @@ class TopicRules(NamedTuple):
         """Return whether the client may read or write a topic."""
         levels = topic.split("/")
         is_reserved = topic.startswith("$")  # no wildcard matches such a first level (4.7.2-1)
+        observer = observer_of(topic) if access is Access.WRITE else ""
         for rule in self.rules:
+            if observer and rule.denies_observer(observer):
+                return False
             decides = rule.access is Access.DENY or rule.access & access
             if not decides or (is_reserved and rule.levels[0] != levels[0]):
                 continue

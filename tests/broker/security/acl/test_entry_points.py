@@ -18,6 +18,10 @@ NEEDED = {
     "home/lamp": Right.OTHER,
     f"{SITE}/sensor/A/x": Right.OTHER,  # no name of a device
     "local/lamp": Right.LOCAL,
+    "local/flockmq/remove": Right.LOCAL,
+    "local/flockmq/release": Right.LOCAL,
+    "local/flockmq/count/people/set": Right.LOCAL,
+    "local/flockmq/floor/map/objects": None,
     **{f"{SITE}/{topic}": Right.OWN for topic in OWN},
     **{f"{SITE}/{topic.replace('/a', '/b', 1)}": None for topic in OWN},
     f"{SITE}/call/b/door/a/1": Right.CALLS,

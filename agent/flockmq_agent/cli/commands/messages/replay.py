@@ -2,22 +2,25 @@
 
 Messages that the device refuses are counted and skipped. Without a prefix, this includes all messages on topics that
 only devices may write. The recorded device's messages on `local/flockmq/` are skipped too, or the target would appear
-to be that device.
+to be that device, and take old scans for new ones. Commands, poses and floor reports (`live_data.py`) are published
+only below a prefix.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.cli.commands.messages.live_data import LiveData
 from flockmq_agent.cli.commands.messages.message_line import encoded
 from flockmq_agent.cli.commands.messages.pub import check_payload, check_topic
 from flockmq_agent.cli.commands.messages.recording import open_recording
 from flockmq_agent.cli.connection.connect import connect
 from flockmq_agent.cli.output.progress import progress
 from flockmq_agent.cli.output.text import count_of, print_line, printable
-from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.errors import ConfigError, RecordingError
 from flockmq_broker.api.mqtt import FAILURE, reason_text
 
 if TYPE_CHECKING:
@@ -35,9 +38,13 @@ UNACKNOWLEDGED_MAX: Final = 20
 
 
 class Replay:
-    """Publishes messages in their order, and counts those that are refused."""
+    """Publishes messages in their order, and counts those that are refused or skipped."""
 
-    def __init__(self, client: DeviceClient) -> None:
+    def __init__(self, client: DeviceClient, live_data: LiveData | None) -> None:
+        self._live_data = live_data
+        self._skipped: Counter[str] = Counter()
+        self._first_skipped: dict[str, str] = {}
+        """The first topic of each kind of live data."""
         self._client = client
         self._sending: deque[tuple[str, asyncio.Task[str]]] = deque()
         self.published = 0
@@ -47,6 +54,10 @@ class Replay:
 
     async def publish(self, topic: str, message: MessageLine) -> None:
         """Publish a message; wait only if the window of unacknowledged messages is full."""
+        if self._live_data is not None and (kind := self._live_data.kind_of(message)):
+            self._skipped[kind] += 1
+            self._first_skipped.setdefault(kind, printable(topic))
+            return
         if len(self._sending) == UNACKNOWLEDGED_MAX:
             await self._finish_oldest()
         self._sending.append((topic, asyncio.create_task(self._send(topic, message))))
@@ -62,6 +73,16 @@ class Replay:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+    def summary(self) -> Iterator[str]:
+        """Yield the lines that say what has become of the messages."""
+        yield f"published {count_of(self.published, 'message')}"
+        for kind, count in self._skipped.items():
+            yield f"skipped {count_of(count, kind)}, first {self._first_skipped[kind]}"
+        if self._skipped:
+            yield "live robots would act on the skipped messages; --prefix publishes them on other topics"
+        if self.refused:
+            yield f"{count_of(self.refused, 'message')} refused, first {self.first_refused}"
 
     async def _finish_oldest(self) -> None:
         topic, task = self._sending[0]
@@ -105,10 +126,11 @@ async def replay(target: Target, path: Path, speed: float, prefix: str | None) -
     """
     if prefix is not None:
         check_topic(prefix)
+    live_data = _live_data_of(path) if prefix is None else None
     loop = asyncio.get_running_loop()
     with open_recording(path) as recording:
         async with connect(target) as client:
-            replayed = Replay(client)
+            replayed = Replay(client, live_data)
             try:
                 with progress(lambda: (count_of(replayed.published, "message"), recording.share)):
                     start_s = loop.time()
@@ -119,14 +141,21 @@ async def replay(target: Target, path: Path, speed: float, prefix: str | None) -
                     await replayed.finish()
             finally:
                 await replayed.abandon()
-                print_line(f"published {count_of(replayed.published, 'message')}")
-                if replayed.refused:
-                    print_line(
-                        f"{count_of(replayed.refused, 'message')} refused, first {replayed.first_refused}"
-                    )
+                for line in replayed.summary():
+                    print_line(line)
         if recording.cut_off:
             print_line(f"the end of {path} is missing; the recording was interrupted there")
     return not replayed.refused
+
+
+def _live_data_of(path: Path) -> LiveData:
+    """Read a recording ahead for the topics of its commands, unless it is a pipe. The replay reports any damage."""
+    live_data = LiveData()
+    if path.is_file():
+        with suppress(RecordingError), open_recording(path) as recording:
+            for message in recording:
+                live_data.learn(message)
+    return live_data
 
 
 def due_times(messages: Iterable[MessageLine], speed: float) -> Iterator[tuple[float, MessageLine]]:

@@ -1,0 +1,33 @@
+"""Rights on the topics below `local/flockmq/`."""
+
+import pytest
+
+from flockmq_agent.contract import local_topics
+from flockmq_broker.security.acl.permissions import right_for
+from flockmq_broker.security.acl.topic_rules import Access, Acl
+
+SCAN = local_topics.SCAN_TOPIC
+
+
+def may_write(acl, topic):
+    return Acl(acl, "acl").rules_for(None, "c").allow(Access.WRITE, topic)
+
+
+@pytest.mark.parametrize(
+    "denied", [f"{SCAN}lidar", f"{SCAN}LiDAR", f"{SCAN}Lidar/#", "+/+/+/lidar"]
+)
+def test_denied_observer_is_denied_in_every_spelling(denied):
+    acl = f"topic readwrite #\ntopic deny {denied}"
+    names = "lidar", "Lidar", "lidar/", "/lidar", "_lidar ", "lídar", "Radar", "lidar/2"
+    assert [name for name in names if may_write(acl, SCAN + name)] == ["Radar", "lidar/2"]
+
+
+def test_spelling_that_alone_is_allowed_keeps_working():
+    assert may_write(f"topic write {SCAN}Lidar", f"{SCAN}Lidar")
+
+
+def test_clients_write_only_the_requests_among_the_local_topics():
+    topics = [getattr(local_topics, name) for name in local_topics.__all__]
+    topics = [f"{each}x" if each.endswith("/") else each for each in topics]
+    writable = {each.split("/")[2] for each in topics if right_for(each, "a")}
+    assert writable == {"scan", "release", "remove", "teach"}
