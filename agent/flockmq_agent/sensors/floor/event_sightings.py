@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
     from flockmq_agent.contract.payloads.floor import Point, Track
+    from flockmq_agent.sensors.floor.own_track import OwnTrack
     from flockmq_agent.sensors.floor.scan_placer import PlacedScan
-    from flockmq_agent.sensors.floor.tracker import OwnTrack
     from flockmq_agent.world.floor.view import Floor
 
 __all__ = ["EventSightings"]

@@ -15,7 +15,9 @@ from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.config.tables.floor import FloorConfig, ObserverConfig
 from flockmq_agent.sensors.floor.event_sightings import EventSightings
 from flockmq_agent.sensors.floor.landmarks import LANDMARKS_MAX, LandmarkKeeper
+from flockmq_agent.sensors.floor.own_track import KEEP_S
 from flockmq_agent.sensors.floor.report_pacer import ReportPacer
+from flockmq_agent.sensors.floor.report_size import tracks_that_fit
 from flockmq_agent.sensors.floor.scan_placer import ScanPlacer
 from flockmq_agent.sensors.floor.tracker import FloorTracker, TrackerSettings
 from flockmq_agent.world.floor.state import kind_name
@@ -34,11 +36,10 @@ if TYPE_CHECKING:
 __all__ = ["FloorObserver", "TrackedScan"]
 
 DETECTOR: Final = (3, 0.3)
-"""Scans until a track counts, and seconds until it is hidden, for a camera. Its detector sees things that are not
-there, and rarely misses the same object twice."""
+"""Detections until a track counts, and the least seconds until it is hidden, for a camera. Its detector sees things
+that are not there."""
 PROGRAM: Final = (1, 0.8)
-"""Scans until a track counts, and seconds until it is hidden, for other sensors and programs. Their first sighting is
-trusted."""
+"""The same for other sensors and programs. Their first sighting is trusted."""
 STANDING_ACCELERATION_MPS2: Final = 0.2
 """The default for the kinds in `remember`, which move only when they are carried."""
 
@@ -89,12 +90,18 @@ class FloorObserver:
         """Track one scan and publish its report. Pass the result to `follow_up` before the next scan."""
         placed = self._placer.place(sightings, scan, captured_ns)
         if placed.is_blind:  # the last objects expire, but the coverage ends at once
-            self._publish_report(self._pacer.without_coverage(time.monotonic_ns()))
+            self._publish_report(self._pacer.blind_report(placed.frame, time.monotonic_ns()))
             return TrackedScan(placed)
         tracker = self._tracker = self._tracker or self._new_tracker(is_camera=placed.is_camera)
         self._world.expire_until(time.monotonic_ns())
         floor = self._world.floor(placed.frame)
-        tracker.see(placed.detections, captured_ns, floor)
+        tracker.see(placed.detections, captured_ns, floor, placed.covers)
+        if tracker.jumped:
+            self._reject(
+                "id",
+                f"an id jumped further than a {tracker.jumped[0].kind} can move, so its position was used instead; "
+                "send ids that stay with their objects, or none",
+            )
         if tracker.skipped:
             self._reject(
                 "sighting", f"an observer follows at most {TRACKS_MAX} objects; send fewer"
@@ -106,7 +113,14 @@ class FloorObserver:
                 for each in tracker.tracks.values()
             ]
         )
-        self._publish_report(self._pacer.report(placed, tracks, time.monotonic_ns()))
+        sent = tracks_that_fit(tracks, placed.covers)
+        if len(sent) < len(tracks):
+            self._reject(
+                "sighting",
+                f"only {len(sent)} objects fit into a report; send fewer, or shorter ids and kinds",
+            )
+            placed = placed._replace(covers=None, is_partial=True)
+        self._publish_report(self._pacer.report(placed, sent, time.monotonic_ns()))
         return TrackedScan(placed, tracks, floor)
 
     def follow_up(self, scan: TrackedScan) -> list[Sighting]:
@@ -117,7 +131,11 @@ class FloorObserver:
         if self._standing:
             self._publish_landmarks(placed, tracks, floor)
         own = self._tracker.tracks
-        numbered = (each for each in tracks if not own[each.object].detection.id)
+        numbered = (
+            each
+            for each in tracks
+            if not own[each.object].detection.id and each.age_ms <= KEEP_S * 1e3
+        )
         return self._events.of(placed, tracks, numbered, floor)
 
     def _new_tracker(self, *, is_camera: bool) -> FloorTracker:

@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from flockmq_agent.contract.payloads.floor import TrackReport
+from flockmq_agent.sensors.floor.own_track import DETECTION_OFF_M
+from flockmq_agent.world.floor.geometry import sides_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from flockmq_agent.contract.payloads.floor import Track
+    from flockmq_agent.contract.payloads.floor import Coverage, Polygon, Track
     from flockmq_agent.sensors.floor.scan_placer import PlacedScan
 
 __all__ = ["ReportPacer"]
@@ -24,6 +26,8 @@ JITTER: Final = 0.1
 """The share of `REPORT_S` by which a scan may be early, so that five scans a second give five reports."""
 NEWS_M: Final = 0.05
 """A track is news if it is this far from where its last report predicts it."""
+NEWS_M2: Final = 1.0
+"""A coverage is news if it has shrunk by this area, in which a person could stand."""
 TTL_MS: Final = 2_500
 """The least lifetime of a report."""
 TTL_PERIODS: Final = 3
@@ -46,6 +50,8 @@ class ReportPacer:
         self._last: TrackReport | None = None
         self._last_ns = 0
         """The time of the last report's scan."""
+        self._blind_ns: int | None = None
+        """When the observer last said that it is blind; None if it has seen since."""
         self._periods_ms: deque[float] = deque(maxlen=PERIODS)
 
     def report(
@@ -56,7 +62,8 @@ class ReportPacer:
             passed_s = max(scan.at_ns - self._last_ns, 0) / 1e9
             if not (
                 passed_s >= REPORT_S * (1 - JITTER)
-                or (self._last.covers is None) != (scan.covers is None)
+                or self._blind_ns is not None
+                or _is_other_coverage(self._last.covers, scan.covers)
                 or self._last.is_partial != scan.is_partial
                 or _is_news(self._last.tracks, tracks, passed_s)
             ):
@@ -66,7 +73,7 @@ class ReportPacer:
         period_ms = round(max(self._periods_ms, default=self._ttl_ms / TTL_PERIODS))
         ttl_ms = math.ceil(TTL_PERIODS * period_ms / TTL_STEP_MS) * TTL_STEP_MS
         pose = scan.pose
-        self._last_ns = scan.at_ns
+        self._last_ns, self._blind_ns = scan.at_ns, None
         self._last = TrackReport(
             frame=scan.frame,
             ttl_ms=min(max(TTL_MS, ttl_ms), self._ttl_ms),
@@ -79,15 +86,36 @@ class ReportPacer:
         )
         return self._last
 
-    def without_coverage(self, now_ns: int) -> TrackReport | None:
-        """Return the last report without its coverage, for the rest of its lifetime; None if it had none or is over."""
-        if self._last is None or self._last.covers is None:
+    def blind_report(self, frame: str, now_ns: int) -> TrackReport | None:
+        """Return the report of an unusable scan; None if one was just sent.
+
+        It is partial and covers nothing. It has the last usable scan's age and tracks until these expire, and after
+        that no tracks, and the sensor's `ttl_ms` as its age. No reader can thus take it for a fresh, empty scan.
+        """
+        if self._blind_ns is not None and now_ns - self._blind_ns < REPORT_S * (1 - JITTER) * 1e9:
             return None
-        age_ms = (now_ns - self._last_ns) // 1_000_000
-        left_ms = self._last.ttl_ms + self._last.delay_ms - age_ms
-        ttl_ms = math.ceil(left_ms / TTL_STEP_MS) * TTL_STEP_MS
-        self._last = replace(self._last, covers=None, delay_ms=age_ms, ttl_ms=ttl_ms)
-        return self._last if ttl_ms > 0 else None
+        self._blind_ns = now_ns
+        last, age_ms = self._last, max(now_ns - self._last_ns, 0) // 1_000_000
+        if last is not None and (left_ms := last.ttl_ms + last.delay_ms - age_ms) > 0:
+            ttl_ms = math.ceil(left_ms / TTL_STEP_MS) * TTL_STEP_MS
+            return replace(last, covers=None, is_partial=True, delay_ms=age_ms, ttl_ms=ttl_ms)
+        ttl_ms = last.ttl_ms if last else self._ttl_ms
+        return TrackReport(
+            frame, ttl_ms, ttl_ms // TTL_PERIODS, delay_ms=self._ttl_ms, is_partial=True
+        )
+
+
+def _is_other_coverage(sent: Coverage | None, covers: Coverage | None) -> bool:
+    """Return whether a coverage has begun, ended, changed its kinds or shrunk markedly."""
+    if sent is None or covers is None or sent == covers:
+        return sent != covers
+    lost_m2 = _area_m2(sent.outline) - _area_m2(covers.outline)
+    hidden_m2 = sum(map(_area_m2, covers.blind)) - sum(map(_area_m2, sent.blind))
+    return sent.kinds != covers.kinds or max(lost_m2, hidden_m2) >= NEWS_M2
+
+
+def _area_m2(polygon: Polygon) -> float:
+    return abs(sum(x1 * y2 - x2 * y1 for (x1, y1), (x2, y2) in sides_of(polygon))) / 2
 
 
 def _is_news(sent: Sequence[Track], tracks: Sequence[Track], passed_s: float) -> bool:
@@ -99,5 +127,10 @@ def _is_news(sent: Sequence[Track], tracks: Sequence[Track], passed_s: float) ->
         if (old.object, old.state) != (new.object, new.state):
             return True
         if math.dist((x + vx * passed_s, y + vy * passed_s), new.position) > NEWS_M:
+            return True
+        if (
+            new.detected_at
+            and math.dist(old.detected_at or new.position, new.detected_at) > DETECTION_OFF_M
+        ):
             return True
     return False

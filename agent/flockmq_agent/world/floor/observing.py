@@ -67,4 +67,6 @@ class Observing(NamedTuple):
         """Return the report's tracks, each with this observer and its times."""
         device, sensor, name = self.device, self.sensor, self.name
         at_ns, due_ns = self.scanned_ns, self.due_ns
+        if self.report.is_partial:  # a blind observer repeats its last tracks, which renews nothing
+            due_ns -= self.published_ns - at_ns
         return [Member(device, sensor, name, each, at_ns, due_ns) for each in self.report.tracks]

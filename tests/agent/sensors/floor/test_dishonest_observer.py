@@ -111,9 +111,9 @@ async def test_echo_beside_each_track_does_not_keep_a_camera_from_following_a_pe
 
 
 async def test_pile_of_false_tracks_is_compared_only_up_to_the_limit(monkeypatch):
-    compared, candidates = [], tracker._merge_candidates
+    compared, candidates = [], tracker.merge_candidates
     monkeypatch.setattr(
-        tracker, "_merge_candidates", lambda all_: compared.append(len(all_)) or candidates(all_)
+        tracker, "merge_candidates", lambda all_: compared.append(len(all_)) or candidates(all_)
     )
     simulation = Simulation()
     simulation.things["anna"] = "person", 0, 0

@@ -1,0 +1,136 @@
+"""One track of this observer: how long it lives, and how it is published. This module does no I/O."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.contract.payloads.floor import SPEED_MPS_MAX, Track
+from flockmq_agent.sensors.tracking.kalman import mahalanobis
+from flockmq_broker.api.topics import TTL_MS_MAX
+
+if TYPE_CHECKING:
+    from flockmq_agent.contract.payloads.floor import TrackState
+    from flockmq_agent.core.interfaces.sensor import FloorDetection
+    from flockmq_agent.sensors.tracking.kalman import ConstantVelocityFilter
+
+__all__ = ["BIAS_M", "DETECTION_OFF_M", "KEEP_S", "MISSES_MAX", "OwnTrack"]
+
+BIAS_M: Final = 0.1
+"""The error of an observer's calibration or pose. It does not average out over scans."""
+KEEP_S: Final = 2.0
+"""How long the id of a hidden object is kept, for its return or for an observer of the next view."""
+MISSES_MAX: Final = 2
+"""Consecutive misses that a confirmed track survives, however long they take. A detector that finds a person in nine
+scans of ten misses three in a row once in a thousand."""
+DETECTION_OFF_M: Final = 0.15
+"""A track states its last detection if the filter is further from it than this, which is less than a body's radius."""
+BESIDE_M: Final = 0.5
+"""Two detections that are further apart than this may be two people."""
+SPRINT_MPS: Final = 10.0
+"""The top speed of a person, and the most by which any object's velocity changes between two scans (an estimate)."""
+BURST_S: Final = 0.1
+"""The least time that is assumed between two detections. Scans that waited in a queue arrive closer together."""
+VELOCITY_HITS: Final = 3
+"""The detections after which the filter knows the velocity of even a fast object."""
+
+
+@dataclass(slots=True)
+class OwnTrack:
+    """A track of this observer."""
+
+    object: str
+    kind: str
+    filter: ConstantVelocityFilter
+    number: int
+    """Counts this observer's tracks. Unlike `object`, it does not change in a merge."""
+    started_ns: int
+    """The time of the first detection."""
+    seen_ns: int
+    """The time of the last detection."""
+    detection: FloorDetection
+    """The last detection."""
+    hits: int = 0
+    is_confirmed: bool = False
+    misses: int = 0
+    """The scans since the last detection."""
+    apart_scans: int = 0
+    """For how many scans the track has been far from all other tracks of its object."""
+    has_lost_id: bool = False
+    """Whether the sensor has since given the id of the last detection to something else."""
+
+    def is_over(self, at_ns: int) -> bool:
+        """Return whether the track is to be dropped. An unconfirmed one survives a miss for each detection."""
+        if at_ns - self.seen_ns > TTL_MS_MAX * 1e6:  # no report can state such an age
+            return True
+        if not self.is_confirmed:
+            return self.misses > self.hits
+        return self.misses > MISSES_MAX and at_ns - self.seen_ns > KEEP_S * 1e9
+
+    def is_detected_beside(self, other: OwnTrack) -> bool:
+        """Return whether the track was detected in one of the last scans: while another existed, or away from it."""
+        mine, its = self.detection, other.detection
+        return self.misses <= MISSES_MAX and (
+            self.seen_ns >= other.started_ns
+            or math.hypot(mine.x_m - its.x_m, mine.y_m - its.y_m) > BESIDE_M
+        )
+
+    def distance(self, detection: FloorDetection) -> float:
+        """Return the squared Mahalanobis distance of a detection from the filter."""
+        own = self.filter
+        (xx, xy, yy), (a, b, c) = own.covariance, detection.covariance
+        return mahalanobis(detection.x_m - own.x, detection.y_m - own.y, (xx + a, xy + b, yy + c))
+
+    def can_reach(self, detection: FloorDetection, at_ns: int) -> bool:
+        """Return whether the object can have moved to a detection. The filter must be predicted to `at_ns`."""
+        last, seconds = self.detection, max((at_ns - self.seen_ns) / 1e9, BURST_S)
+        place = detection.x_m, detection.y_m
+        jump_m, speed_mps = math.dist(place, (last.x_m, last.y_m)), SPRINT_MPS
+        if self.kind != "person":
+            jump_m = min(jump_m, math.dist(place, (self.filter.x, self.filter.y)))
+            speed_mps = SPRINT_MPS if self.hits >= VELOCITY_HITS else SPEED_MPS_MAX
+        error_m = math.sqrt(max(last.covariance) + max(detection.covariance))
+        return jump_m <= speed_mps * seconds + 3 * error_m
+
+    def exact(self, state: TrackState, at_ns: int) -> Track:
+        """Return the track after the scan at `at_ns`, unrounded."""
+        own, age_ms = self.filter, (at_ns - self.seen_ns) // 1_000_000
+        return Track(
+            self.object, self.kind, (own.x, own.y), (own.vx, own.vy), _variance(own), state, age_ms
+        )
+
+    def published(self, state: TrackState, at_ns: int, obstacle: str | None) -> Track:
+        """Return the track after the scan at `at_ns`, rounded to centimetres."""
+        own = self.filter
+        xx, xy, yy, vv = _variance(own)
+        xx, yy, vv = _within(xx, 1e-3, 1e4), _within(yy, 1e-3, 1e4), _within(vv, 1e-3, 1e4)
+        xy_max = 0.99 * math.sqrt(xx * yy)
+        xy = _within(xy, -xy_max, xy_max)
+        vx = _within(own.vx, -SPEED_MPS_MAX, SPEED_MPS_MAX)
+        vy = _within(own.vy, -SPEED_MPS_MAX, SPEED_MPS_MAX)
+        # `round` with digits goes through decimal text, which takes three times as long.
+        vx, vy = round(vx * 100) / 100, round(vy * 100) / 100
+        age_ms, x, y = (at_ns - self.seen_ns) // 1_000_000, self.detection.x_m, self.detection.y_m
+        off_m = math.hypot(own.x - vx * age_ms / 1e3 - x, own.y - vy * age_ms / 1e3 - y)
+        return Track(
+            self.object,
+            self.kind,
+            (round(own.x * 100) / 100, round(own.y * 100) / 100),
+            (vx, vy),
+            (round(xx * 1e4) / 1e4, round(xy * 1e4) / 1e4, round(yy * 1e4) / 1e4, round(vv * 1e3) / 1e3),
+            state,
+            age_ms,
+            None if self.has_lost_id else obstacle,
+            (round(x * 100) / 100, round(y * 100) / 100) if off_m > DETECTION_OFF_M else None,
+        )  # fmt: skip
+
+
+def _within(value: float, low: float, high: float) -> float:
+    return low if value < low else high if value > high else value  # noqa: FURB136 - `min` and `max` are slow
+
+
+def _variance(own: ConstantVelocityFilter) -> tuple[float, float, float, float]:
+    """Return a filter's uncertainty as a `Track` states it."""
+    xx, xy, yy = own.covariance
+    return xx + BIAS_M * BIAS_M, xy, yy + BIAS_M * BIAS_M, own.velocity_variance

@@ -1,0 +1,39 @@
+"""Keeps a track report within the size of a payload. This module does no I/O."""
+
+from __future__ import annotations
+
+from itertools import accumulate
+from typing import TYPE_CHECKING, Final
+
+from msgspec.json import Encoder
+from msgspec.structs import replace
+
+from flockmq_agent.contract.limits import PAYLOAD_BYTES_MAX
+
+if TYPE_CHECKING:
+    from flockmq_agent.contract.payloads.floor import Coverage, Track
+
+__all__ = ["tracks_that_fit"]
+
+HEADER_BYTES: Final = 512
+"""Room for the fields of a report besides its tracks and coverage, which take up to about 400 bytes."""
+_encode: Final = Encoder(enc_hook=float).encode  # a sensor's polygon may hold numpy's floats
+
+
+def tracks_that_fit(tracks: tuple[Track, ...], covers: Coverage | None) -> tuple[Track, ...]:
+    """Return the tracks for a report. If they are too long, give up their smoothing, and then those missed longest."""
+    room = PAYLOAD_BYTES_MAX - HEADER_BYTES - len(_encode(covers))
+    if len(_encode(tracks)) <= room:
+        return tracks
+    short = sorted(map(_at_detection, tracks), key=lambda each: each.age_ms)
+    sizes = accumulate(len(_encode(each)) + 1 for each in short)
+    return tuple(each for each, size in zip(short, sizes, strict=True) if size <= room)
+
+
+def _at_detection(track: Track) -> Track:
+    """Return a track that is moved onto its last detection, and so need not state it."""
+    if track.detected_at is None:
+        return track
+    (x, y), (vx, vy), age_s = track.detected_at, track.velocity, track.age_ms / 1e3
+    position = round(x + vx * age_s, 2), round(y + vy * age_s, 2)
+    return replace(track, position=position, detected_at=None)
