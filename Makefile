@@ -33,7 +33,7 @@ help:
 	@echo "make test-long the remaining seeds, rounds and cases, and others' tools; before a release"
 	@echo "make coverage  which lines the quick tests run, into .coverage-report; a report, not a gate"
 	@echo "make arm64     a device on an emulated arm64 Debian; 90 seconds"
-	@echo "make sweep     simulated meshes and devices under faults, seed after seed, until Ctrl-C or SWEEP_SECONDS"
+	@echo "make sweep     simulated meshes, devices and robots under faults, seed after seed, until Ctrl-C or SWEEP_SECONDS"
 	@echo "make check     lint and types only"
 	@echo "make lock      write constraints.txt again after a change of dependencies; OPTIONS=--upgrade raises all versions"
 	@echo "make compiled  broker and mesh as machine code, into .compiled, for make bench; takes minutes"
@@ -151,10 +151,10 @@ wheels: develop
 	[ "$$built" ] || { echo "no wheel was built"; exit 1; }
 
 sweep: develop
-	$(MAKE) --jobs 2 --keep-going sweep-meshes sweep-devices
+	$(MAKE) --jobs 3 --keep-going sweep-meshes sweep-devices sweep-loop
 
-sweep-meshes sweep-devices:
-	$(BIN)/python -m sim $(if $(findstring devices,$@),--devices) --sweep $(SWEEP_SECONDS) --seed $$(date +%s)
+sweep-meshes sweep-devices sweep-loop:
+	$(BIN)/python -m sim $(filter-out --meshes,$(@:sweep-%=--%)) --sweep $(SWEEP_SECONDS) --seed $$(date +%s)
 
 clean:
 	rm -rf $(VENV) .venv-tflite .venv-triton .venv-upgrade

@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from sim.devices import simulation as devices
 from sim.devices.simulator import DEVICES
+from sim.loop import simulation as loop
+from sim.loop.simulator import LOOP
 from sim.runs.meshes import MESHES
 from sim.runs.shrink import shrink
 from sim.runs.simulation import LARGE, Options
@@ -31,16 +33,22 @@ COLLECT_AFTER: Final = 100_000
 sixth of the time (measured)."""
 SEEDS_SHOWN: Final = 12
 """How many failed seeds a sweep lists for each guarantee."""
+LEVELS: Final[dict[str, tuple[Simulator[Any], Any]]] = {
+    "": (MESHES, Options),
+    "--devices": (DEVICES, devices.Options),
+    "--loop": (LOOP, loop.Options),
+}
+"""By its flag: each kind of simulation, and the class of its options."""
 
 
 def main() -> int:
     """Run the command line."""
     gc.set_threshold(COLLECT_AFTER)
     arguments = _parser().parse_args()
-    if arguments.devices and sys.flags.hash_randomization:
+    if arguments.level == "--devices" and sys.flags.hash_randomization:
         # Unlike the mesh, a whole device may go through a set of strings, whose order depends on this variable.
         os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})  # noqa: S606 - this program
-    simulator: Simulator[Any] = DEVICES if arguments.devices else MESHES
+    simulator = LEVELS[arguments.level][0]
     try:
         if arguments.scenario:
             return _scenario(arguments.scenario, arguments.seed, as_json=arguments.json)
@@ -130,25 +138,28 @@ def _sweep(simulator: Simulator[R], options: object, arguments: argparse.Namespa
         print(f"{done.seeds} seeds, {len(done.failed)} failed, {wall['cpu_seconds']:.0f} s of CPU")
         for guarantee, seeds in done.failed_by_guarantee.items():
             print(f"  {guarantee}: {len(seeds)}, such as {' '.join(map(str, seeds[:SEEDS_SHOWN]))}")
+        for line in simulator.summary(done.counts):
+            print(line)
         print(f"never happened: {', '.join(done.never_happened) or 'nothing that should have'}")
     return 1 if done.failed or done.never_happened else 0
 
 
-def _options(arguments: argparse.Namespace) -> Options | devices.Options:
+def _options(arguments: argparse.Namespace) -> object:
     """Return the options of a run, with the defaults of its kind.
 
     Raises:
-        ValueError: An option belongs to the other kind.
+        ValueError: An option belongs to another kind.
     """
-    names = [each.name for each in (*fields(Options), *fields(devices.Options))]
-    given = {name: value for name in names if (value := getattr(arguments, name)) is not None}
-    kind = devices.Options if arguments.devices else Options
-    if foreign := given.keys() - {each.name for each in fields(kind)}:
-        how = "does not go with" if arguments.devices else "needs"
-        raise ValueError(f"--{min(foreign)} {how} --devices")
-    if not arguments.devices and given.get("nodes", 0) >= LARGE:
+    names = {level: {each.name for each in fields(kind)} for level, (_, kind) in LEVELS.items()}
+    known, level = set().union(*names.values()), arguments.level
+    given = {name: value for name in known if (value := getattr(arguments, name)) is not None}
+    if foreign := min(given.keys() - names[level], default=""):
+        needed = " or ".join(each for each in LEVELS if foreign in names[each])
+        how = f"does not go with {level}" if level else f"needs {needed}"
+        raise ValueError(f"--{foreign} {how}")
+    if not level and given.get("nodes", 0) >= LARGE:
         given = {"degree": 6, "rate": 10.0} | given
-    return kind(**given)
+    return LEVELS[level][1](**given)
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -168,6 +179,13 @@ def _parser() -> argparse.ArgumentParser:
     )
     add("--seeds", type=int, help="end a sweep after so many seeds")
     add("--no-shrink", dest="shrink", action="store_false")
+    add("--log", action="store_true", default=None, help="print the whole story; not for meshes")
+    add = parser.add_mutually_exclusive_group().add_argument
+    for flag, text in (
+        ("--devices", "simulate whole devices, with clients and a hub"),
+        ("--loop", "simulate robots that obey their devices, and check them against ground truth"),
+    ):
+        add(flag, dest="level", action="store_const", const=flag, default="", help=text)
     add = parser.add_argument_group("meshes").add_argument
     add("--degree", type=int, help="links per device; default 4, or 6 for large fleets")
     add("--rate", type=float, help="publishes per second; default 30, or 10 for large fleets")
@@ -179,15 +197,8 @@ def _parser() -> argparse.ArgumentParser:
     )
     add("--scenario", help="run a scenario: rule_01 to rule_14, wrong_clock, or all")
     add = parser.add_argument_group("whole devices").add_argument
-    add("--devices", action="store_true", help="simulate whole devices, with clients and a hub")
     add("--clients", help="swarm (the seed selects them), or a comma-separated list of roles")
     add("--checks", help="all, or a comma-separated list")
-    add(
-        "--log",
-        action="store_true",
-        default=None,
-        help="print the whole story, with all that the devices log",
-    )
     return parser
 
 

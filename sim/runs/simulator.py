@@ -1,4 +1,4 @@
-"""The interface through which shrinking, sweeps and the command line run meshes or whole devices."""
+"""The interface through which shrinking, sweeps and the command line run each kind of simulation."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from sim.checkers.checker import Violation
 
@@ -37,3 +37,5 @@ class Simulator(Generic[R]):
     """The counts that a sweep must see, or it has tested too little."""
     as_text: Callable[[R, dict[str, Any]], str]
     as_json: Callable[[R, dict[str, Any]], dict[str, Any]]
+    summary: Callable[[Mapping[str, int]], Iterable[str]] = lambda _: ()
+    """Yields the lines that a sweep prints about its counts."""

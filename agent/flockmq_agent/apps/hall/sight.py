@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Final, NamedTuple
+from functools import lru_cache
+from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq_agent.apps.hall.layout import SHELVES, WALLS
 from flockmq_agent.world.floor.geometry import to_pose
@@ -14,8 +15,6 @@ if TYPE_CHECKING:
 
 __all__ = ["View"]
 
-_OCCLUDERS: Final = Occluders(WALLS.corners, [each.corners for each in SHELVES])
-
 
 class View(NamedTuple):
     """A sensor's field of view."""
@@ -23,6 +22,8 @@ class View(NamedTuple):
     pose: Pose
     range_m: float
     angle_rad: float
+    walls: Box = WALLS
+    shelves: tuple[Box, ...] = SHELVES
 
     def sees(self, point: Point) -> bool:
         """Return whether a point is in the field of view, and not behind a shelf."""
@@ -34,7 +35,8 @@ class View(NamedTuple):
 
     def outline(self) -> list[Point]:
         """Return the polygon of all points that the sensor sees."""
-        points = _OCCLUDERS.visible(self.pose, self.range_m, math.degrees(self.angle_rad)) or ()
+        occluders = _occluders(self.walls, self.shelves)
+        points = occluders.visible(self.pose, self.range_m, math.degrees(self.angle_rad)) or ()
         return [(round(x, 2), round(y, 2)) for x, y in points]
 
     def _reach_m(self, bearing: float) -> float:
@@ -42,12 +44,17 @@ class View(NamedTuple):
         x, y, heading = self.pose
         # A ray along an axis gets a tiny slope, which avoids a division by zero.
         ray = x, y, math.cos(heading + bearing) or 1e-12, math.sin(heading + bearing) or 1e-12
-        reach_m = min(self.range_m, _crossing(WALLS, *ray)[1])
-        for shelf in SHELVES:
+        reach_m = min(self.range_m, _crossing(self.walls, *ray)[1])
+        for shelf in self.shelves:
             enters_m, leaves_m = _crossing(shelf, *ray)
             if 0 <= enters_m < min(leaves_m, reach_m):
                 reach_m = enters_m
         return reach_m
+
+
+@lru_cache(maxsize=4)  # a hall has one layout, which a sensor may know in part
+def _occluders(walls: Box, shelves: tuple[Box, ...]) -> Occluders:
+    return Occluders(walls.corners, [each.corners for each in shelves])
 
 
 def _crossing(box: Box, x: float, y: float, dx: float, dy: float) -> tuple[float, float]:

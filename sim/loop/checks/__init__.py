@@ -1,0 +1,1 @@
+"""The invariants of the loop. They read the truth and the ledger, never the map of a device."""

@@ -1,0 +1,130 @@
+"""One run of a device: the product's own parts on a stand-in node, with a function as the model."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+import numpy as np
+
+from flockmq_agent.actions.commands.part import CommandsPart
+from flockmq_agent.actions.lost_objects.part import LostObjectsPart
+from flockmq_agent.actions.rules.part import RulesPart
+from flockmq_agent.core.interfaces.backend import TensorInfo
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.context import PartContext
+from flockmq_agent.core.parts.events import BatchEvent, NoResultEvent, ResultEvent
+from flockmq_agent.core.parts.local_device import LocalDevice
+from flockmq_agent.core.parts.supervisor import PartSupervisor
+from flockmq_agent.device import PARTS
+from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.inference.local import field_inputs
+from flockmq_agent.inference.local.built_in_inputs import FLOOR_PERIOD_NS
+from flockmq_agent.sensors.floor.observer import FloorObserver
+from flockmq_agent.sensors.floor.part import FloorPart
+from flockmq_agent.sensors.floor.scans import ScanSensor
+from flockmq_agent.world.reducer import World
+from sim.loop.clock import now_s
+from sim.loop.settings import SENSOR, speed_for
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.config.device_config import Config
+    from flockmq_agent.core.parts.base import Listeners, PartTasks
+    from sim.loop.mesh import StandInNode
+    from sim.loop.plan import Plan
+    from sim.loop.robot import Robot
+
+__all__ = ["LoopDevice"]
+
+REAL_PARTS: Final = {
+    part.__name__: part for part in (CommandsPart, LostObjectsPart, RulesPart, FloorPart)
+}
+OUTPUTS: Final = (TensorInfo((1, 1), "float32", name="speed"),)
+
+
+class LoopDevice:
+    """The world, the parts and the observer of a device, from one start to its end."""
+
+    def __init__(self, plan: Plan, config: Config, node: StandInNode, robot: Robot | None) -> None:
+        self.config, self.node = config, node
+        self.world = world = World(config.site, config.device)
+        self.parts = parts = PartSupervisor(world)
+        stand_in: Any = node
+        here = LocalDevice(stand_in, config.site)
+        context = PartContext(config, stand_in, world, here, stand_in, None, {}, None, parts)
+        for name, import_path, is_needed in PARTS:
+            if name == "inference" and robot and is_needed(context):
+                parts.add(name, _FunctionModel(context, plan, robot, node))
+            elif (part := REAL_PARTS.get(import_path.partition(":")[2])) and is_needed(context):
+                parts.add(name, part(context))
+        poses = parts.get("floor").poses
+        self.observer = FloorObserver(context, SENSOR, ScanSensor.ttl_ms, poses, lambda *_: None)
+        node.deliver = parts.deliver
+
+    def kill(self) -> None:
+        """End the device without a last message."""
+        self.node.close()
+        for name in self.parts._guards:
+            self.parts.cancel(name)
+
+
+class _FunctionModel(Part):
+    """Stands in for the inference part: runs `speed_for` on the product's inputs whenever the floor changes."""
+
+    def __init__(self, context: PartContext, plan: Plan, robot: Robot, node: StandInNode) -> None:
+        assert context.config.model is not None
+        self._world, self._emit = context.world, context.parts.emit
+        self._plan, self._robot, self._node = plan, robot, node
+        self._fields = field_inputs.make(node.device, context.config.model.options)
+        self._fields.fit([TensorInfo((robot.plan.rows, 3), "float32", name="near")])
+        self._fields.look(self._world, time.monotonic_ns())
+        self._changed = asyncio.Event()
+        self._floors: object = None
+
+    def require_outputs(self, _: object) -> None:
+        """Do nothing, since the function has the output that commands need."""
+
+    def listens(self) -> Listeners:
+        return {BatchEvent: self._on_batch}
+
+    def runs(self) -> PartTasks:
+        return {"model": self._keep_deciding}
+
+    def _on_batch(self, _: BatchEvent) -> None:
+        if (floors := self._world.floors()) is not self._floors:
+            self._floors = floors
+            self._changed.set()
+
+    async def _keep_deciding(self) -> None:
+        await asyncio.sleep(-now_s())
+        while True:
+            self._changed.clear()
+            try:
+                await self._decide()
+            except InputRefused as refusal:
+                self._emit(NoResultEvent(refusal.reason))
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(FLOOR_PERIOD_NS / 1e9 - self._robot.plan.inference_s):
+                    await self._changed.wait()
+
+    async def _decide(self) -> None:
+        fields, robot, at_s, at_ns = self._fields, self._robot, now_s(), time.monotonic_ns()
+        assert fields.floor is not None
+        fields.look(self._world, at_ns)
+        rows, basis = fields.inputs()["near"].tolist(), fields.floor.basis()
+        hang = self._plan.fault("model-hang", robot.name, at_s)
+        await asyncio.sleep(robot.plan.inference_s + (hang.to_s - at_s if hang else 0))
+        if error := self._plan.fault("model-error", robot.name, at_s):
+            if error.severity < 0.5:
+                raise InputRefused("the inference failed")
+            speed = math.nan
+        else:
+            near = [(x, y) for x, y, is_present in rows if is_present]
+            speed = speed_for(min((math.hypot(*each) for each in near), default=math.inf))
+            robot.note_result(at_s, speed, near)
+            if now_s() - at_s < robot.plan.age_max_s:  # a command need not use a later result
+                self._node.decided_s = at_s
+        self._emit(ResultEvent(OUTPUTS, np.array([speed], np.float32), {}, at_ns, at_ns, basis))

@@ -1,0 +1,187 @@
+"""A stand-in for brokers and mesh: links with delay, loss and partitions, and the product's own leases.
+
+Messages keep their order and carry their true age. Links have no bandwidth, and nothing is sent twice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Final
+
+from flockmq_broker.api.node import LOGICAL_BITS
+from flockmq_broker.api.topics import Delivered, classify
+from flockmq_broker.mesh.events import DeliveryEvent
+from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.wire.expiry import Lease, with_lease
+from flockmq_broker.node.leases import Leases
+from sim.loop.clock import call_at, now_s
+from sim.loop.plan import GATEWAY
+from sim.randomness import stream
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from sim.loop.plan import Plan
+
+__all__ = ["Links", "StandInNode"]
+
+WILL_S: Final = 1.0
+"""How long after a kill the gateway publishes a will."""
+
+
+class Links:
+    """The links between all devices."""
+
+    def __init__(self, plan: Plan) -> None:
+        self._plan, self._random = plan, stream(plan.seed, "links")
+        self._arrives_s: dict[tuple[str, str], float] = {}
+        self.nodes: dict[str, StandInNode] = {}
+        """The nodes that run."""
+
+    def arrival_s(self, origin: str, to: str) -> float | None:
+        """Return when a message that is sent now arrives; None if it is lost."""
+        plan, at_s = self._plan, now_s()
+        if origin == to:
+            return at_s
+        delay_s = plan.delay_s * self._random.uniform(0.3, 1)
+        for end in (origin, to):
+            loss = plan.fault("loss", end, at_s)
+            if plan.fault("partition", end, at_s) or (
+                loss and self._random.random() < 0.1 + loss.severity / 2
+            ):
+                return None
+            if delay := plan.fault("delay", end, at_s):
+                delay_s += 0.2 + 1.5 * delay.severity
+        after_s = self._arrives_s.get((origin, to), at_s) + 1e-6
+        self._arrives_s[origin, to] = max(at_s + delay_s, after_s)
+        return self._arrives_s[origin, to]
+
+
+class StandInNode:
+    """What the parts of one run of a device use of their node.
+
+    Args:
+        links: The links.
+        device: The device's id.
+        incarnation: The number of this run.
+        on_command: Called with the device, topic, payload and `decided_s` of what a subscriber here gets.
+    """
+
+    def __init__(
+        self,
+        links: Links,
+        device: str,
+        incarnation: int,
+        on_command: Callable[[str, str, bytes, float | None], None],
+    ) -> None:
+        self._links, self.device, self.incarnation = links, device, incarnation
+        self._on_command, self._clock = on_command, 0
+        self._leases = Leases(device, self._to_subscribers, lambda _: None)
+        self.own_topic, self.other_writers = self._leases.own, self._leases.other_writers
+        self._wills: list[Any] = []
+        self.clients = SimpleNamespace(
+            wills=SimpleNamespace(
+                hold=lambda _session, _device, will, _keep_alive_s: self._wills.append(will),
+                discard=lambda _: self._wills.clear(),
+                client_returned=lambda *_, **__: None,
+            )
+        )
+        self.deliver: Callable[[Sequence[Delivered]], None] = lambda _: None
+        self.retained: dict[str, Delivered] = {}
+        self.sent: dict[str, tuple[float, dict[str, float]]] = {}
+        """By topic: when the last message was sent, and when it arrives at each device."""
+        self.decided_s: float | None = None
+        """When the input of the model's newest result was filled. It accompanies commands, for the checks only."""
+
+    @property
+    def is_running(self) -> bool:
+        """Whether this run of the device has not ended."""
+        return self._links.nodes.get(self.device) is self
+
+    def close(self) -> None:
+        """End this run, and leave its wills to the gateway."""
+        del self._links.nodes[self.device]
+        self._leases.close()
+        call_at(now_s() + WILL_S, self._publish_wills)
+
+    def clock(self) -> int:
+        """Return the hybrid clock."""
+        self._clock = max(self._clock + 1, time.time_ns() // MS << LOGICAL_BITS)
+        return self._clock
+
+    def has_subscribers(self, topic: str) -> bool:
+        """Return False, since nobody asks for the map."""
+        return False
+
+    def retained_value(self, topic: str) -> bytes | None:
+        """Return a retained value of this device."""
+        return self.retained[topic].payload if topic in self.retained else None
+
+    def publish_nowait(
+        self,
+        topic: str,
+        payload: bytes,
+        *,
+        qos: int = 0,
+        retained: bool = False,
+        properties: bytes = b"",
+    ) -> int:
+        """Publish a message. Only what concerns the floor leaves the device, which saves time."""
+        row = classify(topic)
+        message = self._message(topic, payload, properties, retained=retained or bool(row.retained))
+        if not self.is_running:
+            return message.clock
+        if message.retained:
+            self.retained[topic] = message
+        self._to_subscribers(topic, payload)
+        asyncio.get_running_loop().call_soon(self._receive, message)
+        arrivals_s = {self.device: now_s()}
+        for name, node in self._links.nodes.items() if row.name in {"tracks", "floor"} else ():
+            if name not in {self.device, GATEWAY} and (
+                at_s := self._links.arrival_s(self.device, name)
+            ):
+                arrivals_s[name] = at_s
+                call_at(at_s, node._receive, message)
+        self.sent[topic] = now_s(), arrivals_s
+        return message.clock
+
+    def publish_leased(self, topic: str, payload: bytes, left_ms: int, fallback: bytes) -> None:
+        """Publish a command, here and at the gateway."""
+        if not self.is_running:
+            return
+        lease = Lease(left_ms, time.monotonic_ns() // MS + left_ms, fallback)
+        self._to_subscribers(topic, payload, self.decided_s)
+        self._leases.hold_own(topic, payload, lease)
+        gateway = self._links.nodes.get(GATEWAY)
+        if gateway and (at_s := self._links.arrival_s(self.device, GATEWAY)):
+            message = self._message(topic, payload, with_lease(lease), retained=False)
+            call_at(at_s, gateway._receive_leased, message, self.decided_s)
+
+    def _message(
+        self, topic: str, payload: bytes, properties: bytes, *, retained: bool
+    ) -> Delivered:
+        return Delivered(
+            self.device, self.incarnation, self.clock(), 0, topic, payload, retained,
+            rebuild=False, made_ns=0 if retained else time.monotonic_ns(), properties=properties,
+        )  # fmt: skip
+
+    def _receive(self, message: Delivered) -> None:
+        if self.is_running:
+            self.deliver([message])
+
+    def _receive_leased(self, message: Any, decided_s: float | None) -> None:
+        event = DeliveryEvent(
+            message.origin, message.incarnation, [message], rebuild=False, made_ns=message.made_ns
+        )
+        if self._leases.admit(message, event):
+            self._to_subscribers(message.topic, message.payload, decided_s)
+
+    def _to_subscribers(self, topic: str, payload: bytes, decided_s: float | None = None) -> None:
+        self._on_command(self.device, topic, payload, decided_s)
+
+    def _publish_wills(self) -> None:
+        if self.device not in self._links.nodes and (gateway := self._links.nodes.get(GATEWAY)):
+            for will in self._wills:
+                gateway._to_subscribers(will.topic, will.payload)
