@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.contract.payloads.floor import (
     BLIND_POINTS_MAX,
     BLIND_SPOTS_MAX,
-    KINDS_MAX,
     OWN_FRAME,
     POLYGON_POINTS_MAX,
     Coverage,
@@ -170,8 +169,7 @@ def coverage_of(
             f"it has too many blind spots or masks; give at most {BLIND_SPOTS_MAX}, "
             f"with {BLIND_POINTS_MAX} points in all"
         )
-    kinds = sorted({kind_name(each) for each in scan.kinds})
-    return Coverage(_rounded(outline), blind, tuple(kinds[:KINDS_MAX]), is_nominal)
+    return Coverage(_rounded(outline), blind, scan.kinds, is_nominal)
 
 
 def check_polygon(name: str, points: Polygon, extent_m: float) -> None:

@@ -82,6 +82,7 @@ class ReportPacer:
             delay_ms=min(round((now_ns - scan.at_ns) / 1e6, 1), self._ttl_ms),
             pose=pose and (round(pose[0], 2), round(pose[1], 2), round(pose[2], 3)),
             covers=scan.covers,
+            kinds=() if scan.covers else scan.kinds,
             is_partial=scan.is_partial,
         )
         return self._last

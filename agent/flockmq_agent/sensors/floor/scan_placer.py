@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.contract.payloads.floor import OWN_FRAME
+from flockmq_agent.contract.payloads.floor import KINDS_MAX, OWN_FRAME
 from flockmq_agent.core.config.tables.floor import FloorConfig, place_problem
 from flockmq_agent.core.interfaces.sensor import FloorScan
 from flockmq_agent.sensors.floor.placement import (
@@ -54,7 +54,9 @@ class PlacedScan(NamedTuple):
     floor."""
     is_camera: bool
     is_partial: bool
-    """Whether a part of the scan was left out."""
+    """Whether a part of the scan was left out, or it is unknown where the observer has looked."""
+    kinds: tuple[str, ...] = ()
+    """The kinds that the observer detects; empty: all."""
 
     @property
     def is_blind(self) -> bool:
@@ -105,11 +107,8 @@ class ScanPlacer:
         is_strict = self._is_configured or scan is not None
         sightings, scan = self._in_fleet_words(sightings, scan or FloorScan())
         self._frame = self._frame or self._first_frame(sightings, scan)
-        pose, _, no_pose = viewpoint = self._viewpoint(scan, at_ns)
-        if pose is None and (scan.pose is not None or self._config.range_m is not None):
-            needed = "range_m needs the observer's pose; set pose in [floor]"
-            self._reject("pose", no_pose or needed)
-        covers = self._coverage(scan, pose)
+        viewpoint = self._viewpoint(scan, at_ns)
+        covers, is_view_known = self._coverage(scan, viewpoint)
         if scan.detections is not None:  # a camera has placed both itself
             detections = [each for each in scan.detections if self._is_within_extent(each)]
             is_whole = scan.is_whole and len(detections) == len(scan.detections)
@@ -120,11 +119,20 @@ class ScanPlacer:
         if problem := self._frame_problem(scan.frame):
             self._reject("scan", problem)
             is_whole = False
+        is_whole = is_whole and is_view_known
         covers = covers if is_whole else None
         is_camera = scan.detections is not None
         detections = [with_invertible_error(each) for each in detections]
         return PlacedScan(
-            self._frame, at_ns, pose, covers, detections, placed, is_camera, not is_whole
+            self._frame,
+            at_ns,
+            viewpoint.pose,
+            covers,
+            detections,
+            placed,
+            is_camera,
+            not is_whole,
+            scan.kinds,
         )
 
     def _in_fleet_words(
@@ -139,6 +147,7 @@ class ScanPlacer:
                 detections = tuple(
                     each._replace(kind=self._renamed(each.kind)) for each in detections
                 )
+        kinds = tuple(sorted(set(map(kind_name, kinds)))[:KINDS_MAX])
         return sightings, scan._replace(kinds=kinds, detections=detections)
 
     def _renamed(self, kind: str) -> str:
@@ -162,12 +171,25 @@ class ScanPlacer:
             return _Viewpoint(None, problem=str(error))
         return _Viewpoint(pose, own.gap_ns(at_ns) / 1e9 if own else 0.0)
 
-    def _coverage(self, scan: FloorScan, pose: Pose | None) -> Coverage | None:
+    def _coverage(self, scan: FloorScan, viewpoint: _Viewpoint) -> tuple[Coverage | None, bool]:
+        """Return a scan's coverage if it has one, and False if that was refused or a needed pose is missing."""
+        pose, is_relative = viewpoint.pose, scan.frame == OWN_FRAME
+        if pose is None and (
+            is_relative or scan.pose is not None or self._config.range_m is not None
+        ):
+            user = f'the frame "{OWN_FRAME}"' if is_relative else "range_m"
+            self._reject(
+                "pose",
+                viewpoint.problem or f"{user} needs the observer's pose; set pose in [floor]",
+            )
+            return None, False
         try:
-            return coverage_of(self._config, scan, pose, self._floor.extent_m, self._occluders)
+            return coverage_of(
+                self._config, scan, pose, self._floor.extent_m, self._occluders
+            ), True
         except PlacementError as error:
             self._reject("coverage", str(error))
-            return None
+            return None, False
 
     def _is_within_extent(self, detection: FloorDetection) -> bool:
         if problem := place_problem(detection.x_m, detection.y_m, self._floor.extent_m):

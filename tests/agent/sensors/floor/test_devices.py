@@ -293,3 +293,10 @@ async def test_zone_with_two_outlines_in_one_frame_is_a_problem_that_names_both_
         await fleet.add_device(observer("b", zones=PRESS))
         edited = await fleet.add_device(observer("c", zones={"press": box(5, 5, 7, 7)}))
         await until(lambda: "the zone press has different outlines on b and c" in problems(edited))
+
+
+async def test_observer_without_coverage_reports_its_kinds():
+    async with LocalFleet() as fleet:
+        device = await fleet.add_device(observer("post", {"kinds": ["Pallet"]}))
+        await send(device, [])
+        assert device.world.floor("hall").observers[0].report.kinds == ("pallet",)

@@ -76,3 +76,12 @@ def test_every_unwrapped_heading_is_wrapped_for_the_report():
         place([], {}, FloorScan(pose)),
     ):
         assert scan.pose == pytest.approx((0, 0, 7.85 - math.tau))
+
+
+@pytest.mark.parametrize(
+    ("observer", "scan"),
+    [({"range_m": 5}, None), ({}, FloorScan(frame="self")), ({}, FloorScan(covers=HALL[:2]))],
+)
+def test_empty_scan_of_unknown_ground_is_blind(observer, scan):
+    placed, refused = place([], observer, scan, pose="pose")
+    assert (placed.is_blind, len(refused)) == (True, 1)
