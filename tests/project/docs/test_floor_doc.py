@@ -41,9 +41,9 @@ async def test_two_observers_of_one_person_give_one_object(tmp_path):
         assert "sensor left (local/flockmq/scan/left)" in shown
 
 
-async def test_robot_without_a_model_version_commands_its_fallback(tmp_path):
+async def test_robot_without_a_model_version_commands_a_stop(tmp_path):
     toml, subscribe = blocks("docs/commands.md", "A robot")
     topic = subscribe.text.split()[-1]
 
     async with Device(configured(tmp_path, toml.text)) as device, asyncio.timeout(DEADLINE_S):
-        assert (await anext(device.messages(topic))).payload == b"0.2"
+        assert (await anext(device.messages(topic))).payload == b"0.0"

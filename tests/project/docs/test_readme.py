@@ -3,6 +3,7 @@
 test_demo_doc.py runs the commands that watch the demo.
 """
 
+import json
 import re
 import shutil
 
@@ -39,8 +40,10 @@ def test_robot_slows_down_for_a_person_whom_the_camera_sees(tmp_path):
     (pose,) = re.findall(r"flock/v1/\S+", config.text)
     repeated = "--repeat 100000 --repeat-delay 0.1"
     odometry = f"""flockmq pub {pose} '{{"x_m": 0, "y_m": 0, "heading_rad": 0}}' {repeated}"""
-    scans = (
-        f"""flockmq pub local/flockmq/scan/a '[{{"kind": "person", "x": 1, "y": 0}}]' {repeated}"""
+    view = [[-9, -9], [9, -9], [9, 9], [-9, 9]]
+    empty, occupied = (
+        f"flockmq pub local/flockmq/scan/a '{json.dumps({'objects': objects, 'covers': view})}' {repeated}"
+        for objects in ([], [{"kind": "person", "x": 1, "y": 0}])
     )
     speed = "flockmq sub robots/robot-1/speed -C 1 --payload-only"
     with two_machines(tmp_path) as (robot, camera):
@@ -50,8 +53,14 @@ def test_robot_slows_down_for_a_person_whom_the_camera_sees(tmp_path):
         with running_on(robot, run), running_on(robot, odometry):
             for line in publish.lines:
                 robot.shell(line)
-            assert robot.shell(speed) == "0.2\n"
+            assert robot.shell(speed) == "0.0\n"
             invite(robot, invitation, camera)
-            with running_on(camera, run), running_on(camera, scans):
-                poll_until(lambda: float(robot.shell(speed)), lambda mps: mps < 0.2)
+            with running_on(camera, run):
+                with running_on(camera, empty):
+                    poll_until(lambda: float(robot.shell(speed)), lambda mps: mps > 1)
+                with running_on(camera, occupied):
+                    poll_until(lambda: float(robot.shell(speed)), lambda mps: mps < 0.2)
+            poll_until(lambda: robot.shell("flockmq status"), lambda text: "is assumed at" in text)
+            assert float(robot.shell(speed)) < 0.2
+            robot.shell("flockmq pub local/flockmq/release now")
             wait_for(robot, speed, "0.2\n")

@@ -29,6 +29,7 @@ from flockmq_agent.actions.commands.requirements import NEVER, Deadline
 from flockmq_agent.contract.payloads.command import CommandStatus
 from flockmq_agent.contract.payloads.problem import TEXT_CHARACTERS_MAX
 from flockmq_agent.core.config.tables.commands import VALUE
+from flockmq_agent.world.floor.evidence import Evidence
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -86,6 +87,8 @@ class Command:
         self.fallback_since_ns = time.monotonic_ns()
         self._fallbacks = 0
         self._published_ns = 0
+        self._newest_until_ns = 0
+        """When the newest result is too old, whatever its evidence."""
         self._result: Deadline | None = None
         """The end of the newest result; None unless that result is usable."""
         self._required = NEVER
@@ -101,9 +104,13 @@ class Command:
 
     @property
     def status(self) -> CommandStatus:
-        """The present value, and why it is the fallback."""
+        """The present value, why it is the fallback, and the age of its evidence."""
         why = (self._why and (self.lacking or self._why))[:TEXT_CHARACTERS_MAX]
-        return CommandStatus(self.config.topic, self._value, why, self._fallbacks)
+        at_ns, oldest = min(self._result or NEVER, self._required).evidence
+        if not math.isfinite(at_ns) or (self._result is None and not self.lacking):
+            return CommandStatus(self.config.topic, self._value, why, self._fallbacks)
+        age_ms = max(time.monotonic_ns() - int(at_ns), 0) // _MS
+        return CommandStatus(self.config.topic, self._value, why, self._fallbacks, age_ms, oldest)
 
     def start(self) -> None:
         """Publish the fallback, and keep the command up to date from now on."""
@@ -158,6 +165,8 @@ class Command:
 
     def release(self) -> None:
         """End the hold that earlier results, or the start, have on the fallback."""
+        if time.monotonic_ns() >= self._newest_until_ns:
+            self.fallback.on_failure()
         self.fallback.release()
         if self._why:
             self._publish_fallback(self._why, time.monotonic_ns())
@@ -166,7 +175,9 @@ class Command:
         """Return when a result stops being usable, and note whether its evidence is lacking."""
         self._has_floor_inputs, age_ms = result.basis is not None, self.config.age_max_ms
         until_ns = min(result.captured_ns, now_ns) + self._age_max_ns
-        own = Deadline(until_ns, f"the model has given no result for {age_ms} ms")
+        self._newest_until_ns = until_ns
+        trigger = Evidence(result.captured_ns, "the model's input")
+        own = Deadline(until_ns, f"the model has given no result for {age_ms} ms", trigger)
         if _has_passed(own, now_ns):
             return Deadline(until_ns, f"the model's result came after more than {age_ms} ms")
         if result.basis is not None:

@@ -11,6 +11,7 @@ import math
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.actions.commands.watched_ground import WatchedGround
+from flockmq_agent.world.floor.evidence import Evidence
 from flockmq_agent.world.floor.ground import Sector
 from flockmq_agent.world.values.floor_basis import FloorBasis
 
@@ -19,7 +20,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.config.tables.commands import ModelCommandConfig
     from flockmq_agent.core.config.tables.floor import FloorConfig
-    from flockmq_agent.world.floor.evidence import Evidence
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.reducer import World
 
@@ -37,6 +37,8 @@ class Deadline(NamedTuple):
     """Minus infinity if the evidence is missing, rather than old."""
     why: str
     """The reason for the fallback from then on."""
+    evidence: Evidence = Evidence.missing("")
+    """The oldest thing on which the result rests."""
 
 
 NEVER: Final = Deadline(math.inf, "")
@@ -79,7 +81,7 @@ class Requirements:
         if oldest is None:
             return deadline
         why = oldest.text if oldest.is_missing else f"{oldest.text} is older than {self._age_ms} ms"
-        return min(deadline, Deadline(oldest.at_ns + self._age_ns, why))
+        return min(deadline, Deadline(oldest.at_ns + self._age_ns, why, oldest))
 
     def of_pose(self, basis: FloorBasis) -> Deadline:
         """Return the deadline of the robot's pose."""
@@ -89,7 +91,8 @@ class Requirements:
         if own is not None and own.problem:
             return Deadline(-math.inf, own.problem)
         why = f"the pose {name} is missing, or older than {self._age_ms} ms"
-        return Deadline(-math.inf if own is None else own.at_ns + self._age_ns, why)
+        at_ns = -math.inf if own is None else own.at_ns
+        return Deadline(at_ns + self._age_ns, why, Evidence(at_ns, "the pose"))
 
     def of_sources(self, basis: FloorBasis, now_ns: int) -> Deadline:
         """Return the deadline of the pose and of `requires`."""
@@ -126,16 +129,22 @@ class Requirements:
             return Deadline(-math.inf, _flaw_of(observers[0], basis))
         ends = (min(each.scanned_ns + self._age_ns, each.expires_ns) for each in usable)
         at_ns: float = max(ends, default=-math.inf)
+        evidence = Evidence.of_scan(
+            name, max((each.scanned_ns for each in usable), default=-math.inf)
+        )
         if name not in self._scanning and (reading := self._world.reading(device, sensor)):
             if basis.moments and (flaw := self._flaw_of_reading(name, now_ns)):
                 return Deadline(-math.inf, flaw)
             at_ns = reading.heard_ns + self._age_ns
+            evidence = Evidence(at_ns - self._age_ns, f"the reading {name}")
         if at_ns > now_ns:
             self._heard.add(name)
         if name in self._heard:
-            return Deadline(at_ns, f"no scan has come from {name} for {self._age_ms} ms")
+            return Deadline(at_ns, f"no scan has come from {name} for {self._age_ms} ms", evidence)
         where = "" if self._frame is None else f' in the frame "{self._frame}"'
-        return Deadline(at_ns, f"no recent scan{where} has come from {name} since the start")
+        return Deadline(
+            at_ns, f"no recent scan{where} has come from {name} since the start", evidence
+        )
 
     def _flaw_of_reading(self, name: str, now_ns: int) -> str:
         """Return why a reading is no evidence for a model with floor inputs; empty if it is."""

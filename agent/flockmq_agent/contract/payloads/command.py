@@ -25,3 +25,7 @@ class CommandStatus(msgspec.Struct, frozen=True, gc=False):
     """Why the fallback is active; empty while the value is the model's."""
     fallbacks: Annotated[int, Meta(ge=0)] = 0
     """How often the fallback has replaced a result since the start."""
+    age_ms: Annotated[int, Meta(ge=0)] | None = None
+    """The age of the oldest evidence behind the newest result; null if the result or some evidence is missing."""
+    oldest: Annotated[str, Meta(max_length=TEXT_CHARACTERS_MAX)] = ""
+    """That evidence, such as `the scan of camera-1`."""

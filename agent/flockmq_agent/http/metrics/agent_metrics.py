@@ -9,7 +9,7 @@ from flockmq_agent.core.reports.process_usage import rss_mb
 from flockmq_agent.http.metrics.families import count, counts, gauge, gauges
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator, Mapping, Sequence
 
     from flockmq_agent.http.metrics.families import Families
     from flockmq_agent.world.reducer import World
@@ -90,6 +90,7 @@ def report_metrics(report: Mapping[str, Any]) -> Families:
         },
     )
     yield from _sensor_metrics(report)
+    yield from _command_metrics(report.get("commands", ()))
     http = report["http"]
     yield gauge("http_connections", "Open HTTP connections", http["connections"])
     yield counts(
@@ -97,6 +98,17 @@ def report_metrics(report: Mapping[str, Any]) -> Families:
     )
     refused = http["refused_requests"]
     yield counts("refused_requests", "Refused inference requests of programs", "reason", refused)
+
+
+def _command_metrics(commands: Sequence[Mapping[str, Any]]) -> Families:
+    ages_s = {c["topic"]: c["age_ms"] / 1000 for c in commands if c["age_ms"] is not None}
+    yield gauges(
+        "command_age_seconds", "Age of the oldest evidence behind a command", "topic", ages_s
+    )
+    active = {each["topic"]: bool(each["why"]) for each in commands}
+    yield gauges("command_fallback_active", "1 while a command has its fallback", "topic", active)
+    fallbacks = {each["topic"]: each["fallbacks"] for each in commands}
+    yield counts("command_fallbacks", "Switches from a result to the fallback", "topic", fallbacks)
 
 
 def _sensor_metrics(report: Mapping[str, Any]) -> Families:

@@ -23,7 +23,7 @@ __all__ = ["command_records"]
 def command_records(
     world: Snapshot, live_payload: Callable[[str], bytes | None]
 ) -> dict[str, list[dict[str, Any]]]:
-    """Return the topic, value and reason for the fallback of each command, by device.
+    """Return the topic, value, reason for the fallback and age of the evidence of each command, by device.
 
     Args:
         world: The current snapshot of the world.
@@ -32,6 +32,7 @@ def command_records(
     return {
         device: [
             {"topic": each.topic, "value": _value(each, live_payload), "why": each.why}
+            | ({} if each.age_ms is None else {"age": f"{each.oldest}, {each.age_ms} ms old"})
             for each in heard.message.commands
         ]
         for device, heard in world.resources.items()

@@ -39,7 +39,7 @@ class Evidence(NamedTuple):
     """What it is, such as `the scan of camera-1`; or a clause that says what is missing."""
 
     @classmethod
-    def of_scan(cls, observer: str, at_ns: int) -> Evidence:
+    def of_scan(cls, observer: str, at_ns: float) -> Evidence:
         """Return the evidence of an observer's scan."""
         return cls(at_ns, f"the scan of {observer}")
 

@@ -33,7 +33,7 @@ def version(models, number, output="speed"):
 def settings(models, **command):
     """Return the robot's device.toml as a dictionary."""
     model = {"name": "speed", "directory": str(models), "inputs": {"x": ["sensor/r1/gap/m"]}}
-    command = {"topic": TOPIC, "fallback": 0.2, "age_max_ms": LONG_MS} | command
+    command = {"topic": "robots/{device}/speed", "fallback": 0.2, "age_max_ms": LONG_MS} | command
     return {"device": "r1", "model": model | {"unsigned": True}, "command": [command]}
 
 

@@ -38,7 +38,11 @@ async def test_result_becomes_a_command_within_limits_between_fallbacks_at_start
         for gap, speed in ((0.09, 0.3), (9, 1.5), (0, 0.25)):
             await robot.publish(READING, {"m": gap})
             await motor.gets({"v": speed})
-        assert status(robot) == {"topic": TOPIC, "value": 0.25, "why": "", "fallbacks": 0}
+        assert (
+            status(robot).items()
+            >= {"topic": TOPIC, "value": 0.25, "why": "", "fallbacks": 0}.items()
+        )
+        assert f"command {TOPIC}: 0.25, on the model's input of " in shown(robot)
         await robot.stop()
         await motor.gets({"v": 0.2})
 

@@ -30,6 +30,13 @@ LABEL = TensorInfo((1,), "str", name="label")
         ({"template": "{v: {value}}"}, "template is not JSON"),
         ({"template": f'["{"ä" * 500}", {{value}}]'}, "longer than 900 bytes"),
         ({"requires": ["Camera 1"]}, 'write "device" or "device/sensor"'),
+        ({"safe": "low"}, "needs min"),
+        ({"safe": "high", "min": 0}, "needs max"),
+        ({"safe": "slow"}, "low.*zero"),
+        ({"safe": "low", "min": -1}, 'write safe = "zero"'),
+        ({"safe": "low", "min": 0, "max": 1.5, "fallback": 2}, "less safe than any result"),
+        ({"watched": {"range_m": 3}}, "has no pose"),
+        ({"watched": {"range_m": 3, "view_deg": 3.14}}, "view_deg"),
         ({"age_ms": 5}, "age_max_ms"),
     ],
 )

@@ -108,7 +108,9 @@ async def test_alert_about_a_zone_outlasts_its_observer(hall):
     status = hall.device.report()["rules"]["gas"]
     assert status["on"] == 1
     assert status["problem"].startswith("the zone press is not watched")
-    left_s = hall.publish(scan().payload, topic)
+    for _ in range(3):  # one scan after a failure may have missed the person
+        await asyncio.sleep(0.6)
+        left_s = hall.publish(scan().payload, topic)
     assert await hall.time_of(2, "OFF") == exactly(left_s)
 
 

@@ -7,6 +7,7 @@ from random import Random
 
 import numpy as np
 import pytest
+from msgspec.structs import replace
 
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.contract.payloads.floor import Coverage
@@ -170,6 +171,8 @@ def test_misfit_is_refused_with_what_would_fit(source, name, shape, reason):
     ("source", "reason"),
     [
         ({"nearest": 0}, "nearest is 0; write how many"),
+        ({"nearest": 1, "view_deg": 3.14}, "view_deg is 3.14; write degrees"),
+        ({"nearest": 1, "range_m": "5 m"}, "write metres"),
         ({"nearest": True}, "nearest is True"),
         ({"nearest": 2, "of": ["z"]}, "of has 'z'; choose from x, y, vx"),
         ({"nearest": 2, "of": []}, "of is empty"),
@@ -195,3 +198,50 @@ def test_kind_that_no_observer_detects_is_not_taken_for_absent():
     assert values({"nearest": 1, "kinds": ["person"], "of": "x"}, world) == [4]
     with pytest.raises(InputRefused, match="no observer detects people; they detect dog, person"):
         values({"nearest": 1, "kinds": ["people"]}, world)
+
+
+@pytest.mark.parametrize("turn", [0.7, 2.1, -2.8])
+def test_turning_the_whole_scene_changes_no_input(turn):
+    def inputs(origin):
+        velocity = from_pose((0, 0, origin[2]), 0.5, -1)
+        walker = thing(1, *from_pose(origin, 2.2, 1.4), *velocity)
+        near = {"nearest": 1, "view_deg": 90, "of": ["x", "y", "vx", "vy", "distance", "bearing"]}
+        return values(
+            [near, {"grid": [6, 6], "cell_m": 1}], world_of(pose(*origin), scan(walker)), 0.1
+        )
+
+    assert inputs((0, 0, 0))[:4] == [2.25, 1.3, 0.5, -1]
+    assert inputs((7, -3, turn)) == inputs((0, 0, 0))
+
+
+def test_people_outside_of_the_sector_hide_nobody_in_it():
+    world = world_of(
+        pose(0, 0), scan(thing(1, -1, 0), thing(2, 0.5, -1), thing(3, 3, 2.9), thing(4, 6, 0))
+    )
+    assert values({"nearest": 2, "of": "x", "range_m": 5, "view_deg": 90}, world) == [3, 0]
+
+
+@pytest.mark.parametrize(
+    ("state", "age_ms", "count"),
+    [("new", 0, 1), ("doubted", 0, 1), ("hidden", 900, 1), ("hidden", 1_100, 0)],
+)
+def test_track_that_the_map_leaves_out_reaches_the_inputs(state, age_ms, count):
+    world = world_of(
+        layout(), pose(0, 0), scan(replace(thing(1, 4, 2), state=state, age_ms=age_ms))
+    )
+    assert not world.floor("hall").objects
+    assert values([{"nearest": 1, "of": "present"}, f"{ZONE}.person"], world) == [count, count]
+
+
+@pytest.mark.parametrize(
+    ("scans", "after_s"),
+    [
+        ([scan(thing(1, 2, 0)), scan(thing(1, 3, 0), device="other")], 0),
+        ([scan(replace(thing(1, 3, 0), detected_at=(2, 0)))], 0),
+        ([scan(replace(thing(1, 2.5, 0, vx=1), age_ms=500))], 0),
+        ([scan(thing(1, 2, 0, vx=1))], 0.4),
+    ],
+    ids=["fused with another", "filtered", "missed", "overdue"],
+)
+def test_object_counts_once_and_where_it_was_seen(scans, after_s):
+    assert values({"nearest": 2, "of": "x"}, world_of(pose(0, 0), *scans), after_s) == [2, 0]

@@ -251,6 +251,12 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
         )
     for command in report.commands:
         why = f", [yellow]the fallback: {escaped(command.why)}[/yellow]" if command.why else ""
+        if command.age_ms is not None:
+            why += (
+                f"; its age is {command.age_ms} ms"
+                if why
+                else f", on {escaped(command.oldest)} of {command.age_ms} ms ago"
+            )
         before = f" ({count_of(command.fallbacks, 'fallback')} so far)" if command.fallbacks else ""
         console.print(f"command {escaped(command.topic)}: {command.value:g}{why}{before}")
     if report.hourly is not None:

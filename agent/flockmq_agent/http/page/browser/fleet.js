@@ -114,10 +114,10 @@ export class Fleet {
     return (this.states.get(name) ?? "stopped") !== "stopped";
   }
 
-  /** Return the commands of a device that is up, as `{topic, text, why}`; `why` explains an active fallback. */
+  /** Return the commands of a device that is up, as `{topic, text, why, age}`; `why` explains an active fallback. */
   commandsOf(name) {
     const commands = (this.states.get(name) === "up" && this.commands.get(name)) || [];
-    return commands.map(({ topic, value, why }) => ({ topic, why, text: typeof value === "number" ? rounded(value, Math.max(Math.abs(value), 1)) : value }));
+    return commands.map(({ topic, value, why, age }) => ({ topic, why, age, text: typeof value === "number" ? rounded(value, Math.max(Math.abs(value), 1)) : value }));
   }
 
   /** Return whether the devices agree, as `{level, text}`; null if there are none to compare. */

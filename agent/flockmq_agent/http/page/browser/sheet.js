@@ -52,7 +52,7 @@ export class Sheet {
     const facts = [
       ["State", `${stateOf(device)}${isSelf ? "; this page comes from it" : ""}`],
       ["Does", role(device)],
-      ...this.fleet.commandsOf(device.name).map(({ topic, text, why }) => ["Command", `${topic}: ${text}${why && `, the fallback, because ${why}`}`]),
+      ...this.fleet.commandsOf(device.name).map(({ topic, text, why, age }) => ["Command", `${topic}: ${text}${why && `, the fallback, because ${why}`}${age ? `; oldest evidence at its last report: ${age}` : ""}`]),
       ["Sensors", Object.entries(device.sensors ?? {}).map(([name, state]) => `${name}: ${state === "away" ? "silent" : state}`).join(", ")],
       ["Release", device.release],
       ["Model", models.join("; ")],

@@ -1,0 +1,145 @@
+"""Which scans give a result its age, and which ground must be watched."""
+
+import math
+
+import pytest
+
+from flockmq_agent.contract.messages import Resources
+from tests.agent.actions.commands.drives import CRAWL, FULL, NEAR, Drive, area
+from tests.agent.sensors.floor.simulation import box
+from tests.agent.world.floor_messages import layout, thing
+from tests.agent.world.world_inputs import SITE, clock, delivered, measurement
+
+pytestmark = pytest.mark.virtual_time
+
+WEST, EAST, FAR = area(-20, -20, 2, 20), area(2, -20, 20, 20), area(90, -9, 110, 9)
+PALLETS = area(-20, -20, 20, 20, kinds=("pallet",))
+IRRELEVANT = [
+    {"covers": FAR},
+    {"covers": PALLETS},
+    {"covers": None, "kinds": ("pallet",)},
+    {"covers": None, "pose": (100, 0, 0)},
+    {"covers": None, "is_partial": True},
+]
+AHEAD = {"range_m": 4, "view_deg": 90}
+
+
+@pytest.mark.parametrize("other", IRRELEVANT)
+async def test_neither_reruns_nor_irrelevant_scans_renew_a_result(other):
+    drive = Drive()
+    drive.sees("camera", delay_ms=50)
+    drive.sees("other", **other)
+    assert await drive.speed() == FULL
+    del drive.scans["camera"]
+    assert await drive.speed(0.4) == FULL
+    assert await drive.speed() == CRAWL
+    assert drive.why == "the scan of camera is older than 500 ms"
+    assert await drive.speeds(5) == {CRAWL}
+
+
+@pytest.mark.parametrize("other", [*IRRELEVANT, {"covers": EAST}, {"covers": None}])
+async def test_old_scan_that_adds_nothing_does_not_age_a_result(other):
+    drive = Drive()
+    drive.sees("camera")
+    drive.sees("other", delay_ms=20_000, **other)
+    assert await drive.speed() == FULL
+
+
+@pytest.mark.parametrize("guard", [{}, {"watched": AHEAD}, {"requires": ["west", "east"]}])
+async def test_lease_and_status_have_the_age_of_the_oldest_needed_scan(guard):
+    drive = Drive(**guard)
+    drive.sees("west", covers=WEST, delay_ms=100)
+    drive.sees("east", covers=EAST, delay_ms=300)
+    await drive.speed()
+    assert drive.sent[-1] == (FULL, 200, CRAWL)
+    assert (drive.command.status.age_ms, drive.command.status.oldest) == (300, "the scan of east")
+
+
+async def test_object_is_as_old_as_the_scans_of_those_who_see_it():
+    drive = Drive(watched=AHEAD)
+    drive.sees("lidar")
+    drive.sees("camera", thing(1, 3.5, 0), delay_ms=600)
+    assert await drive.speed() == CRAWL
+    drive.sees("lidar", thing(1, 3.5, 0))
+    assert await drive.speed() == FULL
+
+
+async def test_zone_among_the_inputs_has_an_age_of_its_own():
+    drive = Drive([NEAR, "floor/hall/zones.press.person"], watched={"range_m": 1})
+    drive.hear(layout())
+    drive.sees("west", covers=WEST)
+    drive.sees("east", covers=EAST, delay_ms=600)
+    assert await drive.speed() == CRAWL
+    assert drive.why == "the scan of east is older than 500 ms"
+
+
+async def test_each_required_observer_counts_by_its_own_scan_wherever_it_is():
+    drive = Drive(requires=["a/door", "b"])
+    drive.sees("a/yard", covers=FAR)
+    drive.sees("b", covers=FAR)
+    assert await drive.speed() == CRAWL
+    drive.sees("a/door", covers=FAR, delay_ms=300)
+    await drive.speed()
+    assert drive.sent[-1] == (FULL, 200, CRAWL)
+
+
+@pytest.mark.parametrize("guard", [{}, {"watched": AHEAD}, {"requires": ["near"]}])
+async def test_observer_with_another_word_for_the_kind_is_no_evidence_and_is_named(guard):
+    drive = Drive(**guard)
+    drive.sees("near", covers=area(-9, -9, 9, 9, kinds=("pedestrian",)))
+    drive.sees("far", covers=FAR)
+    assert await drive.speed() == CRAWL
+    assert "only pedestrian" in drive.why
+
+
+@pytest.mark.parametrize(("cameras", "speed"), [(("door",), CRAWL), (("yard",), FULL)])
+async def test_reading_of_a_camera_is_no_scan(cameras, speed):
+    drive = Drive(requires=["gate/door"])
+    drive.sees("lidar")
+    drive.hear(measurement("gate", "door", person=1))
+    assert await drive.speed() == CRAWL
+    resources = Resources(0, 0, 0, None, 0, cameras=cameras)
+    drive.hear(delivered("gate", clock(), f"flock/v1/{SITE}/resources/gate", resources))
+    assert await drive.speed() == speed
+
+
+@pytest.mark.parametrize(
+    ("pose", "speed"),
+    [
+        ((-2.2, 0, 0), FULL), ((-1.6, 0, 0), CRAWL), ((1.7, 3, math.pi), FULL), ((50, 0, 0), CRAWL),
+        ((1.5, 0, 2.4), FULL), ((1.5, 0, 2.0), CRAWL), ((-9, 18, -1.5), FULL), ((-9, 18, 1.5), CRAWL),
+    ],
+)  # fmt: skip
+async def test_watched_sector_moves_and_turns_with_the_robot(pose, speed):
+    drive = Drive(watched=AHEAD)
+    drive.pose = pose
+    drive.sees("west", covers=WEST)
+    drive.sees("unstated", covers=None)
+    assert await drive.speed() == speed
+
+
+@pytest.mark.parametrize(
+    ("blind", "floor", "why"),
+    [
+        (box(2, 1, 2.45, 1.45), {}, "the ground at (2.3, 1.3) is not watched for person"),
+        (box(2, -9, 2.15, 9), {}, ""),
+        (box(2, 0, 3, 1), {"solid": [box(2, 0, 3, 1)]}, ""),
+        (box(2, -9, 9, 9), {"walls": box(-9, -9, 2, 9)}, ""),
+        (box(-0.5, -0.5, 0.5, 0.5), {"body": {"kind": "robot", "radius_m": 0.6}}, ""),
+        (box(8, 8, 9, 9), {"walls": box(20, 0, 30, 9)}, "the pose (0.0, 0.0) is in solid, or outside of walls"),
+    ],
+)  # fmt: skip
+async def test_only_ground_on_which_somebody_can_stand_needs_watching(blind, floor, why):
+    drive = Drive(floor=floor, watched=AHEAD)
+    drive.sees("camera", covers=area(-9, -9, 9, 9, blind=(blind,)))
+    assert (await drive.speed(), drive.why) == (CRAWL if why else FULL, why)
+
+
+@pytest.mark.parametrize(
+    ("kinds", "watched", "speed"),
+    [(["person", "robot"], [], CRAWL), (["person", "robot"], ["Person"], FULL), ([], [], CRAWL)],
+)
+async def test_ground_must_be_watched_for_each_kind(kinds, watched, speed):
+    drive = Drive(NEAR | {"kinds": kinds}, watched=AHEAD | {"kinds": watched})
+    drive.sees("camera", covers=area(-9, -9, 9, 9, kinds=("person",)))
+    assert await drive.speed() == speed

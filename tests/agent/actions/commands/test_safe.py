@@ -1,0 +1,183 @@
+"""Losing knowledge never releases a robot whose command names its safe direction."""
+
+import time
+
+import pytest
+
+from flockmq_agent.actions.commands.fallback import Fallback
+from flockmq_agent.core.config.tables.commands import ModelCommandConfig
+from tests.agent.actions.commands.drives import CRAWL, FULL, NEAR, Drive, area
+from tests.agent.world.floor_messages import thing
+
+pytestmark = pytest.mark.virtual_time
+
+PERSON = thing(1, 0.9, 0)
+
+
+async def stopped(**command):
+    """Return a robot that has stopped for a person whom the camera sees, and another observer should but does not."""
+    drive = Drive(safe="low", **command)
+    drive.sees("other")
+    drive.sees("camera", PERSON)
+    assert (await drive.speed(1), drive.why) == (0, "")
+    return drive
+
+
+@pytest.mark.parametrize(
+    "blind",
+    [None, {"covers": None, "is_partial": True}, {"covers": None}, {"covers": area(5, 5, 9, 9)}],
+)
+@pytest.mark.parametrize("guard", [{}, {"watched": {"range_m": 3}}, {"requires": ["camera"]}])
+async def test_robot_stays_until_the_only_camera_that_saw_the_person_sees_nobody(guard, blind):
+    drive = await stopped(**guard)
+    del drive.scans["camera"]
+    if blind:
+        drive.sees("camera", **blind)
+    assert await drive.speeds(6) == {0}
+    assert {fallback for _, _, fallback in drive.sent} == {0}
+    drive.sees("camera")
+    assert await drive.speeds(0.9) == {0}
+    assert await drive.speed(0.3) == FULL
+
+
+@pytest.mark.parametrize(
+    ("name", "fields", "speed"),
+    [
+        ("new", {}, FULL),
+        ("new", {"covers": None}, 0),
+        ("new", {"covers": area(-9, -9, 9, 9, kinds=("pallet",))}, 0),
+        ("new", {"covers": area(-9, -9, 9, 9, is_nominal=True)}, 0),
+        ("new", {"delay_ms": 9_000}, 0),
+    ],
+)
+async def test_only_a_new_view_of_the_place_releases_a_lost_person(name, fields, speed):
+    drive = await stopped()
+    del drive.scans["camera"]
+    await drive.speed(2)
+    drive.sees(name, **fields)
+    assert await drive.speed(2) == speed
+
+
+@pytest.mark.parametrize("after_s", [0, 3])
+@pytest.mark.parametrize(
+    ("seen", "speed"),
+    [(thing(2, 1.2, 0), FULL), (thing(2, 1.7, 0), 0), (thing(2, 0.9, 0, kind="pallet"), 0)],
+)
+async def test_observer_that_detects_the_person_takes_over(after_s, seen, speed):
+    drive = await stopped()
+    del drive.scans["camera"]
+    await drive.speed(after_s)
+    drive.sees("other", seen)
+    await drive.speed(0.5)
+    drive.sees("other")
+    assert await drive.speed(2) == speed
+
+
+async def test_companion_who_leaves_does_not_take_the_lost_person_along():
+    drive, companion = await stopped(), thing(2, 0.9, 0.4)
+    drive.sees("camera", PERSON, companion)
+    drive.sees("other", companion)
+    await drive.speed()
+    del drive.scans["camera"]
+    await drive.speed(2)
+    drive.sees("other")
+    assert await drive.speeds(3) == {0}
+
+
+async def test_crawling_robot_stops_for_a_lost_person_although_no_observer_is_left():
+    drive = Drive(safe="low")
+    drive.sees("camera", thing(1, 3, 0), thing(2, 30, 0))
+    await drive.speed()
+    drive.scans.clear()
+    assert await drive.speed(3) == CRAWL
+    drive.pose = 2, 0, 0
+    assert await drive.speed() == 0
+    assert [each.object.x_m for each in drive.world.floor("hall").cautious] == [3]
+
+
+async def test_fallback_follows_what_is_still_seen():
+    drive = await stopped(requires=["other"])
+    del drive.scans["other"]
+    assert await drive.speeds(3) == {0}
+    drive.sees("camera", thing(1, 1.1, 0))
+    assert await drive.speed() == 0.1
+    drive.sees("camera")
+    assert await drive.speed() == CRAWL
+
+
+@pytest.mark.parametrize("lost", ["pose", "has_model"])
+async def test_last_value_holds_without_a_pose_or_a_model_until_the_release(lost):
+    drive = await stopped()
+    setattr(drive, lost, None)
+    await drive.speed(0.6)
+    drive.sees("camera")
+    assert await drive.speeds(3) == {0}
+    drive.command.release()
+    assert await drive.speeds(1) == {CRAWL}
+
+
+async def test_release_does_not_start_a_robot_beside_a_detected_person():
+    drive = await stopped(requires=["other"])
+    del drive.scans["other"]
+    await drive.speed(1)
+    drive.command.release()
+    assert await drive.speeds(1) == {0}
+
+
+async def test_safest_value_holds_from_the_start_to_the_first_evidence_and_after_the_stop():
+    drive = Drive(safe="low", requires=["camera"])
+    drive.sees("other")
+    assert await drive.speeds(2) == {0}
+    drive.sees("camera")
+    await drive.speed()
+    assert drive.sent[-1] == (FULL, 500, CRAWL)
+    drive.command.stop()
+    assert (drive.sent[-1][::2], drive.command.will_payload) == ((0, 0), b"0.0")
+
+
+@pytest.mark.parametrize(
+    ("safe", "safest", "values"),
+    [
+        ("low", -2, [-1, 0.1, 0.2]),
+        ("high", 2, [0.2, 0.2, 1]),
+        ("zero", 0, [0, 0.1, 0.2]),
+        (None, 0.2, [0.2, 0.2, 0.2]),
+    ],
+)
+async def test_directions(safe, safest, values):
+    fallback = Fallback(ModelCommandConfig(topic="t", fallback=0.2, min=-2, max=2, safe=safe))
+    assert fallback.safest == safest
+    for result, value in zip((-1, 0.1, 1), values, strict=True):
+        fallback.on_result(result, is_proven=True, is_informed=True)
+        assert fallback.value == value
+
+
+@pytest.mark.parametrize(("safe", "fallbacks"), [("low", 3), (None, 8)])
+async def test_chatter_is_described_and_a_safe_command_waits_for_steady_evidence(safe, fallbacks):
+    drive = Drive(safe=safe)
+    for _ in range(8):
+        drive.sees("camera", delay_ms=350)
+        await drive.speed()
+        drive.scans.clear()
+        await drive.speed(0.3)
+    assert drive.command.status.fallbacks == fallbacks
+    lapses, share, why, overdue_ms = drive.command.lapses.chatter(time.monotonic_ns())
+    assert (lapses, round(share, 1), round(overdue_ms, -1)) == (8, 0.6, 250)
+    assert why == "the scan of camera is older than 500 ms"
+    drive.sees("camera")
+    assert await drive.speed(1.7) == FULL
+    await drive.speed(14)
+    assert drive.command.lapses.chatter(time.monotonic_ns()) is None
+
+
+@pytest.mark.parametrize(
+    ("seen", "speed"),
+    [(thing(1, 0.3, 0, kind="robot"), FULL), (thing(1, 0.6, 0, kind="robot"), 0), (thing(1, 0.1, 0), 0)],
+)  # fmt: skip
+async def test_robot_is_not_its_own_obstacle_even_after_the_camera_has_died(seen, speed):
+    drive = Drive(NEAR | {"kinds": []}, {"body": {"kind": "Robot"}}, safe="low")
+    drive.sees("other")
+    drive.sees("camera", seen)
+    await drive.speed(0.5)
+    del drive.scans["camera"]
+    assert await drive.speeds(3) == {speed}

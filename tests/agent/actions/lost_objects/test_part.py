@@ -1,0 +1,54 @@
+"""A rule of a whole device, whose camera dies or uses another word."""
+
+import asyncio
+
+import pytest
+
+from flockmq.testing import LocalFleet
+from flockmq_agent.contract.local_topics import RELEASE_TOPIC
+
+pytestmark = pytest.mark.virtual_time
+
+RULE = {"name": "pause", "when": "floor/map/nearest.person.distance_m", "below": 3, "pause_s": 0}
+VEHICLE = {"device": "vehicle", "floor": {"pose": [0, 0, 0]}, "rule": [RULE]}
+
+
+async def is_paused_after(seconds, vehicle, kind=None):
+    """Let the scanner see nothing, and the camera an object of a kind unless that is None."""
+    for _ in range(seconds * 5):
+        await vehicle.publish("local/flockmq/scan/scanner", [])
+        if kind:
+            await vehicle.publish("local/flockmq/scan/camera", [{"kind": kind, "x": 2, "y": 0}])
+        await asyncio.sleep(0.2)
+    return vehicle.report()["rules"]["pause"]["on"] == 1
+
+
+def problems(vehicle, kind):
+    return [each["what"] for each in vehicle.report()["problems"] if each["kind"] == kind]
+
+
+async def test_alert_outlasts_its_camera_and_a_crash_until_the_release():
+    async with LocalFleet() as fleet:
+        vehicle = await fleet.add_device(VEHICLE)
+        assert await is_paused_after(12, vehicle, "person")
+        assert await is_paused_after(15, vehicle)
+        assert problems(vehicle, "lost_object") == ["a person is assumed at (2.0, 0.0)"]
+        await fleet.kill("vehicle")
+        await fleet.restart("vehicle")
+        vehicle = fleet.device("vehicle")
+        assert await is_paused_after(15, vehicle)
+        await vehicle.publish(RELEASE_TOPIC, "now")
+        assert not await is_paused_after(2, vehicle)
+        assert not problems(vehicle, "lost_object")
+
+
+async def test_observer_is_named_until_it_has_reported_a_used_kind():
+    async with LocalFleet() as fleet:
+        vehicle = await fleet.add_device(VEHICLE)
+        await is_paused_after(2, vehicle, "pedestrian")
+        assert problems(vehicle, "unused_kinds") == [
+            "no input or rule uses what vehicle/camera reports"
+        ]
+        await is_paused_after(2, vehicle, "person")
+        await is_paused_after(5, vehicle, "pallet")
+        assert not problems(vehicle, "unused_kinds")
