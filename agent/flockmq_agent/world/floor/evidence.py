@@ -24,8 +24,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Evidence", "Survey", "may_see", "survey"]
 
-UNSTATED_RANGE_M: Final = 30.0
-"""How far an observer with a pose but without a coverage is taken to see: the range of a robot's LiDAR."""
 MASKS_MAX: Final = 256
 """Cached masks of coverages: those of a hundred observers in two windows. Distant ones take no room."""
 
@@ -87,15 +85,10 @@ def survey(ground: Ground, observers: Iterable[Observing], open_cells: int | Non
 
 def may_see(observer: Observing, ground: Ground) -> bool:
     """Return whether an observer covers a part of some ground, or might since it states no coverage."""
-    report, reach_m = observer.report, UNSTATED_RANGE_M
-    if observer.is_blind:
-        return False
-    if report.covers is not None:
-        return bool(_covered(report.covers, ground.window) & ground.cells)
-    if report.pose is None:
-        return True
-    x, y, _ = report.pose
-    return ground.window.touches((x - reach_m, y - reach_m, x + reach_m, y + reach_m))
+    covers = observer.report.covers
+    return not observer.is_blind and (
+        covers is None or bool(_covered(covers, ground.window) & ground.cells)
+    )
 
 
 @lru_cache(maxsize=MASKS_MAX)

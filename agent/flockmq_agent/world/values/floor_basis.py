@@ -109,7 +109,7 @@ def _oldest_for(kind: str, where: Sector | str, moment: FloorMoment) -> Evidence
     for ground in filter(None, map(moment.ground, tried)):
         if oldest := survey(ground, able).oldest:
             return oldest
-        unstated = [each for each in able if not each.report.covers and may_see(each, ground)]
+        unstated = [each for each in able if not (each.report.covers or each.is_blind)]
         if unstated:
             return max(Evidence.of_scan(each.name, each.scanned_ns) for each in unstated)
     return None

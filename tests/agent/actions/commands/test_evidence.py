@@ -18,7 +18,6 @@ IRRELEVANT = [
     {"covers": FAR},
     {"covers": PALLETS},
     {"covers": None, "kinds": ("pallet",)},
-    {"covers": None, "pose": (100, 0, 0)},
     {"covers": None, "is_partial": True},
 ]
 AHEAD = {"range_m": 4, "view_deg": 90}
