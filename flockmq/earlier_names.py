@@ -126,10 +126,11 @@ def replace_shim(name: str) -> None:
     The program's own module may come later in `sys.path` than the shim; the folder of device.toml does.
     """
     shim = sys.modules[name]
+    _SHIMS.add(shim.__file__)
     own_folders: list[str] = []
     for entry in sys.path:
         spec = PathFinder.find_spec(name, [entry])
-        if spec is None or spec.origin == shim.__file__:
+        if spec is None or spec.origin in _SHIMS:
             continue
         if spec.loader is None:  # a folder without __init__.py: its modules and the aliases coexist
             own_folders += spec.submodule_search_locations or ()
@@ -200,3 +201,5 @@ class _AliasFinder:
 
 
 _FINDER: Final = _AliasFinder()
+_SHIMS: Final[set[str | None]] = set()
+"""The files of the shims that have run. Two installations in `sys.path` would otherwise defer to each other forever."""

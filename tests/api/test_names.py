@@ -98,6 +98,11 @@ def test_program_may_have_an_agent_and_a_broker_of_its_own(tmp_path):
     assert run(OWN_AGENT, folder=tmp_path).stderr == ""
 
 
+def test_earlier_names_import_with_two_installations(tmp_path):
+    (tmp_path / "broker.py").write_text((ROOT / "deploy/earlier_names/broker.py").read_text())
+    assert run("import broker.errors", folder=tmp_path).stderr == ""
+
+
 def test_own_copy_of_an_example_comes_before_the_shipped_one(tmp_path):
     """Release 0.1.0 had the examples in a folder `examples`, to be copied and changed."""
     (tmp_path / "examples").mkdir()
