@@ -19,24 +19,22 @@ import sys
 import tempfile
 import zlib
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 import numpy as np
 from ai_edge_litert import schema_py_generated as schema
 
 from flockmq_agent.apps.hall.fleet import FILES, MODEL
 from flockmq_agent.apps.hall.layout import LANE_ENDS_M, LANES, SHELVES, WALLS, Box
+from flockmq_agent.apps.hall.policy import CREEP_MPS, TOP_MPS, VERSIONS, Policy
 from tools.tflite_builder import Builder
 
 if TYPE_CHECKING:
     import numpy.typing as npt
 
-__all__ = ["VERSIONS", "floor_plan", "speed_model"]
+__all__ = ["floor_plan", "speed_model"]
 
 PEOPLE: Final = 4
-TOP_MPS: Final = 1.5
-CREEP_MPS: Final = 0.1
-"""The speed without any clearance."""
 INPUT: Final = (0.1, 0)
 """Scale and zero point of the input: steps of 10 cm, up to 12.7 m."""
 SPEED: Final = (TOP_MPS / 255, -128)
@@ -44,36 +42,9 @@ SPEED: Final = (TOP_MPS / 255, -128)
 PIXELS_PER_M: Final = 20
 
 
-class Policy(NamedTuple):
-    """The parameters of a version."""
-
-    look_ahead_s: float
-    lane_m: float
-    """How far to the side a person counts as in the robot's way."""
-    side_slope: float
-    """The speed that each further metre to the side allows."""
-    forwards: int = 1
-
-
-VERSIONS: Final = {
-    "1": Policy(0.0, 1.0, 0.25),
-    "2": Policy(1.0, 1.6, 0.9),
-    "3": Policy(1.0, 1.6, 0.9, forwards=-1),
-}
-
-
 def speed_model(policy: Policy) -> bytes:
     """Return the `.tflite` file of a version, with the input `near` and the output `speed`."""
-    sign, side, lead = policy.forwards, policy.side_slope, policy.side_slope * policy.look_ahead_s
-    clearances = np.array(
-        [  # The weights of x, y, vx, vy and present, and the bias.
-            [0.3 * sign, 0, 0, 0, 0, -0.3 * 1.4],  # more than 1.4 m ahead
-            [-2.0 * sign, 0, 0, 0, 0, 2.0 * 0.3],  # beside or behind the robot
-            [0, side, 0, lead, 0, -side * policy.lane_m],  # to the left
-            [0, -side, 0, -lead, 0, -side * policy.lane_m],  # to the right
-            [0, 0, 0, 0, -TOP_MPS, TOP_MPS],  # an empty row
-        ]
-    )
+    clearances = np.array(policy.clearances)
     total = np.array([[1.0] * len(clearances) + [CREEP_MPS]])
     builder = Builder()
     near = builder.tensor("near", (1, PEOPLE, 5), np.int8, quantised=INPUT)

@@ -91,14 +91,15 @@ def test_looking_inside_the_demo(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(400)
+@pytest.mark.timeout(600)
 def test_every_step_of_the_hall_happens_and_can_be_watched(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     base = free_ports(6, beside=TLS_PORT_OFFSET)
     ports = {FIRST_PORT: base}
     with started([*words(HALL_CHECK, {}), "--seconds", "8", "--port", str(base)]) as process:
         assert any("Three robots drive" in line for line in process.stdout)
-        assert json.loads(first_line(words(HALL[0], ports)))[0]["kind"] == "person"
+        objects = json.loads(first_line(words(HALL[0], ports)))
+        assert {each["kind"] for each in objects} == {"person", "robot"}
         assert re.fullmatch(r"robots/robot-\d/speed [\d.]+\n", first_line(words(HALL[1], ports)))
         (watching,) = blocks("README.md", "Watch it with mosquitto_sub")
         for line in watching.lines:
@@ -110,6 +111,7 @@ def test_every_step_of_the_hall_happens_and_can_be_watched(tmp_path, monkeypatch
     result = json.loads(lines[-1])
     documented = re.findall(r"^\| `([a-z-]+)` \|", PAGE, re.MULTILINE)
     assert [step["name"] for step in result["steps"] if step["happened"]] == documented
+    assert result["limited"]["watched-ground"] > 0 < result["judged"]
     assert result["with_sharing"]["driven_m"] > 0 < result["without_sharing"]["driven_m"]
     assert not list(tmp_path.glob("flockmq-demo-*"))
 

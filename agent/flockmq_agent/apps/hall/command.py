@@ -1,8 +1,8 @@
 """Implements `flockmq demo hall`.
 
 A live demo plays the story, and then runs until Ctrl-C. A headless one ends after the story, and repeats the opening
-with robots that are on their own, to compare the close calls. Its exit status is 0 only if every step has happened.
-Signals end it as they end the city (`apps/demo/command.py`).
+with robots that are on their own, to compare the close calls. Its exit status is 0 only if every step has happened,
+and no command has violated an invariant. Signals end it as they end the city (`apps/demo/command.py`).
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from flockmq_agent.apps.hall.fleet import FILES, HallFleet
 from flockmq_agent.apps.hall.hardware import Hardware
 from flockmq_agent.apps.hall.layout import DEVICES, ROBOTS
 from flockmq_agent.apps.hall.narrator import Narrator
+from flockmq_agent.apps.hall.referee import INVARIANTS, Referee, Violation
 from flockmq_agent.apps.hall.simulation import CLOSE_M, CLOSE_MPS, Hall
 from flockmq_agent.apps.hall.story import Step, Story, get_ready, run_until
 from flockmq_agent.core.config.paths import temporary_folder
@@ -69,6 +70,13 @@ class _Demo:
     steps: list[Step] = field(default_factory=list)
     measured: dict[str, dict[str, float]] = field(default_factory=dict)
     """The close calls and the metres driven in the opening, with and without sharing."""
+    referees: list[Referee] = field(default_factory=list)
+    """One for each fleet that has run."""
+
+    @property
+    def violations(self) -> list[Violation]:
+        """The violations with and without sharing."""
+        return [each for referee in self.referees for each in referee.violations]
 
     @property
     def opening_s(self) -> float:
@@ -88,7 +96,9 @@ class _Demo:
                 raise
             if self.options.headless or stopped_by.signal != signal.SIGINT:
                 return 128 + stopped_by.signal
-        passed = bool(self.steps) and all(step.happened for step in self.steps)
+        passed = (
+            bool(self.steps) and all(step.happened for step in self.steps) and not self.violations
+        )
         if self.options.json_output:
             write_line(orjson.dumps(self._result(passed=passed)).decode())
         elif self.options.headless:
@@ -104,7 +114,10 @@ class _Demo:
         with temporary_folder("flockmq-demo-") as directory:
             fleet = HallFleet(directory, self.port, shares=shares, revive=not self.options.headless)
             hall = Hall(self.options.seed)
-            hardware = Hardware(hall, fleet.ports)
+            self.referees.append(
+                Referee(hall, lambda each: write_line(f"{each.at_s:5.1f} s  {each}"))
+            )
+            hardware = Hardware(hall, fleet.ports, self.referees[-1])
             try:
                 await run_until_one_ends(work(fleet, hall, hardware), fleet.run(), hardware.run())
             finally:
@@ -112,7 +125,7 @@ class _Demo:
 
     async def _play(self, fleet: HallFleet, hall: Hall, hardware: Hardware) -> None:
         narrator = Narrator(self.port)
-        story = Story(fleet, hall, narrator, self.steps)
+        story = Story(fleet, hall, narrator, self.referees[-1], self.steps)
 
         async def tell() -> None:
             write_line(f"Starting two cameras and three robots, with the settings in {FILES}")
@@ -148,6 +161,11 @@ class _Demo:
             "seed": self.options.seed,
             "seconds": self.opening_s,
             "steps": [step._asdict() for step in self.steps],
+            "violations": [each._asdict() for each in self.violations],
+            "judged": sum(each.judged for each in self.referees),
+            "limited": {
+                name: sum(each.limited[name] for each in self.referees) for name in INVARIANTS
+            },
             **self.measured,
         }
 
@@ -159,6 +177,10 @@ class _Demo:
             f"Close calls {name.replace('_', ' ')}: {figures['close_calls']} in {figures['driven_m']:.0f} m."
             for name, figures in self.measured.items()
         ]
+        judged = sum(each.judged for each in self.referees)
+        lines.append(
+            f"Violations of the invariants: {len(self.violations)} in {judged} judged commands."
+        )
         failed = ", ".join(step.name for step in self.steps if not step.happened)
         return "\n".join(
             [

@@ -28,14 +28,10 @@ FILES: Final = Path(__file__).parent / "devices"
 MODEL: Final = "speed"
 
 
-def device_toml(device: str, port: int, *, shares: bool) -> str:
-    """Return a device's shipped settings, with all ports moved so that the first device has `port`.
-
-    A robot that shares nothing has no camera to wait for, so its command requires none.
-    """
+def device_toml(device: str, port: int) -> str:
+    """Return a device's shipped settings, with all ports moved so that the first device has `port`."""
     text = (FILES / f"{device}.toml").read_text()
-    text = re.sub(r"(?m)(?<=^port = )\d+", lambda old: str(int(old[0]) - PORT + port), text)
-    return text if shares else re.sub(r"(?m)^requires = .*\n", "", text)
+    return re.sub(r"(?m)(?<=^port = )\d+", lambda old: str(int(old[0]) - PORT + port), text)
 
 
 class HallFleet:
@@ -67,7 +63,7 @@ class HallFleet:
         directory.chmod(0o700)  # `copytree` has given it the mode of the shipped folder
         make_fleet(directory, SITE, names)
         for name in names:
-            (directory / f"{name}.toml").write_text(device_toml(name, port, shares=shares))
+            (directory / f"{name}.toml").write_text(device_toml(name, port))
 
     async def run(self) -> None:
         """Start the devices, and follow their records until cancelled. The caller stops `processes` afterwards.

@@ -1,7 +1,8 @@
 """The sensors and drives of the simulated hall. Each is an MQTT client of its own device, as real ones would be.
 
 A sensor publishes its scans, and a robot's odometry its pose. A drive obeys the number on its speed topic, and stops
-when its connection ends. The clients connect again until their device is back.
+when its connection ends. The clients connect again until their device is back. They tell the referee what they have
+sent and received.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import contextlib
 import logging
 import math
 import socket
+import time
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -20,11 +22,13 @@ import orjson
 from flockmq_agent.apps.demo.ports import HOST
 from flockmq_agent.apps.demo.process import run_until_one_ends
 from flockmq_agent.apps.hall.layout import SITE
+from flockmq_agent.apps.hall.timeline import Scan
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Mapping
 
+    from flockmq_agent.apps.hall.referee import Referee
     from flockmq_agent.apps.hall.simulation import Hall
 
 __all__ = ["Hardware", "keep_connected", "speed_topic"]
@@ -36,6 +40,9 @@ CONNECT_S: Final = 10.0
 """Timeout for connecting. A device answers at once, unless it is killed meanwhile."""
 RECONNECT_S: Final = 0.3
 """The pause between attempts to connect. A device takes a few seconds to start."""
+ECHO_TOPIC: Final = "local/demo/echo"
+"""A sensor measures its device's lag on this topic (`timeline.py`)."""
+_REPORTS: Final = f"flock/v1/{SITE}/tracks/"
 _SILENT: Final = logging.Logger("mqtt", logging.CRITICAL)  # noqa: LOG001 - outside the tree of loggers
 """The clients' logger. They would report each killed device as an error."""
 
@@ -70,9 +77,11 @@ class Hardware:
     Args:
         hall: The simulation.
         ports: The plain port of each device.
+        referee: Judges the commands.
     """
 
-    def __init__(self, hall: Hall, ports: Mapping[str, int]) -> None:
+    def __init__(self, hall: Hall, ports: Mapping[str, int], referee: Referee) -> None:
+        self._referee, self._timeline = referee, referee.timeline
         self._hall = hall
         self._ports = ports
         self._started_s: float | None = None
@@ -105,25 +114,46 @@ class Hardware:
         while True:
             self._catch_up()
             scan = orjson.dumps(self._hall.scan(device))
+            now_s, view = time.monotonic(), self._hall.view(device)
+            self._timeline.scans[device].append(Scan(now_s, view, self._hall.detected[device]))
             if robot:
                 x, y, heading = (round(each, 3) for each in robot.pose)
                 pose = {"x_m": x, "y_m": y, "heading_rad": heading}
                 await client.publish(pose_topic, orjson.dumps(pose))
             await client.publish(scan_topic, scan)
+            await client.publish(ECHO_TOPIC, repr(now_s))
             await asyncio.sleep(SCAN_S)
 
     async def _obey(self, device: str, client: aiomqtt.Client) -> None:
         """Pass commands to the drive until the connection ends. A camera has no drive, and gets none."""
         robot = self._hall.robots.get(device)
+        topics = (
+            [speed_topic(device), f"{_REPORTS}+/lidar", f"{_REPORTS}+/detector"] if robot else []
+        )
+        self._timeline.on_echo(device, time.monotonic(), time.monotonic())
         try:
-            if robot:
-                await client.subscribe(speed_topic(device))
+            await client.subscribe([(topic, 0) for topic in (ECHO_TOPIC, *topics)])
             async for message in client.messages:
-                self._catch_up()
-                # Anybody may publish on the topic while trying the demo. Like a real drive, this one ignores nonsense.
+                # Like a real drive, this one ignores nonsense.
                 with contextlib.suppress(ValueError):
-                    if robot and 0 <= (speed_mps := float(message.payload)) < math.inf:
-                        robot.command_mps = speed_mps
+                    self._on_message(device, message.topic.value, message.payload)
         finally:
+            self._timeline.on_end(device, time.monotonic())
             if robot:
                 robot.command_mps = 0.0
+
+    def _on_message(self, device: str, topic: str, payload: bytes) -> None:
+        robot, now_s = self._hall.robots.get(device), time.monotonic()
+        self._catch_up()
+        if topic.startswith(_REPORTS):
+            self._timeline.on_report(device, topic.split("/")[-2], now_s)
+        elif topic == ECHO_TOPIC:
+            if (
+                robot
+            ):  # first, since a device that has stalled may send the echo just before its fallback
+                self._referee.judge(device, now_s)
+            self._timeline.on_echo(device, float(payload), now_s)
+        elif robot and 0 <= (speed_mps := float(payload)) < math.inf:
+            before_mps, robot.command_mps = robot.command_mps, speed_mps
+            if speed_mps > before_mps:  # it may be gone before the next echo
+                self._referee.judge(device, now_s)

@@ -43,12 +43,17 @@ class Box(NamedTuple):
         west, south, east, north = self
         return (west, south), (east, south), (east, north), (west, north)
 
+    def has(self, point: Point, margin_m: float) -> bool:
+        """Return whether a point is inside, after each side was moved outwards by a margin."""
+        x, y = point
+        return max(self.west - x, x - self.east, self.south - y, y - self.north) < margin_m
+
 
 SITE: Final = "hall"
 WALLS: Final = Box(0, 0, 30, 19)
 SHELVES: Final = tuple(
     Box(west, south, east, north)
-    for west, east in ((3, 9.2), (10.8, 19.2), (20.8, 27))
+    for west, east in ((0, 9.2), (10.8, 19.2), (20.8, 30))
     for south, north in ((2, 4), (6, 8.5), (10.5, 13), (15, 17))
 )
 WALKWAY: Final = Box(10, 1.2, 20, 17.8)

@@ -140,6 +140,8 @@ class Hall:
         self.time_s = 0.0
         self.people = [person.position(0) for person in self._people]
         """Where each person is."""
+        self.detected: dict[str, dict[int, Point]] = {name: {} for name in DEVICES}
+        """By device and person: the true positions of those whom the device's last scan has."""
         self.close_calls = 0
         self._close: set[tuple[str, int]] = set()
         """The robots and people whose close call has been counted, until they have parted."""
@@ -175,8 +177,10 @@ class Hall:
         view, noise = self.view(device), self._noise[device]
         kind = CAMERA if device in CAMERAS else LIDAR
         objects = []
-        for position in self.people:
+        self.detected[device] = {}
+        for number, position in enumerate(self.people):
             if view.sees(position) and noise.random() >= kind.miss_share:
+                self.detected[device][number] = position
                 x, y = (round(noise.gauss(each, kind.error_m), 2) for each in position)
                 objects.append({"kind": "person", "x": x, "y": y, "error_m": kind.error_m})
         return {"objects": objects, "covers": self._fixed_outlines.get(device) or view.outline()}

@@ -7,14 +7,16 @@ reported. A step that does not happen in time is said to have failed, and the st
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.apps.demo.fleet.device_process import DeviceCommandError
 from flockmq_agent.apps.demo.scenario import FaultInjection
 from flockmq_agent.apps.hall.fleet import MODEL
 from flockmq_agent.apps.hall.hardware import speed_topic
-from flockmq_agent.apps.hall.layout import ROBOTS, SITE
+from flockmq_agent.apps.hall.layout import CAMERAS, ROBOTS, SITE
 from flockmq_agent.apps.hall.narrator import MODEL_STATUSES
+from flockmq_agent.apps.hall.policy import FALLBACK_MPS, TOP_MPS
 from flockmq_broker.api.errors import FlockmqError
 
 if TYPE_CHECKING:
@@ -22,27 +24,25 @@ if TYPE_CHECKING:
 
     from flockmq_agent.apps.hall.fleet import HallFleet
     from flockmq_agent.apps.hall.narrator import Narrator
+    from flockmq_agent.apps.hall.referee import Referee
     from flockmq_agent.apps.hall.simulation import Hall
 
-__all__ = ["FIRST_SIGHT_S", "Step", "Story", "get_ready", "run_until"]
+__all__ = ["Step", "Story", "get_ready", "run_until"]
 
-FALLBACK_MPS: Final = 0.25
-"""`fallback` in the robots' settings. It lies between two steps of the model's output, so no model gives it."""
 FAST_MPS: Final = 1.3
 SLOW_MPS: Final = 1.1
 """A robot has been slowed down if it has fallen below FAST_MPS, and its command is below this."""
-FIRST_SIGHT_S: Final = 10.0
-"""The time in which a robot must slow down for a hidden person."""
 START_S: Final = 120.0
 """Timeout for starting. Five devices need ten seconds on two cores, and more under load."""
-EFFECT_S: Final = 60.0
-"""Timeout for the effect of a step. The slowest, a restart, takes a few seconds, and more under load."""
+EFFECT_S: Final = 120.0
+"""Timeout for the effect of a step. A robot may need half a minute to come to a corner, and more under load."""
 READ_S: Final = 4.0
 """How long a caption stays before the next chapter begins."""
-CUT_S: Final = 6.0
-"""How long the robots must go on crawling in a split network."""
+MOMENT_S: Final = 10.0
+"""How long a chapter waits for a telling moment, before it begins anyway."""
 CHECK_S: Final = 0.05
 KILLED: Final = "robot-2"
+KILLED_CAMERA: Final = "camera-2"
 CUT_OFF: Final = ("camera-2", "robot-3")
 """The devices on one side of the network partition. Each side lacks a camera."""
 OBJECTS: Final = f"local/flockmq/floor/{SITE}/objects"
@@ -68,8 +68,8 @@ async def _until(condition: Callable[[], object], timeout_s: float) -> bool:
 
 
 def _follow_models(hall: Hall, robots: Iterable[str] = ROBOTS) -> bool:
-    """Return whether these robots' drives have commands from a model. No model of the hall commands 0."""
-    return all(hall.robots[name].command_mps not in {0, FALLBACK_MPS} for name in robots)
+    """Return whether these robots' drives have commands that only a model with full evidence gives."""
+    return all(hall.robots[name].command_mps > FALLBACK_MPS for name in robots)
 
 
 async def get_ready(fleet: HallFleet, hall: Hall, publish_at: Iterable[str]) -> None:
@@ -85,8 +85,9 @@ async def get_ready(fleet: HallFleet, hall: Hall, publish_at: Iterable[str]) -> 
         )
     for device in publish_at:
         await fleet.publish("1", device)
-    if not await _until(lambda: _follow_models(hall), START_S):
-        late = ", ".join(name for name in ROBOTS if not _follow_models(hall, [name]))
+    # A robot stands until its first result with full evidence. No model of the hall commands 0.
+    if not await _until(lambda: all(each.command_mps for each in hall.robots.values()), START_S):
+        late = ", ".join(name for name, each in hall.robots.items() if not each.command_mps)
         raise DeviceCommandError(
             f"the model did not command {late} within {START_S:g} s; the machine may be too busy"
         )
@@ -104,13 +105,17 @@ class Story:
         fleet: The devices.
         hall: The simulation.
         narrator: Shows the captions.
+        referee: Knows which robots have unwatched ground ahead.
         steps: Receives each step.
     """
 
-    def __init__(self, fleet: HallFleet, hall: Hall, narrator: Narrator, steps: list[Step]) -> None:
+    def __init__(
+        self, fleet: HallFleet, hall: Hall, narrator: Narrator, referee: Referee, steps: list[Step]
+    ) -> None:
         self._fleet = fleet
         self._hall = hall
         self._narrator = narrator
+        self._referee = referee
         self._steps = steps
         self._were_fast: set[str] = set()
         """The robots that have been fast, and have seen nobody near since."""
@@ -118,7 +123,7 @@ class Story:
     async def open(self, until_s: float) -> None:
         """Show robots that slow down for people whom they cannot see, until the hall's time has reached a value."""
         self._say("Three robots drive among people. Each knows what all five devices see.", OBJECTS)
-        await self._expect("slows-for-hidden-person", self._tell_of_hidden_person, FIRST_SIGHT_S)
+        await self._expect("slows-for-hidden-person", self._tell_of_hidden_person)
         while self._hall.time_s + 2 * READ_S < until_s:
             await self._point_out(until_s - self._hall.time_s - 2 * READ_S)
 
@@ -126,6 +131,7 @@ class Story:
         """Play the other chapters. Between them, carry out what operators have asked for on the page."""
         for name, chapter in (
             ("device-returns", self._kill),
+            ("camera-returns", self._kill_camera),
             ("network-heals", self._split),
             ("better-model-runs", self._roll_out),
             ("bad-model-is-refused", self._refuse),
@@ -178,45 +184,80 @@ class Story:
         heard.pop(KILLED, None)
         if await self._expect(
             "neighbours-publish-fallback",
-            lambda: (
-                heard.get(KILLED) == str(FALLBACK_MPS).encode()
-                and _follow_models(self._hall, others)
-            ),
+            lambda: heard.get(KILLED) == b"0.0" and _follow_models(self._hall, others),
         ):
             self._say(
-                f"Its neighbours have published the fallback command of {KILLED} for it.",
+                f"Its neighbours have published the safest command of {KILLED} for it, which is 0.",
                 speed_topic(KILLED),
             )
         await asyncio.sleep(READ_S)
         self._fleet.restart(KILLED)
-        if await self._expect("device-returns", lambda: _follow_models(self._hall)):
+        if await self._expect("device-returns", lambda: _follow_models(self._hall, [KILLED])):
             self._say(f"{KILLED} has started again, and drives on.", speed_topic(KILLED))
 
+    async def _kill_camera(self) -> None:
+        # The worst moment is when a robot depends on the camera for a person.
+        await _until(lambda: KILLED_CAMERA in map(self._hall.hidden_witness, ROBOTS), MOMENT_S)
+        text = f"{KILLED_CAMERA} dies. It has watched the east aisle, so robots will crawl there, and only there."
+        self._say(text, speed_topic("+"))
+        self._fleet.kill(KILLED_CAMERA)
+        await asyncio.sleep(READ_S)
+        await self._expect("crawls-at-unwatched-corner", self._tell_of_corner)
+        await self._expect("others-keep-full-speed", lambda: bool(self._at_full_speed()))
+        await asyncio.sleep(READ_S)
+        self._fleet.restart(KILLED_CAMERA)
+        if await self._expect("camera-returns", self._has_recovered()):
+            self._say(
+                f"{KILLED_CAMERA} is back, and each robot has reached full speed again.",
+                speed_topic("+"),
+            )
+
     async def _split(self) -> None:
-        robots = self._hall.robots.values()
-
-        def all_crawl() -> bool:
-            return all(r.command_mps == FALLBACK_MPS >= r.speed_mps for r in robots)
-
-        text = f"The network splits: {' and '.join(CUT_OFF)} are cut off. Each robot misses a camera, so all crawl."
+        text = f"The network splits: {' and '.join(CUT_OFF)} are cut off. Each robot misses the camera of one aisle."
         self._say(text, speed_topic("+"))
         try:
             await self._fleet.processes.cut(CUT_OFF)
-            crawled = await self._expect("robots-crawl", all_crawl)
-            if crawled and await _until(lambda: not all_crawl(), CUT_S):
-                self._fail("robots-keep-crawling", "a robot sped up in the split network", 0.0)
+            await asyncio.sleep(READ_S)
+            await self._expect("robots-crawl", self._tell_of_corner)
+            await asyncio.sleep(READ_S)
         finally:
             await self._fleet.processes.heal()
-        if await self._expect("network-heals", lambda: _follow_models(self._hall)):
+        if await self._expect("network-heals", self._has_recovered()):
             self._say(
-                "The network has healed, and the robots speed up by themselves.", speed_topic("+")
+                "The network has healed, and each robot has reached full speed again.",
+                speed_topic("+"),
             )
+
+    def _tell_of_corner(self) -> bool:
+        """Say so, and return true, if a robot crawls towards ground that nobody watches for it."""
+        for name in sorted(self._referee.blind):
+            if 0 < self._hall.robots[name].command_mps <= FALLBACK_MPS:
+                text = f"{name} crawls until it can see round the corner. On watched ground, robots drive on."
+                self._say(text, speed_topic("+"))
+                return True
+        return False
+
+    def _at_full_speed(self) -> set[str]:
+        return {name for name, each in self._hall.robots.items() if each.command_mps >= TOP_MPS}
+
+    def _has_recovered(self) -> Callable[[], bool]:
+        """Return the condition that each robot has heard both cameras from now on, and has then had full speed."""
+        began_s, heard, waiting = time.monotonic(), self._referee.timeline.heard_s, set(ROBOTS)
+
+        def has_recovered() -> bool:
+            for name in self._at_full_speed():
+                if all(each in heard[name] and heard[name][each][-1] > began_s for each in CAMERAS):
+                    waiting.discard(name)
+            return not waiting
+
+        return has_recovered
 
     async def _roll_out(self) -> None:
         self._say(
             "An operator publishes version 2 of the model, which looks where people are going.",
             MODEL_STATUSES,
         )
+        self._referee.versions.add("2")
         await self._fleet.publish("2")
         if await self._expect("better-model-runs", lambda: self._all_run("2")):
             await asyncio.sleep(READ_S)
@@ -289,13 +330,11 @@ class Story:
             except FlockmqError as error:
                 self._say(f'The request "{request.drill}" has failed: {error}', OBJECTS)
 
-    async def _expect(
-        self, name: str, condition: Callable[[], bool], timeout_s: float = EFFECT_S
-    ) -> bool:
+    async def _expect(self, name: str, condition: Callable[[], bool]) -> bool:
         """Wait for the effect of a step, record the step, and return whether it happened."""
         began_s = self._hall.time_s
-        if not await _until(condition, timeout_s):
-            self._fail(name, f"it did not happen within {timeout_s:g} s", timeout_s)
+        if not await _until(condition, EFFECT_S):
+            self._fail(name, f"it did not happen within {EFFECT_S:g} s", EFFECT_S)
             return False
         self._steps.append(Step(name, happened=True, after_s=round(self._hall.time_s - began_s, 1)))
         return True

@@ -1,13 +1,30 @@
 """The options of `flockmq demo hall`. tests/project/docs/test_demo_doc.py runs the whole demo."""
 
+import json
 import socket
 import subprocess
+import sys
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from flockmq_agent.apps.demo.ports import TLS_PORT_OFFSET
 from flockmq_agent.apps.hall.command import HallOptions, _Demo
+from flockmq_agent.apps.hall.referee import Referee, Violation
+from flockmq_agent.apps.hall.simulation import Hall
 from flockmq_agent.apps.hall.story import Step
+from tests.support.ports import free_ports
 from tests.support.program import PROGRAM
+
+UNGUARDED = """
+import sys
+from flockmq_agent.apps.hall import command, fleet
+
+shipped = fleet.device_toml
+fleet.device_toml = lambda *arguments: shipped(*arguments).replace("watched =", "# watched =")
+options = command.HallOptions(headless=True, json_output=True, calm=True, port=int(sys.argv[1]))
+sys.exit(command.demo(options))
+"""
 
 
 def refusal(*arguments):
@@ -49,4 +66,24 @@ def test_summary_has_the_close_calls_and_names_failed_steps(happened, verdict):
     steps = [Step("robots-crawl", True, 1.0), Step("network-heals", happened, 2.0)]
     measured = {"with_sharing": {"close_calls": 2, "driven_m": 120.4}}
     lines = _Demo(HallOptions(headless=True), 0, steps, measured)._summary().splitlines()
-    assert lines[1:] == ["Close calls with sharing: 2 in 120 m.", verdict]
+    assert (lines[1], lines[-1]) == ("Close calls with sharing: 2 in 120 m.", verdict)
+
+
+@pytest.mark.parametrize("violations", [0, 1])
+async def test_violation_fails_the_check_although_every_step_has_happened(monkeypatch, violations):
+    monkeypatch.setattr(_Demo, "_with_fleet", AsyncMock())
+    monkeypatch.setattr("flockmq_agent.apps.hall.command.SignalHandler", Mock())
+    referee = Referee(Hall(1))
+    referee.violations += [Violation("watched-ground", "robot-1", 3.0, 1.5, 0.25)] * violations
+    steps = [Step("robots-crawl", True, 1.0)]
+    assert await _Demo(HallOptions(headless=True), 0, steps, {}, [referee]).run() == violations
+
+
+@pytest.mark.long
+@pytest.mark.timeout(400)
+def test_real_robots_without_watched_fail_the_check():
+    command = [sys.executable, "-c", UNGUARDED, str(free_ports(6, beside=TLS_PORT_OFFSET))]
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    violations = json.loads(ended.stdout.splitlines()[-1])["violations"]
+    assert "watched-ground" in {each["invariant"] for each in violations}
+    assert ended.returncode == 1

@@ -9,15 +9,16 @@ import pytest
 from flockmq_agent.apps.demo.ports import HTTP_PORT_OFFSET, PORT, TLS_PORT_OFFSET
 from flockmq_agent.apps.hall.fleet import FILES, HallFleet, device_toml
 from flockmq_agent.apps.hall.hardware import speed_topic
-from flockmq_agent.apps.hall.layout import CAMERAS, DEVICES, ROBOTS, WALLS
-from flockmq_agent.apps.hall.story import FALLBACK_MPS
+from flockmq_agent.apps.hall.layout import CAMERAS, DEVICES, ROBOTS, SHELVES, WALLS
+from flockmq_agent.apps.hall.policy import AGE_MAX_S, FALLBACK_MPS, INPUT_M, VERSIONS, WATCHED_M
+from flockmq_agent.apps.hall.referee import ROUNDING_MPS
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.inference.models.packing import builder
-from tools.hall_files import SPEED, VERSIONS, floor_plan, speed_model
+from tools.hall_files import SPEED, floor_plan, speed_model
 
 
-def settings(device, port=PORT, *, shares=True):
-    return tomllib.loads(device_toml(device, port, shares=shares))
+def settings(device, port=PORT):
+    return tomllib.loads(device_toml(device, port))
 
 
 def speed(version, *person):
@@ -46,17 +47,27 @@ def test_settings_agree_with_the_simulation():
         assert settings(camera)["floor"]["pose"] == pytest.approx(pose, abs=1e-3)
     assert settings(DEVICES[0])["floor"]["plan"]["area"] == list(WALLS)
     for robot in ROBOTS:
-        (command,) = settings(robot)["command"]
-        assert (command["topic"], command["fallback"]) == (speed_topic(robot), FALLBACK_MPS)
+        config = load(FILES / f"{robot}.toml")
+        (command,), near = settings(robot)["command"], config.model.options["inputs"]["near"]
+        assert (command["topic"], command["fallback"]) == (speed_topic("{device}"), FALLBACK_MPS)
+        assert (command["safe"], command["age_max_ms"]) == ("low", 1000 * AGE_MAX_S)
+        assert command["watched"] == {"range_m": WATCHED_M, "view_deg": 180}
+        assert (near["range_m"], near["view_deg"]) == (INPUT_M, 180)
+        assert config.floor.walls == WALLS.corners
+        assert config.floor.solid == tuple(each.corners for each in SHELVES)
     assert FALLBACK_MPS / SPEED[0] % 1 == pytest.approx(0.5), "no model gives the fallback"
 
 
 @pytest.mark.parametrize("robot", ROBOTS)
-def test_robot_on_its_own_lacks_only_its_cameras(robot):
-    expected = settings(robot)
-    del expected["command"][0]["requires"]
-    assert settings(robot, shares=False) == expected
-    assert {each["name"] for each in expected["neighbour"]} == set(CAMERAS)
+def test_robot_without_the_cameras_is_on_its_own(robot):
+    assert {each["name"] for each in settings(robot)["neighbour"]} == set(CAMERAS)
+
+
+@pytest.mark.parametrize("version", ["1", "2"])
+def test_model_gives_what_the_referee_expects(version):
+    for x, y, vy in np.random.default_rng(1).uniform((0.4, -3, -1.5), (5, 3, 1.5), (30, 3)):
+        expected = VERSIONS[version].allowed_mps(x, y, vy)
+        assert speed(version, x, y, 0, vy) == pytest.approx(expected, abs=ROUNDING_MPS)
 
 
 def test_shipped_files_are_those_of_the_script():

@@ -5,6 +5,7 @@ import asyncio
 import flockmq
 from flockmq.testing import until
 from flockmq_agent.apps.hall.hardware import Hardware, speed_topic
+from flockmq_agent.apps.hall.referee import Referee
 from flockmq_agent.apps.hall.simulation import Hall
 
 
@@ -14,7 +15,9 @@ async def test_drive_obeys_numbers_and_stops_when_its_device_is_gone():
     try:
         async with flockmq.Node("robot-1", port=0) as node:
             await node.publish(speed_topic("robot-1"), "0.5", qos=1, retain=True)
-            tasks.append(asyncio.create_task(Hardware(hall, {"robot-1": node.port}).run()))
+            tasks.append(
+                asyncio.create_task(Hardware(hall, {"robot-1": node.port}, Referee(hall)).run())
+            )
             await until(lambda: robot.command_mps == 0.5, "the first command")
             for payload in ("fast", "", "0.75", "nan", "-1", "inf"):
                 await node.publish(speed_topic("robot-1"), payload)
@@ -35,7 +38,7 @@ async def test_hardware_ends_whenever_it_is_cancelled():
             hall = Hall(1)
             scanned = asyncio.Event()
             hall.scan = lambda _, scanned=scanned: scanned.set() or []
-            task = asyncio.create_task(Hardware(hall, {"robot-1": node.port}).run())
+            task = asyncio.create_task(Hardware(hall, {"robot-1": node.port}, Referee(hall)).run())
             await scanned.wait()
             for _ in range(turns):
                 await asyncio.sleep(0)

@@ -1,6 +1,7 @@
 """The story's checks fail if the devices do not do what a caption claims. tests/project/docs runs the real demo."""
 
 import asyncio
+import math
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -8,9 +9,11 @@ import pytest
 
 from flockmq_agent.apps.demo.device_messages import FaultRequested
 from flockmq_agent.apps.demo.scenario import FaultInjection
-from flockmq_agent.apps.hall.layout import ROBOTS
+from flockmq_agent.apps.hall.layout import CAMERAS, ROBOTS
+from flockmq_agent.apps.hall.policy import FALLBACK_MPS
+from flockmq_agent.apps.hall.referee import Referee
 from flockmq_agent.apps.hall.simulation import Hall
-from flockmq_agent.apps.hall.story import FALLBACK_MPS, Story
+from flockmq_agent.apps.hall.story import Story
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual_time
@@ -30,7 +33,12 @@ class Stage:
             versions_run=set(),
         )
         self.narrator = Mock(speeds={}, statuses={})
-        self.story = Story(self.fleet, self.hall, self.narrator, self.steps)
+        self.referee = Referee(self.hall)
+        self.referee.blind.add("robot-1")
+        for robot in ROBOTS:
+            for camera in CAMERAS:
+                self.referee.timeline.on_report(robot, camera, math.inf)
+        self.story = Story(self.fleet, self.hall, self.narrator, self.referee, self.steps)
 
     def command(self, speed_mps):
         for robot in self.hall.robots.values():
@@ -51,7 +59,8 @@ async def test_only_braking_for_a_hidden_person_counts(brakes_s, to_mps, happene
     opening = asyncio.create_task(stage.story.open(0))
     while not opening.done():
         stage.hall.robots["robot-1"].command_mps = 1.5 if stage.hall.time_s < brakes_s else to_mps
-        stage.hall.advance(0.1)
+        if stage.hall.time_s < 10:
+            stage.hall.advance(0.1)
         await asyncio.sleep(0.1)
     assert [step.happened for step in stage.steps] == [happened]
 
@@ -62,6 +71,7 @@ async def test_robots_that_ignore_everything_fail_the_steps():
     await stage.story.play_faults()
     assert stage.failed == [
         "neighbours-publish-fallback",
+        "crawls-at-unwatched-corner",
         "robots-crawl",
         "better-model-runs",
         "bad-model-is-refused",
@@ -73,8 +83,18 @@ async def test_robots_that_never_recover_fail_the_steps():
     stage = Stage()
     stage.command(FALLBACK_MPS)
     await stage.story.play_faults()
-    assert {"device-returns", "network-heals"} <= set(stage.failed)
+    assert {"device-returns", "others-keep-full-speed", "camera-returns", "network-heals"} <= set(
+        stage.failed
+    )
     assert "robots-crawl" not in stage.failed
+
+
+async def test_full_speed_without_a_camera_is_no_recovery():
+    stage = Stage()
+    stage.command(1.5)
+    stage.referee.timeline.on_report("robot-1", "camera-2", 0)
+    await stage.story.play_faults()
+    assert {"camera-returns", "network-heals"} <= set(stage.failed)
 
 
 @pytest.mark.parametrize("has_run", [False, True])
