@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 from flockmq_agent.cli.arguments import LOOPBACK
 from flockmq_agent.cli.commands.doctor.finding import Finding, check_port
+from flockmq_agent.cli.commands.doctor.guards import check_guards
 from flockmq_agent.cli.commands.doctor.state_folder import check_state_folder
 from flockmq_agent.cli.commands.status.report import fetch_report
 from flockmq_agent.cli.connection.connect import Target
@@ -98,6 +99,7 @@ def check_device_toml(path: Path) -> Iterator[Finding]:
         except FactoryFailed as error:
             yield Finding("missing", f"features: {error}")
         yield check_models(model.directory)
+    yield from check_guards(config)
     yield from _check_neighbourhood(config)
     yield from check_state_folder(Path(config.state))
     for rule in config.rule:

@@ -1,0 +1,111 @@
+"""Recommends the guards that a device.toml lacks on the way from a sighting to a motor.
+
+Each guard needs a choice by the user, and files of earlier releases have none. So all findings are warnings.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_agent.cli.commands.doctor.finding import Finding
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.inference.local import field_inputs
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+
+    from flockmq_agent.core.config.device_config import Config
+    from flockmq_agent.core.config.tables.commands import ModelCommandConfig
+    from flockmq_agent.core.config.tables.floor import FloorConfig
+    from flockmq_agent.world.floor.ground import Need
+
+__all__ = ["check_guards"]
+
+
+def check_guards(config: Config) -> Iterator[Finding]:
+    """Yield a warning for each guard that would suit a device, and that it lacks."""
+    floor, needs = config.floor, _floor_needs(config)
+    moves = floor is not None and bool(floor.pose_reading)
+    for command in config.command:
+        yield from _check_command(command, drives_on_floor=moves and bool(needs))
+    if floor is None:
+        return
+    if moves and needs and config.model is not None:
+        yield from _check_sectors(config.model.options["inputs"])
+        yield from _check_body(floor, needs)
+    yield from _check_building(floor)
+
+
+def _floor_needs(config: Config) -> Sequence[Need]:
+    """Return what the model's built-in inputs take from the floor."""
+    try:
+        floor = config.model and field_inputs.make(config.device, config.model.options).floor
+    except (
+        ConfigError
+    ):  # these are the user's own features, or the check of the features names the error
+        return ()
+    return floor.needs if floor else ()
+
+
+def _check_command(command: ModelCommandConfig, *, drives_on_floor: bool) -> Iterator[Finding]:
+    name, fallback = f"command {command.topic}", command.fallback
+    if command.safe is None:
+        yield Finding(
+            "warn",
+            f"{name} has no safe direction, so a failure sets {fallback:g} whatever the model has said last",
+            'add safe = "low" with a min, "high" with a max, or "zero", whichever values are safer',
+        )
+    if drives_on_floor and command.watched is None:
+        yield Finding(
+            "warn",
+            f"{name} requires no ground, so the model can take unwatched ground for empty",
+            "add watched = { range_m = 4, view_deg = 120 }, with a range in which the device can stop",
+        )
+    is_low = command.min is not None and fallback < command.min
+    is_high = command.max is not None and fallback > command.max
+    is_safer = {"low": is_low, "high": is_high, "zero": fallback == 0, None: False}[command.safe]
+    if (is_low or is_high) and not is_safer:
+        yield Finding(
+            "warn",
+            f"{name} has the fallback {fallback:g}, which is {'below min' if is_low else 'above max'}",
+            "min and max do not limit the fallback; correct it, unless the actuator should get this value",
+        )
+
+
+def _check_sectors(inputs: Mapping[str, object]) -> Iterator[Finding]:
+    for name, sources in inputs.items():
+        listed = sources if isinstance(sources, list) else [sources]
+        if any(
+            isinstance(each, dict) and "nearest" in each and "view_deg" not in each
+            for each in listed
+        ):
+            yield Finding(
+                "warn",
+                f"inputs.{name} has no sector, so objects behind the device can displace one ahead",
+                "add range_m = 6, view_deg = 180 to nearest; write view_deg = 360 if all directions matter alike",
+            )
+
+
+def _check_body(floor: FloorConfig, needs: Sequence[Need]) -> Iterator[Finding]:
+    """Check for a body. Any kind but `person` may be the observers' word for this device."""
+    if floor.body is None and any(each.kinds != {"person"} for each in needs):
+        yield Finding(
+            "warn",
+            "[floor] has no body, so the model can take a sighting of this device for an obstacle",
+            'add body = { kind = "robot", radius_m = 0.4 }, with the kind as the observers spell it',
+        )
+
+
+def _check_building(floor: FloorConfig) -> Iterator[Finding]:
+    ranged = [
+        name
+        for name, each in floor.observers.items()
+        if each.range_m is not None and not each.blind
+    ]
+    if ranged and floor.walls is None and not floor.solid:
+        yield Finding(
+            "warn",
+            f"[floor] has no solid, so all ground within range_m of {', '.join(ranged)} counts as watched, even "
+            "behind a shelf",
+            "add the shelves as solid = [[[x, y], ...], ...]; in an open hall, add its outline as walls",
+        )
