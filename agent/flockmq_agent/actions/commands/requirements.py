@@ -112,6 +112,7 @@ class Requirements:
                 if not (basis.scans[need].is_missing and may_be_unwatched):
                     yield basis.scans[need]
                 yield from basis.objects(need)
+                yield from basis.failures(need)
 
     def _of_entry(self, name: str, basis: FloorBasis, now_ns: int) -> Deadline:
         device, _, sensor = name.partition("/")

@@ -1,6 +1,7 @@
 """The part that lets a deciding device remember lost objects: stores them, names them, and releases them on request.
 
-They are stored in `lost-objects.json` in the state folder, since a restart must not release a robot either.
+They are stored in `lost-objects.json` in the state folder, since a restart must not release a robot either. The
+objects that stand nearby are stored with them, in case their observers do not return with this device.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
@@ -8,7 +9,9 @@ They are stored in `lost-objects.json` in the state folder, since a restart must
 from __future__ import annotations
 
 import asyncio
+import math
 import time
+from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -18,7 +21,7 @@ from flockmq_agent.contract.local_topics import RELEASE_TOPIC
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ReleasedEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.world.floor.cautious import detected_place
+from flockmq_agent.world.floor.cautious import OWN_PLACE_M, detected_place
 from flockmq_agent.world.floor.lost import LostTrack
 from flockmq_broker.api.errors import SecretUnusable
 from flockmq_broker.api.runtime import StateFile, get_logger
@@ -38,6 +41,8 @@ FILE: Final = "lost-objects.json"
 SAVE_S: Final = 1.0
 """Time between two looks for a change. An object is stored once two looks have found it, which spares the SD card those
 that are found again at once."""
+STANDING_LOOKS: Final = 5
+"""Standing objects are stored at every fifth look, and only if they have changed: at most 17,000 small writes a day."""
 LASTS_S: Final = 10.0
 """A lost object is a problem once it has lasted this long. A robot that merely drives past has left it by then."""
 
@@ -59,7 +64,7 @@ class LostObjectsPart(Part):
         return {"lost objects": self._keep_saving}
 
     async def stop(self) -> None:
-        await self._save(self._lost.tracks)
+        await self._save(self._lost.tracks + self._lost.standing())
 
     def problems(self) -> Iterator[ProblemFinding]:
         for each in self._lost.tracks:
@@ -87,10 +92,14 @@ class LostObjectsPart(Part):
             return []
 
     async def _keep_saving(self) -> None:
-        while True:
+        standing: list[LostTrack] = []
+        for look in count(1):
             before = set(self._lost.tracks)
             await asyncio.sleep(SAVE_S)
-            await self._save([each for each in self._lost.tracks if each in before])
+            if look % STANDING_LOOKS == 0:
+                found = self._lost.standing()
+                standing = standing if _are_alike(standing, found) else found
+            await self._save([each for each in self._lost.tracks if each in before] + standing)
 
     async def _save(self, tracks: list[LostTrack]) -> None:
         if tracks == self._saved:
@@ -103,3 +112,15 @@ class LostObjectsPart(Part):
             self._write_error = str(error)
         else:
             self._saved, self._write_error = tracks, ""
+
+
+def _are_alike(old: list[LostTrack], new: list[LostTrack]) -> bool:
+    """Return whether two lists have the same tracks at about the same places."""
+    places = {(each.observer, each.track.object): each.track.position for each in old}
+    return len(old) == len(new) and all(
+        math.dist(
+            places.get((each.observer, each.track.object), (math.inf, 0)), each.track.position
+        )
+        < OWN_PLACE_M
+        for each in new
+    )

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.observing import Observing
 
 __all__ = [
+    "OWN_PLACE_M",
     "SAME_PLACE_M",
     "CautiousObject",
     "cautious_objects",

@@ -3,10 +3,10 @@
 A track ends for one of two reasons. If its observer still looks at the place, the object has gone. If the observer has
 died, gone blind or turned away, the object is *lost*, and stays in the cautious view until one of these happens:
 
-- Another observer detects it there, and so takes it over.
-- An observer that can be believed sees the place empty for `EMPTY_NS`. Its own observer can be. One that covered the
-  place and kept missing the object cannot, and neither can another device's nominal coverage.
-- It no longer matters to this device, or an operator releases it.
+- Another track takes it over: one that has its id, or that began at its place, and has lasted `SUSTAINED` reports.
+- An observer that can be believed sees the place empty for `EMPTY_NS`. Those that detected the object can be. One that
+  covered the place and missed the object cannot, and neither can another device's nominal coverage.
+- It is no longer near this device or in its zones, or an operator releases it.
 
 Unlike the rest of the world, this memory depends on what one device has heard, and in which order. It does no I/O.
 """
@@ -15,7 +15,8 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple
+from functools import cached_property
+from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -32,25 +33,40 @@ from flockmq_agent.world.floor.cautious import (
 )
 from flockmq_agent.world.floor.fusion import Member
 from flockmq_agent.world.floor.geometry import covers_point, depth_in
+from flockmq_agent.world.floor.raster import bounds_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Coverage, Point
     from flockmq_agent.world.floor.observing import Observing
 
-__all__ = ["LostObjects", "LostTrack"]
+__all__ = ["Decider", "LostObjects", "LostTrack"]
 
+SUSTAINED: Final = 3
+"""In how many reports a track must be detected, or a place look empty, for that to be no glitch of a detector."""
 EMPTY_NS: Final = 1_000_000_000
-EMPTY_REPORTS: Final = 3
-"""How long, and in how many reports, a place must look empty. A track outlasts as many misses."""
+"""How long a place must look empty, which is as long as a missed track counts."""
+JITTER_NS: Final = 30_000_000
+"""By how much the time of one detection may differ between two reports, from rounding and the network."""
 EDGE_M: Final = 0.2
 """The jitter of a coverage's edge, from the noise of poses and ranges."""
 SAME_ID_M: Final = 1.0
 """How far two observers may disagree about an object that they follow under one id."""
+STANDING_MPS: Final = 0.3
+"""The speed below which an object stands."""
 LOST_MAX: Final = 512
-"""Maximum lost tracks: those of two full observers. Each is compared with each report. The oldest stay, since they may
-hold a robot already."""
+"""Maximum lost tracks: those of two full observers. The oldest stay, since they may hold a robot already."""
+
+
+class Decider(Protocol):
+    """Says which objects a device decides on."""
+
+    def takes(self, member: Member) -> bool:
+        """Return whether an input or a rule takes a track's kind, and the track is not the device itself."""
+
+    def reaches(self, frame: str, track: Track) -> bool:
+        """Return whether a track is where an input or a rule may depend on it."""
 
 
 class LostTrack(msgspec.Struct, frozen=True):
@@ -62,10 +78,12 @@ class LostTrack(msgspec.Struct, frozen=True):
     track: Track
     outside_m: float
     """How far outside of its observer's coverage it was detected; usually 0."""
-    missed_by: frozenset[str] | None
-    """The observers that covered its place. None if it was detected just once, so that their silence proves nothing."""
-    beside: frozenset[str]
-    """The ids of the objects that its observer saw next to it, and that therefore cannot be it."""
+    reports: int
+    """In how many reports it was detected, up to `SUSTAINED`."""
+    seen_by: frozenset[str]
+    """The observers that had the object too."""
+    missed_by: frozenset[str]
+    """The observers that covered its place, and did not have it."""
 
     @property
     def observer(self) -> str:
@@ -73,19 +91,54 @@ class LostTrack(msgspec.Struct, frozen=True):
         return f"{self.device}/{self.sensor}" if self.sensor else self.device
 
 
-class _Followed(NamedTuple):
-    """The last detection of a track that its observer still reports."""
+class _Scan:
+    """Some tracks of one report, with a spatial index."""
 
-    member: Member
-    observer: Observing
-    views: Mapping[str, Coverage]
-    is_repeated: bool
+    def __init__(self, observer: Observing, members: Sequence[Member]) -> None:
+        self.observer, self.members = observer, members
+
+    @cached_property
+    def by_id(self) -> Mapping[str, Member]:
+        """The tracks by object id."""
+        return {each.track.object: each for each in self.members}
+
+    @cached_property
+    def _cells(self) -> Mapping[Point, list[Member]]:
+        cells: dict[Point, list[Member]] = {}
+        for each in self.members:
+            x, y = detected_place(each.track)
+            cells.setdefault((x // 1, y // 1), []).append(each)
+        return cells
+
+    def at_place_of(self, other: Member) -> Iterator[Member]:
+        """Yield the tracks of the same kind that were detected within `SAME_PLACE_M` of another."""
+        x, y = place = detected_place(other.track)
+        for column in ((x - SAME_PLACE_M) // 1, (x + SAME_PLACE_M) // 1):
+            for row in ((y - SAME_PLACE_M) // 1, (y + SAME_PLACE_M) // 1):
+                for each in self._cells.get((column, row), ()):
+                    is_near = math.dist(place, detected_place(each.track)) <= SAME_PLACE_M
+                    if is_near and each.track.kind == other.track.kind:
+                        yield each
+
+
+@dataclass(slots=True)
+class _Followed:
+    """A track that its observer still reports."""
+
+    first: Member
+    last: Member
+    """Its first and its last detection."""
+    scans: Mapping[str, _Scan]
+    """The reports of all observers at the last detection."""
+    reports: int = 1
+    is_taken_over: bool = False
+    """Whether another observer has detected the object since, and so answers for it."""
 
 
 @dataclass(slots=True)
 class _Lost:
     stored: LostTrack
-    member: Member
+    last: Member
     empty: dict[str, tuple[int, int]] = field(default_factory=dict)
     """By observer that sees the place empty: since when, and in how many reports."""
 
@@ -95,11 +148,13 @@ class LostObjects:
 
     Args:
         device: This device's id.
-        matters: Returns whether the device decides on a track of a frame.
+        decider: Says which objects matter to it.
     """
 
-    def __init__(self, device: str, matters: Callable[[str, Member], bool]) -> None:
-        self._device, self._matters = device, matters
+    def __init__(self, device: str, decider: Decider) -> None:
+        self._device, self._decider = device, decider
+        self._scans: Mapping[str, _Scan] = {}
+        """By living observer. Each change makes a new mapping."""
         self._followed: dict[str, dict[str, _Followed]] = {}
         """By observer and object id."""
         self._lost: list[_Lost] = []
@@ -109,12 +164,23 @@ class LostObjects:
         """The lost tracks, the oldest first."""
         return [each.stored for each in self._lost]
 
+    def standing(self) -> list[LostTrack]:
+        """Return the followed tracks that stand still, as they would be lost if this device ended now."""
+        return [
+            _stored(each)
+            for tracks in self._followed.values()
+            for each in tracks.values()
+            if each.reports >= SUSTAINED
+            and math.hypot(*each.last.track.velocity) < STANDING_MPS
+            and self._decider.reaches(_frame_of(each), each.last.track)
+        ][:LOST_MAX]
+
     def restore(self, tracks: Iterable[LostTrack], now_ns: int) -> None:
         """Add the tracks that were lost before the device's start."""
         for each in tracks:
-            self._add(
-                each, Member(each.device, each.sensor, each.observer, each.track, now_ns, now_ns)
-            )
+            member = Member(each.device, each.sensor, each.observer, each.track, now_ns, now_ns)
+            self._lost.append(_Lost(each, member))
+        del self._lost[LOST_MAX:]
 
     def release(self) -> None:
         """Forget all lost objects."""
@@ -124,7 +190,7 @@ class LostObjects:
         """Yield each lost object, standing where it was last detected."""
         groups: dict[tuple[str, str], list[Member]] = {}
         for each in self._lost:
-            groups.setdefault((each.stored.frame, each.member.track.object), []).append(each.member)
+            groups.setdefault((each.stored.frame, each.last.track.object), []).append(each.last)
         for (frame, _), members in groups.items():
             for fused in from_tracks(frame, members, is_id_taken=True):
                 x, y = detected_place(fused.members[0].track)
@@ -133,119 +199,168 @@ class LostObjects:
 
     def on_silence(self, observer: str) -> None:
         """Note that an observer's report has expired."""
+        self._scans = {name: each for name, each in self._scans.items() if name != observer}
         for each in self._followed.pop(observer, {}).values():
             self._lose(each)
 
-    def on_report(
-        self, observer: Observing, previous: Observing | None, views: Mapping[str, Coverage]
-    ) -> None:
-        """Note a report. `views` has the last coverage that each observer has stated, and must not change later."""
-        report, before = observer.report, self._followed.pop(observer.name, {})
-        followed, detected = {}, []
-        for member in observer.members():
-            track = member.track
-            known = before.pop(track.object, None) if is_recent(track, report.period_ms) else None
-            if track.state != "hidden" and track.age_ms <= report.period_ms:
-                detected.append(member)
-                if known is None or detected_ns(member) > known.member.at_ns:
-                    known = _Followed(member, observer, views, known is not None)
-            if known is not None and self._matters(report.frame, known.member):
-                followed[track.object] = known
+    def on_report(self, observer: Observing) -> None:
+        """Note a report."""
+        name, period_ms, takes = observer.name, observer.report.period_ms, self._decider.takes
+        recent = [
+            each for each in observer.members() if is_recent(each.track, period_ms) and takes(each)
+        ]
+        scan, previous = _Scan(observer, recent), self._scans.get(name)
+        self._scans = {**self._scans, name: scan}
+        ended = self._followed.pop(name, {})
+        followed = self._follow(scan, previous, ended)
         # After a pause the observer may have restarted, and one scan does not show that its objects have gone.
-        has_paused = previous is None or observer.published_ns > previous.due_ns
-        for each in before.values():
-            frame, track = each.observer.report.frame, each.member.track
-            if has_paused or not _still_sees(observer, frame, track, _outside_m(each)):
+        has_paused = previous is None or observer.published_ns > previous.observer.due_ns
+        for each in ended.values():
+            if has_paused or not _still_sees(
+                observer, _frame_of(each), each.last.track, _outside_m(each)
+            ):
                 self._lose(each)
-        self._hand_over(observer, detected)
+        self._take_over(scan, followed)
         if followed:
-            self._followed[observer.name] = followed
-        self._lost = [each for each in self._lost if self._stays(each, observer, detected)]
+            self._followed[name] = followed
+        self._lost = [each for each in self._lost if self._stays(each, observer)]
 
-    def _hand_over(self, observer: Observing, detected: Sequence[Member]) -> None:
-        """Forget other observers' older detections of the objects that this one has detected."""
-        by_id = {each.track.object: each for each in detected}
-        for tracks in self._followed.values():
-            for object_id, each in list(tracks.items()):
-                candidates = [by_id[object_id]] if object_id in by_id else []
-                if observer.published_ns > each.member.due_ns:  # otherwise the ids will merge
-                    candidates = list(detected)
-                if each.observer.report.frame == observer.report.frame and any(
-                    _continues(each.member, later, observer)
-                    and later.track.object not in _beside(each)
-                    for later in candidates
-                ):
-                    del tracks[object_id]
+    def _follow(
+        self, scan: _Scan, previous: _Scan | None, before: dict[str, _Followed]
+    ) -> dict[str, _Followed]:
+        """Return an observer's tracks after a scan, and take those that go on out of `before`."""
+        followed = {}
+        for member in scan.members:
+            known = before.pop(member.track.object, None)
+            if known is None and previous is not None:  # a merge changes the id
+                ids = (each.track.object for each in previous.at_place_of(member))
+                known = next(
+                    (before.pop(i) for i in ids if i in before and i not in scan.by_id), None
+                )
+            if known is None:
+                known = _Followed(member, member, self._scans)
+            elif detected_ns(member) > detected_ns(known.last) + JITTER_NS:
+                known = _Followed(known.first, member, self._scans, known.reports + 1)
+            followed[member.track.object] = known
+        return followed
+
+    def _take_over(self, scan: _Scan, followed: Mapping[str, _Followed]) -> None:
+        """Let the sustained tracks that a scan has just detected answer for older detections of their objects."""
+        sustained = {
+            object_id: each
+            for object_id, each in followed.items()
+            if each.scans is self._scans and each.reports >= SUSTAINED
+        }
+        if not sustained:
+            return
+        observer = scan.observer
+        begun = _Scan(
+            observer, [each.first for each in sustained.values() if each.reports == SUSTAINED]
+        )
+
+        def is_continued(frame: str, earlier: Member) -> bool:
+            same, at_ns = sustained.get(earlier.track.object), detected_ns(earlier)
+            return frame == observer.report.frame and (
+                (
+                    same is not None
+                    and detected_ns(same.last) >= at_ns
+                    and _agree(earlier, same.last, observer)
+                )
+                or any(detected_ns(each) > at_ns for each in begun.at_place_of(earlier))
+            )
+
+        for name, tracks in self._followed.items():
+            # The ids of an observer that still reports will merge, so only a late one's are looked up by place.
+            other = self._scans[name].observer
+            is_late = begun.members and (other.is_blind or observer.published_ns > other.due_ns)
+            for object_id in tracks if is_late else tracks.keys() & sustained.keys():
+                each = tracks[object_id]
+                each.is_taken_over = each.is_taken_over or is_continued(_frame_of(each), each.last)
+        self._lost = [each for each in self._lost if not is_continued(each.stored.frame, each.last)]
 
     def _lose(self, followed: _Followed) -> None:
-        member, place = followed.member, detected_place(followed.member.track)
-        covering = (
-            name for name, view in followed.views.items() if _distance_m(view, place) < EDGE_M
-        )
-        stored = LostTrack(
-            followed.observer.report.frame, member.device, member.sensor, member.track, _outside_m(followed),
-            frozenset(covering) if followed.is_repeated else None, _beside(followed),
-        )  # fmt: skip
-        self._add(stored, member)
+        has_room = len(self._lost) < LOST_MAX
+        if (
+            has_room
+            and not followed.is_taken_over
+            and self._decider.reaches(_frame_of(followed), followed.last.track)
+        ):
+            self._lost.append(_Lost(_stored(followed), followed.last))
 
-    def _add(self, stored: LostTrack, member: Member) -> None:
-        if len(self._lost) < LOST_MAX:
-            self._lost.append(_Lost(stored, member))
-
-    def _stays(self, lost: _Lost, observer: Observing, detected: Sequence[Member]) -> bool:
+    def _stays(self, lost: _Lost, observer: Observing) -> bool:
         """Update a lost object with a report, and return whether it is still lost."""
-        if observer.report.frame != lost.stored.frame:
-            return True
-        if not self._matters(lost.stored.frame, lost.member) or any(
-            each.track.object not in lost.stored.beside and _continues(lost.member, each, observer)
-            for each in detected
+        stored = lost.stored
+        if observer.device == self._device and not self._decider.reaches(
+            stored.frame, stored.track
         ):
             return False
         since_ns, reports = lost.empty.pop(observer.name, (observer.scanned_ns, 0))
-        if observer.scanned_ns <= lost.member.at_ns or not self._is_believed(lost, observer):
+        if observer.scanned_ns <= lost.last.at_ns or not self._is_believed(stored, observer):
             return True
         lost.empty[observer.name] = since_ns, reports + 1
-        return reports + 1 < EMPTY_REPORTS or observer.scanned_ns - since_ns < EMPTY_NS
+        return reports + 1 < SUSTAINED or observer.scanned_ns - since_ns < EMPTY_NS
 
-    def _is_believed(self, lost: _Lost, observer: Observing) -> bool:
+    def _is_believed(self, lost: LostTrack, observer: Observing) -> bool:
         """Return whether an observer would have detected a lost object."""
-        stored, covers = lost.stored, observer.report.covers
-        if observer.name == lost.member.observer:
-            return _still_sees(observer, stored.frame, stored.track, stored.outside_m)
-        if covers is None or observer.is_blind:
+        name, covers = observer.name, observer.report.covers
+        if name == lost.observer or name in lost.seen_by:
+            outside_m = lost.outside_m if name == lost.observer else 0.0
+            return _still_sees(observer, lost.frame, lost.track, outside_m)
+        if covers is None or observer.is_blind or observer.report.frame != lost.frame:
             return False
-        # A robot's own sector comes to cover a new place only if the robot was free to move.
-        is_witness = not covers.is_nominal or observer.device == self._device
-        return (
-            stored.missed_by is None or (is_witness and observer.name not in stored.missed_by)
-        ) and covers_point(covers, *detected_place(stored.track), stored.track.kind)
+        # To have missed a brief detection, which may be a ghost, discredits an observer less.
+        if not covers.is_nominal:
+            is_credible = name not in lost.missed_by or lost.reports < SUSTAINED
+        else:  # a robot's own sector comes to cover a new place only if the robot was free to move
+            is_credible = (
+                observer.device == self._device and name not in lost.missed_by
+            ) or lost.reports == 1
+        return is_credible and covers_point(covers, *detected_place(lost.track), lost.track.kind)
 
 
-def _continues(earlier: Member, later: Member, observer: Observing) -> bool:
-    """Return whether an observer's detection is of the same object as an earlier one."""
-    if later.track.kind != earlier.track.kind or detected_ns(later) < detected_ns(earlier):
-        return False
-    gap, covers = gap_m(earlier, later), observer.report.covers
-    return gap <= SAME_PLACE_M or (
-        gap <= SAME_ID_M
-        and later.track.object == earlier.track.object
-        and (covers is None or covers_point(covers, *detected_place(earlier.track)))
-    )
+def _frame_of(followed: _Followed) -> str:
+    return followed.scans[followed.last.observer].observer.report.frame
 
 
-def _beside(followed: _Followed) -> frozenset[str]:
-    track = followed.member.track
-    return frozenset(
-        each.object
-        for each in followed.observer.report.tracks
-        if each is not track and each.age_ms == track.age_ms
-        and math.dist(each.position, track.position) <= 2 * SAME_ID_M
+def _stored(followed: _Followed) -> LostTrack:
+    """Return a track with what the other observers made of it at its last detection."""
+    last, frame, place = followed.last, _frame_of(followed), detected_place(followed.last.track)
+    own, seen_by, missed_by = followed.scans[last.observer], set(), set()
+    for name, scan in followed.scans.items():
+        report, same = scan.observer.report, scan.by_id.get(last.track.object)
+        if scan is own or report.frame != frame:
+            continue
+        # A track that the own observer has under another id is a companion.
+        if (same is not None and _agree(last, same, scan.observer)) or any(
+            each.track.object not in own.by_id for each in scan.at_place_of(last)
+        ):
+            seen_by.add(name)
+        elif report.covers is not None and _is_within(report.covers, place, EDGE_M):
+            missed_by.add(name)
+    return LostTrack(
+        frame, last.device, last.sensor, last.track, _outside_m(followed), min(followed.reports, SUSTAINED),
+        frozenset(seen_by), frozenset(missed_by),
     )  # fmt: skip
 
 
+def _agree(one: Member, other: Member, observer: Observing) -> bool:
+    """Return whether two tracks with one id are one object. `observer` is that of the second."""
+    gap, covers = gap_m(one, other), observer.report.covers
+    return one.track.kind == other.track.kind and (
+        gap <= SAME_PLACE_M
+        or (
+            gap <= SAME_ID_M
+            and (covers is None or covers_point(covers, *detected_place(one.track)))
+        )
+    )
+
+
 def _outside_m(followed: _Followed) -> float:
-    view = followed.views.get(followed.member.observer)
-    return 0.0 if view is None else _distance_m(view, detected_place(followed.member.track))
+    """Return how far outside of its observer's coverage a track was detected. A partial scan states no coverage."""
+    covers = followed.scans[followed.last.observer].observer.report.covers
+    return (
+        SAME_PLACE_M if covers is None else _distance_m(covers, detected_place(followed.last.track))
+    )
 
 
 def _still_sees(observer: Observing, frame: str, track: Track, outside_m: float) -> bool:
@@ -253,7 +368,14 @@ def _still_sees(observer: Observing, frame: str, track: Track, outside_m: float)
     covers = observer.report.covers
     if observer.is_blind or observer.report.frame != frame:
         return False
-    return covers is None or _distance_m(covers, detected_place(track)) <= outside_m + EDGE_M
+    return covers is None or _is_within(covers, detected_place(track), outside_m + EDGE_M)
+
+
+def _is_within(coverage: Coverage, place: Point, margin_m: float) -> bool:
+    """Return whether a place is covered, or nearly. Most observers are far away, which their bounds show."""
+    (left, bottom, right, top), (x, y) = bounds_of(coverage.outline), place
+    is_near = max(left - x, bottom - y, x - right, y - top) <= margin_m
+    return is_near and _distance_m(coverage, place) <= margin_m
 
 
 def _distance_m(coverage: Coverage, place: Point) -> float:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Iterator, Mapping
 
     from flockmq_agent.contract.messages import Obstacle
-    from flockmq_agent.contract.payloads.floor import Coverage, FloorLayout, Landmark, TrackReport
+    from flockmq_agent.contract.payloads.floor import FloorLayout, Landmark, TrackReport
     from flockmq_agent.world.floor.ground import Need
     from flockmq_agent.world.floor.lost import LostTrack
     from flockmq_agent.world.floor.own_pose import OwnPose
@@ -45,7 +45,7 @@ UNTRACKED_VARIANCE: Final = (0.09, 0.0, 0.09, 1.0)
 UNTRACKED_DUE_NS: Final = 1_000_000_000
 """After this time, such an obstacle places its object only if nobody else sees it: it may have moved unannounced."""
 MARGIN_M: Final = 2.0
-"""How far beyond an input's range an object still matters. It and the robot may move that far before it is lost."""
+"""How far beyond an input's range an object still matters. Its prediction may reach that far."""
 
 
 def kind_name(kind: str) -> str:
@@ -96,8 +96,10 @@ class FloorState:
         self.own_pose: OwnPose | None = None
         """The newest pose of this device, if it is a robot. Set it with `set_own_pose`."""
         self._body: OwnBody | None = None
-        self._views: Mapping[str, Coverage] = {}
-        """By observer, living or not: the last coverage that it has stated. A change makes a new mapping."""
+        self._covering: dict[_Key, bool] = {}
+        """By observer, living or not, that has stated a coverage: whether it is on a robot."""
+        self._dark: dict[_Key, Observing] = {}
+        """By fixed observer that has died or gone blind: its last report with a coverage. Kept with lost objects."""
         self._lost: LostObjects | None = None
 
     def set_own_pose(self, own: OwnPose | None) -> None:
@@ -112,14 +114,15 @@ class FloorState:
 
     def remember_lost(self, earlier: Iterable[LostTrack], now_ns: int) -> LostObjects:
         """Keep lost objects from now on, beginning with those from before the device's start."""
-        self._lost, self._floors = LostObjects(self._device, self._matters), None
+        self._lost, self._floors = LostObjects(self._device, self), None
         self._lost.restore(earlier, now_ns)
         return self._lost
 
     def release_lost(self) -> None:
-        """Forget the lost objects."""
+        """Forget the lost objects, and the ground of failed observers."""
         if self._lost is not None:
             self._lost.release()
+            self._dark.clear()
             self._floors = None
 
     def set_report(
@@ -127,6 +130,9 @@ class FloorState:
     ) -> None:
         """Replace the report of a (device, sensor), or remove it."""
         device, sensor = key
+        before, is_fixed = self._reports.get(key), self._covering.get(key) is False
+        if self._lost is not None and is_fixed and before and before.report.covers:
+            self._dark[key] = before  # until `_note_coverage` finds a coverage in the new report
         if report is None:
             if (ended := self._reports.pop(key, None)) and self._lost is not None:
                 self._lost.on_silence(ended.name)
@@ -134,33 +140,38 @@ class FloorState:
             self._show_report(key, None)
         else:
             name = "" if sensor == UNNAMED else sensor
-            observing = self._note_coverage(Observing(device, name, report, published_ns))
+            observing = self._note_coverage(key, Observing(device, name, report, published_ns))
             if self._lost is not None:
-                self._lost.on_report(observing, self._reports.get(key), self._views)
+                self._lost.on_report(observing)
             self._reports[key] = observing
             expires_ns = observing.expires_ns
             self.next_expiry_ns = min(self.next_expiry_ns or expires_ns, expires_ns)
             self._unshown[key] = clock
         self._floors = None
 
-    def _note_coverage(self, observing: Observing) -> Observing:
+    def _note_coverage(self, key: _Key, observing: Observing) -> Observing:
         """Remember what an observer covers, and return it marked as blind if it no longer says so."""
-        name, covers = observing.name, observing.report.covers
-        if covers is None:
-            return observing._replace(has_lost_coverage=name in self._views)
-        if covers != self._views.get(name):
-            self._views = views = {**self._views, name: covers}
-            if len(views) > TRACK_REPORTS_MAX:
-                del views[next(iter(views))]
+        if observing.report.covers is None:
+            return observing._replace(has_lost_coverage=key in self._covering)
+        self._covering[key] = self._covering.get(key) or (key[0], POSE_REPORT) in self._reports
+        self._dark.pop(key, None)
+        if len(self._covering) > TRACK_REPORTS_MAX:
+            oldest = next(iter(self._covering))
+            del self._covering[oldest]
+            self._dark.pop(oldest, None)
         return observing
 
-    def _matters(self, frame: str, member: Member) -> bool:
-        """Return whether an input or a rule may depend on a track, however the device turns."""
-        own, place = self.own_pose, detected_place(member.track)
-        if own and self._body and self._body.is_seen_in(member, own):
+    def takes(self, member: Member) -> bool:
+        """See `Decider.takes`."""
+        if self.own_pose and self._body and self._body.is_seen_in(member, self.own_pose):
             return False
+        return any(not need.kinds or member.track.kind in need.kinds for need in self.needs)
+
+    def reaches(self, frame: str, track: Track) -> bool:
+        """See `Decider.reaches`. The device may turn, so the angles of sectors play no part."""
+        place = detected_place(track)
         for _, where, kinds in self.needs:
-            if kinds and member.track.kind not in kinds:
+            if kinds and track.kind not in kinds:
                 continue
             if isinstance(where, str):
                 outlines = [
@@ -169,7 +180,10 @@ class FloorState:
                 # After a start, the zone or the pose may not be known yet.
                 if not outlines or any(contains(outline, *place) for outline in outlines):
                     return True
-            elif self._distance_m(frame, place) <= where.limited(REACH_M).range_m + MARGIN_M:
+            elif (
+                self._distance_m(frame, place)
+                <= max(where.limited(REACH_M).range_m, REACH_M) + MARGIN_M
+            ):
                 return True
         return False
 
@@ -301,6 +315,9 @@ class FloorState:
         for lost in self._lost.objects() if self._lost else ():
             inputs = of(lost.object.frame)
             frames[lost.object.frame] = inputs._replace(lost=[*inputs.lost, lost])
+        for each in self._dark.values():
+            if (known := frames.get(each.report.frame)) is not None:
+                frames[each.report.frame] = known._replace(dark=[*known.dark, each])
         if (own := self.own_pose) is not None and own.frame in frames:
             frames[own.frame] = frames[own.frame]._replace(own=own, body=self._body)
         return frames

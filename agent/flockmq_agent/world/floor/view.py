@@ -52,6 +52,8 @@ class FloorInputs(NamedTuple):
     fusions: FusionCache | None = None
     """The cache of fused objects, which the successive views of the frame share."""
     lost: Sequence[CautiousObject] = ()
+    dark: Sequence[Observing] = ()
+    """The last usable reports of fixed observers that have failed, on a device that keeps lost objects."""
     own: OwnPose | None = None
     """The pose of the device whose view this is, if it is a robot in this frame."""
     body: OwnBody | None = None
@@ -115,7 +117,7 @@ class Floor:
     def __init__(self, frame: str, inputs: FloorInputs | None = None) -> None:
         self.frame = frame
         self._inputs = inputs = inputs or FloorInputs([], [], {}, {})
-        self.own_pose = inputs.own
+        self.own_pose, self.dark, self.untracked = inputs.own, inputs.dark, inputs.untracked
 
     @cached_property
     def objects(self) -> Mapping[str, FloorObject]:

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.world.floor.evidence import Evidence, may_see, survey
 from flockmq_agent.world.floor.ground import REACH_M, Sector
-from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping
+    from collections.abc import Collection, Iterable, Iterator, Mapping
 
     from flockmq_agent.world.floor.ground import Need
     from flockmq_agent.world.floor.own_pose import OwnPose
@@ -59,8 +59,24 @@ class FloorBasis:
 
     def objects(self, need: Need) -> Iterator[Evidence]:
         """Yield the evidence for each object on the ground of a need."""
-        where = need.where.limited(NEAR_M) if isinstance(need.where, Sector) else need.where
-        return object_evidence(self.moments[need], where, need.kinds)
+        return object_evidence(self.moments[need], _near(need), need.kinds)
+
+    def failures(self, need: Need) -> Iterator[Evidence]:
+        """Yield each failed observer that has left a part of a need's ground unwatched."""
+        moment = self.moments[need]
+        if (
+            self.tells_blindness
+            or not moment.floor.dark
+            or not (ground := moment.ground(_near(need)))
+        ):
+            return
+        for kind in need.kinds or ("",):
+            gaps = ground._replace(cells=survey(ground, _able(moment.floor.observers, kind)).gaps)
+            for each in _able(moment.floor.dark, kind):
+                if may_see(each, gaps):
+                    yield Evidence.missing(
+                        f"{each.name} has failed, and nobody else scans its ground"
+                    )
 
 
 def object_evidence(
@@ -68,14 +84,18 @@ def object_evidence(
 ) -> Iterator[Evidence]:
     """Yield the newest scan of each object on some ground. The scans of those who do not see it say nothing about it.
 
-    Landmarks have no age. Nor has a robot that is known by its pose, which may come more rarely than scans.
+    Landmarks have no age. Nor has an object that is known by a pose or an obstacle event, which come more rarely than
+    scans and have lifetimes of their own.
     """
     for each in moment.objects_on(where, kinds):
         if each.is_lost:
             kind, observer = each.object.kind, each.members[0].observer
             if each.members[0].sensor != POSE_REPORT:
                 yield Evidence.missing(f"{observer} has lost sight of a {kind} nearby")
-        elif each.members and all(member.sensor != POSE_REPORT for member in each.members):
+        elif each.members and all(
+            member.sensor != POSE_REPORT and member not in moment.floor.untracked
+            for member in each.members
+        ):
             at_ns, observer = max((member.at_ns, member.observer) for member in each.members)
             yield Evidence.of_scan(observer, at_ns)
 
@@ -89,8 +109,19 @@ def other_kinds_hint(moment: FloorMoment, where: Sector | str, kinds: Collection
     return ""
 
 
+def _near(need: Need) -> Sector | str:
+    return need.where.limited(NEAR_M) if isinstance(need.where, Sector) else need.where
+
+
+def _able(observers: Iterable[Observing], kind: str) -> list[Observing]:
+    """Return the observers that detect a kind; all of them for the empty kind."""
+    return [each for each in observers if not kind or each.detects(kind)]
+
+
 def _oldest_scan(need: Need, moment: FloorMoment) -> Evidence:
     where = need.where
+    if moment.floor.untracked and not moment.floor.observers:
+        return Evidence(moment.now_ns, "obstacle events")  # they hold until they expire
     found = [_oldest_for(kind, where, moment) for kind in need.kinds or ("",)]
     if oldest := min(filter(None, found), default=None):
         return oldest
@@ -102,7 +133,7 @@ def _oldest_scan(need: Need, moment: FloorMoment) -> Evidence:
 
 def _oldest_for(kind: str, where: Sector | str, moment: FloorMoment) -> Evidence | None:
     """Return the evidence about one kind. Observers without a coverage count only if no other covers the ground."""
-    able = [each for each in moment.floor.observers if not kind or each.detects(kind)]
+    able = _able(moment.floor.observers, kind)
     tried = [where]
     if isinstance(where, Sector) and where.range_m == math.inf:
         tried = [where.limited(NEAR_M), where.limited(REACH_M)]

@@ -73,6 +73,62 @@ async def test_observer_that_detects_the_person_takes_over(after_s, seen, speed)
     assert await drive.speed(2) == speed
 
 
+async def test_person_whom_two_cameras_saw_is_held_until_either_returns():
+    drive = await stopped()
+    drive.sees("second", PERSON)
+    await drive.speed(1)
+    del drive.scans["camera"], drive.scans["second"]
+    assert await drive.speeds(5) == {0}
+    drive.sees("camera")
+    assert await drive.speed(1.2) == FULL
+
+
+@pytest.mark.parametrize("ys", [[0.4], [3, 2, 1, 0.4, 0.4, 0.4, -1]], ids=["ghost", "passer-by"])
+async def test_other_detection_beside_a_lost_person_releases_nothing(ys):
+    drive = await stopped()
+    del drive.scans["camera"]
+    await drive.speed(2)
+    for y in ys:
+        drive.sees("other", thing(2, 0.9, y))
+        await drive.speed()
+    drive.sees("other")
+    assert await drive.speeds(3) == {0}
+
+
+async def test_brief_ghost_of_a_passing_observer_does_not_hold_a_robot_under_a_camera():
+    drive = Drive(safe="low")
+    drive.sees("camera")
+    drive.sees("passing", PERSON)
+    assert await drive.speed(0.2) == 0
+    drive.sees("passing", covers=area(5, 5, 9, 9))
+    assert await drive.speed(1.3) == FULL
+
+
+async def test_person_who_was_out_of_range_at_the_last_scan_is_kept():
+    drive = Drive(safe="low")
+    drive.sees("other")
+    drive.sees("camera", thing(1, 15, 0))
+    await drive.speed(1)
+    del drive.scans["camera"]
+    drive.pose = 14.5, 0, 0
+    assert await drive.speed(3) == 0
+
+
+@pytest.mark.parametrize("blind", [None, {"covers": None, "is_partial": True}])
+async def test_ground_of_a_failed_camera_stays_unknown_without_watched(blind):
+    drive = Drive(safe="low")
+    drive.sees("behind", covers=area(-9, -9, 0, 9))
+    drive.sees("camera")
+    assert await drive.speed() == FULL
+    del drive.scans["camera"]
+    if blind:
+        drive.sees("camera", **blind)
+    await drive.speed(0.6)
+    assert await drive.speeds(5) == {CRAWL}
+    drive.world.floor_state.release_lost()
+    assert await drive.speed() == FULL
+
+
 async def test_companion_who_leaves_does_not_take_the_lost_person_along():
     drive, companion = await stopped(), thing(2, 0.9, 0.4)
     drive.sees("camera", PERSON, companion)

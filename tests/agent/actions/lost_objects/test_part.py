@@ -42,6 +42,14 @@ async def test_alert_outlasts_its_camera_and_a_crash_until_the_release():
         assert not problems(vehicle, "lost_object")
 
 
+async def test_alert_outlasts_a_crash_from_which_the_camera_does_not_return():
+    async with LocalFleet() as fleet:
+        assert await is_paused_after(12, await fleet.add_device(VEHICLE), "person")
+        await fleet.kill("vehicle")
+        await fleet.restart("vehicle")
+        assert await is_paused_after(15, fleet.device("vehicle"))
+
+
 async def test_observer_is_named_until_it_has_reported_a_used_kind():
     async with LocalFleet() as fleet:
         vehicle = await fleet.add_device(VEHICLE)
