@@ -154,6 +154,10 @@ def bundles() -> dict[str, tuple[str, list[bytes]]]:
             bundle(fresh, [reading], remaining_ms=990, hops=1, sequence=12,
                    topics=(text_hash("a/b"),)),
         ]),
+        "timed": ("sent no earlier than 123,456,789 ns on the receiver's clock", [
+            frame.encode_timed(bundle(fresh, [reading], remaining_ms=990, topics=(text_hash("a/b"),)),
+                               123_456_789, is_untimed=False),
+        ]),
         "bundle-mac": ("resent on request, with a tag under fleet key 9", [
             bundle(kept, [value, value], remaining_ms=never, hops=frame.RESENT, sequence=3,
                    authenticator=Mac()),
@@ -180,7 +184,7 @@ def controls() -> dict[str, tuple[str, list[bytes]]]:
     rows = [("j-1-1", 5, 7, 41, 6, 3), ("j-2-2", 3, 1, 1, 0, 0)]
     sums = pack_sums(list(range(16)))
     examples: dict[str, tuple[str, Control]] = {
-        "hello": ("the first record on a link", Hello(1, "j-1-1", 7, 3, CLOCK, True, True)),
+        "hello": ("the first record on a link", Hello(1, "j-1-1", 7, 3, CLOCK, True, True, 123_456_789)),
         "ping": ("", Ping(123_456_789, 4_000, 1_048_576)),
         "digest": ("of all streams", Digest(True, True, False, 2**64 - 1, 5, CLOCK, rows)),
         "bundle-request": ("searches (6, 3) to (7, 41)", BundleRequest([("j-1-1", 5, 6, 3, 7, 41)], 16)),
@@ -228,6 +232,10 @@ def plain(value: Any) -> Any:
 def fields(record: bytes) -> dict[str, Any]:
     """Return the fields of a record, with the names of docs/developers/protocol.md."""
     kind, body = record[0], record[frame.RECORD_BYTES :]
+    if kind == frame.TIMED:
+        inner, body, sent_ns, is_untimed = frame.decode_timed(body)
+        timing = {"kind": kind, "inner": inner, "is_untimed": is_untimed, "sent_ns": sent_ns}
+        return fields(frame.encode_record(inner, body)) | timing
     if kind in (frame.BUNDLE, frame.UNICAST, frame.PACKED):
         sort, body = unpack(body) if kind == frame.PACKED else (kind, body)
         header, _, sent, remaining_ms, hops = frame.decode_bundle(body, sort)

@@ -118,7 +118,11 @@ class DishonestDevice(NodeRole):
         def record(name: str, pipe: Pipe, data: bytes) -> None:
             try:
                 for kind, record in frame.decode_frame(data):
-                    sort, bundle = unpack(record) if kind == frame.PACKED else (kind, record)
+                    sort, bundle = (
+                        frame.decode_timed(record)[:2] if kind == frame.TIMED else (kind, record)
+                    )
+                    if sort == frame.PACKED:
+                        sort, bundle = unpack(bundle)
                     if sort == frame.BUNDLE:
                         header, head, body, _, _ = frame.decode_bundle(bundle)
                         if header.origin != self.node.device and body:

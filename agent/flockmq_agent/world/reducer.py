@@ -64,7 +64,7 @@ from flockmq_agent.world.liveness import Liveness
 from flockmq_agent.world.outcomes import Applied, Invalid, Outcome, Statistics
 from flockmq_agent.world.replicas import counter_of, prune_context, task_set_of
 from flockmq_agent.world.snapshot import Heard, Seen, Snapshot
-from flockmq_agent.world.view import ReadingView, View
+from flockmq_agent.world.view import ReadingView, View, heard_since
 from flockmq_agent.world.writer_quotas import CLASS_QUOTAS, ClassQuota, WriterQuotas
 from flockmq_broker.api.node import CACHED_CHARACTERS_MAX, LOGICAL_BITS
 from flockmq_broker.api.topics import RESULT_MS, TABLE, classify, parse, sensor_topic
@@ -481,7 +481,7 @@ class World:
         self, route: _TopicRoute, value: Payload | None, message: Applied, now_ns: int
     ) -> None:
         """Update the views with a newer value; `value` is None if the topic was deleted."""
-        name, ids = route.name, route.ids
+        name, ids, made_ns = route.name, route.ids, getattr(message, "made_ns", 0)
         match value:
             case Heartbeat():
                 if not message.rebuild and ids["device"] != self.device:
@@ -491,7 +491,8 @@ class World:
             case TaskSet():
                 self._join_tasks(ids, task_set_of(value))
             case SensorReading():
-                evicted = self._readings.put(route.key, Heard(value.values, now_ns, message.clock))
+                heard = heard_since(value.values, now_ns, message.clock, made_ns)
+                evicted = self._readings.put(route.key, heard)
                 # Also drop the evicted register. Otherwise one-off names, such as those of passing phones, would use up
                 # the memory quota and evict other readings.
                 if evicted is not None:
@@ -501,7 +502,7 @@ class World:
             case Inference() | Resources() | Link() | Alert():
                 if isinstance(value, Inference) and ids["device"] == self.device:
                     value = self._with_own_label(value)
-                self._views[name].set(route.key, Heard(value, now_ns, message.clock))
+                self._views[name].set(route.key, heard_since(value, now_ns, message.clock, made_ns))
                 if isinstance(value, Link) and value.state == "down":
                     self.liveness.link_lost(ids["neighbour"])
             case Landmark():

@@ -14,7 +14,7 @@ from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
 from flockmq_agent.contract.messages import Obstacle
 from flockmq_broker.api.runtime import EvictionPolicy, describe_common_prefix
 
-__all__ = ["Heard", "ReadingView", "Seen", "View"]
+__all__ = ["Heard", "ReadingView", "Seen", "View", "heard_since"]
 
 KeyT = TypeVar("KeyT")
 ValueT = TypeVar("ValueT")
@@ -30,6 +30,30 @@ class Heard(NamedTuple, Generic[ValueT]):
     """Monotonic time of arrival on this device."""
     clock: int
     """The writer's hybrid logical clock."""
+
+    @property
+    def made_ns(self) -> int:
+        """The monotonic time from which the age counts. For a reading or result, it includes the way here."""
+        return self.heard_ns
+
+
+class _Travelled(Heard[ValueT]):
+    """A `Heard` with a time of publishing. That time is no fourth field, since programs unpack three."""
+
+    travelled_ns = 0
+
+    @property
+    def made_ns(self) -> int:
+        return self.heard_ns - self.travelled_ns
+
+
+def heard_since(message: ValueT, heard_ns: int, clock: int, made_ns: int) -> Heard[ValueT]:
+    """Return a `Heard` whose age counts from `made_ns`, or from its arrival if that is 0."""
+    if not 0 < made_ns < heard_ns:
+        return Heard(message, heard_ns, clock)
+    heard = _Travelled(message, heard_ns, clock)
+    heard.travelled_ns = heard_ns - made_ns
+    return heard
 
 
 class Seen(msgspec.Struct, frozen=True, gc=False):

@@ -54,7 +54,7 @@ class DeliveryEvent(NamedTuple):
     """Whether the messages are history, which feeds the world. Subscribers get only the retained values among them that
     are new to this device."""
     made_ns: int = 0
-    """When the messages were published, on this device's monotonic clock; 0 if they do not expire."""
+    """The earliest possible time of publishing, on this device's monotonic clock; 0 if they do not expire."""
     late: bool = False
     """Whether a neighbour resent the messages on request, so they may be older than earlier deliveries."""
     header: Header | None = None
@@ -63,6 +63,8 @@ class DeliveryEvent(NamedTuple):
     """Whether the stream had moved past these messages, so that later ones were delivered before them."""
     is_will: bool = False
     """Whether the only message is a will that another device has published."""
+    is_untimed: bool = False
+    """Whether `made_ns` lacks the time on a link of release 0.5.0 or earlier. Known for best-effort messages only."""
 
 
 class ValueReplaced(NamedTuple):

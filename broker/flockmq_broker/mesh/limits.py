@@ -346,6 +346,14 @@ HOUSEKEEPING_MS: Final = 1_000
 PING_INTERVAL_MS: Final = 500
 """Interval between pings while they are unanswered. Answered pings are sent half as often, and none while the neighbour
 sends frames. Two pings may be lost before LINK_TIMEOUT_MS."""
+DOUBTFUL_TRANSIT_MS: Final = 150
+"""A bundle that seems to have been on a link for longer is answered with a ping, whose stamp may show that it was not.
+Telemetry waits for up to 100 ms on purpose."""
+
+BUNDLE_OPEN_MS: Final = 10
+"""The best-effort messages of a bundle count as old as its first one. In a turn that takes longer than this, which is
+ten times the usual, another bundle begins."""
+
 RTT_INTERVAL_MS: Final = 5_000
 """Interval at which the round trip to an active neighbour is measured; paths seldom change faster. An estimate, not
 measured."""

@@ -30,6 +30,7 @@ from flockmq_broker.mesh.limits import (
     CLIENTS_BLOCKED_BYTES,
     CLOCK_STEP_MS,
     CONGESTED_BYTES,
+    DOUBTFUL_TRANSIT_MS,
     INCARNATION_KNOWN_MAX,
     JOIN_WAIT_MS,
     MS,
@@ -257,7 +258,7 @@ class Mesh:
         elif will:
             self._intake.publish_will(lane, message, will, now_ns)
         elif not retained or self._intake.retain_own(message, now_ns):
-            state.origin.add(lane, message, size)
+            state.origin.add(lane, message, size, now_ns)
         return clock
 
     def _add_local(self, message: Message, now_ns: int) -> None:
@@ -331,15 +332,21 @@ class Mesh:
         if peer.hello is None and kind != frame.HELLO:
             self._state.counters["records_before_hello"] += 1
             return
-        if kind in (frame.BUNDLE, frame.UNICAST, frame.PACKED):
+        sent_ns, is_untimed = now_ns, True
+        if kind in (frame.BUNDLE, frame.UNICAST, frame.PACKED, frame.TIMED):
             credit = peer.credit
             credit.received_bytes += frame.RECORD_BYTES + len(body)
             if credit.received_bytes >= credit.low_at_bytes:
                 self._state.timers_changed = True  # the neighbour may need more credit
+            if kind == frame.TIMED:
+                kind, body, sent_ns, is_untimed = frame.decode_timed(body)
+                if not 0 <= now_ns - sent_ns < DOUBTFUL_TRANSIT_MS * MS:
+                    self._control_handler.correct_timing(peer, sent_ns, now_ns)
+                    sent_ns = min(sent_ns, now_ns)
             if kind == frame.PACKED:
                 kind, body = unpack(body)
         if kind == frame.BUNDLE:
-            self._intake.receive_bundle(peer, body, now_ns)
+            self._intake.receive_bundle(peer, body, sent_ns, now_ns, is_untimed=is_untimed)
             return
         self._state.timers_changed = True
         if kind in (frame.UNICAST, frame.ACK, frame.NO_ROUTE):
@@ -359,7 +366,7 @@ class Mesh:
                 continue
             try:
                 if parked.kind == frame.BUNDLE:
-                    self._intake.receive_bundle(sender, parked.data, parked.since_ns)
+                    self._intake.receive_bundle(sender, parked.data, parked.since_ns, now_ns)
                 elif parked.kind == frame.PROOFS:
                     self._control_handler.handle(sender, parked.kind, parked.data, now_ns)
                 else:

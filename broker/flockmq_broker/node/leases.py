@@ -6,17 +6,14 @@ other device. So each side of a partition is right by itself, whether the publis
 subscriber gets the value while it holds, and the fallback afterwards. Neither is marked as retained, or a broker that
 bridges in would store it for ever.
 
-The mesh subtracts the time that a message waits in a device, but cannot see the time that it waits in a stalled TCP
-connection. So a lease also names its end on the publisher's monotonic clock. The least difference to this device's
-clock, over all messages of the topic, is that of the quickest delivery, and converts the end to local time. A message
-that arrives after its end is dropped. No wall clock is involved.
+A lease counts from the time of publishing, which the mesh knows (`mesh/peer/peer_clock.py`). A message that arrives
+after its end is dropped.
 
 Every message on such a topic passes `Leases.check_own` or `Leases.admit`. Only the leases of its owner count
 (`ownership.py`). On an exclusive topic all other messages are refused, and when the owner has gone silent, its safest
 payload follows the fallback. On any other topic, plain messages are delivered, since a stop button may rely on them.
 
-Assumes: a publisher repeats its message once a second. On failure: a delay that all messages have from the first one on
-is not noticed, and one that lasts for LATE_MS_MAX is taken for a step of the publisher's clock.
+Assumes: a publisher repeats its message once a second.
 """
 
 from __future__ import annotations
@@ -26,11 +23,13 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.errors import NotBelieved
+from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.bundle import VIA_SHIFT
 from flockmq_broker.mesh.wire.expiry import Lease, read_lease, with_expiry, with_lease
 from flockmq_broker.node.claims import may_be_leased
 from flockmq_broker.node.ownership import SILENT_MS, Ownership, describe_writer
+from flockmq_broker.node.untimed_leases import QuickestDelivery
 from flockmq_broker.topics.topic_names import topic_matcher
 
 if TYPE_CHECKING:
@@ -46,11 +45,6 @@ LEASES_MAX: Final = 1_024
 unless it is exclusive or this device's own."""
 PAYLOAD_BYTES_MAX: Final = 2_048
 """A longer message is delivered, but holds no lease. This bounds the table's memory."""
-DRIFT: Final = 0.001
-"""How much slower another device's clock may run: twice what NTP may slew."""
-LATE_MS_MAX: Final = 30_000
-"""If all messages of a topic are late for this long, its publisher was suspended and its clock stood still. A stalled
-link is closed long before."""
 _COMMAND_WILL: Final = with_expiry(1)
 """The properties by which the will of a command is recognised, in all releases."""
 
@@ -60,32 +54,13 @@ class _Held:
 
     def __init__(self) -> None:
         self.ownership = Ownership()
-        self.publisher = "", 0
-        """The publisher's device and incarnation, whose clock `offset_ms` refers to."""
+        self.quickest = QuickestDelivery()
         self.payload = b""
         self.fallback: bytes | None = None
         """None until a message or a claim has named one."""
         self.ends_ms = _now_ms()
-        self.offset_ms = float("inf")
-        """This device's clock minus the publisher's, plus the quickest delivery."""
-        self.heard_ms = 0
-        self.late_since_ms: int | None = None
         self.timer: asyncio.TimerHandle | None = None
         self.timer_ms = 0
-
-    def local_end_ms(self, lease: Lease, made_ms: int, now_ms: int) -> int:
-        """Return when a lease ends on this device's clock. `made_ms` is the time of publishing as the mesh knows it."""
-        offset_ms = float(made_ms + lease.left_ms - lease.until_ms)
-        if self.late_since_ms is not None and now_ms - self.late_since_ms > LATE_MS_MAX:
-            self.offset_ms = offset_ms
-        self.offset_ms = min(offset_ms, self.offset_ms + (now_ms - self.heard_ms) * DRIFT)
-        ends_ms = lease.until_ms + int(self.offset_ms)
-        if ends_ms > now_ms:
-            self.late_since_ms = None
-        elif self.late_since_ms is None:
-            self.late_since_ms = now_ms
-        self.heard_ms = now_ms
-        return ends_ms
 
     def cancel_timer(self) -> None:
         """Stop waiting for the lease's end."""
@@ -232,10 +207,11 @@ class Leases:
                 remedy = f"if it replaces {ownership.owner}, run `flockmq fleet remove {ownership.owner}`"
                 self._report(f"{topic} by the command of {origin}: {remedy}")
             return False
-        if held.publisher != (origin, event.incarnation):
-            held.publisher, held.offset_ms = (origin, event.incarnation), float("inf")
-        ends_ms = held.local_end_ms(lease, event.made_ns // MS, now_ms)
-        sent_ms = ends_ms - lease.left_ms
+        sent_ms = event.made_ns // MS
+        if event.is_untimed:
+            there_ms, wall_ms = lease.until_ms - lease.left_ms, wall_ms_of(message.clock)
+            sent_ms = held.quickest.made_ms((origin, event.incarnation), there_ms, wall_ms, sent_ms)
+        ends_ms = sent_ms + lease.left_ms
         if ownership.claimants:
             ends_ms = min(ends_ms, sent_ms + SILENT_MS)
         if ends_ms <= now_ms:

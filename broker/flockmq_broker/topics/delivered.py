@@ -33,7 +33,7 @@ class Delivered(msgspec.Struct, frozen=True, gc=False):
     flags: int = 0
     """The flags of the wire format; see flockmq_broker/mesh/wire/bundle.py."""
     made_ns: int = 0
-    """When it was published, on this device's monotonic clock; 0 if it does not expire."""
+    """The earliest time at which it was published, on this device's monotonic clock; 0 if it does not expire."""
     properties: bytes = b""
     """The message's MQTT 5 properties for subscribers, encoded (flockmq_broker/mqtt/properties.py)."""
 

@@ -115,7 +115,7 @@ def test_bad_path_has_one_sentence_with_the_remedy(text, reason):
 def test_each_listed_field_is_part_of_a_path(world):
     listed = {
         f"sensor/{device}/{name}/{field}": value
-        for device, name, message, _ in entries(world, "sensor")
+        for device, name, message, *_ in entries(world, "sensor")
         for field, value in leaves(message)
     }
     assert listed["sensor/pump/motor/zones.till.person"] == 2

@@ -34,7 +34,9 @@ def delivered(origin, at, topic, message, **changes):
         payload,
         retained=placed.retained,
         rebuild=False,
-        made_ns=at_ns(at),
+        made_ns=0
+        if any(f"/{each}/" in topic for each in ("sensor", "inference", "link"))
+        else at_ns(at),
     )
     return replace(made, **changes)
 

@@ -23,7 +23,7 @@ FRAMES = sorted(
     if path.stem not in {"dictionary", "hashes", "envelopes", "keys"}
 )
 FIELDS = {
-    1: ("protocol", "device", "incarnation", "known", "clock", "heard", "unpacks"),
+    1: ("protocol", "device", "incarnation", "known", "clock", "heard", "unpacks", "stamp"),
     2: ("stamp", "spent_bytes", "granted_bytes"),
     6: ("full", "settled", "more", "vector_hash", "retained_hash", "floor", "entries"),
     7: ("ranges", "hops"),
@@ -151,6 +151,10 @@ def unpacked(body):
 
 
 def read_record(kind, body):
+    if kind == 29:
+        inner, is_untimed, sent_ns = struct.unpack(">B?Q", body[-10:])
+        timing = {"kind": kind, "inner": inner, "is_untimed": is_untimed, "sent_ns": sent_ns}
+        return read_record(inner, body[:-10]) | timing
     reader = Reader(unpacked(body) if kind == 26 else body)
     if kind in {4, 16, 26}:
         remaining_ms, hops, head_bytes = reader.number(4), reader.number(1), reader.number(2)
@@ -198,7 +202,7 @@ def test_every_record_kind_has_a_golden_frame():
         for name in FRAMES
         for record in json.loads((DIRECTORY / f"{name}.json").read_text())["records"]
     }
-    assert kinds == {*FIELDS, 3, 4, 5, 11, 14, 16, 25, 26}
+    assert kinds == {*FIELDS, 3, 4, 5, 11, 14, 16, 25, 26, 29}
 
 
 def hash_of(text):

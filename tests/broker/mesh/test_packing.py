@@ -90,6 +90,8 @@ class MixedNetwork(Network):
         mixed = not self.old.isdisjoint((path.source, path.target))
         records = frame.decode_frame(data)
         self.kinds[mixed].update(kind for kind, _ in records)
+        timed = (body for kind, body in records if kind == frame.TIMED)
+        self.kinds[mixed].update(frame.decode_timed(body)[0] for body in timed)
         if mixed and any(kind == frame.HELLO for kind, _ in records):
             data = frame.encode_frame(
                 [frame.encode_record(kind, _earlier(kind, body)) for kind, body in records]
@@ -121,7 +123,7 @@ def test_devices_of_all_releases_get_everything(seed, loss):
     for name in devices:
         assert sorted(network.payloads(name)) == sorted(payloads)
     assert frame.PACKED in network.kinds[False]
-    assert frame.PACKED not in network.kinds[True]
+    assert not {frame.PACKED, frame.TIMED} & network.kinds[True]
 
 
 def test_requested_bundles_are_not_packed():

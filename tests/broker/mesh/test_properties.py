@@ -116,12 +116,12 @@ def test_value_that_a_device_has_missed_is_delivered_with_its_age_or_not_at_all(
     network.kill("b", disk_lost=True)
     for topic, seconds in (("t", 60), ("short", 20)):
         publish_expiring(network, topic, topic.encode(), seconds)
-    network.run(18_000)
+    network.run(17_900)
     network.kill("a")
     network.kill("r")
     network.restart("r")  # without a log, so values come from its map
     found = delivered(network, "b")
-    network.run(1_999)
+    network.run(2_099)
     network.restart("b")
     network.run(10_000)
     assert value(network, "b") == (b"t", expiry(60))

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from flockmq.testing import LocalFleet, until
+from flockmq.testing import LocalFleet, network, until
 from flockmq_broker.mesh.wire.expiry import (
     Lease,
     expiry_ms,
@@ -17,6 +17,7 @@ from flockmq_broker.mesh.wire.expiry import (
 )
 from flockmq_broker.mqtt.packets import FLAG_RETAIN
 from flockmq_broker.node import leases
+from flockmq_broker.node.untimed_leases import QuickestDelivery
 from flockmq_broker.server.clients.queues.qos0_queue import Qos0Queue
 from flockmq_broker.server.clients.queues.queued_message import expires_flags
 from flockmq_broker.server.limits import Limits
@@ -27,7 +28,6 @@ from tests.broker.node.command_topics import (
     heard,
     listening,
     payloads,
-    publish_unchecked,
 )
 from tests.broker.server.clients.client5 import client5
 from tests.broker.server.clients.harness import client
@@ -107,16 +107,26 @@ async def test_each_side_of_a_partition_is_right_and_nothing_late_crosses_when_i
 
 
 @on_virtual_time
-async def test_publisher_whose_clock_stood_still_counts_again_after_a_while():
-    async with LocalFleet("a", "b") as fleet:
-        got, began = heard(fleet["b"]), time.monotonic()
-        for behind_ms in (0, *[600] * 35):
-            until_ms = time.monotonic_ns() // 1_000_000 + 500 - behind_ms
-            properties = with_lease(Lease(500, until_ms, b"stop"))
-            publish_unchecked(fleet["a"], b"%d" % behind_ms, properties=properties)
-            await asyncio.sleep(1)
-        assert payloads(got)[:3] == [b"0", b"stop", b"600"]
-        assert got[2][0] - began > leases.LATE_MS_MAX / 1000
+@pytest.mark.parametrize("is_timed", [True, False])
+async def test_late_commands_never_pass_however_long_the_congestion_lasts(monkeypatch, is_timed):
+    async with LocalFleet("a", "b", "c", links=[("a", "b"), ("b", "c")]) as fleet:
+        if not is_timed:  # as release 0.5.0 sends
+            fleet["a"]._node._mesh._state.peers["b"].frame_builder.peer_clock = None
+        got = heard(fleet["c"])
+        lease(fleet["a"], b"prompt")
+        await asyncio.sleep(0.1)
+        monkeypatch.setattr(network, "LATENCY_S", 0.35)
+        for _ in range(80):
+            lease(fleet["a"], b"late")
+            await asyncio.sleep(0.5)
+        assert payloads(got) == [b"prompt", b"stop"]
+
+
+def test_untimed_publisher_counts_again_as_soon_as_it_wakes_from_suspension():
+    quickest = QuickestDelivery()
+    assert quickest.made_ms(("a", 1), 0, 70_000, 500) == 500
+    assert quickest.made_ms(("a", 1), 100, 70_100, 1_600) == 600
+    assert quickest.made_ms(("a", 1), 200, 79_200, 9_700) == 9_700
 
 
 @on_virtual_time

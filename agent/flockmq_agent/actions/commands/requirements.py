@@ -136,7 +136,7 @@ class Requirements:
         if name not in self._scanning and (reading := self._world.reading(device, sensor)):
             if basis.moments and (flaw := self._flaw_of_reading(name, now_ns)):
                 return Deadline(-math.inf, flaw)
-            at_ns = reading.heard_ns + self._age_ns
+            at_ns = reading.made_ns + self._age_ns
             evidence = Evidence(at_ns - self._age_ns, f"the reading {name}")
         if at_ns > now_ns:
             self._heard.add(name)

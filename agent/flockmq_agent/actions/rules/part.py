@@ -215,7 +215,7 @@ class RulesPart(Part):
         """Explain why a rule has no value: the field may be misspelt, or no message has arrived."""
         path = rule.path
         if path.name != "+":  # a wildcard also matches many messages with other fields
-            for device, name, message, _ in entries(self._world.snapshot(), path.kind):
+            for device, name, message, *_ in entries(self._world.snapshot(), path.kind):
                 if path.matches(device, name):
                     return f"{device}/{name} {missing_field_text(path.field, message)}"
         return f"there is no value {path} yet"

@@ -12,7 +12,7 @@ import msgspec
 
 from flockmq_agent.fleet.history.limits import OWN_TIME
 from flockmq_agent.http.page.limits import QUIET_S, ROWS_MAX, SEARCH_MESSAGES, SHOWN_CHARACTERS
-from flockmq_agent.world.values.paths import entries, leaves, results_of
+from flockmq_agent.world.values.paths import PathEntry, entries, leaves, results_of
 from flockmq_agent.world.values.units import unit_of
 
 if TYPE_CHECKING:
@@ -64,12 +64,12 @@ async def find_readings(
     rows: list[tuple[str, Any, int | None]] = []
     more, devices = 0, set()
     messages = ((kind, *entry) for kind in KINDS for entry in _sorted(world, kind))
-    for number, (kind, device, name, message, heard_ns) in enumerate(messages):
+    for number, (kind, device, name, message, _, made_ns) in enumerate(messages):
         if number % SEARCH_MESSAGES == SEARCH_MESSAGES - 1:
             await asyncio.sleep(0)  # yield to the event loop
         if kind == "sensor":
             devices.add(device)
-        age_ms = None if heard_ns is None else max(0, now_ns - heard_ns) // 1_000_000
+        age_ms = None if made_ns is None else max(0, now_ns - made_ns) // 1_000_000
         is_quiet = age_ms is not None and age_ms > QUIET_S * 1_000
         prefix = f"{kind}/{name}" if kind == "count" else f"{kind}/{device}/{name}/"
         heard.add(prefix)
@@ -111,7 +111,7 @@ def _unit(path: str) -> str | None:
     return unit_of(field)[0] if kind == "sensor" else None
 
 
-def _sorted(world: Snapshot, kind: str) -> Iterator[tuple[str, str, Any, int | None]]:
+def _sorted(world: Snapshot, kind: str) -> Iterator[PathEntry]:
     """Return the messages of a kind sorted by device and name, so that the order of rows is stable."""
     return iter(sorted(entries(world, kind), key=lambda entry: entry[:2]))
 

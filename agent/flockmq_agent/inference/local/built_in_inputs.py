@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.results import ModelInfo
     from flockmq_agent.inference.local.field_inputs import ValueFields
     from flockmq_agent.inference.local.input_adapter import AdapterContext, Trigger
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["FLOOR_PERIOD_NS", "BuiltInInputs"]
 
@@ -52,6 +53,10 @@ class BuiltInInputs(InputAdapter):
             if self._floors is not before:
                 self._trigger()
         super().hear(batch)
+
+    def _made_ns(self, message: Delivered) -> int:
+        # A model with floor inputs also runs on a timer, so its evidence dates a result, not its trigger.
+        return super()._made_ns(message) if self._fields.floor is None else 0
 
     def describe_misfit(self, info: ModelInfo, running: ModelInfo | None, *, is_first: bool) -> str:
         """Try to fill the inputs. Any first version fits, except with floor inputs, whose shapes are configured."""

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.reducer import World
     from flockmq_agent.world.values.floor_basis import FloorBasis
     from flockmq_agent.world.values.paths import ValuePath
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["AdapterContext", "FilledInput", "InputAdapter", "Trigger"]
 
@@ -44,6 +45,8 @@ class Trigger(NamedTuple):
     """An observation of this device's sensor; it has no reading if the world or a timer triggered the model."""
     outcome: Sequence[float] | None = None
     """The ground truth: measured values of the quantities that the model forecasts, if the features provide them."""
+    travelled_ns: int = 0
+    """The age of the message that triggered the model. It counts for commands, but not for the inference's deadline."""
 
     @property
     def tick_s(self) -> float:
@@ -143,7 +146,7 @@ class InputAdapter(ABC):
                 self._context.refuse(self._record_error(error))
                 return
         if runs:
-            self._trigger()
+            self._trigger(self._made_ns(messages[0]))
 
     def missing(self) -> str:
         """Describe the values that the features are waiting for; empty if none is missing."""
@@ -159,9 +162,14 @@ class InputAdapter(ABC):
         """The last error of the features; empty if there was none."""
         return self._error
 
-    def _trigger(self) -> None:
-        self._triggered_ns = time.monotonic_ns()
-        self._context.submit(Trigger(Observation(self._triggered_ns, None)))
+    def _made_ns(self, message: Delivered) -> int:
+        """Return the time from which a result counts if this message triggers it; 0 for the present."""
+        return 0 if message.retained else message.made_ns
+
+    def _trigger(self, made_ns: int = 0) -> None:
+        self._triggered_ns = now_ns = time.monotonic_ns()
+        travelled_ns = now_ns - made_ns if made_ns else 0
+        self._context.submit(Trigger(Observation(now_ns, None), travelled_ns=travelled_ns))
 
     def _record_error(self, error: Exception) -> str:
         """Record and log an exception from the features, and return its description."""

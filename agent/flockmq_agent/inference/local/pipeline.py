@@ -304,7 +304,7 @@ class OwnModel:
                     _outputs_of(decision.model),
                     decision.output,
                     decision.outputs,
-                    decision.captured_ns,
+                    decision.captured_ns - decision.reading.travelled_ns,
                     filled.filled_ns,
                     filled.basis,
                 )

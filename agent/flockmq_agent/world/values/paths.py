@@ -101,6 +101,8 @@ class PathEntry(NamedTuple):
     message: Any
     heard_ns: int | None
     """When the message arrived; None if it is retained."""
+    made_ns: int | None = None
+    """The time from which its age counts."""
 
     def value(self, field: str) -> Any:
         """Return the value of a field; None if there is none."""
@@ -157,12 +159,10 @@ class ValuePath(NamedTuple):
             if derived is not None:
                 yield PathMatch(self.device, self.name, derived, None)
             return
-        for device, name, message, heard_ns in self._entries(world):
+        for device, name, message, _, made_ns in self._entries(world):
             value = value_at(message, self.field)
             if value is not None:
-                yield PathMatch(
-                    device, name, value, None if heard_ns is None else now_ns - heard_ns
-                )
+                yield PathMatch(device, name, value, None if made_ns is None else now_ns - made_ns)
 
     def _entries(self, world: Snapshot) -> Iterable[PathEntry]:
         """Return the matching messages. A path without `+` needs only one lookup."""
@@ -239,7 +239,9 @@ def entry(kind: str, key: Any, held: Any) -> PathEntry:
         return PathEntry(FLEET, key, held, None)
     device, name = key if kind in _NAMED else (key, kind)
     heard_ns: int | None = getattr(held, "heard_ns", None)
-    return PathEntry(device, name, held if heard_ns is None else held.message, heard_ns)
+    if heard_ns is None:
+        return PathEntry(device, name, held, None)
+    return PathEntry(device, name, held.message, heard_ns, held.made_ns)
 
 
 def leaves(message: Any, *, items: bool = False) -> Iterator[tuple[str, Any]]:
@@ -284,7 +286,7 @@ def similar_paths(path: ValuePath, world: Snapshot) -> Iterator[str]:
     found = [] if path.kind == "floor" else list(entries(world, path.kind))
     same_device = [each for each in found if each.device == path.device]
     same_message = [each for each in same_device if each.name == path.name]
-    for device, name, message, _ in same_message or same_device or found:
+    for device, name, message, *_ in same_message or same_device or found:
         for field, _value in leaves(message):
             yield str(path._replace(device=device, name=name, field=field))
 

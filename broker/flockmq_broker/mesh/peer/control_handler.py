@@ -13,13 +13,16 @@ from flockmq_broker.mesh.events import OwnBundle
 from flockmq_broker.mesh.limits import (
     CLOCK_MAX,
     INCARNATION_KNOWN_MAX,
+    MS,
     ORIGIN_BYTES_MAX,
     OWN_STORED_BUNDLES,
     OWN_STORED_BYTES,
+    PING_INTERVAL_MS,
     STREAMS_MAX,
     WORK_REQUEST,
     WORK_RESEND,
 )
+from flockmq_broker.mesh.peer.peer_clock import PeerClock
 from flockmq_broker.mesh.retained.restamp import restamp
 from flockmq_broker.mesh.spread.large_messages import bundles_after
 from flockmq_broker.mesh.wire import frame
@@ -125,6 +128,8 @@ class ControlHandler:
             case Ping():
                 peer.work_budget.charge(WORK_REQUEST, "pings", now_ns)
                 peer.on_ping(control)
+                if (clock := peer.frame_builder.peer_clock) is not None:
+                    clock.hear(control.stamp, now_ns)
             case IHave():
                 self._tree.on_announcement(peer, control, now_ns)
             case GraftPrune():
@@ -154,8 +159,18 @@ class ControlHandler:
                 state.clock.read(now_ns),
                 peer.established,
                 unpacks=True,
+                stamp=now_ns,
             )
         )
+
+    def correct_timing(self, peer: Peer, sent_ns: int, now_ns: int) -> None:
+        """Send a stamp to a neighbour whose bundle is dated in the future, or so early that its bound may be loose."""
+        if now_ns >= peer.next_stamp_ns:
+            peer.next_stamp_ns = now_ns + PING_INTERVAL_MS * MS
+            if sent_ns > now_ns:
+                self.send_hello(peer, now_ns)
+            elif not peer.steady_bytes:  # such a link is always slow, and has no room to spare
+                peer.send_ping(now_ns)
 
     def on_clock_corrected(self, behind_ms: int, now_ns: int) -> None:
         """Correct the stamps issued so far if the clock was behind, and send the new time to the neighbours."""
@@ -171,6 +186,8 @@ class ControlHandler:
         assert isinstance(hello, Hello)
         state = self._state
         peer.work_budget.charge(WORK_REQUEST, "hellos", now_ns)
+        if hello.stamp is not None:
+            peer.frame_builder.peer_clock = PeerClock(hello.stamp, now_ns)
         if peer.hello is not None:
             self.on_clock_corrected(state.clock.adopt(hello.clock, now_ns), now_ns)
             if not hello.heard:

@@ -51,6 +51,7 @@ from flockmq_broker.mesh.wire.pieces import seems_piece
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sized
 
+    from flockmq_broker.mesh.peer.peer_clock import PeerClock
     from flockmq_broker.mesh.retained.map_exchange import MapExchange
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
     from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
@@ -259,6 +260,7 @@ class FrameBuilder:
         "exceeded",
         "frames_sent",
         "packs",
+        "peer_clock",
         "queues",
     )
 
@@ -280,6 +282,8 @@ class FrameBuilder:
         """Adapts a bundle for a neighbour that runs release 0.1.0; None for newer ones."""
         self.packs = False
         """Whether the neighbour accepts packed bundles."""
+        self.peer_clock: PeerClock | None = None
+        """The neighbour's clock; None if the neighbour accepts no timed bundles."""
         self._control_bytes = 0
         self._parts: deque[bytes] = deque()
         self._part_number = 0
@@ -436,6 +440,9 @@ class FrameBuilder:
         ):
             kind, (head, body) = frame.PACKED, packed
         record = frame.encode_bundle(head, body, remaining_ms, hops, kind)
+        if self.peer_clock is not None and 0 < remaining_ms < NO_EXPIRY and not stored.header.to:
+            sent_ns = self.peer_clock.at_least_ns(stored.counted_from_ns(remaining_ms))
+            record = frame.encode_timed(record, sent_ns, is_untimed=stored.is_untimed)
         self.bundles_sent += 1
         self._credit.sent_bytes += len(record)
         if stored.is_hidden:

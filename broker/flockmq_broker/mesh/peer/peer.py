@@ -209,6 +209,8 @@ class Peer:
         self.part_assembler = PartAssembler()
         self.last_received_ns = now_ns
         self.next_ping_ns = now_ns + PING_INTERVAL_MS * MS
+        self.next_stamp_ns = now_ns
+        """When a bundle with a doubtful time may next be answered with a stamp."""
         self.rtt_ns: int | None = None
         self.timeout_ns = LINK_TIMEOUT_MAX_MS * MS
         """The silence after which the link is closed."""

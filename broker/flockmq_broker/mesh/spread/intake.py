@@ -70,8 +70,10 @@ class BundleIntake:
         """By topic: the stamp of a value that was reconciled but not delivered, since only its stamp had changed. The
         bundle that published the value is still delivered when it arrives."""
 
-    def receive_bundle(self, peer: Peer, data: bytes, now_ns: int) -> None:
-        """Process a BUNDLE record.
+    def receive_bundle(
+        self, peer: Peer, data: bytes, sent_ns: int, now_ns: int, *, is_untimed: bool = True
+    ) -> None:
+        """Process a BUNDLE record, whose remaining lifetime counts from `sent_ns`.
 
         Raises:
             InvalidFrameError: It is not a bundle, the body does not match the header, or the integrity tag is wrong.
@@ -92,14 +94,16 @@ class BundleIntake:
             state.counters["duplicates"] += 1
             return
         if guard.checks:
-            if not guard.is_authentic(peer, frame.BUNDLE, data, header, head, body, now_ns):
+            if not guard.is_authentic(peer, frame.BUNDLE, data, header, head, body, sent_ns):
                 return
             if guard.is_expired(header, remaining_ms, now_ns):
                 remaining_ms, stored.body = 0, b""
         if state.departures.is_news(header):
             state.departures.note(header.origin, header.clock, state.clock.read(now_ns))
         if remaining_ms != NO_EXPIRY:
-            stored.expires_ns = now_ns + remaining_ms * MS
+            stored.expires_ns, stored.is_untimed = sent_ns + remaining_ms * MS, is_untimed
+            if stored.expires_ns <= now_ns:
+                remaining_ms, stored.body = 0, b""
         if fills or is_awaited:
             self._receive_passed(peer, stored, now_ns, fills=fills, is_awaited=is_awaited)
         if fills or not is_new:
@@ -184,7 +188,7 @@ class BundleIntake:
             messages = self._complete_value(messages[0])
         if self._guard.checks:
             state.store_proofs(stored, messages)
-        made_ns = now_ns if header.lifetime_ms else 0
+        made_ns = now_ns if header.lifetime_ms and header.lane & KEPT else _made_ns(stored)
         state.deliver(state.device, header.incarnation, messages, made_ns=made_ns, header=header)
 
     def _complete_value(self, message: Message) -> list[Message]:
@@ -372,6 +376,7 @@ class BundleIntake:
             header=header,
             fills_gap=fills_gap,
             by_will=by_will,
+            is_untimed=stored.is_untimed,
         )
 
     def _current_messages(

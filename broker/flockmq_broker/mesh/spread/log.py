@@ -54,6 +54,7 @@ class EncodedBundle:
         "header",
         "hops",
         "is_hidden",
+        "is_untimed",
         "messages",
         "position",
         "stream",
@@ -75,6 +76,8 @@ class EncodedBundle:
         self.is_hidden = False
         """Whether the bundle holds a mesh-internal message, such as a piece of a large message. Pieces are paced, so
         the flag is also set on pieces that are resent or sent by unicast."""
+        self.is_untimed = False
+        """Whether the bundle has crossed a link whose delay is unknown."""
         self.weight_bytes = len(head) + header.body_bytes
         """The size that the bundle counts for in queues. Does not change when the body is dropped."""
         self._is_packed = False
@@ -86,6 +89,11 @@ class EncodedBundle:
             return NO_EXPIRY
         left_ns = self.expires_ns - now_ns
         return -(-left_ns // MS) if left_ns > 0 else 0
+
+    def counted_from_ns(self, remaining_ms: int) -> int:
+        """Return the moment at which exactly `remaining_ms` were left, so that rounding prolongs no lifetime."""
+        assert self.expires_ns is not None
+        return self.expires_ns - remaining_ms * MS
 
     def replace_header(self, header: Header, head: bytes) -> None:
         """Replace the header and its encoding, and discard the packed form, which contains the old header."""

@@ -19,6 +19,7 @@ from flockmq_broker.mesh.clock import LOGICAL_BITS, is_will
 from flockmq_broker.mesh.limits import (
     BUNDLE_BYTES_MAX,
     BUNDLE_MESSAGES_MAX,
+    BUNDLE_OPEN_MS,
     LIFETIME_MS_MAX,
     MS,
     PIECE_AGE_MS,
@@ -81,6 +82,7 @@ class _OpenBundle:
         "is_counted",
         "lifetime_ms",
         "messages",
+        "opened_ns",
         "size",
         "turn",
     )
@@ -89,6 +91,8 @@ class _OpenBundle:
         self.messages: list[Message] = []
         self.size = 0
         self.lifetime_ms = 0
+        self.opened_ns = 0
+        """When the first message was published, if the bundle is best-effort and expires; otherwise 0."""
         self.age_ms = 0
         """How much of the lifetime counts as elapsed when the bundle is finished."""
         self.clock = 0
@@ -174,7 +178,7 @@ class BundleBuilder:
         """Return the position of a lane's last bundle in this incarnation."""
         return (self.incarnation, self._next.get(lane, 1) - 1)
 
-    def add(self, lane: int, message: Message, size: int) -> None:
+    def add(self, lane: int, message: Message, size: int, now_ns: int = 0) -> None:
         """Add a message of about `size` bytes to its lane's open bundle.
 
         Messages that expire never share a bundle with messages that do not, nor do counted messages with uncounted
@@ -199,11 +203,14 @@ class BundleBuilder:
             or len(bundle.messages) >= BUNDLE_MESSAGES_MAX
             or (lifetime_ms > 0) is not (bundle.lifetime_ms > 0)
             or is_counted is not bundle.is_counted
+            or (bundle.opened_ns and now_ns - bundle.opened_ns > BUNDLE_OPEN_MS * MS)
         ):
             if bundle is not None:
                 self.full.append((lane, bundle))
             bundle = self.open[lane] = _OpenBundle()
             bundle.is_counted = is_counted
+            if lifetime_ms and not lane & KEPT:
+                bundle.opened_ns = now_ns
         bundle.messages.append(message)
         bundle.size += size
         if lifetime_ms > bundle.lifetime_ms:  # noqa: PLR1730 - `max` costs each message 0.25 us more
@@ -347,7 +354,8 @@ class BundleBuilder:
             () if lane & KEPT else tuple({text_hash(m.topic): None for m in messages}),
             compressed=compressed,
         )
-        expires_ns = now_ns + (lifetime_ms - bundle.age_ms) * MS if lifetime_ms else None
+        made_ns = bundle.opened_ns or now_ns
+        expires_ns = made_ns + (lifetime_ms - bundle.age_ms) * MS if lifetime_ms else None
         if self._authenticator is None:
             stored = EncodedBundle(header, encode_header(header), body, expires_ns, 0)
         else:

@@ -24,12 +24,14 @@ __all__ = [
     "decode_frame",
     "decode_link_message",
     "decode_record",
+    "decode_timed",
     "encode_bundle",
     "encode_credit",
     "encode_frame",
     "encode_link_message",
     "encode_padding",
     "encode_record",
+    "encode_timed",
 ]
 
 VERSION: Final = 1
@@ -64,6 +66,7 @@ PADDING: Final = 25
 PACKED: Final = 26
 TALLY_REQUEST: Final = 27
 TOTALS: Final = 28
+TIMED: Final = 29
 
 RESENT: Final = 255
 """Value of `hops` in a bundle that was resent on request: it does not describe a path from the origin."""
@@ -77,6 +80,7 @@ _RECORD: Final = struct.Struct(">BI")
 BUNDLE_FIELDS: Final = struct.Struct(">IBH")
 """The fields before the header in BUNDLE, UNICAST and PACKED records: remaining_ms, hops, and header length."""
 _BUNDLE_RECORD: Final = struct.Struct(">BIIBH")
+_TIMING: Final = struct.Struct(">B?Q")
 _CREDIT: Final = struct.Struct(">Q")
 _LANE_AT: Final = BUNDLE_FIELDS.size + 1
 _LIFETIME_AT: Final = BUNDLE_FIELDS.size + 24
@@ -173,6 +177,26 @@ def decode_bundle(data: bytes, kind: int = BUNDLE) -> tuple[Header, bytes, bytes
     return header, head, body, remaining_ms, hops
 
 
+def encode_timed(record: bytes, sent_ns: int, *, is_untimed: bool) -> bytes:
+    """Turn a BUNDLE or PACKED record into a TIMED one. `sent_ns` is on the receiver's clock."""
+    return encode_record(
+        TIMED, record[RECORD_BYTES:] + _TIMING.pack(record[0], is_untimed, sent_ns)
+    )
+
+
+def decode_timed(data: bytes) -> tuple[int, bytes, int, bool]:
+    """Return kind and body of the record in a TIMED record, when it was sent, and whether an earlier link was untimed.
+
+    Raises:
+        InvalidFrameError: It holds no BUNDLE or PACKED record.
+    """
+    at = len(data) - _TIMING.size
+    if at < 0 or data[at] not in (BUNDLE, PACKED):
+        raise InvalidFrameError("timed record without a bundle")
+    kind, is_untimed, sent_ns = _TIMING.unpack_from(data, at)
+    return kind, data[:at], sent_ns, is_untimed
+
+
 def is_telemetry(frame: bytes) -> bool:
     """Return whether a frame may be deferred: it holds only announcements and long-lived best-effort telemetry.
 
@@ -181,7 +205,7 @@ def is_telemetry(frame: bytes) -> bool:
     at, end = HEAD_BYTES, len(frame)
     while at + RECORD_BYTES <= end:
         kind, body = frame[at], at + RECORD_BYTES
-        if kind in (BUNDLE, PACKED):
+        if kind in (BUNDLE, PACKED, TIMED):
             # mypyc does not support named slices of bytes.
             if frame[body + _LANE_AT : body + _LANE_AT + 1] != _TELEMETRY:
                 return False
@@ -197,7 +221,7 @@ def is_telemetry(frame: bytes) -> bool:
 def is_bulk(record: bytes) -> bool:
     """Return whether a record is a bundle of the least priority: a part of a model, or of a large retained value."""
     at = RECORD_BYTES + _LANE_AT
-    return record[0] in (BUNDLE, UNICAST, PACKED) and record[at] >> 1 == _BULK_PRIORITY
+    return record[0] in (BUNDLE, UNICAST, PACKED, TIMED) and record[at] >> 1 == _BULK_PRIORITY
 
 
 def encode_link_message(kind: int, message: bytes) -> bytes:

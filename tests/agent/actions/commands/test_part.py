@@ -3,6 +3,7 @@
 import io
 import os
 import signal
+import time
 
 import msgspec
 import pytest
@@ -12,6 +13,7 @@ from flockmq.testing import LocalFleet
 from flockmq_agent.cli.commands.status.summary import render
 from flockmq_agent.core.reports.fields import DeviceReport
 from tests.agent.actions.commands.robots import (
+    LONG_MS,
     READING,
     TOPIC,
     controller,
@@ -147,3 +149,16 @@ async def test_neighbour_publishes_the_will_of_a_killed_device_and_the_restart_b
         await fleet.restart("r1")
         assert list(fleet["desk"]._node.retained_matching(TOPIC)) == [(TOPIC, b"0.2", 0)]
         assert len(fleet.device("r1").node.clients.wills.known()) == 1
+
+
+async def test_reading_that_was_long_on_its_way_is_old_for_the_world_and_for_the_command(tmp_path):
+    async with LocalFleet("desk") as fleet:
+        robot = await start_robot(fleet, tmp_path)
+        desk, made_ns = fleet["desk"]._node, time.monotonic_ns() - 10**9
+        await until(lambda: desk.progress().neighbours, "the link")
+        async with controller(robot) as motor:
+            desk._mesh.publish(READING, b'{"m": 1}', made_ns, lifetime_ms=60_000)
+            desk.request_flush()
+            await motor.gets(1)
+        assert robot.world.reading("r1", "gap").made_ns <= made_ns
+        assert robot.node.lease_end_ns(TOPIC) < made_ns + (LONG_MS + 500) * 10**6

@@ -1,0 +1,41 @@
+"""A lower bound of another device's monotonic clock, with which a sender dates what it sends.
+
+A stamp was made before it arrived. So the other clock shows at least that stamp plus the time since its arrival. The
+sender writes this bound into each bundle that expires, and the receiver subtracts it from its present. The difference
+includes every buffer and queue in between. It is too large by the delay of the quickest recent stamp, never too small.
+
+Assumes: the rates of two clocks differ by less than 1 / DRIFT_DIVISOR. On failure: a receiver whose clock was slower,
+or stood still, sees a time in its future, and has the sender `reset` the bound.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+__all__ = ["DRIFT_DIVISOR", "PeerClock"]
+
+DRIFT_DIVISOR: Final = 1_000
+"""A bound loosens by 1 ms each second: NTP may slew each of two clocks by half of that."""
+
+
+class PeerClock:
+    """The best stamp of one other device, and when it arrived."""
+
+    __slots__ = ("_heard_ns", "_stamp_ns")
+
+    def __init__(self, stamp_ns: int, now_ns: int) -> None:
+        self._stamp_ns, self._heard_ns = stamp_ns, now_ns
+
+    def reset(self, stamp_ns: int, now_ns: int) -> None:
+        """Forget all stamps but this one."""
+        self._stamp_ns, self._heard_ns = stamp_ns, now_ns
+
+    def hear(self, stamp_ns: int, now_ns: int) -> None:
+        """Use a stamp if it tightens the bound."""
+        if stamp_ns > self.at_least_ns(now_ns):
+            self.reset(stamp_ns, now_ns)
+
+    def at_least_ns(self, at_ns: int) -> int:
+        """Return the least that the other clock shows at a time of this device's clock."""
+        passed_ns = at_ns - self._heard_ns
+        return max(0, self._stamp_ns + passed_ns - abs(passed_ns) // DRIFT_DIVISOR)

@@ -1,0 +1,42 @@
+"""Estimates the age of a leased message that has passed a device of release 0.5.0 or earlier.
+
+The links of such a device do not count the time on the wire. But a lease names its end on the publisher's monotonic
+clock, so each message can be compared with the quickest earlier one. A delay that all messages have is not noticed.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from flockmq_broker.mesh.peer.peer_clock import DRIFT_DIVISOR
+
+__all__ = ["QuickestDelivery"]
+
+SUSPENDED_MS: Final = 100
+"""If the publisher's wall clock gains this much on its monotonic clock between two messages, the publisher may have
+been suspended. The two are read within a millisecond of each other, unless the process is preempted."""
+
+
+class QuickestDelivery:
+    """The least difference between this device's clock and that of one topic's publisher."""
+
+    def __init__(self) -> None:
+        self._publisher = "", 0
+        self._offset_ms = 0.0
+        self._sent_ms = self._wall_ms = 0
+
+    def made_ms(self, publisher: tuple[str, int], sent_ms: int, wall_ms: int, seen_ms: int) -> int:
+        """Return when a message was published, on this device's clock.
+
+        Args:
+            publisher: The publisher's device and incarnation.
+            sent_ms: The time of publishing on the publisher's monotonic clock.
+            wall_ms: The same on its wall clock.
+            seen_ms: The same on this device's clock, as far as the mesh knows it.
+        """
+        offset_ms, passed_ms = float(seen_ms - sent_ms), sent_ms - self._sent_ms
+        if publisher == self._publisher and wall_ms - self._wall_ms < passed_ms + SUSPENDED_MS:
+            offset_ms = min(offset_ms, self._offset_ms + passed_ms / DRIFT_DIVISOR)
+        self._publisher, self._offset_ms = publisher, offset_ms
+        self._sent_ms, self._wall_ms = sent_ms, wall_ms
+        return sent_ms + int(offset_ms)
