@@ -329,3 +329,16 @@ async def test_each_part_of_a_split_mesh_has_an_active_device(tmp_path, kind):
             "messages of the broker must not return to it"
         )
         assert outside.counts["out/b", b"healed"] == 1
+
+
+@pytest.mark.parametrize("kind", KINDS[:1])
+async def test_message_on_an_exclusive_topic_is_dropped_and_the_next_one_enters(tmp_path, kind):
+    async with foreign(kind, tmp_path) as broker, pair(tmp_path, at(broker)) as (a, _):
+        a.own_topic("in/speed", is_exclusive=True)
+        received = Listener(a)
+        async with outside_client(broker) as outside:
+            for topic in ("in/speed", "in/next"):
+                await outside.publish(topic, b"9")
+            await until(lambda: copies(received, "in/next"), "the next message")
+        assert not copies(received, "in/speed")
+        assert a.other_writers("in/speed") == ["a bridge of a"]

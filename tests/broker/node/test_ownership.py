@@ -91,6 +91,23 @@ async def test_nobody_else_writes_an_exclusive_topic(options, writer):
         assert not fleet["b"].retained_value(TOPIC)
 
 
+@on_virtual_time
+async def test_refused_rule_is_reported_and_does_the_rest_of_its_work():
+    publish = [{"topic": topic, "on": "9"} for topic in (TOPIC, "lamp")]
+    rule = {"name": "gas", "when": "sensor/+/+/ppm", "above": 1, "publish": publish}
+    async with LocalFleet("r1") as fleet:
+        desk = await fleet.add_device({"device": "desk", "rule": [rule]})
+        claim(fleet["r1"])
+        lamp = heard(fleet["r1"], "lamp")
+        await asyncio.sleep(12)
+        await desk.publish("flock/v1/home/sensor/desk/cellar", {"ppm": 2})
+        await until(
+            lambda: "by the rule gas of desk" in str(desk.report()["problems"]), "the problem"
+        )
+        await asyncio.sleep(5)
+        assert payloads(lamp) == [b"9"]
+
+
 async def test_client_is_told_of_the_refusal():
     async with LocalFleet("r1") as fleet, client5(listening(fleet["r1"])) as raw:
         claim(fleet["r1"])

@@ -46,7 +46,12 @@ def turn_of(mesh, pipe, broker=None, commit=lambda *_: True):
         commit=commit, turn=1, acknowledged=1, problem="", is_unsafe=False, unfinished_turn=0
     )
     publisher = SimpleNamespace(
-        listeners=0, deliver=lambda _: None, has_published=False, leases=Mock()
+        listeners=0,
+        deliver=lambda _: None,
+        has_published=False,
+        leases=Mock(),
+        claims=Mock(),
+        admit=lambda event: event,
     )
     return Turn("a", schedule, mesh, links, broker or Mock(), publisher, commits, Mock())
 
