@@ -213,7 +213,7 @@ def _draw_robot(
     is_guarded = has_guards and control != "rule"
     kinds = observers[0].kinds if has_guards else ("person", "forklift")
     is_watched = is_guarded and random.random() < 0.8
-    if is_guarded and random.random() < 0.3:
+    if is_guarded and random.random() < 0.5:
         kinds = "person", "forklift", "robot"  # even if only their poses tell of robots
     pose_period_s = 1 / random.choice((1, 2, 5, 5, 10, 10, 10, 20))
     inference_s = random.choice((0.005, 0.03, 0.06))

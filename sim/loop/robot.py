@@ -62,6 +62,8 @@ class Robot:
         self.published_mps = 0.0
         """The command at the robot's own device."""
         self.result: ModelResult | None = None
+        self.results_mps: dict[float, float] = {}
+        """By `decided_s`: the speed of each result."""
         self.poses_s: list[float] = []
         """When the robot has told its device its pose."""
 
@@ -96,6 +98,7 @@ class Robot:
     def note_result(self, decided_s: float, speed_mps: float, near: list[Point]) -> None:
         """Note the model's newest result."""
         self.result = ModelResult(decided_s, speed_mps, near)
+        self.results_mps[decided_s] = speed_mps
 
     def follows_model(self, at_s: float) -> bool:
         """Return whether the command equals a recent result of the model."""

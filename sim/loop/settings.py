@@ -11,7 +11,8 @@ SITE: Final = "hall"
 FRAME: Final = "hall"
 SENSOR: Final = "eye"
 FULL_MPS: Final = 1.5
-FALLBACK_MPS: Final = 0.2
+FALLBACK_MPS: Final = 0.5
+"""Well above what the tolerances allow a waiting robot, so that a fallback which starts it is noticed."""
 STOP_M: Final = 1.5
 SLOW_M: Final = 3.5
 RANGE_M: Final = 4.0

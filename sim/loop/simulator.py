@@ -20,7 +20,7 @@ __all__ = ["CHECKS", "LOOP"]
 SHRINK_RUNS_MAX: Final = 12
 """Enough to leave out each fault of a seed twice."""
 CHECKS: Final = (
-    "detected", "bodies", "held", "fresh", "required", "watched", "steady", "full-speed",
+    "detected", "bodies", "held", "safe", "fresh", "required", "watched", "steady", "full-speed",
     "lasting-named", "chatter-named", "word-named",
 )  # fmt: skip
 MUST_HAPPEN: Final = (

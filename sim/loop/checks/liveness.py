@@ -64,6 +64,8 @@ class LivenessChecks:
         x, needed = robot.place(at_s)[0], {robot.name, *robot.plan.requires}
         reach_m = GROUND_M + SMOOTHING_M + robot.pose_error_m(at_s, 0)
         for each in plan.observers:
+            if each.device in robot.plan.requires and not any(map(each.reports, robot.plan.kinds)):
+                return False
             if each.tile and each.tile.west - reach_m < x < each.tile.east + reach_m:
                 if each.tile.north < plan.hall.walls.north or not each.reports("person"):
                     return False

@@ -1,4 +1,4 @@
-"""No order is faster than the detected objects allow: the checks `detected`, `bodies` and `held`."""
+"""No order is faster than the detected objects allow: the checks `detected`, `bodies`, `held` and `safe`."""
 
 from __future__ import annotations
 
@@ -53,6 +53,8 @@ class ObjectChecks:
         if decided_s is not None:
             for limit in self._limits(decided_s):
                 self._judge(limit)
+            if self._robot.plan.is_safe:
+                self._check_safe(self._robot.results_mps[decided_s])
 
     def on_step(self) -> None:
         """Check that a rule has paused its robot in time."""
@@ -70,6 +72,14 @@ class ObjectChecks:
         self._due_s = min(self._due_s, at_s + RULE_S) if limits else math.inf
         for limit in limits if at_s > self._due_s else ():
             self._judge(limit)
+
+    def _check_safe(self, result_mps: float) -> None:
+        """Check that no fallback, lease or will is faster than the last result. This needs no tolerance."""
+        if result_mps < FALLBACK_MPS:
+            self._site.counts["checked: safe"] += 1
+            if (speed_mps := self._robot.order.speed_mps) > result_mps + 1e-4:
+                text = f"{speed_mps:.2f} m/s although the last result was {result_mps:.2f}"
+                self._site.violate("safe", self._robot.name, text)
 
     def _limits(self, at_s: float) -> Iterator[_Limit]:
         """Yield each limit below full speed."""
@@ -94,7 +104,9 @@ class ObjectChecks:
             speed_mps = speed_for(distance_m + error_m)
             if self._is_rule:
                 speed_mps = 0.0 if distance_m + error_m < PAUSE_M else FULL_MPS
-            if speed_mps == FULL_MPS or inside_m < error_m + robot.pose_error_m(at_s, distance_m):
+            if speed_mps == FULL_MPS:
+                continue
+            if inside_m < error_m + robot.pose_error_m(at_s, distance_m):
                 site.counts["not judged: an object within its tolerance of the sector's edge"] += 1
             else:
                 yield _Limit(check, speed_mps, log, seen, distance_m, error_m)

@@ -21,21 +21,24 @@ GAP_M: Final = 0.3
 """The width of a gap in the coverage in which nobody can hide."""
 VELOCITY_S: Final = 2.0
 """How long a filter may believe in a velocity after the object has stopped or turned."""
+PREDICTED_S: Final = 0.5
+"""How long a prediction may replace its detection. A walker can stop in that time."""
 _DIRECTIONS: Final = [(math.cos(n * math.pi / 4), math.sin(n * math.pi / 4)) for n in range(8)]
 
 
 def position_error_m(log: ScanLog, seen: Detection, at_s: float) -> float:
     """Return how far from a detection a correct device may believe the object to be.
 
-    A device may move the object on at its true speed, plus the speed that noise feigns between two scans. It may do so
-    until the next report is overdue, and must then fall back on the place of the detection.
+    A device may move the object on at its true speed, plus the speed that noise feigns between two scans. After
+    `PREDICTED_S` it must also use the place of the last reported detection.
     """
     speed_mps = seen.thing.top_speed_mps(seen.at_s - VELOCITY_S, seen.at_s) if seen.thing else 0.0
     age_s = at_s - seen.at_s
-    if observer := log.observer:
+    if age_s > PREDICTED_S + TIMER_S:
+        age_s = TICK_S
+    elif observer := log.observer:
         period_s = max(observer.period_s, TICK_S)
         speed_mps += 2 * (observer.noise_m + seen.error_m) / period_s
-        age_s = min(age_s, observer.latency_s + 2 * period_s)
     return SMOOTHING_M + seen.error_m + speed_mps * age_s
 
 
