@@ -8,8 +8,10 @@ from numbers import Real
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.contract.messages import PayloadInvalid, decode_reading
-from flockmq_agent.core.config.tables.floor import heading_problem, place_problem, wrapped
-from flockmq_agent.sensors.floor.position_keys import PlacementError, read_meaning
+from flockmq_agent.core.config.tables.floor import place_problem, wrapped
+from flockmq_agent.sensors.floor.headings import HeadingCheck
+from flockmq_agent.sensors.floor.position_keys import PlacementError, check_pose_keys, read_meaning
+from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.world.floor.own_pose import POSE_LIFETIME_NS, OwnPose
 
 if TYPE_CHECKING:
@@ -22,8 +24,6 @@ if TYPE_CHECKING:
 
 __all__ = ["PlacementError", "PoseHistory", "PoseReader", "check_same_angle"]
 
-TURN_NS: Final = 1_000_000_000
-"""No robot makes a full turn in this time, but a heading in degrees changes by more than 2π in it."""
 SAME_ANGLE_RAD: Final = 0.06
 """By how much an angle in radians may differ from the same in degrees, if it is rounded to one decimal."""
 _WANTED: Final = "x_m, y_m, and heading_rad or heading_deg"
@@ -39,15 +39,11 @@ def check_same_angle(name: str, radians: float, degrees: float) -> None:
 
 
 class PoseReader:
-    """Reads the successive poses of one source.
-
-    A heading may count any number of turns if it has got there as a robot turns. That tells it from one in degrees.
-    """
+    """Reads the successive poses of one source."""
 
     def __init__(self, extent_m: float) -> None:
         self._extent_m = extent_m
-        self._heading_rad, self._due_ns = 0.0, 0
-        """A recent heading as it was given, and when it is replaced."""
+        self._headings = HeadingCheck()
 
     def read(self, fields: Mapping[str, Any], frame: str, at_ns: int) -> tuple[Pose, Meaning]:
         """Return the pose in a JSON object, with its heading from -π to π, and what the other keys say about it.
@@ -55,6 +51,7 @@ class PoseReader:
         Raises:
             PlacementError: A field is missing, is no number or is evidently in another unit, or the frame is another.
         """
+        check_pose_keys(fields)
         meaning = read_meaning(fields)
         # ROS 1 writes a slash before the name of a frame.
         if meaning.frame not in {"", frame, f"/{frame}"}:
@@ -73,12 +70,10 @@ class PoseReader:
     def checked(self, pose: Pose, at_ns: int) -> Pose:
         """Return a pose with its heading from -π to π. Raises PlacementError if it is evidently in other units."""
         x, y, heading = map(float, pose)
-        has_turned_there = abs(heading - self._heading_rad) <= math.tau
-        problem = "" if has_turned_there else heading_problem(heading)
-        if problem := problem or place_problem(x, y, self._extent_m):
+        if problem := place_problem(x, y, self._extent_m) or self._headings.problem(
+            (x, y, heading), at_ns
+        ):
             raise PlacementError(f"the pose {problem}")
-        if at_ns >= self._due_ns:
-            self._heading_rad, self._due_ns = heading, at_ns + TURN_NS
         return wrapped((x, y, heading))
 
 
@@ -96,9 +91,7 @@ class PoseHistory:
         self._lifetime_ns = max(
             [POSE_LIFETIME_NS, *(each.age_max_ms * 1_000_000 for each in commands)]
         )
-        self._last: tuple[Pose, list[object]] | None = None
-        """The pose and the time stamps of the last valid reading."""
-        self._is_repeating = False
+        self._repetitions = Repetitions()
         self.own: OwnPose | None = None
         """A robot's newest pose, which may have expired; None before its first reading."""
 
@@ -121,10 +114,8 @@ class PoseHistory:
         except PlacementError as error:
             self.refuse(error, at_ns)
             return
-        self._is_repeating = bool(meaning.stamps) and (pose, meaning.stamps) == self._last
-        if self._is_repeating:
+        if self._repetitions.is_repeated(pose, meaning.stamps, at_ns):
             return
-        self._last = pose, meaning.stamps
         at_ns -= int(meaning.age_ms * 1e6)
         if self.own is None or self.problem:
             self.own = OwnPose(self._config.frame, at_ns, pose, lifetime_ns=self._lifetime_ns)
@@ -158,7 +149,7 @@ class PoseHistory:
         name = self._config.pose_reading
         if self.own is None:
             return f'the reading "{name}" with the pose has not come yet; publish it with {_WANTED}'
-        if self._is_repeating and not self.problem:
+        if self._repetitions.is_frozen and not self.problem:
             return f'the reading "{name}" repeats a pose with the same time stamp; check the localisation'
         return (
             self.problem

@@ -16,7 +16,15 @@ from flockmq_agent.contract.payloads.floor import OWN_FRAME
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["Meaning", "PlacementError", "is_common_key", "read_meaning", "read_number", "read_text"]
+__all__ = [
+    "Meaning",
+    "PlacementError",
+    "check_pose_keys",
+    "is_common_key",
+    "read_meaning",
+    "read_number",
+    "read_text",
+]
 
 AGE_MS_MAX: Final = 5_000
 """The oldest measurement that is still worth tracking."""
@@ -31,9 +39,17 @@ _FRAME_KEYS: Final = frozenset({
 _RELATIVE_KEYS: Final = frozenset({"relative", "isrelative"})
 _UNIT_KEYS: Final = frozenset({"unit", "units", "lengthunit", "positionunit", "distanceunit"})
 _NORMALISED_KEYS: Final = frozenset({"normalized", "normalised"})
-_LOCALISED_KEYS: Final = frozenset({"positioninitialized", "localized", "localised"})
+_LOCALISED_KEYS: Final = frozenset({
+    "positioninitialized", "positioninitialised", "localized", "localised", "islocalized", "islocalised",
+})  # fmt: skip
 """VDA 5050's words for whether a vehicle knows its position."""
-_AGE_KEYS: Final = {"agens": 1e-6, "ageus": 1e-3, "agems": 1.0, "ages": 1e3, "agesec": 1e3}
+_VALID_KEYS: Final = frozenset({"valid", "isvalid", "posevalid", "positionvalid"})
+_AGE_WORDS: Final = ("age", "latency", "delay")
+_TIME_UNITS_MS: Final = {
+    "ns": 1e-6, "nanoseconds": 1e-6, "us": 1e-3, "microseconds": 1e-3, "ms": 1.0, "msec": 1.0, "millis": 1.0,
+    "milliseconds": 1.0, "s": 1e3, "sec": 1e3, "secs": 1e3, "seconds": 1e3,
+}  # fmt: skip
+_AGE_KEYS: Final = {word + unit: ms for word in _AGE_WORDS for unit, ms in _TIME_UNITS_MS.items()}
 """Each with its unit in milliseconds."""
 _STAMP_KEYS: Final = frozenset(
     word + unit
@@ -101,6 +117,19 @@ def read_meaning(fields: Mapping[str, Any], *, may_count_images: bool = False) -
     return Meaning(frame, age_ms, stamps)
 
 
+def check_pose_keys(fields: Mapping[str, Any]) -> None:
+    """Raise PlacementError if a pose calls itself invalid, or has an age without a unit.
+
+    A sighting is not checked so: its `age` may be a person's, and a doubted detection still counts.
+    """
+    for key, value in fields.items():
+        plain = _plain(name := key[:KEY_CHARACTERS_MAX])
+        if plain in _VALID_KEYS and _is_false(value):
+            raise PlacementError(f"{name} is {value!r:.40}; localise the vehicle")
+        if plain in _AGE_WORDS and value:
+            raise PlacementError(f"{name} of the pose has no unit; give age_ms")
+
+
 def read_text(fields: Mapping[str, Any], key: str) -> str:
     """Return a name, which may be written as a whole number; empty if there is none."""
     value = fields.get(key)
@@ -154,9 +183,15 @@ def _age_ms(key: str, value: object, unit_ms: float) -> float:
     return age * unit_ms
 
 
+def _is_false(value: object) -> bool:
+    return (
+        value.strip().lower() in {"false", "no", "0", ""} if isinstance(value, str) else value == 0
+    )
+
+
 def _check_usable(plain: str, key: str, value: object) -> None:
     is_other_unit = isinstance(value, str) and _OTHER_UNIT.fullmatch(value.strip().lower())
     if (plain in _UNIT_KEYS and is_other_unit) or (plain in _NORMALISED_KEYS and value):
         raise PlacementError(f"{key} is {value!r:.40}; convert the position to metres")
-    if plain in _LOCALISED_KEYS and not value:
+    if plain in _LOCALISED_KEYS and _is_false(value):
         raise PlacementError(f"{key} is {value!r:.40}; localise the vehicle")

@@ -28,6 +28,7 @@ from flockmq_agent.sensors.floor.position_keys import (
     read_number,
     read_text,
 )
+from flockmq_agent.sensors.floor.repetitions import Repetitions
 from flockmq_agent.world.floor.geometry import from_pose, opened
 
 if TYPE_CHECKING:
@@ -50,6 +51,10 @@ _EXAMPLE: Final = '[{"kind": "person", "x": 1.5, "y": 2}]'
 _SCAN_KEYS: Final = frozenset({"objects", "frame", "pose", "covers", "age_ms"})
 
 
+class _RepeatedScanError(Exception):
+    """A scan is the same measurement as the one before, and so renews nothing."""
+
+
 class ScanSensor:
     """The sensor of one scan topic. If scans come faster than they are tracked, only the newest counts.
 
@@ -63,6 +68,7 @@ class ScanSensor:
     def __init__(self, config: FloorConfig, *, is_expected: bool) -> None:
         self._config = config
         self._poses = PoseReader(config.extent_m)
+        self._repetitions = Repetitions()
         self._patience_s = None if is_expected else FORGET_S
         self._newest: tuple[bytes, int] | None = None
         self._arrived = asyncio.Event()
@@ -91,7 +97,15 @@ class ScanSensor:
                     return
                 continue
             try:
-                yield read_scan(payload, arrived_ns, self._config, self.reject, self._poses)
+                yield read_scan(
+                    payload, arrived_ns, self._config, self.reject, self._poses, self._repetitions
+                )
+            except _RepeatedScanError:
+                if self._repetitions.is_frozen:
+                    self.reject(
+                        "scan",
+                        "it is repeated with the same time stamp; check the sensor and its driver",
+                    )
             except PlacementError as error:
                 self.reject("scan", str(error))
                 yield Observation(arrived_ns, None, floor=FloorScan(is_whole=False))
@@ -103,10 +117,11 @@ def read_scan(
     config: FloorConfig,
     reject: Callable[[str, str], None],
     poses: PoseReader | None = None,
+    repetitions: Repetitions | None = None,
 ) -> Observation:
     """Return a scan as an observation, without the entries that are passed to `reject`.
 
-    The scan is as old as its oldest sighting. `poses` has read the poses of the observer's earlier scans.
+    The scan is as old as its oldest sighting. `poses` and `repetitions` know the observer's earlier scans.
 
     Raises:
         PlacementError: The scan as a whole cannot be read.
@@ -121,7 +136,7 @@ def read_scan(
         )
     if len(entries) > TRACKS_MAX:
         raise PlacementError(f"it has {len(entries)} objects; send at most {TRACKS_MAX}")
-    frame, age_ms, _ = read_meaning(scan, may_count_images=True)
+    frame, age_ms, stamps = read_meaning(scan, may_count_images=True)
     frame, pose = frame or config.frame, None
     if scan.get("pose") is not None:
         pose, meaning = (poses or PoseReader(config.extent_m)).read(
@@ -139,6 +154,9 @@ def read_scan(
         except PlacementError as error:
             reject("sighting", str(error))
     sightings, age_ms = _of_one_moment(aged, reject) if aged else ([], age_ms)
+    places = [(each.kind, each.x_m, each.y_m) for each in sightings]
+    if repetitions and repetitions.is_repeated((len(entries), places), stamps, arrived_ns):
+        raise _RepeatedScanError
     covers = _covers(scan.get("covers"), frame, pose, config.extent_m)
     floor = FloorScan(
         frame=frame, pose=pose, covers=covers, is_whole=len(sightings) == len(entries)

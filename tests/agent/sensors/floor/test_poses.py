@@ -1,5 +1,6 @@
 """The poses of robots, the places of fixed sensors, and `[floor]` of device.toml."""
 
+import json
 import math
 from types import SimpleNamespace
 
@@ -100,24 +101,32 @@ def test_polygons_in_device_toml_may_repeat_their_first_point():
         ({"mapId": 2}, "in the frame '2'"),
         ({"frame_id": 2}, "in the frame '2'"),
         ({"positionInitialized": False}, "localise the vehicle"),
+        ({"localized": "False"}, "localise the vehicle"),
+        ({"valid": False}, "localise the vehicle"),
+        ({"age": 3}, "age of the pose has no unit"),
         ({"heading_rad": 1}, "heading_rad is 1, but heading_deg is 0"),
         ({"age_ms": -40}, "age_ms is -40"),
     ],
 )
 def test_refused_pose_ends_the_current_one(more, cause):
-    poses = history(pose(1, 2, 0), pose(1, 2, 0) | more)
+    poses = history(pose(1, 2, 0))
+    poses.add_payload(json.dumps(pose(1, 2, 0) | more).encode(), S)
     assert poses.own.expires_ns < S
     with pytest.raises(PlacementError, match=cause):
         poses.at(S)
 
 
-def test_pose_may_name_its_frame_its_age_and_other_things():
+@pytest.mark.parametrize(
+    "age", [{"age_ms": 250}, {"age_seconds": 0.25}, {"latencyMs": 250}, {"delay_ms": 250}]
+)
+def test_pose_may_name_its_frame_its_age_and_other_things(age):
     more = {
         "frame_id": "/map",
         "child_frame_id": "base_link",
         "z_m": 4,
         "heading_rad": 1.57,
-        "age_ms": 250,
+        "valid": True,
+        **age,
     }
     own = history(pose(1, 2, 90), pose(1, 2, 90) | more).own
     assert (own.problem, own.at_ns) == ("", 0.75 * S)
@@ -128,11 +137,19 @@ def test_pose_that_is_older_than_the_current_one_does_not_replace_it():
 
 
 @pytest.mark.parametrize(
-    "stamp", [{"timestamp": "12:00"}, {"header": {"stamp": {"sec": 7, "nanosec": 0}}}]
-)
-def test_repeated_pose_with_the_same_time_stamp_is_not_fresh(stamp):
+    ("value", "fresh_ms"),
+    [
+        (1_700_000_000, 1_200), (7.0, 1_200), ("27.12.2026 12:00:07", 1_200), ({"sec": 7, "nanosec": 0}, 1_200),
+        (1_700_000_000_123, 0), (7.25, 0), ("2026-12-27T12:00:07.25Z", 0), ({"sec": 7, "nanosec": 5}, 0),
+    ],
+)  # fmt: skip
+def test_repeated_pose_is_fresh_only_within_the_resolution_of_its_stamp(value, fresh_ms):
+    poses, stamp = history(), {"header": {"stamp": value}}
+    for step in range(30):
+        poses.add_payload(json.dumps(pose(1, 2, 0) | stamp).encode(), step * S // 10)
+    assert poses.own.at_ns == fresh_ms * 10**6
     with pytest.raises(PlacementError, match="with the same time stamp"):
-        history(*[pose(1, 2, 0) | stamp] * 3).at(2 * S)
+        poses.at(3 * S)
     assert history(pose(1, 2, 0) | stamp, pose(2, 2, 0) | stamp).own.at_ns == S
 
 
@@ -150,10 +167,27 @@ def test_patient_command_keeps_a_pose_for_longer(age_max_ms, lasts_s):
 
 
 @pytest.mark.parametrize(("per_second", "is_refused"), [(2, False), (20, True)])
-def test_heading_may_count_turns_but_not_degrees(per_second, is_refused):
+@pytest.mark.parametrize("first", [6.5, 14, -87.3])
+def test_heading_may_count_turns_but_not_degrees(first, per_second, is_refused):
     poses = history()
     for step in range(1_000):
         poses.add(
-            {"x_m": 0, "y_m": 0, "heading_rad": 6.5 + per_second * step / 100}, step * S // 100
+            {"x_m": 0, "y_m": 0, "heading_rad": first + per_second * step / 100}, step * S // 100
         )
     assert ("not degrees" in poses.problem) == is_refused
+
+
+@pytest.mark.parametrize(("course", "is_refused"), [(87.3, False), (math.radians(87.3), True)])
+@pytest.mark.parametrize("step_m", [0.3, -0.3])
+def test_course_tells_the_unit_of_a_steady_heading(step_m, course, is_refused):
+    dx, dy = step_m * math.cos(course), step_m * math.sin(course)
+    poses = history(*({"x_m": n * dx, "y_m": n * dy, "heading_rad": 87.3} for n in range(4)))
+    assert ("not degrees" in poses.problem) == is_refused
+
+
+@pytest.mark.parametrize(("before", "is_refused"), [([14], False), ([14, 40.5], True)])
+def test_robot_may_have_turned_during_a_pause_unless_it_was_refused(before, is_refused):
+    poses = history(*({"x_m": 0, "y_m": 0, "heading_rad": each} for each in before))
+    assert bool(poses.problem) == is_refused
+    poses.add({"x_m": 0, "y_m": 0, "heading_rad": 40.5}, 60 * S)
+    assert bool(poses.problem) == is_refused
