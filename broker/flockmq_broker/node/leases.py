@@ -131,14 +131,14 @@ class Leases:
     def check_own(
         self, topic: str, payload: bytes, properties: bytes, via: int, *, is_will: bool
     ) -> bool:
-        """Check a message of this device on a held topic. Return False for the will of a command that is not due.
+        """Check a message of this device on a held topic. Return False for a command's will that is not due here.
 
         Raises:
             NotBelieved: The topic is exclusive, or the message imitates a command.
         """
         held = self.held[topic]
         if is_will and properties == _COMMAND_WILL:
-            return self._admit_will(held, payload)
+            return self._admit_will(topic, held, payload)
         ownership = held.ownership
         writer = describe_writer(self._device, properties, via, is_will=is_will)
         ownership.on_other_writer(writer, _now_ms())
@@ -163,7 +163,7 @@ class Leases:
         if held is None:
             return True
         if event.is_will and properties == _COMMAND_WILL:
-            return self._admit_will(held, message.payload)
+            return self._admit_will(topic, held, message.payload)
         if not event.rebuild and (message.payload or not message.retained):
             writer = describe_writer(event.origin, properties, via, is_will=event.is_will)
             held.ownership.on_other_writer(writer, _now_ms())
@@ -220,13 +220,17 @@ class Leases:
         self._renew(topic, held, message.payload, lease, ends_ms)
         return True
 
-    def _admit_will(self, held: _Held, payload: bytes) -> bool:
-        """Return whether the will of a command is due. If so, it ends the lease."""
-        ownership, now_ms = held.ownership, _now_ms()
-        if ownership.is_live(now_ms) or ownership.safest not in {None, payload}:
-            return False
-        held.ends_ms = min(held.ends_ms, now_ms)
-        return True
+    def _admit_will(self, topic: str, held: _Held, payload: bytes) -> bool:
+        """Return whether the will of a command is due. Also an early one ends the lease once its holder is silent."""
+        ownership = held.ownership
+        if (
+            not ownership.is_own
+            and held.ends_ms > ownership.silent_from_ms
+            and held.timer is not None
+        ):
+            held.ends_ms = ownership.silent_from_ms
+            self._set_timer(topic, held, held.ends_ms)
+        return not ownership.is_live(_now_ms()) and ownership.safest in {None, payload}
 
     def _held_of(self, topic: str) -> _Held:
         """Return the entry of a topic, which becomes the most recently renewed."""

@@ -96,6 +96,8 @@ class Publisher:
         self._authenticator = authenticator
         self._routed: set[int] = set()
         """Clocks of own messages that were already routed to sessions."""
+        self._withheld: set[int] = set()
+        """Clocks of this turn's wills that only other devices get: those of earlier releases may depend on them."""
         self._is_deferring = False
         """Whether an own message was deferred to the end of this turn. All later ones are then deferred too."""
         self.has_published = False
@@ -137,10 +139,10 @@ class Publisher:
         """Publish a message: see `Node.publish_nowait`. The broker counts the refusal of one that `is_of_client`."""
         if qos not in {0, 1, 2}:
             raise ValueError(f"QoS is 0, 1 or 2, not {qos!r}")
+        is_due = True
         if topic in self._leased:
             try:
-                if not self.leases.check_own(topic, payload, properties, via, is_will=will > 0):
-                    return 0
+                is_due = self.leases.check_own(topic, payload, properties, via, is_will=will > 0)
             except NotBelieved as error:
                 if not is_of_client:
                     writer = describe_writer(self._device, properties, via, is_will=will > 0)
@@ -184,6 +186,9 @@ class Publisher:
             # No tombstone is needed, since no other device could bring the value back.
             self._mesh.retained_local.drop(topic)
         self.has_published = True
+        if not is_due:
+            self._withheld.add(clock)
+            self._is_deferring = True
         # A stamp names the message's bundle, which exists only at the end of the turn.
         needs_stamp = qos > 0 and self._router.stamp_users > 0
         needs_turn = retained or qos > 1 or unicast or needs_stamp
@@ -356,18 +361,18 @@ class Publisher:
 
     def admit(self, event: DeliveryEvent) -> DeliveryEvent:
         """Return a delivery without the messages that the owners of topics rule out (`leases.py`)."""
-        for (
-            message
-        ) in event.messages:  # first, since a claim also covers the values that come with it
+        # Claims come first, since they also cover the values that arrive with them.
+        for message in event.messages:
             if message.flags & FLAG_RETAINED:
                 self.claims.on_retained(message.topic)
         if not (event.made_ns or self._leased):
             return event
+        withheld = self._withheld if event.origin == self._device else ()
         admitted: list[Message] = [
             m
             for m in event.messages
             if not (m.topic in self._leased or (m.properties and read_lease(m.properties)))
-            or self.leases.admit(m, event)
+            or (m.clock not in withheld and self.leases.admit(m, event))
         ]
         return event if len(admitted) == len(event.messages) else event._replace(messages=admitted)
 
@@ -438,5 +443,6 @@ class Publisher:
         """Reset for the next turn. While own messages are `unfinished`, remember which were already routed."""
         if not unfinished:
             self._is_deferring = self.has_published = False
+            self._withheld.clear()
         if not unfinished or not self._filters.count:
             self._routed.clear()

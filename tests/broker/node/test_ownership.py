@@ -283,11 +283,33 @@ async def test_will_does_not_override_a_live_command(is_exclusive):
 
 
 @on_virtual_time
+async def test_early_will_of_a_dead_owner_still_ends_a_long_lease():
+    async with LocalFleet("r1", "b", "old") as fleet:
+        got = heard(fleet["b"])
+        fleet["r1"]._node.publish_leased(TOPIC, b"go", 600_000, b"crawl")
+        await asyncio.sleep(2)
+        publish_unchecked(fleet["old"], b"crawl", properties=with_expiry(1), will=77)
+        await asyncio.sleep(1.1)
+        assert payloads(got) == [b"go", b"crawl"]
+
+
+@on_virtual_time
+async def test_will_that_is_not_due_here_still_reaches_a_device_without_the_lease():
+    async with LocalFleet("a", "b") as fleet:
+        fleet["a"]._node.own_topic(TOPIC, is_exclusive=False)
+        got = [heard(fleet["a"]), heard(fleet["b"])]
+        fleet["a"]._node.publish_nowait(TOPIC, b"crawl", properties=with_expiry(1), will=77)
+        await asyncio.sleep(1)
+        assert list(map(payloads, got)) == [[], [b"crawl"]]
+
+
+@on_virtual_time
 async def test_late_message_does_not_change_the_fallback():
     async with LocalFleet("r1", "b") as fleet:
-        for fallback in (b"stop", b"crawl"):  # the second has the same end, and so is late
-            publish_unchecked(fleet["r1"], b"go", properties=with_lease(Lease(500, 500, fallback)))
-            await asyncio.sleep(1)
+        fleet["r1"]._node.publish_leased(TOPIC, b"go", 500, b"stop")
+        await asyncio.sleep(1)
+        publish_unchecked(fleet["r1"], b"go", properties=with_lease(Lease(0, 0, b"crawl")))
+        await asyncio.sleep(1)
         assert await first(fleet["b"]) == b"stop"
 
 

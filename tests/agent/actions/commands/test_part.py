@@ -49,6 +49,16 @@ async def test_result_becomes_a_command_within_limits_between_fallbacks_at_start
         await motor.gets({"v": 0.2})
 
 
+async def test_safe_command_claims_its_topic_with_its_safest_value(tmp_path):
+    async with LocalFleet("desk") as fleet:
+        await start_robot(fleet, tmp_path, safe="low", min=0.0)
+        topic = "flock/v1/home/commands/r1"
+        await until(lambda: fleet["desk"].retained_value(topic), "the claim")
+        assert msgspec.json.decode(fleet["desk"].retained_value(topic)) == {
+            "exclusive": {TOPIC: "0.0"}
+        }
+
+
 async def test_command_precedes_the_message_of_its_result(tmp_path):
     async with LocalFleet() as fleet:
         robot = await start_robot(fleet, tmp_path)
