@@ -76,7 +76,7 @@ class NearestObjects(NamedTuple):
         values: list[float] = []
         for near in islice(moment.nearby(self.kinds, self.sector), self.rows):
             ahead, left, each = near.ahead_m, near.left_m, near.source.object
-            vx, vy = each.vx_mps, each.vy_mps
+            vx, vy = near.source.velocity_at(near.place, moment.now_ns)
             age_s = max(moment.now_ns - each.at_ns, 0) / 1e9
             row = (
                 ahead, left, vx * cos + vy * sin, vy * cos - vx * sin,

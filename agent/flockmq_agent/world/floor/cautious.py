@@ -68,6 +68,13 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
                 places.append(predicted)
         return places
 
+    def velocity_at(self, place: Point, at_ns: int) -> Point:
+        """Return the velocity that goes with one of the `places`. To be still where it was detected, it has stopped."""
+        is_predicted = place == self.object.position_at(at_ns) or any(
+            place == _predicted(each, at_ns) for each in self.members
+        )
+        return (self.object.vx_mps, self.object.vy_mps) if is_predicted else (0.0, 0.0)
+
     def may_be_in(self, outline: Polygon) -> bool:
         """Return whether any place of the object, at the time of its newest scan, is in a polygon."""
         return any(contains(outline, x, y) for x, y in self.places(self.object.at_ns))

@@ -28,7 +28,7 @@ from flockmq_broker.api.topics import is_id
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
 
-    from flockmq_agent.contract.payloads.floor import Pose
+    from flockmq_agent.contract.payloads.floor import Point, Pose
     from flockmq_agent.world.floor.cautious import CautiousObject
 
 __all__ = ["FAR_M", "FIELD_FORMS", "NO_POSE", "FloorField", "FloorMoment", "Nearby", "read_field"]
@@ -68,6 +68,7 @@ class Nearby(msgspec.Struct, frozen=True, gc=False):
     distance_m: float
     ahead_m: float
     left_m: float
+    place: Point
     source: CautiousObject
 
 
@@ -136,7 +137,9 @@ class FloorMoment:
             for x, y in each.places(self.now_ns):
                 dx, dy = x - own_x, y - own_y
                 found.append(
-                    Nearby(math.hypot(dx, dy), dx * cos + dy * sin, dy * cos - dx * sin, each)
+                    Nearby(
+                        math.hypot(dx, dy), dx * cos + dy * sin, dy * cos - dx * sin, (x, y), each
+                    )
                 )
         found.sort(key=_nearest_first)
         return found

@@ -244,4 +244,9 @@ def test_track_that_the_map_leaves_out_reaches_the_inputs(state, age_ms, count):
     ids=["fused with another", "filtered", "missed", "overdue"],
 )
 def test_object_counts_once_and_where_it_was_seen(scans, after_s):
-    assert values({"nearest": 2, "of": "x"}, world_of(pose(0, 0), *scans), after_s) == [2, 0]
+    assert values({"nearest": 2, "of": ["x", "vx"]}, world_of(pose(0, 0), *scans), after_s) == [
+        2,
+        0,
+        0,
+        0,
+    ]
