@@ -77,5 +77,6 @@ def test_lines_have_a_time_except_in_the_journal(monkeypatch, tmp_path):
             monkeypatch.setattr(root, "handlers", [])
             serve.set_up_logging()
             root.warning("here")
+            root.handlers[0].flush()
             line = (tmp_path / "journal").read_text().splitlines(keepends=True)[-1]
             assert re.fullmatch(form, line)

@@ -8,7 +8,7 @@ SIGHUP makes a device read its users and its certificate again, as Mosquitto doe
 that the device's terminal was closed.
 
 The log goes to standard error: flockmq's own records from INFO, those of libraries from WARNING, at a limited rate
-(`log_rate.py`).
+(`log_rate.py`), and through a thread (`log_writer.py`).
 """
 
 from __future__ import annotations
@@ -20,10 +20,12 @@ import os
 import signal
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
 from flockmq_agent.cli.commands.device.log_rate import LogRateLimit
+from flockmq_agent.cli.commands.device.log_writer import BackgroundLogHandler
 from flockmq_agent.cli.commands.device.systemd import SystemdNotifier, is_journal
 from flockmq_agent.cli.output.text import print_line
 from flockmq_agent.contract.local_topics import NODE_TOPIC
@@ -51,6 +53,9 @@ PASSWORDS_IN_CLEAR: Final = (
 STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 CLOSE_S: Final = 2.0
 """Grace period for remaining tasks and threads after the server has stopped."""
+THREADS_MAX: Final = 32
+"""Threads for blocking calls. asyncio's default is six on two cores. Parts that wait for a stalled disk could take them
+all, and leave none for a sensor's driver."""
 REPORT_S: Final = 1.0
 """How often a broker without an agent publishes its report."""
 
@@ -83,7 +88,7 @@ def exit_on_signals() -> None:
 def set_up_logging() -> None:
     """Log to standard error, with timestamps unless the systemd journal adds its own."""
     when = "" if is_journal() else "%(asctime)s "
-    handler = logging.StreamHandler(sys.stderr)
+    handler = BackgroundLogHandler(sys.stderr)
     handler.addFilter(LogRateLimit(time.monotonic))
     logging.basicConfig(
         level=logging.WARNING, format=f"{when}%(levelname)s %(message)s", handlers=[handler]
@@ -111,6 +116,7 @@ async def serve(
             server.reload()
 
     loop = asyncio.get_running_loop()
+    loop.set_default_executor(ThreadPoolExecutor(THREADS_MAX, "asyncio"))
     for number in STOP_SIGNALS:
         loop.add_signal_handler(number, stopped.set)
     loop.add_signal_handler(signal.SIGHUP, on_hangup)
@@ -136,6 +142,7 @@ async def serve(
 def _force_exit() -> None:
     """Force the process to exit when a sensor's task or thread does not end. All state is stored by then."""
     logging.getLogger("flockmq").warning("the process ends, although a task or thread still runs")
+    logging.shutdown()
     os._exit(0)
 
 
