@@ -28,6 +28,7 @@ MESSAGE_PATH: Final = (
     "mqtt/packets.py",
     "mqtt/properties.py",
     "node/publisher.py",
+    "node/subscribers.py",
     "node/turn.py",
     "server/clients/connection.py",
     "server/clients/queues/in_flight.py",

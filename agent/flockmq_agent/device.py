@@ -191,7 +191,8 @@ class Device(Startable):
                 folder, _, kind = import_path.partition(":")
                 part = getattr(import_module(f"flockmq_agent.{folder}.part"), kind)
                 parts.add(name, part(self._context))
-        node.subscribe(parts.deliver)
+        # Commands go on during a stalled write, so the world must not lack an obstacle meanwhile.
+        node.subscribe(parts.deliver, waits_for_disk=False)
         node.show_current(self._current_values, self.world.newest_clock)
 
     async def start(self) -> None:

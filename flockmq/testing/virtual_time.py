@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from unittest.mock import patch
 
-from flockmq_broker.api.node import background_sync
+from flockmq_broker.api.node import WriteThread, background_sync
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
@@ -128,6 +128,12 @@ async def _within(main: Coroutine[Any, Any, T], timeout_s: float) -> T:
         raise
 
 
+def _write_at_once(_: WriteThread, write: Callable[[], None]) -> bool:
+    """Write without a thread, so that the speed of the real disk decides nothing."""
+    write()
+    return True
+
+
 @contextmanager
 def virtual_clocks(loop: VirtualLoop) -> Iterator[None]:
     """Patch the clocks of the `time` module to follow a loop's virtual time."""
@@ -143,6 +149,7 @@ def virtual_clocks(loop: VirtualLoop) -> Iterator[None]:
     # Without kernel sync, disks are synced in threads, which the loop waits for.
     with (
         patch.object(background_sync, "KernelSync", side_effect=OSError),
+        patch.object(WriteThread, "run", _write_at_once),
         patch.multiple(
             time,
             monotonic_ns=monotonic_ns,

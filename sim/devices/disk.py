@@ -1,4 +1,4 @@
-"""The disk of a simulated device: real files, which can be full or lose power.
+"""The disk of a simulated device: real files, which can be full, stall, or lose power.
 
 A power cut leaves each journal cut off somewhere after its last sync. All other files are synced by the step that
 writes them, and such a step is never interrupted here; `tests/broker/storage` tests that.
@@ -6,6 +6,7 @@ writes them, and such a step is never interrupted here; `tests/broker/storage` t
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 import shutil
@@ -19,6 +20,7 @@ from flockmq_broker.base.files import secret_file
 from flockmq_broker.storage.delivery_log import segments
 from flockmq_broker.storage.store.database import Database
 from flockmq_broker.storage.store.state_store import Store
+from flockmq_broker.storage.store.write_thread import WriteThread
 from sim.devices.machines import current
 
 if TYPE_CHECKING:
@@ -32,6 +34,8 @@ __all__ = ["Disk", "simulated_disks"]
 
 BLOCKS: Final = 1 << 20
 """The size of a disk in blocks of 4 KiB."""
+STALLS_S: Final = 0.01, 0.05, 0.05, 0.3, 1.5
+"""How long a stalled commit waits before its data reaches the file, and how long afterwards."""
 
 
 class Disk:
@@ -42,6 +46,8 @@ class Disk:
         self.folder = root / "0"
         self.fillers = 0
         """The number of faults that keep the disk full."""
+        self.stalls: list[Random] = []
+        """The faults that stall its commits, each as its source of randomness."""
         self.unsynced: dict[int, tuple[int, int]] = {}
         """By inode of a journal: where its unsynced records begin and end."""
 
@@ -94,6 +100,27 @@ def simulated_disks(disks: Mapping[str, Disk], releases: Iterable[Release]) -> I
     def sync(file: int) -> None:
         disk().unsynced.pop(os.fstat(file).st_ino, None)
 
+    def run(thread: WriteThread, commit: Callable[[], None]) -> bool:
+        if not disk().stalls:
+            commit()
+            return True
+        loop, (before_s, after_s) = (
+            asyncio.get_running_loop(),
+            disk().stalls[0].choices(STALLS_S, k=2),
+        )
+
+        def work() -> None:
+            hidden = WriteThread(thread.on_late_end)
+            hidden._write(commit)
+            loop.call_later(after_s, end, hidden._outcomes.get())
+
+        def end(outcome: Exception | None) -> None:
+            thread._outcomes.put(outcome)
+            thread.on_late_end()
+
+        loop.call_later(before_s, work)
+        return False
+
     def statvfs(_: object) -> SimpleNamespace:
         free = 0 if disk().fillers else BLOCKS
         return SimpleNamespace(f_flag=0, f_frsize=4096, f_blocks=BLOCKS, f_bavail=free)
@@ -111,6 +138,7 @@ def simulated_disks(disks: Mapping[str, Disk], releases: Iterable[Release]) -> I
         (secret_file, "_write_temporary", unless_full(secret_file._write_temporary, _no_space)),
         (Database, "write", unless_full(Database.write, _database_full)),
         (Store, "_load_copy", in_memory(Store._load_copy)),
+        (WriteThread, "run", run),
         (os, "fsync", lambda _: None),
         (os, "statvfs", statvfs),
     ]

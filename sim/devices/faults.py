@@ -40,6 +40,7 @@ KINDS: Final = {
     "hub": "the hub is killed",
     "hubcut": "{0} cannot reach the hub",
     "upgrade": "{0} is stopped for its upgrade",
+    "stall": "the commits of {0} stall",
 }
 """The kinds of faults, with their descriptions."""
 KIND_SHARE: Final = 0.35
@@ -125,8 +126,8 @@ class FaultRunner:
             return
         await asyncio.sleep(fault.at_s)
         device = site.devices[fault.machines[0]]
-        if fault.kind == "disk" and device.release.name != PRESENT:
-            return  # only the present code is given a full disk
+        if fault.kind in {"disk", "stall"} and device.release.name != PRESENT:
+            return  # only the present code is given a full or stalling disk
         began_s, text = ledger.now(), KINDS[fault.kind]
         ledger.tell(f"{fault.name}: {text.format(*fault.machines, all='+'.join(fault.machines))}")
         ledger.counts[fault.kind] += 1
@@ -159,6 +160,10 @@ class FaultRunner:
                 device.disk.fillers += 1
                 await asyncio.sleep(fault.length_s)
                 device.disk.fillers -= 1
+            case "stall":
+                device.disk.stalls.append(random := Random(fault.seed + 1))
+                await asyncio.sleep(fault.length_s)
+                device.disk.stalls.remove(random)
             case "clock":
                 step_s = Random(fault.seed + 1).choice(CLOCK_STEPS_S)
                 self._ledger.tell(f"the clock of {device.name} steps by {step_s:+} s")

@@ -100,6 +100,8 @@ class Device:
             bridges=[self._bridge(self.hub)] if self.hub is not None and code.has_log else [],
             seed=self.machine.random.getrandbits(32),
         )
+        if code.name == PRESENT:
+            node._commits.uses_thread = True  # as on a device that carries commands
         node.subscribe(self._on_delivered)
         await node.start()
         self.node = node

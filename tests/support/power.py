@@ -1,11 +1,13 @@
-"""Disks that lose power or fill up: what they hold afterwards."""
+"""Disks that lose power, fill up or stall: what they hold afterwards."""
 
 import errno
 import os
+import threading
 from contextlib import closing
 from pathlib import Path
 
 from flockmq_broker.storage.store.state_store import Store
+from tests.support.waiting import DEADLINE_S
 
 SECTOR_BYTES = 512
 """Disks write so much, or a multiple of it, completely or not at all."""
@@ -69,3 +71,29 @@ class FullDisk:
         written = os.pwrite(file, data[: self.room], at)
         self.room -= written
         return written
+
+
+class StallingDisk(FullDisk):
+    """A disk on which the writes of the journals in a directory block, from `stall` until `resume`."""
+
+    def __init__(self, monkeypatch, directory):
+        super().__init__(monkeypatch, directory)
+        self._changed = threading.Condition()
+        self._free_writes = float("inf")
+
+    def stall(self):
+        self.resume(0)
+
+    def resume(self, writes=float("inf")):
+        with self._changed:
+            self._free_writes = writes
+            self._changed.notify_all()
+
+    def _write(self, file, data, at):
+        if any(data) and Path(f"/proc/self/fd/{file}").readlink().is_relative_to(self.directory):
+            with self._changed:
+                assert self._changed.wait_for(lambda: self._free_writes, DEADLINE_S), (
+                    "never resumed"
+                )
+                self._free_writes -= 1
+        return super()._write(file, data, at)

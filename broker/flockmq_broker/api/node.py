@@ -69,5 +69,6 @@ if TYPE_CHECKING:
     from flockmq_broker.storage.store import background_sync
     from flockmq_broker.storage.store.commits import Durability
     from flockmq_broker.storage.store.state_store import Store
+    from flockmq_broker.storage.store.write_thread import WriteThread
 else:
     __getattr__ = lazy_exports(__file__)

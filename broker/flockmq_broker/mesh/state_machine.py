@@ -68,6 +68,7 @@ from flockmq_broker.mesh.wire.control import Certificates, decode_control
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
 from flockmq_broker.mesh.wire.packing import unpack
 from flockmq_broker.mesh.wire.pieces import is_large
+from flockmq_broker.mesh.write_barrier import WriteBarrier
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -127,7 +128,8 @@ class Mesh:
         self._missing_values = MissingValues(self._state, self._intake, guard)
         self._unicast = Unicast(self._state, guard, self._name_search, self._missing_values)
         self._open_bytes = 0
-        self._has_unstored_qos2 = False  # whether a message at QoS 2 may not be stored yet
+        self._qos2_lanes = 0  # a bit for each lane with a message at QoS 2 that may not be stored
+        self.barrier = WriteBarrier()
         self.must_store_before_sending = False
         """Whether changes must be committed before this turn's frames are sent; set by `finish_bundles`.
 
@@ -251,8 +253,9 @@ class Mesh:
             state.flights.add(to, priority, message, size, now_ns)
             return clock
         self._open_bytes = open_bytes
-        self._has_unstored_qos2 |= qos > 1
         lane = priority << 1 | (KEPT if qos else 0)
+        if qos > 1:
+            self._qos2_lanes |= 1 << lane
         if local or to:
             self._add_local(message, now_ns)
         elif will:
@@ -393,8 +396,14 @@ class Mesh:
         if state.flights.opened or state.routes.new:
             self._unicast.send_new(now_ns)
             state.timers_changed = True
+        barrier = self.barrier
+        if barrier.bundles and not barrier.turn:
+            barrier.bundles.clear()
         if state.origin.open or state.origin.full:
             for finished in state.origin.finish(state.kept, now_ns, turn):
+                header = finished.stored.header
+                if self._qos2_lanes >> header.lane & 1:
+                    barrier.bundles.setdefault((turn, header.stream), header.position)
                 self._intake.accept_own(finished, now_ns)
             if state.origin.full:  # there are large messages
                 self._open_bytes = state.origin.unfinished_bytes
@@ -406,10 +415,21 @@ class Mesh:
             self._recall.deliver_some(now_ns)
         self.is_congested = state.measure_backlog()
         changes = state.changes
+        if changes.incarnation is not None:
+            barrier.incarnation_turn = turn
         self.must_store_before_sending = (
-            self._has_unstored_qos2 or changes.incarnation is not None or bool(changes.relayed)
+            self._qos2_lanes > 0 or changes.incarnation is not None or bool(changes.relayed)
         )
         return unfinished_turn
+
+    def release_held(self) -> None:
+        """Queue what has waited for neighbours at the write barrier, after that has moved."""
+        for peer in self._state.peers.values():
+            peer.frame_builder.requeue_held()
+            if peer.held_digests is not None and peer.held_digests[0] <= self.barrier.written:
+                for digest in peer.held_digests[1]:
+                    peer.send(digest)
+                peer.held_digests = None
 
     def link_up(self, name: str, now_ns: int, steady_bytes: int = 0) -> None:
         """Add a neighbour whose link has come up, and send it a hello. For `steady_bytes` see `peer/outbox.py`."""
@@ -515,9 +535,8 @@ class Mesh:
     def take_changes(self) -> MeshChanges | None:
         """Return the changes that must be committed before this turn's events are processed; None if there are none."""
         state, changes = self._state, self._state.changes
-        self._has_unstored_qos2 = self._has_unstored_qos2 and bool(
-            state.origin.full
-        )  # large messages
+        if not state.origin.full:  # no large message is unfinished
+            self._qos2_lanes = 0
         if state.origin_clocks.has_unstored:
             changes.heard = state.origin_clocks.take_unstored()
         if state.holes.unstored:
@@ -559,12 +578,17 @@ class Mesh:
         if budget_bytes > 0:
             if peer.tree_changes or peer.ihave_due or peer.ihave_due_ns is not None:
                 self._tree.queue_announcements(peer, now_ns)
-            if peer.digest_due and peer.established:
+            barrier = self.barrier
+            if peer.digest_due and peer.established and peer.held_digests is None:
                 peer.digest_due = False
                 state.purge_tombstones(now_ns)
-                settled = not state.joining
-                for digest in state.vector.digests(peer, state.retained, settled=settled):
-                    peer.send(digest)
+                digests = state.vector.digests(peer, state.retained, settled=not state.joining)
+                if barrier.turn:
+                    peer.held_digests = barrier.turn, digests
+                else:
+                    for digest in digests:
+                        peer.send(digest)
+            peer.frame_builder.barrier = barrier if barrier.turn and barrier.bundles else None
             frames = peer.frame_builder.build(budget_bytes, state.log, state.retained, now_ns)
             if self.is_congested:
                 self.is_congested = state.measure_backlog()

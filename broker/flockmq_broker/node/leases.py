@@ -191,6 +191,14 @@ class Leases:
             return b""
         return with_lease(Lease(left_ms, held.ends_ms, held.fallback))
 
+    def end_all(self) -> None:
+        """End all leases as if their owners were gone, since the device is about to stop running its timers."""
+        for topic, held in list(self.held.items()):
+            if held.timer is not None:
+                if held.ownership.safest is not None:
+                    held.fallback = held.ownership.safest
+                self._end(topic, held)
+
     def close(self) -> None:
         """Deliver no more fallbacks."""
         for held in self.held.values():

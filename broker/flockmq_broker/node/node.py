@@ -20,6 +20,7 @@ from flockmq_broker.base.runtime.wall_clock import keep_wall_clock, set_wall_clo
 from flockmq_broker.base.values.payload import payload_bytes
 from flockmq_broker.mesh.peer.name_search import BOOT_RANDOM_BITS, new_boot
 from flockmq_broker.mesh.state_machine import Mesh
+from flockmq_broker.mesh.wire.pieces import is_large
 from flockmq_broker.node.missed_messages import GapSubscribers
 from flockmq_broker.node.problems import NodeProblems
 from flockmq_broker.node.publisher import Publisher
@@ -35,7 +36,7 @@ from flockmq_broker.server.migration.coordinator import SessionMigration
 from flockmq_broker.server.migration.host import MigrationHost
 from flockmq_broker.storage.delivery_log.retention import LogCompactor
 from flockmq_broker.storage.store.commits import Commits, Durability
-from flockmq_broker.topics.contract import CALL_DEADLINE_MS
+from flockmq_broker.topics.contract import CALL_DEADLINE_MS, place
 from flockmq_broker.topics.delivered import Delivered
 from flockmq_broker.topics.retained_values import retained_values
 
@@ -183,6 +184,7 @@ class Node:
             PortInUse: Another program listens on one of the addresses.
         """
         self._problems.defects = loop_defects()
+        self._commits.find_damaged_files()
         self._broker.log.follow_clock()  # the clock may have been set while no process ran
         self.border.refresh(starts=True)
         self._publisher.claims.start(self.border.site)
@@ -205,6 +207,7 @@ class Node:
 
     async def stop(self) -> None:
         """Store what was published, and close everything."""
+        await self._commits.leave_thread()
         self._tasks += await self._moving.stop()
         for bridge in self._bridges:
             bridge.leave()
@@ -267,13 +270,19 @@ class Node:
     # For programs in this process.
 
     def subscribe(
-        self, callback: Callable[[list[Delivered]], None], *, prefixes: tuple[str, ...] = ()
+        self,
+        callback: Callable[[list[Delivered]], None],
+        *,
+        prefixes: tuple[str, ...] = (),
+        waits_for_disk: bool = True,
     ) -> None:
         """Call back with every message that the mesh delivers, own ones included, in batches and in order.
 
         With `prefixes`, only messages whose topics begin with one of them are passed. The rest cost next to nothing.
+        Without `waits_for_disk`, reliable messages are also passed while a write is stalled. They come again if the
+        process is killed during the stall.
         """
-        self._turn.subscribe(callback, prefixes)
+        self._turn.subscribe(callback, prefixes, waits_for_disk=waits_for_disk)
 
     def watch_links(self, callback: Callable[[str, bool], None]) -> None:
         """Call back with the neighbour and True when a link comes up, and False when it goes down."""
@@ -307,6 +316,10 @@ class Node:
             self._mesh.push_to_all()
             self._broker.report_shared_messages()
         self._turn.flush()
+
+    async def wait_while_stalled(self) -> None:
+        """Return when no turn that has ended so far waits for a stalled write."""
+        await self._commits.wait_while_stalled()
 
     def publish_nowait(
         self,
@@ -365,15 +378,24 @@ class Node:
 
         The message then survives a power cut, unless `durability` is weaker. This method applies back pressure: it
         waits while a responsive neighbour is far behind, and for a limited time if a delivery-log reader of this topic
-        is far behind.
+        is far behind. On a node that carries commands or their inputs, a message that is never stored waits for
+        no disk.
 
         Raises:
             StoreFailed: The disk could not be written.
         """
+        payload = payload_bytes(payload)
         clock = self.publish_nowait(
             topic, payload, qos=qos, retained=retained, deadline_ms=deadline_ms
         )
-        await self.committed()
+        if (
+            self._commits.uses_thread
+            and not self.has_stopped
+            and _is_best_effort(topic, payload, qos, retained=bool(retained))
+        ):
+            await self._turn.ended()
+        else:
+            await self.committed()
         await self._turn.wait_while_congested()
         if qos:
             await self._broker.log.pace.wait(topic)
@@ -404,6 +426,7 @@ class Node:
             fallback: What each device gives its subscribers when that time ends without a newer value: UTF-8 text of
                 at most 1 KiB.
         """
+        self._commits.uses_thread = True
         self._publisher.publish_leased(topic, payload, left_ms, fallback)
         self._turn.let_clients_run()
 
@@ -445,7 +468,7 @@ class Node:
             commits_failed=commits.failed,
             syncs=commits.syncs,
             syncs_failed=commits.syncs_failed,
-            store_problem=commits.problem,
+            store_problem=commits.stall_problem or commits.problem,
             damaged_files=commits.damaged_files,
             gaps=problems.gaps,
             missing=self._gaps.missing(mesh.missing),
@@ -614,3 +637,9 @@ class Node:
 
     def _spawn(self, coroutine: Coroutine[None, None, None], name: str) -> None:
         self._tasks.append(start_task(coroutine, f"{self.device} {name}"))
+
+
+def _is_best_effort(topic: str, payload: bytes, qos: int, *, retained: bool) -> bool:
+    """Return whether the mesh stores nothing of a message."""
+    placed = place(topic, payload, qos, retained)
+    return not (placed.qos or placed.retained or is_large(payload))

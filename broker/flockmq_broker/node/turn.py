@@ -9,6 +9,10 @@ All code that changes state must call `TurnSchedule.request`. When the disk cann
 acknowledging continues, and the next turn retries (`store/commits.py`). An exception in a subscriber is logged, and
 only that subscriber loses the message. Any other exception is a defect (`base/runtime/tasks.py`). It ends only the step
 or the event in which it occurs, and never reaches the caller that has ended the turn.
+
+A node that carries commands or their inputs does not wait for a write that stalls. Its flushes then go on without
+storing, and output that depends on the disk waits at the write barrier (`mesh/write_barrier.py`). If that is full, the
+node delivers the fallbacks of all commands, and blocks until the write ends. So nothing is lost or repeated.
 """
 
 from __future__ import annotations
@@ -18,8 +22,7 @@ import os
 import time
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.runtime.tasks import report_defect
+from flockmq_broker.base.runtime.tasks import report_defect, start_task
 from flockmq_broker.mesh.events import (
     CloseLink,
     DeliveryEvent,
@@ -33,9 +36,10 @@ from flockmq_broker.mesh.events import (
     ValueReplaced,
 )
 from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.wire.bundle import KEPT
+from flockmq_broker.node.subscribers import Subscribers
 from flockmq_broker.server.ingress import TurnResult
-from flockmq_broker.topics.delivered import Delivered, batch_of
-from flockmq_broker.topics.topic_names import is_of_other_site
+from flockmq_broker.topics.contract import classify
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -46,10 +50,10 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.broker import EmbeddedBroker
     from flockmq_broker.server.links.manager import Links
     from flockmq_broker.storage.store.commits import Commits
+    from flockmq_broker.topics.delivered import Delivered
 
 __all__ = ["PAUSE_S", "Turn", "TurnSchedule"]
 
-logger = get_logger(__name__)
 
 FEW_MESSAGES: Final = 32
 """After a turn with more messages than this, the CPU is not yielded to receivers. Messages are then arriving in bursts,
@@ -75,6 +79,11 @@ TURNS_MAX: Final = 8_192
 takes 0.1 ms."""
 DEFECT_PAUSE_MS: Final = 100
 """How long the mesh's timers rest after a defect. The work that has failed may still be due, and would fill the CPU."""
+FALLBACK_PASSES: Final = 8
+"""Passes of the event loop in which programs of this process can act on the fallbacks, before the loop blocks. A
+message needs one for each task or queue on its way. The value is an estimate."""
+_MODEL_INPUTS: Final = frozenset(("tracks", "obstacle", "sensor", "inference"))
+"""The classes of topics whose delay can stop a command, on this device or behind it."""
 
 
 class TurnSchedule:
@@ -223,9 +232,13 @@ class Turn:
         schedule.end_turn, schedule.on_timer = self.flush, self._on_timer
         commits.on_durable = broker.on_synced
         commits.is_turn_due = schedule.ends_at_once
-        self._subscribers: list[tuple[Callable[[list[Delivered]], None], tuple[str, ...]]] = []
-        self._prefixes: tuple[str, ...] = ()
-        """The topic prefixes of all subscribers together."""
+        self._barrier = mesh.barrier
+        self._subscribers = Subscribers(device, mesh.barrier)
+        self._deliveries: list[DeliveryEvent] = []
+        """The deliveries since the last attempt to store."""
+        self._is_block_due = self._blocks = False
+        """Whether the barrier was found full, and whether this flush blocks until the stalled write ends."""
+        self._end_waiters: list[asyncio.Future[None]] = []
         self._undelivered_watchers: list[Callable[[UndeliveredMessage], None]] = []
         self.event_watchers: list[Callable[[Event], None]] = []
         """See `Node.watch_events`."""
@@ -249,13 +262,14 @@ class Turn:
         return self._schedule.closed
 
     def subscribe(
-        self, callback: Callable[[list[Delivered]], None], prefixes: tuple[str, ...] = ()
+        self,
+        callback: Callable[[list[Delivered]], None],
+        prefixes: tuple[str, ...] = (),
+        *,
+        waits_for_disk: bool = True,
     ) -> None:
         """See `Node.subscribe`."""
-        self._subscribers.append((callback, prefixes))
-        self._prefixes = (
-            ("",) if "" in self._prefixes or not prefixes else self._prefixes + prefixes
-        )
+        self._subscribers.add(callback, prefixes, waits_for_disk=waits_for_disk)
         self._publisher.listeners += 1
 
     def watch_undelivered(self, callback: Callable[[UndeliveredMessage], None]) -> None:
@@ -266,6 +280,13 @@ class Turn:
         """Return when no responsive neighbour is far behind, or the node stops."""
         while self._mesh.is_congested and not self.closed:
             await self._congestion_ended.wait()
+
+    async def ended(self) -> None:
+        """Return after the next flush, whatever the disk does."""
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._end_waiters.append(waiter)
+        self._schedule.request()
+        await waiter
 
     def close(self) -> None:
         """Schedule no further turns. `flush` may still be called."""
@@ -300,18 +321,23 @@ class Turn:
             commits.unfinished_turn = mesh.finish_bundles(now_ns, commits.turn + 1)
         except Exception as error:  # noqa: BLE001 - the other steps go on
             self._on_defect("finishing bundles", error)
-        committed = not mesh.must_store_before_sending or self._store()
-        self._send(now_ns)
-        # A failed sync is reported only once, so keep the first result.
-        committed = self._store() and committed
+        barrier = self._barrier
+        stores_first = mesh.must_store_before_sending or commits.is_stalled
+        committed = not stores_first or self._store()
+        if not barrier.holds_links:
+            self._send(now_ns)
+        if not commits.is_stalled:
+            # A failed sync is reported only once, so keep the first result.
+            committed = self._store() and committed
         congested = mesh.is_congested
         result = TurnResult(
             committed and not commits.is_unsafe,
             congested,
-            commits.turn,
+            barrier.turn or commits.turn,
             commits.acknowledged,
             commits.problem,
             commits.unfinished_turn > 0,
+            barrier if barrier.turn else None,
         )
         try:
             self._broker.flush(result)
@@ -320,6 +346,9 @@ class Turn:
         self.let_clients_run()
         messages = self._last_messages = self._messages
         self._messages = 0
+        if self._end_waiters:
+            self._wake_waiters()
+        self._subscribers.release_held()
         if self._events:
             self._handle_events()
         if congested and not schedule.closed:
@@ -341,6 +370,12 @@ class Turn:
     def _on_defect(self, step: str, error: Exception) -> None:
         self._rest_until_ns = time.monotonic_ns() + DEFECT_PAUSE_MS * MS
         report_defect(f"{self._device} {step}", error)
+
+    def _wake_waiters(self) -> None:
+        for waiter in self._end_waiters:
+            if not waiter.done():
+                waiter.set_result(None)
+        self._end_waiters.clear()
 
     def _send(self, now_ns: int) -> None:
         """Write frames to the neighbours."""
@@ -380,15 +415,75 @@ class Turn:
                 self._on_defect("routing messages", error)
         if self._publisher.has_published:
             self._publisher.on_turn_end(unfinished=self._commits.unfinished_turn > 0)
+        commits = self._commits
+        turn = commits.turn + 1
+        committed = not commits.is_stalled or self._commit()
+        if not commits.is_stalled:
+            if self._barrier.turn:  # now, since these sessions may choose further messages
+                self._broker.router.writes.release_held()
+            committed = self._commit() and committed
+        if commits.is_stalled or self._barrier.turn:
+            self._move_barrier(turn if commits.is_stalled else 0)
+        self._deliveries.clear()
+        return committed
+
+    def _commit(self) -> bool:
+        """Try to complete the stalled commit if there is one, or else make a new one. Return False after a failure."""
         try:
-            sessions = self._broker.take_changes()  # if this fails, the mesh keeps its changes
-            committed = self._commits.commit(self._mesh.take_changes(), sessions)
+            if self._commits.is_stalled:
+                committed = self._commits.end_stall(blocks=self._blocks)
+            else:
+                sessions = self._broker.take_changes()  # if this fails, the mesh keeps its changes
+                committed = self._commits.commit(self._mesh.take_changes(), sessions)
         except Exception as error:  # noqa: BLE001 - the other steps go on
             self._on_defect("storing a turn", error)
             committed = False
         if not committed:
             self._broker.changes_lost()
         return committed
+
+    def _move_barrier(self, turn: int) -> None:
+        """Free what is written, and let the new deliveries wait for `turn`, which is 0 at the end of a stall."""
+        barrier = self._barrier
+        if barrier.move(turn, self._commits.written):
+            self._mesh.release_held()
+        self._broker.log.stalled_turn = self._commits.turn if turn else 0
+        if not turn:
+            return
+        for event in self._deliveries:
+            is_reliable = event.header is not None and event.header.lane & KEPT != 0
+            for message in event.messages:
+                topic = message.topic
+                if (is_reliable or message.qos > 1) and topic not in self._publisher.leases.held:
+                    barrier.topics[topic] = turn
+                if topic in barrier.topics:
+                    barrier.count(len(topic) + len(message.payload) + len(message.properties))
+                elif message.qos:  # only its acknowledgement waits
+                    barrier.count(0)
+        if not self._is_block_due and self._is_barrier_full():
+            self._is_block_due = True
+            start_task(self._block_for_disk(), f"{self._device} waiting for the disk")
+
+    def _is_barrier_full(self) -> bool:
+        changes = len(self._broker.router.journal.changes)
+        return self._commits.is_stalled and self._barrier.is_full(
+            changes, self._broker.log.entries.changed_bytes
+        )
+
+    async def _block_for_disk(self) -> None:
+        """Deliver all fallbacks, and block the event loop until the stalled write ends."""
+        for _ in range(FALLBACK_PASSES):
+            await asyncio.sleep(0)
+            if self._is_barrier_full():
+                self._publisher.leases.end_all()
+                self.flush()
+        if self._is_barrier_full():
+            self._problems.report(
+                "too many messages wait for the stalled disk, so the device waits for it, too"
+            )
+            self._blocks = True
+            self.flush()
+        self._is_block_due = self._blocks = False
 
     def _route(self, event: Event) -> None:
         """Pass an event to its watchers and to MQTT sessions, and keep it if it needs handling after the commit."""
@@ -402,12 +497,23 @@ class Turn:
         if not isinstance(event, DeliveryEvent):
             self._events.append(event)
             return
-        for message in event.messages if self._prefixes else ():
-            if message.topic.startswith(self._prefixes):
+        self._deliveries.append(event)
+        if event.made_ns and not self._commits.uses_thread:
+            self._commits.uses_thread = self._is_of_control_loop(event)
+        prefixes = self._subscribers.prefixes
+        for message in event.messages if prefixes else ():
+            if message.topic.startswith(prefixes):
                 self._events.append(event)
                 break
         self._messages += len(event.messages)
         self._publisher.deliver(event)
+
+    def _is_of_control_loop(self, event: DeliveryEvent) -> bool:
+        """Return whether a delivery has a command, or what a model may take as an input."""
+        return any(
+            each.topic in self._publisher.leases.held or classify(each.topic).name in _MODEL_INPUTS
+            for each in event.messages
+        )
 
     def _handle_events(self) -> None:
         """Pass events to the programs of this process."""
@@ -421,7 +527,7 @@ class Turn:
     def _handle(self, event: Event) -> None:
         match event:
             case DeliveryEvent():
-                self._deliver(event)
+                self._subscribers.deliver(event, self._broker.site)
             case ValueReplaced():
                 self._broker.on_replaced(event)
             case CloseLink():
@@ -443,21 +549,6 @@ class Turn:
                     self._links.drop_all_name_taken()
             case ProtocolViolation(peer, reason):
                 self._problems.report(f"bad frame from {peer}: {reason}")
-
-    def _deliver(self, event: DeliveryEvent) -> None:
-        batch, site = batch_of(event), self._broker.site
-        if site:
-            batch = [each for each in batch if not is_of_other_site(each.topic, site)]
-            if not batch:
-                return
-        for callback, prefixes in self._subscribers:
-            wanted = [m for m in batch if m.topic.startswith(prefixes)] if prefixes else batch
-            try:
-                if wanted:
-                    callback(wanted)
-            except Exception:
-                # A fault of the subscriber must not stop the mesh.
-                logger.exception("%s: a subscriber failed", self._device)
 
     def _on_timer(self) -> None:
         now_ns = time.monotonic_ns()

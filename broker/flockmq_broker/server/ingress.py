@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol
 
 from flockmq_broker.mesh.retained.retained_map import RetainedEntry
+from flockmq_broker.mesh.write_barrier import WriteBarrier
 from flockmq_broker.server.links.padding import ConstantRatePacer
 
 
@@ -28,6 +29,8 @@ class TurnResult(NamedTuple):
     """The storage error, which is sent to flockmq's commands when they are disconnected; empty if storing works."""
     unfinished: bool = False
     """Whether a large local publish is still incomplete, so that later messages wait behind it."""
+    barrier: WriteBarrier | None = None
+    """Says which messages must wait, while a write is stalled."""
 
 
 class Pipe(Protocol):

@@ -43,7 +43,14 @@ def turn_of(mesh, pipe, broker=None, commit=lambda *_: True):
     links = Links("a", mesh, FaultSwitch(), Random(1), None, schedule.request)
     links._links["h"] = SimpleNamespace(pipe=pipe)
     commits = SimpleNamespace(
-        commit=commit, turn=1, acknowledged=1, problem="", is_unsafe=False, unfinished_turn=0
+        commit=commit,
+        turn=1,
+        acknowledged=1,
+        problem="",
+        is_unsafe=False,
+        unfinished_turn=0,
+        is_stalled=False,
+        uses_thread=True,
     )
     publisher = SimpleNamespace(
         listeners=0,

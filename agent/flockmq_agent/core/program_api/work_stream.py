@@ -116,6 +116,7 @@ class WorkStream(MessageStream):
             if worker is None or worker is task or worker.done():
                 self._end(job, is_done=worker is None or not _has_failed(worker))
                 self._node.report_jobs()
+        await self._node.wait_while_stalled()  # or a kill would repeat more than one job
         self._waiting_tasks += 1
         try:
             self._update_demand()

@@ -59,7 +59,7 @@ class ClientMessages:
         """The first topic levels that can match, which spares other topics a lookup; None if any level can match."""
         self._old: set[int] = set()
         node.old_values = self._old
-        node.subscribe(self._on_delivered)
+        node.subscribe(self._on_delivered, waits_for_disk=False)
 
     def read(self, topic: str) -> bool:
         """Return whether a sensor reads messages on a topic."""

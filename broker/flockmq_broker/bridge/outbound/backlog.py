@@ -147,6 +147,11 @@ class Backlog:
         logged_ms = now_ms - self.reader.since_ms if self.reader.waiting else 0
         return max(logged_ms, self._gaps.behind_ms() if self._gaps else 0)
 
+    @property
+    def stalled_turn(self) -> int:
+        """See `DeliveryLog.stalled_turn`."""
+        return self._log.stalled_turn
+
     def has_before(self, position: int) -> bool:
         """Return whether a message logged before `position` may still be waiting to be taken."""
         taken_to = self._taken_to

@@ -172,6 +172,7 @@ class OutwardForwarder:
         self._client: Client | None = None
         """None unless this device is connected, and some gateway is active."""
         self._backlogs = backlogs
+        self._stalled_turn = 0
         self._pinging: asyncio.Task[None] | None = None
         """The task that acknowledges messages by pings, if the broker does not support QoS 1."""
         self._other_active: Claim | None = None
@@ -455,7 +456,7 @@ class OutwardForwarder:
             client = None
         if client is not None and self._pending:
             self._add_pending()
-        self._add_logged(may_send=client is not None)
+        self._add_logged(may_send=client is not None and not self._waits_for_disk())
         if client is not None and self._pending:
             self._add_pending()
         if client is not None and self.queue.has_unsent:
@@ -463,6 +464,12 @@ class OutwardForwarder:
         for backlog in self._backlogs:  # last, so that the broker works meanwhile
             if len(backlog.taken) > IN_FLIGHT_MAX:
                 backlog.settle()
+
+    def _waits_for_disk(self) -> bool:
+        """Return whether the window was filled during this stalled write. A kill would repeat all that follows."""
+        before = self._stalled_turn
+        self._stalled_turn = self._backlogs[0].stalled_turn if self._backlogs else 0
+        return 0 < before == self._stalled_turn
 
     def _write(self, client: Client) -> None:
         """Send as many queued messages as the in-flight window allows."""

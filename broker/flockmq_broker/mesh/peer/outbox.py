@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.retained.retained_map import RetainedMap
     from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
     from flockmq_broker.mesh.wire.bundle import Position, Stream, UnicastId
+    from flockmq_broker.mesh.write_barrier import WriteBarrier
 
 __all__ = ["Credit", "FrameBuilder", "Outbox"]
 
@@ -68,6 +69,8 @@ _CYCLE: Final = 32
 """Length of the scheduling cycle: of 32 bundle records, one prefers bulk, two telemetry, and four normal priority.
 An estimate, not measured."""
 _PREFERRED: Final = {0: (4,), 8: (3,), 24: (3,), 4: (2,), 12: (2,), 20: (2,), 28: (2,)}
+_HELD: Final = b""
+"""Stands for the record of a bundle that waits at the write barrier."""
 
 Slot: TypeAlias = "list[EncodedBundle]"
 """A queue slot: a list of one bundle, which a newer best-effort bundle can replace in place."""
@@ -243,6 +246,7 @@ class FrameBuilder:
         "_credit",
         "_cycle_position",
         "_exchange",
+        "_held",
         "_is_near",
         "_left_over",
         "_outbox",
@@ -254,6 +258,7 @@ class FrameBuilder:
         "_resends",
         "_steady_bytes",
         "adapt_bundle",
+        "barrier",
         "bundles_sent",
         "bytes_sent",
         "control",
@@ -280,6 +285,9 @@ class FrameBuilder:
         """Control records to send."""
         self.adapt_bundle: Callable[[EncodedBundle, int], EncodedBundle] | None = None
         """Adapts a bundle for a neighbour that runs release 0.1.0; None for newer ones."""
+        self.barrier: WriteBarrier | None = None
+        """The write barrier, while it holds bundles. Their retained values must not be sent either."""
+        self._held: dict[tuple[Stream, Position], EncodedBundle] = {}
         self.packs = False
         """Whether the neighbour accepts packed bundles."""
         self.peer_clock: PeerClock | None = None
@@ -321,6 +329,11 @@ class FrameBuilder:
             self.control.append(record)
             self._control_bytes += len(record)
 
+    def requeue_held(self) -> None:
+        """Queue the bundles again that the write barrier has held."""
+        for key in sorted(self._held):
+            self._outbox.add(self._held.pop(key))
+
     def build(
         self, budget_bytes: int, log: BundleLog, retained: RetainedMap, now_ns: int
     ) -> list[bytes]:
@@ -339,6 +352,8 @@ class FrameBuilder:
                     record = self._left_over.pop()
                 elif self._outbox.count or any(self.queues):
                     record = self._next_record(log, retained, now_ns)
+                    if record == _HELD:
+                        continue
                     if record and len(record) > self._record_bytes_max and self._split(record):
                         continue
                 if record is None:
@@ -382,9 +397,7 @@ class FrameBuilder:
             return record
         if self._credit.sent_bytes >= self._credit.send_limit_bytes:
             return (
-                self._parts.popleft()
-                if self._parts
-                else self._exchange.next_record(retained, now_ns)
+                self._parts.popleft() if self._parts else self._next_of_exchange(retained, now_ns)
             )
         self._cycle_position = (self._cycle_position + 1) % _CYCLE
         ping_ns = self._pieces_ping_ns
@@ -406,10 +419,13 @@ class FrameBuilder:
             and (requested := self._next_resend(log, pieces=pieces)) is not None
         ):
             return self._bundle(requested, RESENT, now_ns)
-        if stored is None and (answer := self._exchange.next_record(retained, now_ns)):
+        if stored is None and (answer := self._next_of_exchange(retained, now_ns)):
             return answer
         stored = stored or self._outbox.pop(_OTHER_PRIORITIES, now_ns, pieces=pieces)
         return None if stored is None else self._bundle(stored, stored.hops, now_ns)
+
+    def _next_of_exchange(self, retained: RetainedMap, now_ns: int) -> bytes | None:
+        return self._exchange.next_record(retained, now_ns) if self.barrier is None else None
 
     def _next_resend(self, log: BundleLog, *, pieces: bool) -> EncodedBundle | None:
         """Return the next requested bundle that is still in the log. If `pieces` is False, stop at a piece."""
@@ -426,6 +442,9 @@ class FrameBuilder:
         return None
 
     def _bundle(self, stored: EncodedBundle, hops: int, now_ns: int) -> bytes:
+        if self.barrier is not None and self.barrier.holds_bundle(stored.header):
+            self._held[stored.stream, stored.header.position] = stored
+            return _HELD
         if self.adapt_bundle is not None:
             stored = self.adapt_bundle(stored, now_ns)
         remaining_ms = NO_EXPIRY if stored.expires_ns is None else stored.remaining_ms(now_ns)

@@ -247,6 +247,8 @@ class Peer:
         self.last_resend_ns = now_ns
         """When the neighbour last resent a requested bundle."""
         self.digest_due = False
+        self.held_digests: tuple[int, list[Digest]] | None = None
+        """The turn for which digest records wait at the write barrier, and these records."""
         self.digest_request_ns: int | None = None
         """When to request the neighbour's digest again, unless a consistent digest arrives first."""
         # Requests from the neighbour.

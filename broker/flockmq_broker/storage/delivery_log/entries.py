@@ -87,6 +87,11 @@ class LogEntries:
         """Whether another entry may be added."""
         return self._memory_bytes < MEMORY_BYTES_MAX and self._unstored_bytes < UNSTORED_BYTES_MAX
 
+    @property
+    def changed_bytes(self) -> int:
+        """The size of the encoded entries that the next `take` returns."""
+        return self._changed_bytes
+
     def add(self, new: list[LogEntry], slots: int, size_bytes: int) -> None:
         """Append entries for the readers in the bit mask `slots`, filling in their slots and positions."""
         encoded_slots = slots.to_bytes((slots.bit_length() + 7) >> 3, "little")

@@ -90,6 +90,8 @@ class DeliveryLog:
         self.bytes_max = segments.bytes_max
         """The current size limit on disk."""
         self.pace = PublisherThrottle(lambda: self.bytes_max)
+        self.stalled_turn = 0
+        """The turn whose write is stalled, so that no position is stored; 0 if there is none."""
         self.device = ""
         """This device's id. Only messages with this origin are throttled."""
         self.losses: list[Loss] = _decode(values, _LOSSES, list[Loss]) or []

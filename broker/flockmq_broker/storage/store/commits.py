@@ -1,7 +1,8 @@
 """Group commit: decides when the changes of a turn are stored and synced, and when publishes are acknowledged.
 
-The changes of each turn are one commit: a write that survives if the process is killed. It is made in the event loop,
-since deliveries wait for it (about 10 us).
+The changes of each turn are one commit: a write that survives if the process is killed. Deliveries wait for it (about
+10 us). With `uses_thread`, the event loop goes on if the write stalls (`write_thread.py`). No other commit begins until
+`end_stall` has seen its end, so all that happens meanwhile belongs to the next turn.
 
 With `Durability.POWER`, acknowledgements also wait until the disk has synced. Syncs run in the background, one at a
 time, and each covers all turns that were committed before it started. So the event loop does not wait, and a slow disk
@@ -28,12 +29,14 @@ import math
 import time
 from collections import deque
 from enum import StrEnum
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.errors import StoreFailed
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.events import MeshChanges
 from flockmq_broker.storage.store.background_sync import BackgroundSync
+from flockmq_broker.storage.store.write_thread import WriteThread
 from flockmq_broker.storage.threads import in_thread
 
 if TYPE_CHECKING:
@@ -61,6 +64,9 @@ acknowledgements may send a message a moment after the others. The value is an e
 UNSTORED_TURNS: Final = 16
 """The buffer of unstored bundles is trimmed once per this many failed commits, because counting 50,000 bundles takes 8
 ms (measured)."""
+
+STALL_PROBLEM_S: Final = 2.0
+"""A write that takes longer is a problem. Sound SD cards pause for up to about a second. The value is an estimate."""
 
 
 class Durability(StrEnum):
@@ -96,6 +102,18 @@ class Commits:
         self._unstored: MeshChanges | None = None
         """Changes of turns whose commit has failed."""
         self._background = BackgroundSync(store, self._on_sync_end)
+        self._thread = WriteThread(flush)
+        self.uses_thread = False
+        """Whether commits are written in a thread."""
+        self._is_stopping = False
+        self.is_stalled = False
+        """Whether the write of `turn` has not been seen to end."""
+        self._stalled_s = 0.0
+        self._stall_ended = asyncio.Event()
+        self._changes: MeshChanges | None = None
+        """The changes that are being written."""
+        self._needs_sync = False
+        """Whether the turn that is being written needs a sync before it is acknowledged."""
         self._is_syncing = False
         """Whether a sync runs or is scheduled."""
         self._scheduled: asyncio.Handle | None = None
@@ -124,12 +142,14 @@ class Commits:
         self._checkpoint_failed = False
         """Whether the last checkpoint has failed. Commits may still fit into the journal for a while."""
         self.turn = 0
-        """The number of the last committed turn."""
+        """The number of the last turn whose commit has begun."""
         self.durable = 0
         """All turns up to this number are as safe as `durability` requires."""
         self.unfinished_turn = 0
         """The first turn with a large message whose pieces are not all stored yet; 0 if there is none."""
         self.commits = self.failed = self.syncs = self.syncs_failed = 0
+        self.damaged_files: tuple[str, ...] = ()
+        """The paths of the damaged state files that are kept."""
         self.problem = ""
         """Why nothing can be stored at present; empty if the store works."""
         self.is_turn_due: Callable[[], bool] = lambda: False
@@ -143,7 +163,7 @@ class Commits:
         """Store what a turn changed. Return False if this failed, or if a sync has failed since the last call.
 
         After a failed commit, the mesh's changes are kept for the next call, but the caller must supply a full snapshot
-        of the sessions.
+        of the sessions. If the write stalls, this returns True, and `end_stall` has the result.
         """
         was_unstored = self._unstored is not None
         if self._unstored is not None:
@@ -151,30 +171,88 @@ class Commits:
                 self._unstored.merge(changes)
             changes, self._unstored = self._unstored, None
         self.turn += 1
-        if changes is not None or sessions is not None:
-            try:
-                self._store.commit(changes, sessions)
-            except StoreFailed as error:
-                self.failed += 1
-                # Session changes are not kept: the caller supplies them again.
-                self._unstored = changes or MeshChanges()
-                if self.failed % UNSTORED_TURNS == 0:
-                    self._unstored.drop_oldest_bundles()
-                self._fail_waiters(error)
-                return False
-            self.commits += 1
-            if self._store.crowded:
-                self._checkpoint_due.set()
         waits_for_all = self.is_unsafe and bool(self._next_waiters)
         has_own = changes is not None and bool(changes.own)
         binding = has_own or (sessions is not None and sessions.binding) or waits_for_all
         # After a failed commit, clients are still waiting for the acknowledgements of earlier turns.
-        if (binding or was_unstored) and self._durability is Durability.POWER:
-            self._sync_upto = self.turn
+        self._needs_sync = (binding or was_unstored) and self._durability is Durability.POWER
         if self._next_waiters:
             for waiter in self._next_waiters:
                 self._waiters.append((self.turn, waiter))
             self._next_waiters = []
+        if changes is None and sessions is None:
+            return self._end_commit()
+        self._changes = changes
+        try:
+            if not self.uses_thread or self._is_stopping:
+                self._store.commit(changes, sessions)
+            elif not self._thread.run(partial(self._store.commit, changes, sessions)):
+                self.is_stalled, self._stalled_s = True, time.monotonic()
+                self._stall_ended.clear()
+                return True
+        except StoreFailed as error:
+            return self._on_write_failed(error)
+        return self._on_written()
+
+    def end_stall(self, *, blocks: bool) -> bool:
+        """Complete the stalled commit if its write has ended, or block until then. Return what `commit` does."""
+        self.is_stalled = False  # also if the write raises
+        try:
+            self.is_stalled = not self._thread.wait(None if blocks else 0)
+        except StoreFailed as error:
+            return self._on_write_failed(error)
+        finally:
+            if not self.is_stalled:
+                self._stall_ended.set()
+        if not self.is_stalled:
+            return self._on_written()
+        if problem := self.stall_problem:
+            self._report(problem)
+        return True
+
+    @property
+    def written(self) -> int:
+        """The last turn whose write has ended."""
+        return self.turn - 1 if self.is_stalled else self.turn
+
+    @property
+    def stall_problem(self) -> str:
+        """Describes a lasting stall; empty if there is none."""
+        if self.is_stalled and time.monotonic() - self._stalled_s > STALL_PROBLEM_S:
+            return f"the disk is stalled: a write has taken more than {STALL_PROBLEM_S:.0f} s"
+        return ""
+
+    async def wait_while_stalled(self) -> None:
+        """Return when the changes of all flushes so far are written, or have failed."""
+        turn = self.turn + 1
+        while self.is_stalled and self.turn <= turn:
+            await self._stall_ended.wait()
+
+    async def leave_thread(self) -> None:
+        """Wait for a stalled write, and make all later ones in the event loop, so that a stop leaves nothing held."""
+        self._is_stopping = True
+        await self.wait_while_stalled()
+        self._thread.close()
+
+    def _on_write_failed(self, error: StoreFailed) -> bool:
+        self.failed += 1
+        # Session changes are not kept: the caller supplies them again.
+        self._unstored = self._changes or MeshChanges()
+        if self.failed % UNSTORED_TURNS == 0:
+            self._unstored.drop_oldest_bundles()
+        self._fail_waiters(error)
+        return False
+
+    def _on_written(self) -> bool:
+        self._changes = None
+        self.commits += 1
+        if self._store.crowded:
+            self._checkpoint_due.set()
+        return self._end_commit()
+
+    def _end_commit(self) -> bool:
+        if self._needs_sync:
+            self._sync_upto = self.turn
         self._acknowledge_or_sync()
         sync_failed, self._sync_failed = self._sync_failed, False
         return not sync_failed
@@ -195,10 +273,9 @@ class Commits:
         """All turns up to this number may be acknowledged."""
         return min(self.durable, self.unfinished_turn - 1) if self.unfinished_turn else self.durable
 
-    @property
-    def damaged_files(self) -> tuple[str, ...]:
-        """The paths of the damaged state files that are kept."""
-        return tuple(map(str, self._store.damaged))
+    def find_damaged_files(self) -> None:
+        """Update `damaged_files`. Listing the folder blocks while a change of it is stalled."""
+        self.damaged_files = tuple(map(str, self._store.damaged))
 
     async def committed(self) -> None:
         """Return when everything published so far is acknowledged.
@@ -232,7 +309,7 @@ class Commits:
             try:
                 # After a failure, only a checkpoint can show whether the disk is writable again.
                 failed = self._checkpoint_failed or not self.is_stored
-                await in_thread(self._store.checkpoint if failed else self._store.save)
+                await in_thread(partial(self._save, has_failed=failed))
             except StoreFailed as error:
                 self._checkpoint_failed = True
                 self.problem = str(error)
@@ -245,6 +322,13 @@ class Commits:
                 if self.syncs_failed == syncs_failed:
                     self._on_disk_recovered()
             self._checkpoint_due.clear()
+
+    def _save(self, *, has_failed: bool) -> None:
+        self.find_damaged_files()
+        if has_failed:
+            self._store.checkpoint()
+        else:
+            self._store.save()
 
     async def close(self, last_turn: Callable[[], None] = lambda: None) -> None:
         """Commit the `last_turn`, make a last checkpoint, and close the store."""
@@ -272,7 +356,7 @@ class Commits:
     def _acknowledge_or_sync(self) -> None:
         """Acknowledge all turns if none needs a sync. Otherwise schedule a sync, unless one is running."""
         if self._sync_upto <= self.durable:
-            self.durable = self.turn
+            self.durable = self.written
             if self._waiters:
                 self._complete_waiters()
         elif not self._is_syncing and not self._closing:  # `close` makes a checkpoint
@@ -282,7 +366,7 @@ class Commits:
 
     def _start_sync(self) -> None:
         self._scheduled = None
-        self._waits_for_turn = not self._waits_for_turn and self.is_turn_due()
+        self._waits_for_turn = not (self._waits_for_turn or self.is_stalled) and self.is_turn_due()
         if self._waits_for_turn:
             self._is_syncing = False  # the due turn's commit will start the sync
             return
@@ -294,7 +378,7 @@ class Commits:
 
     def _begin_sync(self) -> None:
         self._scheduled = None
-        self._sync_began_s, self._syncing_turn = time.monotonic(), self.turn
+        self._sync_began_s, self._syncing_turn = time.monotonic(), self.written
         self._background.start()
 
     def _on_sync_end(self, error: StoreFailed | None) -> None:
@@ -325,7 +409,7 @@ class Commits:
 
     def _fail_waiters(self, error: StoreFailed) -> None:
         """Report an error to all callers of `committed`, also for turns that were committed during a failed sync."""
-        self.durable = self._sync_upto = self.turn
+        self.durable = self._sync_upto = self.written
         futures = [future for _, future in self._waiters] + self._next_waiters
         self._waiters.clear()
         self._next_waiters = []

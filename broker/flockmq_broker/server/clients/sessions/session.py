@@ -10,6 +10,7 @@ Decides: what is written next, what waits and what is dropped.
   behind them, so that no client receives an old value after a new one.
 - Replies to the client's packets go before messages, once `queues/replies.py` releases them.
 - A persistent session records each change in the journal.
+- While a write to the disk is stalled, the messages that depend on it wait (`mesh/write_barrier.py`).
 
 No method raises. An acknowledgement that breaks the rules is answered as the standard requires, or ignored.
 
@@ -23,6 +24,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from flockmq_broker.base.logs import get_logger
+from flockmq_broker.mesh.write_barrier import HeldMessages
 from flockmq_broker.mqtt.client_packets import (
     MQTT_PACKET_BYTES_MAX,
     NEVER_S,
@@ -119,6 +121,7 @@ class Session:
         self._is_lagging = False
         self._ready: list[bytes] = []  # PUBLISH packets for the next write
         self._ready_bytes = 0
+        self.held: HeldMessages[bytes] | None = None  # PUBLISH packets at the write barrier
         self._packet_bytes_max = MQTT_PACKET_BYTES_MAX
         self._aliases: OutgoingAliases | None = None
         self._qos0_queue = Qos0Queue(limits, counters)
@@ -154,6 +157,7 @@ class Session:
         self.replies.clear()
         self._ready.clear()
         self._ready_bytes = 0
+        self.held = None
         self.replies.ready += self.window.restart(options.packet_bytes_max)
         self._ready += self.window.resend()
         self._blocked = bool(self.window.to_resend)
@@ -182,6 +186,7 @@ class Session:
         self.replies.clear()
         self._ready.clear()
         self._ready_bytes = 0
+        self.held = None
         self._qos0_queue.clear()
         self.queue.put_back(
             [each for each in self._replay if each[0] & 0x06 and each[0] & FLAG_RETAIN]
@@ -390,9 +395,27 @@ class Session:
                 and (self._waiting or self._blocked)
             ):
                 self._fill_next_write()
+            if self.held is None and result.barrier is not None:
+                self.held = HeldMessages(result.barrier)
+            if self.held is not None:
+                self._pass_barrier(self.held)
             self._write()
         else:
             self.write_replies()
+
+    def _pass_barrier(self, held: HeldMessages[bytes]) -> None:
+        """Leave only those packets for the next write that need not wait for the disk, or need not any longer."""
+        frames, self._ready, self._ready_bytes = self._ready, held.release(), 0
+        for frame in frames:
+            has_id = frame[0] & 0x06
+            # A persistent session stores its packet ids first, and no reliable message overtakes another.
+            turn = held.barrier.turn if has_id and (held.messages or not self.clean) else 0
+            if not held.hold(split_publish(frame)[1][2:].decode(), frame, turn):
+                self._ready.append(frame)
+            elif not has_id:  # the window limits the others
+                held.barrier.count(len(frame))
+        if not held.messages:
+            self.held = None
 
     def write_replies(self) -> None:
         """Write the replies that are ready, without messages."""
@@ -407,7 +430,7 @@ class Session:
         Returns whether something is left for the flush.
         """
         self.early_write_queued = False
-        if self._journal is not None:
+        if self._journal is not None or self.held is not None:
             return True
         if self._ready:
             self._write()

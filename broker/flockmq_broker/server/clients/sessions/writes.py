@@ -42,6 +42,8 @@ class WriteScheduler:
         self._held_back: list[Session] = []  # acknowledgements wait until no client lags
         self._slowed: dict[Session, None] = {}  # acknowledgements wait until no topic is slowed
         self._awaiting_sync: dict[Session, None] = {}  # acknowledgements wait for the disk sync
+        self._at_barrier: dict[Session, None] = {}  # messages wait for a stalled write
+        self._is_stalled = False  # whether a write was stalled at the last flush
         self._durable = 0
         self._is_stored = True  # whether the last turn was stored
         self._is_congested = False  # whether the mesh was congested at the last flush
@@ -59,6 +61,10 @@ class WriteScheduler:
 
     def write_early(self) -> None:
         """Write messages that were routed outside of a flush and need not wait for one."""
+        if self._is_stalled:  # only a flush knows which messages may pass
+            self._merge_early_writes()
+            self._request_flush()
+            return
         sessions, self._early_writes = self._early_writes, []
         for number, session in enumerate(sessions):
             if number and self._slices.is_over():
@@ -67,6 +73,12 @@ class WriteScheduler:
                 return
             if session.write_early():
                 self.touch(session)
+
+    def release_held(self) -> None:
+        """Include the sessions with messages at the write barrier in the next flush, after the barrier has moved."""
+        for session in self._at_barrier:
+            self.touch(session)
+        self._at_barrier.clear()
 
     def prepare(self) -> None:
         """Let persistent sessions choose their next messages, so that these can be stored before they are sent."""
@@ -93,6 +105,7 @@ class WriteScheduler:
             self._awaiting_sync.clear()
         self._durable = result.durable
         self._is_congested = result.congested
+        self._is_stalled = result.barrier is not None
         dirty, self.dirty = self.dirty, []
         hold_back = result.congested or bool(self.lagging)
         for number, session in enumerate(dirty):
@@ -106,7 +119,9 @@ class WriteScheduler:
                 self._awaiting_sync[session] = None
             if session.uses_log or session.pasts or session.late_topics:
                 self.fill(session)
-            if session.can_write_more:
+            if session.held is not None:
+                self._at_barrier[session] = None
+            if session.can_write_more or (session.held is not None and not messages):
                 if messages:
                     self.touch(session)
                     self._request_flush()

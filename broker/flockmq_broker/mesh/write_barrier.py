@@ -1,0 +1,107 @@
+"""The write barrier: says which output must wait while the commit of a turn is stalled on the disk.
+
+A device that is killed during a stall forgets the turns since it began. So the barrier holds back whatever would then
+be repeated, or would have been a false promise:
+
+- Subscribers wait for reliable messages, and for later ones on the same topics.
+- Neighbours wait for this device's bundles with messages at QoS 2, for later ones of their streams, and for digests.
+  They get nothing while a new incarnation is not stored.
+
+Everything else passes, such as poses, reports of tracks, and commands. Output waits only for its own turn, so it also
+flows on a disk where every write stalls. `node/turn.py` moves the barrier.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.wire.bundle import Header, Position, Stream
+
+__all__ = ["HeldMessages", "WriteBarrier"]
+
+T = TypeVar("T")
+
+HELD_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Limit on the messages that pile up behind one stalled write: 40,000 small ones. The delivery log has this much memory
+beyond the limit of the journals, so it refuses none of them."""
+MESSAGE_BYTES: Final = 300
+"""What a message counts beside its content. The value is an estimate."""
+
+
+class WriteBarrier:
+    """The turns of one device that are not written yet, and what depends on them."""
+
+    def __init__(self) -> None:
+        self.turn = 0
+        """The turn whose commit will store what happens now; 0 unless a write is stalled."""
+        self.written = 0
+        """The last turn whose write has ended. It is only updated during a stall, and at its end."""
+        self.topics: dict[str, int] = {}
+        """By topic: the last unwritten turn with a reliable message."""
+        self.bundles: dict[tuple[int, Stream], Position] = {}
+        """By turn and own stream: the first bundle that must be stored before it is sent."""
+        self.incarnation_turn = 0
+        """The last turn that has raised the incarnation."""
+        self._held_bytes = 0
+
+    def move(self, turn: int, written: int) -> bool:
+        """Set `turn` and `written`. Return whether held output may have become free."""
+        self.turn = turn
+        if written == self.written:
+            return False
+        self.written, self._held_bytes = written, 0
+        self.topics = {topic: at for topic, at in self.topics.items() if at > written}
+        self.bundles = {key: first for key, first in self.bundles.items() if key[0] > written}
+        return True
+
+    def count(self, size_bytes: int) -> None:
+        """Count a message that takes memory until the stall ends."""
+        self._held_bytes += size_bytes + MESSAGE_BYTES
+
+    def is_full(self, session_changes: int, logged_bytes: int) -> bool:
+        """Return whether the counted messages, the changes of sessions, or the new log entries exceed the limit."""
+        return max(self._held_bytes, session_changes * MESSAGE_BYTES, logged_bytes) > HELD_BYTES_MAX
+
+    @property
+    def holds_links(self) -> bool:
+        """Whether nothing may be sent to neighbours."""
+        return self.turn > 0 and self.incarnation_turn > self.written
+
+    def holds_bundle(self, header: Header) -> bool:
+        """Return whether a bundle may not be sent during this stall."""
+        return not header.to and any(
+            stream == header.stream and first <= header.position
+            for (_, stream), first in self.bundles.items()
+        )
+
+
+class HeldMessages(Generic[T]):
+    """The messages that wait at the barrier for one receiver. Those of one topic stay in order."""
+
+    def __init__(self, barrier: WriteBarrier) -> None:
+        self.barrier = barrier
+        self.messages: list[tuple[int, T]] = []
+        """Each message with the turn that it waits for."""
+        self._turns: dict[str, int] = {}
+        """By topic: the turn that its last message waits for."""
+        self._written = barrier.written
+
+    def hold(self, topic: str, message: T, turn: int = 0) -> bool:
+        """Keep a message if it must wait for its topic or for `turn`, and return whether it does."""
+        turn = max(turn, self.barrier.topics.get(topic, 0), self._turns.get(topic, 0))
+        if turn:
+            self._turns[topic] = turn
+            self.messages.append((turn, message))
+        return turn > 0
+
+    def release(self) -> list[T]:
+        """Remove and return the messages whose turns are written. Call this before `hold`."""
+        written = self.barrier.written
+        if written == self._written:
+            return []
+        free = [message for turn, message in self.messages if turn <= written]
+        self.messages = [each for each in self.messages if each[0] > written]
+        self._turns = {topic: turn for topic, turn in self._turns.items() if turn > written}
+        self._written = written
+        return free

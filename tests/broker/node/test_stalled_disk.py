@@ -1,0 +1,192 @@
+"""A write that stalls delays neither commands nor fallbacks, and lets nothing out that a kill would repeat."""
+
+import asyncio
+import shutil
+from types import SimpleNamespace
+
+import pytest
+
+from flockmq_broker.mesh import write_barrier
+from flockmq_broker.mqtt import packets
+from flockmq_broker.storage.store import commits
+from flockmq_broker.storage.store.commits import Durability
+from tests.broker.node.fleet import Listener, chain, start
+from tests.broker.server.clients.harness import client
+from tests.broker.storage.store.state import boot
+from tests.support.power import StallingDisk
+from tests.support.waiting import until
+
+HOUR_MS = 3_600_000
+POSE = "flock/v1/home/sensor/a/pose"
+
+
+@pytest.fixture
+async def row(tmp_path, monkeypatch):
+    """Three nodes in a row that have carried a pose. The disk of the middle one can stall."""
+    disk = StallingDisk(monkeypatch, tmp_path / "b")
+    async with chain(tmp_path) as (a, b, c):
+        row = SimpleNamespace(a=a, b=b, c=c, disk=disk, at_b=Listener(b), at_c=Listener(c))
+        await pass_pose(row)
+        yield row
+        disk.resume()
+    assert not b.statistics().defects
+
+
+async def pass_pose(row):
+    """Send a pose through the row. It overtakes nothing that is free to go."""
+    count = len(row.at_c.payloads(POSE))
+    await row.a.publish(POSE, b"{}")
+    await until(lambda: len(row.at_c.payloads(POSE)) > count, "the pose")
+
+
+async def stall(row):
+    """Stall the write of a message from a."""
+    await row.b.committed()
+    row.disk.stall()
+    await row.a.publish("data", b"1", qos=1)
+    await pass_pose(row)
+    assert row.b._commits.is_stalled
+
+
+def client_of(node, **options):
+    return client(SimpleNamespace(broker=node), "x", **options)
+
+
+@pytest.mark.parametrize("publisher", ["a", "b"])
+@pytest.mark.parametrize(("clean", "qos"), [(True, 0), (True, 1), (False, 0), (False, 1)])
+async def test_command_and_fallback_pass_while_reliable_messages_wait(row, publisher, clean, qos):
+    async with client_of(row.b, clean=clean) as drive:
+        await drive.subscribe("speed", qos)
+        await drive.subscribe("data", qos)
+        await stall(row)
+        await row.b.publish("data", b"2")
+        getattr(row, publisher).publish_leased("speed", b"go", HOUR_MS, b"stop")
+        assert await drive.take(1) == [b"go"]
+        await until(lambda: row.at_c.payloads("speed") == [b"go"], "the command behind b")
+        getattr(row, publisher).publish_leased("speed", b"go", 300, b"stop")
+        while (got := await drive.take(1)) != [b"stop"]:
+            assert got == [b"go"]
+        await until(lambda: b"stop" in row.at_b.payloads("speed"), "the program's fallback")
+        assert not row.at_b.payloads("data")
+        row.disk.resume()
+        assert await drive.take(2) == [b"1", b"2"]
+        assert row.at_b.payloads("data") == [b"1", b"2"]
+
+
+async def test_the_world_does_not_wait(row):
+    got = []
+    row.b.subscribe(got.extend, prefixes=("data",), waits_for_disk=False)
+    await stall(row)
+    assert len(got) == 1
+    row.disk.resume()
+    await until(lambda: row.at_b.payloads("data"), "the message")
+    assert len(got) == 1
+
+
+async def test_each_message_waits_only_for_its_own_write(row):
+    await stall(row)
+    await row.a.publish("data", b"2", qos=1)
+    await pass_pose(row)
+    for count in (1, 2):
+        turn = row.b._commits.turn
+        row.disk.resume(writes=1)
+        await until(lambda turn=turn: row.b._commits.written >= turn, "the write")
+        assert len(row.at_b.payloads("data")) == count
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+async def test_neighbours_get_qos_2_only_when_it_is_stored(row, is_first):
+    if is_first:
+        row.disk.stall()
+    else:
+        await stall(row)
+    row.b.publish_nowait("once", b"1", qos=2, retained=True)
+    await pass_pose(row)
+    row.b.publish_nowait("once", b"2", qos=1)
+    await pass_pose(row)
+    assert not row.at_c.payloads("once")
+    row.disk.resume()
+    await until(lambda: row.at_c.payloads("once") == [b"1", b"2"], "both messages")
+
+
+async def test_origin_is_not_told_that_an_unwritten_message_is_passed_on(row):
+    await stall(row)
+    for _ in range(3):
+        assert not row.a.is_passed_on()
+        await pass_pose(row)
+    row.disk.resume()
+    await until(row.a.is_passed_on, "the digest")
+
+
+@pytest.mark.parametrize("durability", Durability)
+@pytest.mark.parametrize("fails", [False, True])
+async def test_publishes_are_acknowledged_when_they_are_stored(
+    tmp_path, monkeypatch, durability, fails
+):
+    disk = StallingDisk(monkeypatch, tmp_path / "a")
+    node = await start("a", tmp_path, durability=durability)
+    node.publish_leased("speed", b"go", HOUR_MS, b"stop")
+    async with client_of(node) as sender:
+        disk.stall()
+        for number in (1, 2):
+            sender.send(
+                packets.encode_publish(f"t{number}", b"x", 1, packet_id=number, retained=True)
+            )
+            assert not await sender.rest()
+        if fails:
+            disk.room = 0
+            disk.resume()
+            await until(lambda: node.statistics().commits_failed, "the failure")
+            assert not await sender.rest()
+        disk.room = None
+        disk.resume()
+        node.request_flush()
+        await sender.expect(packets.PUBACK, b"\0\1")
+        await sender.expect(packets.PUBACK, b"\0\2")
+        shutil.copytree(tmp_path / "a", tmp_path / "killed")
+    await node.stop()
+    assert {"t1", "t2"} <= set(dict(boot(tmp_path / "killed").retained))
+
+
+async def test_stop_waits_for_the_write_and_delivers_what_was_held(tmp_path, monkeypatch):
+    disk = StallingDisk(monkeypatch, tmp_path)
+    node = await start("a", tmp_path)
+    here = Listener(node)
+    node.publish_leased("speed", b"go", HOUR_MS, b"stop")
+    disk.stall()
+    for payload in (b"1", b"2"):
+        node.publish_nowait("data", payload, qos=1)
+        await node.publish(POSE, b"{}")
+    asyncio.get_running_loop().call_soon(disk.resume)
+    await node.stop()
+    assert here.payloads("data") == [b"1", b"2"]
+    assert len(boot(tmp_path / "a").own) == 2
+
+
+@pytest.mark.interpreted
+async def test_lasting_stall_is_a_problem(row, monkeypatch):
+    monkeypatch.setattr(commits, "STALL_PROBLEM_S", 0)
+    await stall(row)
+    assert "the disk is stalled" in row.b.statistics().store_problem
+    row.disk.resume()
+    await until(lambda: not row.b.statistics().store_problem, "its end")
+
+
+@pytest.mark.interpreted
+async def test_full_barrier_ends_all_leases_and_then_blocks(row, monkeypatch):
+    monkeypatch.setattr(write_barrier, "HELD_BYTES_MAX", 10_000)
+    thread, before_block = row.b._commits._thread, []
+    wait = thread.wait
+
+    def resume_if_blocking(timeout_s):
+        if timeout_s is None:
+            before_block.extend(row.at_b.payloads("speed") + row.at_b.payloads("data"))
+            row.disk.resume()
+        return wait(timeout_s)
+
+    monkeypatch.setattr(thread, "wait", resume_if_blocking)
+    row.b.publish_leased("speed", b"go", HOUR_MS, b"stop")
+    await stall(row)
+    await row.a.publish("data", bytes(10_000), qos=1)
+    await until(lambda: len(row.at_b.payloads("data")) == 2, "both messages")
+    assert before_block == [b"go", b"stop"]
