@@ -15,9 +15,11 @@ from __future__ import annotations
 
 import ssl
 from collections import Counter
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_broker.base.errors import IdentityUnusable, NotAdmitted
+from flockmq_broker.base.files.background_writes import RunWrite, write_now
 from flockmq_broker.base.files.secret_file import read_secret, write_file
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mesh.wire.tags import UntrustedCertificateError
@@ -366,7 +368,7 @@ class Trust:
         """Return the certificate in the identity folder, which may have been replaced. Fails as `read_pem` does."""
         return read_pem(self._directory / CERTIFICATE_FILE, CERTIFICATE)
 
-    def adopt_certificate(self, pem: bytes) -> bool:
+    def adopt_certificate(self, pem: bytes, run: RunWrite = write_now) -> bool:
         """Use a renewed certificate from now on; return False if it is not newer than the one in use.
 
         Raises:
@@ -377,10 +379,13 @@ class Trust:
             self._certificate_unsaved = True
         if not self._certificate_unsaved:
             return False
-        hide_from_git(self._directory)
-        write_file(self._directory / CERTIFICATE_FILE, self._own_pem)
+        run(partial(self._write_certificate, self._own_pem))
         self._certificate_unsaved = False
         return True
+
+    def _write_certificate(self, pem: bytes) -> None:
+        hide_from_git(self._directory)
+        write_file(self._directory / CERTIFICATE_FILE, pem)
 
     def adopt_authority(self, pem: bytes) -> bool:
         """Trust a renewed certificate of the same authority; return False if it is not newer than the known one.
@@ -434,18 +439,21 @@ class Trust:
         self.signed_ms = max(self.signed_ms, verified.not_before_ms)
         return True
 
-    def adopt_revocations(self, pem: bytes, site: str = "") -> bool:
+    def adopt_revocations(self, pem: bytes, site: str = "", run: RunWrite = write_now) -> bool:
         """Apply revocation lists from now on; return False if that changes nothing.
 
         Args:
             pem: The lists.
             site: The device's site; empty: any, for programs that belong to none.
+            run: Runs the write.
 
         Raises:
             InvalidCertificateError: They are for another site, or the fleet's authority did not sign them.
             SecretUnusable: They apply, but cannot be stored; the next call tries again.
         """
-        return self._revocations.adopt(pem, site_uri(self.identity.fleet, site) if site else "")
+        return self._revocations.adopt(
+            pem, site_uri(self.identity.fleet, site) if site else "", run
+        )
 
     @property
     def revocations_pem(self) -> str:

@@ -14,12 +14,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from functools import partial
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
 import msgspec
 
 from flockmq_broker.base.errors import IdentityUnusable, Refused, SecretUnusable
+from flockmq_broker.base.files.background_writes import BackgroundWrites, RunWrite
 from flockmq_broker.base.logs import get_logger
 from flockmq_broker.base.runtime.wall_clock import is_synchronised, wall_ms
 from flockmq_broker.mesh.clock import wall_ms_of
@@ -108,9 +110,12 @@ class CredentialUpdater:
         fleet = trust.identity.fleet
         self._revocation_topic = revocation_topic(site=site, fleet=fleet)
         self._fleet_key_topic = fleet_key_topic(site=site, fleet=fleet)
-        self._adopters: dict[str, tuple[str, Callable[[bytes], bool]]] = {
+        self._certificate_topic = certificate_topic(site=site, device=node.device)
+        self._writes = BackgroundWrites(self._refuse)
+        """Stores what was applied, by topic."""
+        self._adopters: dict[str, tuple[str, Callable[[bytes, RunWrite], bool]]] = {
             self._revocation_topic: ("revocation list", self._adopt_revocations),
-            certificate_topic(site=site, device=node.device): (
+            self._certificate_topic: (
                 "renewed certificate",
                 self._adopt_certificate,
             ),
@@ -129,7 +134,7 @@ class CredentialUpdater:
         """The number of messages that could not be applied."""
         self.last_refused = ""
         trust.neighbours_ms = lambda: wall_ms_of(node.clock())
-        node.subscribe(self._on_messages)
+        node.subscribe(self._on_messages, waits_for_disk=False)
 
     @property
     def tag_statistics(self) -> TagStatistics | None:
@@ -152,7 +157,14 @@ class CredentialUpdater:
 
     async def run(self) -> None:
         """Check topics and connections every CHECK_S, and soon if a topic may lack something, until cancelled."""
+        try:
+            await self._keep_checking()
+        finally:
+            await self._writes.finish()
+
+    async def _keep_checking(self) -> None:
         while True:
+            self._writes.retry()
             for topic in self._adopters:
                 self._adopt(topic, self._node.retained_value(topic) or b"")
             self._node.judge_again()
@@ -169,7 +181,8 @@ class CredentialUpdater:
     def reload(self) -> None:
         """Use the certificate in the identity folder if it is a newer one for the same key."""
         try:
-            if self._adopt_certificate(self._trust.stored_pem()):
+            run = partial(self._writes.start, self._certificate_topic)
+            if self._adopt_certificate(self._trust.stored_pem(), run):
                 logger.info("%s: applied a renewed certificate from its folder", self._node.device)
         except (InvalidCertificateError, IdentityUnusable, SecretUnusable, OSError) as error:
             logger.warning(
@@ -230,38 +243,37 @@ class CredentialUpdater:
         what, adopt = self._adopters[topic]
         try:
             read = _read(payload)
-            if adopt(read.pem.encode()):
+            if adopt(read.pem.encode(), partial(self._writes.start, topic)):
                 logger.info("%s: applied a new %s", self._node.device, what)
             if read.authority:
                 self._trust.adopt_authority(read.authority.encode())
         except (InvalidCertificateError, IdentityUnusable, SecretUnusable, OSError) as error:
             if not isinstance(error, InvalidCertificateError):
                 del self._handled[topic]  # the folder cannot be used now; try again after CHECK_S
-            self.refused += 1
-            self.last_refused = f"{what} on {topic}: {error}"
-            logger.warning("%s: cannot apply a %s", self._node.device, self.last_refused)
+            self._refuse(topic, error)
 
-    def _adopt_revocations(self, pem: bytes) -> bool:
+    def _refuse(self, topic: str, error: BaseException) -> None:
+        self.refused += 1
+        self.last_refused = f"{self._adopters[topic][0]} on {topic}: {error}"
+        logger.warning("%s: cannot apply a %s", self._node.device, self.last_refused)
+
+    def _adopt_revocations(self, pem: bytes, run: RunWrite) -> bool:
         before = self._trust.revocations_pem
-        try:
-            return self._trust.adopt_revocations(pem, self._site)
-        finally:  # also if the revocations cannot be stored
-            if self._trust.revocations_pem != before:
-                self._node.judge_again()
-                # Waking `run` also stores the certificates that identify a revoked device.
-                self._republish_needed.set()
-                for forget in (
-                    self._authenticator.models.on_revocation if self._authenticator else ()
-                ):
-                    forget()
+        is_new = self._trust.adopt_revocations(pem, self._site, run)
+        if self._trust.revocations_pem != before:
+            self._node.judge_again()
+            # Waking `run` also stores the certificates that identify a revoked device.
+            self._republish_needed.set()
+            for forget in self._authenticator.models.on_revocation if self._authenticator else ():
+                forget()
+        return is_new
 
-    def _adopt_certificate(self, pem: bytes) -> bool:
+    def _adopt_certificate(self, pem: bytes, run: RunWrite) -> bool:
         before = self._trust.certificate
-        try:
-            return self._trust.adopt_certificate(pem)
-        finally:  # also if the certificate cannot be stored
-            if self._authenticator is not None and self._trust.certificate is not before:
-                self._authenticator.signers.renew(pem)
+        is_new = self._trust.adopt_certificate(pem, run)
+        if self._authenticator is not None and self._trust.certificate is not before:
+            self._authenticator.signers.renew(pem)
+        return is_new
 
     def _warn(self) -> None:
         """Log a warning for each certificate that expires soon: at once, and then daily."""

@@ -13,11 +13,13 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
 from flockmq_broker.base.errors import IdentityUnusable
+from flockmq_broker.base.files.background_writes import RunWrite, write_now
 from flockmq_broker.base.files.secret_file import write_file
 from flockmq_broker.base.files.text_file import decode_text
 from flockmq_broker.security.identity.folder import AUTHORITY_FILE, REVOKED_FILE
@@ -89,12 +91,13 @@ class Revocations:
         """The revocation lists to forward to other devices; empty if there are none."""
         return self._stored.pem
 
-    def adopt(self, pem: bytes, site: str) -> bool:
+    def adopt(self, pem: bytes, site: str, run: RunWrite = write_now) -> bool:
         """Merge revocation lists, and store the result. Return False if they contain nothing new.
 
         Args:
             pem: The lists.
             site: The URI of the device's site; empty: any.
+            run: Runs the write.
 
         Raises:
             InvalidCertificateError: The lists are for another site, or the fleet's authority did not sign them.
@@ -104,7 +107,7 @@ class Revocations:
             self._add(self._verified(pem, site))
         if not self._unsaved:
             return False
-        write_file(self._path, msgspec.json.encode(self._stored), secret=True)
+        run(partial(write_file, self._path, msgspec.json.encode(self._stored), secret=True))
         self._unsaved = False
         return True
 

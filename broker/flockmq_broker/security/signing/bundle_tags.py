@@ -26,12 +26,14 @@ Source: RFC 2104, FIPS 186-5.
 
 from __future__ import annotations
 
+from functools import partial
 from hashlib import sha256
 from hmac import compare_digest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from cryptography.exceptions import InvalidSignature
 
+from flockmq_broker.base.files.background_writes import RunWrite, write_now
 from flockmq_broker.base.files.secret_file import read_secret
 from flockmq_broker.base.files.state_file import StateFile
 from flockmq_broker.mesh.clock import LOGICAL_BITS
@@ -303,7 +305,7 @@ class BundleAuthenticator:
             )
         return self._revoked_devices
 
-    def adopt_key(self, pem: bytes) -> bool:
+    def adopt_key(self, pem: bytes, run: RunWrite = write_now) -> bool:
         """Use the fleet keys in a notice from now on, and store them. Returns False if that changes nothing.
 
         Raises:
@@ -314,7 +316,7 @@ class BundleAuthenticator:
             self._notice_unsaved = True
         if not self._notice_unsaved:
             return False
-        self._notice_file.write(self._notice_pem)
+        run(partial(self._notice_file.write, self._notice_pem))
         self._notice_unsaved = False
         return True
 

@@ -380,3 +380,21 @@ async def test_fetch_cancelled_while_opening_leaves_no_file_open(tmp_path, monke
         await until(lambda: opened, "an open file")
         with pytest.raises(DiskFailed, match="Bad file descriptor"):  # it is closed
             opened[0].write(0, bytes(CONTENT.span(0)[1]))
+
+
+async def test_device_goes_on_while_the_write_of_a_chunk_stalls(tmp_path, monkeypatch):
+    resumed, write = threading.Event(), PartialFile.write
+
+    def stalled(*arguments):
+        assert resumed.wait(DEADLINE_S)
+        write(*arguments)
+
+    async with members(tmp_path, [("a", "b")]) as fleet:
+        fleet["a"].store.add(DATA)
+        monkeypatch.setattr(PartialFile, "write", stalled)
+        fetching = asyncio.create_task(fetch_all(fleet))
+        pulls = fleet["b"].transfers._pulls.values()
+        await until(lambda: any(len(each.unwritten) > 1 for each in pulls), "further chunks")
+        assert there(fleet["b"]) == 0
+        resumed.set()
+        await fetching

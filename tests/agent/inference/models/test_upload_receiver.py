@@ -26,7 +26,7 @@ from flockmq_agent.inference.models.rollout.upload_receiver import (
     UploadReceiver,
 )
 from flockmq_agent.inference.models.transfer.chunks import encode_chunk, transfer_id
-from flockmq_agent.inference.models.transfer.partial_file import PartialFile
+from flockmq_agent.inference.models.transfer.transfers import Transfers
 from flockmq_broker.security.signing.model_envelope import manifest_in, read_envelope
 from flockmq_broker.services.rpc.calls import Calls, Request
 from flockmq_broker.topics.topic_names import chunk_topic
@@ -151,15 +151,15 @@ async def test_interrupted_upload_continues(tmp_path, monkeypatch):
 
     async with one(tmp_path) as (a, at):
         half = asyncio.Event()
-        write = PartialFile.write
+        on_chunk = Transfers._on_chunk
 
-        def wrote(partial, index, data):
-            write(partial, index, data)
-            if partial.content == content and partial.have.bit_count() > content.count // 2:
+        def received(transfers, pull, *chunk):
+            on_chunk(transfers, pull, *chunk)
+            if pull.puller.content == content and pull.puller.have.bit_count() > content.count // 2:
                 half.set()
 
         with monkeypatch.context() as patch:
-            patch.setattr(PartialFile, "write", wrote)
+            patch.setattr(Transfers, "_on_chunk", received)
             patch.setattr(model_upload, "WINDOW", 1)
             giving = asyncio.create_task(give(at, found))
             await half.wait()

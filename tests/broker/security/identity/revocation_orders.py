@@ -91,7 +91,7 @@ class _Node:
         self.device = device.name
         self._device = device
         self.receivers: list[Callable[[list[Delivered]], None]] = []
-        self.subscribe = self.receivers.append
+        self.subscribe = lambda receiver, **_: self.receivers.append(receiver)
 
     def clock(self) -> int:
         """Return the hybrid time."""
@@ -137,6 +137,8 @@ class Device(SimulatedGateway):
         self._credentials = CredentialUpdater(
             cast("Node", self._node), self.trust, site.name, self.seals
         )
+        # Without a thread, a seed always runs the same way.
+        vars(self._credentials._writes)["start"] = lambda _, write: write()
         self.keeping = asyncio.get_running_loop().create_task(self._credentials.run())
 
     def kill(self) -> None:

@@ -270,7 +270,7 @@ async def test_certificates_of_signers_are_read_once_and_one_at_a_time(fleet):
             asyncio.get_running_loop().call_soon(this_turn.clear)
             read.append(pem)
 
-    node = SimpleNamespace(device="a", subscribe=lambda _: None, retained_value=retained.get)
+    node = SimpleNamespace(device="a", subscribe=lambda *_, **__: None, retained_value=retained.get)
     seals = SimpleNamespace(adopt_key=None, signers=Signers())
     credentials = CredentialUpdater(node, fleet.tls("a").trust, "home", seals)
 

@@ -204,7 +204,7 @@ def test_many_members_cost_one_look_at_the_record(fleet, monkeypatch):
     assert len(looks) == 2
 
 
-def test_messages_for_another_site_change_nothing(fleet, monkeypatch):
+async def test_messages_for_another_site_change_nothing(fleet, monkeypatch):
     """In a large fleet, lists for the south lack devices of the north, and may have a higher number than its own."""
     monkeypatch.setattr(authority_module, "LISTED_MAX", 1)
     for name, site in (("till-1", "north"), ("till-2", "north"), ("till-1", "south")):
@@ -220,6 +220,7 @@ def test_messages_for_another_site_change_nothing(fleet, monkeypatch):
         lists += [authority.revocation_list(T_MS, "south"), authority.revocation_list(T_MS)]
     topic = revocation_topic(site="north", fleet="town")
     taken = [credentials.take_from_backbone(topic, pem_payload(each)) for each in lists[:2]]
+    await credentials._writes.finish()
     assert (taken, own.statistics().revoked) == ([True, False], 1)
     assert own.adopt_revocations(lists[2])  # that of all sites
     topic = certificate_topic(site="north", device="till-1")
@@ -243,7 +244,7 @@ class MeshOfOne:
         self.publish_nowait = self.retained.__setitem__
         self.clock = int
 
-    def subscribe(self, receiver):
+    def subscribe(self, receiver, **_):
         """Receive nothing."""
 
     def judge_again(self):

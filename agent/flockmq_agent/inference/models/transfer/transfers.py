@@ -47,7 +47,7 @@ from flockmq_agent.inference.models.transfer.chunks import (
 )
 from flockmq_agent.inference.models.transfer.pull import ChunkScheduler
 from flockmq_broker.api.errors import CallFailed, CallTimeout, Refused, Unreachable
-from flockmq_broker.api.runtime import get_logger, run_to_completion
+from flockmq_broker.api.runtime import get_logger, run_to_completion, start_task
 from flockmq_broker.api.topics import chunk_topic, parse
 
 if TYPE_CHECKING:
@@ -66,6 +66,8 @@ __all__ = ["FetchProgress", "Transfers"]
 logger = get_logger(__name__)
 
 _S: Final = 1_000_000_000
+UNWRITTEN_MAX: Final = 64
+"""No further chunks are requested while this many wait for the disk. The value is an estimate."""
 
 
 class FetchProgress(NamedTuple):
@@ -86,11 +88,26 @@ class _Pull:
         self.partial = partial
         self.whole: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.timer: asyncio.Handle | None = None
+        self.unwritten: dict[int, bytes] = {}
+        """The checked chunks that wait for the disk, by index."""
+        self.writer: asyncio.Task[None] | None = None
+        """The task that writes them; None while there are none."""
         self.unsynced = 0
         self.source_seen_ns = time.monotonic_ns()
         """Time when a neighbour last had a missing chunk, or distant devices were added."""
         self.distant: list[str] = []
         """Distant devices that are queried, the latest last."""
+
+    def write(self, chunks: dict[int, bytes]) -> None:
+        """Write chunks. Blocks; call it in a thread."""
+        for index, data in chunks.items():
+            self.partial.write(index, data)
+
+    async def close(self) -> None:
+        """Accept no more chunks, and wait until the accepted ones are written."""
+        self.whole.cancel()
+        if self.writer is not None:
+            await asyncio.wait({self.writer})
 
     def fail(self, error: TransferError) -> None:
         if not self.whole.done():
@@ -155,7 +172,7 @@ class Transfers:
         now_ns = time.monotonic_ns()
         return {
             name: FetchProgress(
-                pull.puller.have.bit_count(),
+                pull.puller.have.bit_count() - len(pull.unwritten),
                 pull.puller.content.count,
                 tuple(pull.puller.peers),
                 pull.puller.statistics(now_ns),
@@ -188,10 +205,13 @@ class Transfers:
         finally:
             if pull.timer is not None:
                 pull.timer.cancel()
-            del self._pulls[content.sha256]
-            self._store.release(partial)
-            for other in self._pulls.values():
-                self._schedule(other)  # `other` may have been queued behind this fetch
+            try:
+                await run_to_completion(pull.close())
+            finally:
+                del self._pulls[content.sha256]
+                self._store.release(partial)
+                for other in self._pulls.values():
+                    self._schedule(other)  # `other` may have been queued behind this fetch
 
     def _step(self, pull: _Pull) -> None:
         """Send what the fetch needs now, and schedule the next step."""
@@ -203,13 +223,14 @@ class Transfers:
             return
         now_ns = time.monotonic_ns()
         self._add_distant_sources(pull, now_ns)
-        puller.waits = self._is_behind(pull, now_ns)
+        puller.waits = self._is_behind(pull, now_ns) or len(pull.unwritten) >= UNWRITTEN_MAX
         for request in puller.queries(now_ns):
             self._spawn(self._query(pull, request))
         for peer in puller.peers_to_notify(now_ns):
             self._send_chunk(peer, puller.content, 0, puller.have, b"")
         if puller.whole:
-            pull.whole.set_result(None)
+            if not pull.unwritten:
+                pull.whole.set_result(None)
             return
         if pull.timer is not None:
             pull.timer.cancel()
@@ -297,18 +318,30 @@ class Transfers:
             puller.on_invalid(peer, now_ns)
             return
         puller.on_have(peer, chunk.have)
-        if chunk.data and self._accept_chunk(puller, peer, chunk, now_ns):
-            try:
-                pull.partial.write(chunk.index, chunk.data)
-            except DiskFailed as error:
-                puller.on_chunk_lost(chunk.index)
-                pull.fail(error)
-                return
-            pull.unsynced += 1
-            if pull.unsynced >= CHUNKS_SYNC:
-                pull.unsynced = 0
-                self._spawn(self._sync(pull))
+        if chunk.data and not pull.whole.done() and self._accept_chunk(puller, peer, chunk, now_ns):
+            pull.unwritten[chunk.index] = chunk.data
+            if pull.writer is None:
+                pull.writer = start_task(self._write(pull), "writing chunks")
         self._schedule(pull)
+
+    async def _write(self, pull: _Pull) -> None:
+        """Write the waiting chunks in a thread, since the disk may stall."""
+        try:
+            while chunks := dict(pull.unwritten):
+                await asyncio.to_thread(pull.write, chunks)
+                for index in chunks:
+                    del pull.unwritten[index]
+                pull.unsynced += len(chunks)
+                if pull.unsynced >= CHUNKS_SYNC:
+                    pull.unsynced = 0
+                    self._spawn(self._sync(pull))
+                self._schedule(pull)
+        except DiskFailed as error:
+            pull.fail(error)
+        except RuntimeError as error:
+            pull.fail(DiskFailed(f"no thread can be started to write {pull.partial.path}: {error}"))
+        finally:
+            pull.writer = None
 
     def _accept_chunk(self, puller: ChunkScheduler, peer: str, chunk: Chunk, now_ns: int) -> bool:
         """Check a chunk. An operator uploads under the name of this device, or of the one it is connected to."""
@@ -378,7 +411,7 @@ class Transfers:
             return self._store.chunk(content.sha256, index)
         if not pull.puller.have >> index & 1:
             return None
-        data = pull.partial.read(index)
+        data = pull.unwritten.get(index) or pull.partial.read(index)
         if data is None:
             pull.puller.on_chunk_lost(index)
         return data
