@@ -133,8 +133,8 @@ class Referee:
         is_new = now_s - self._violated_s.get((robot, invariant), -math.inf) >= REPEAT_S
         self._violated_s[robot, invariant] = now_s
         if is_new and len(self.violations) < VIOLATIONS_MAX:
-            numbers = (round(each, 2) for each in (self._hall.time_s, command_mps, allowed_mps))
-            self.violations.append(Violation(invariant, robot, *numbers))
+            at_s, shown_mps = round(self._hall.time_s, 1), math.floor(100 * allowed_mps) / 100
+            self.violations.append(Violation(invariant, robot, at_s, command_mps, shown_mps))
             self._on_violation(self.violations[-1])
 
     def _views(self, robot: str, since_s: float, *, without: str) -> list[View]:
