@@ -230,3 +230,10 @@ def test_one_device_counts_with_no_more_observers_than_it_can_have():
     reports = [report("a", track("1-a", 9 * n, 0), sensor=f"s{n}") for n in range(300)]
     floor = floor_of(*reports, report("b", track("2-b", 0, 5)))
     assert len(floor.objects) == len(floor.observers) == SENSORS_MAX + 1
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["in order", "overtaken"])
+def test_report_after_a_reboot_with_an_older_clock_replaces_the_one_before(order):
+    before = report("a", track("1-a", 5, 0), at=60_000)
+    after = replace(report("a", track("1-b", 1, 0), at=0), incarnation=before.incarnation + 1)
+    assert [*floor_of(*[before, after][::order]).objects] == ["1-b"]
