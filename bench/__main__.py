@@ -92,16 +92,18 @@ def main() -> int:
     parser.add_argument(
         "--out", type=Path, metavar="FILE", help="for floor: write the objects there"
     )
+    parser.add_argument("--seed", type=int, help="for floor: decides the delays and ids; default 0")
     arguments = parser.parse_args()
     options = {"quick": arguments.quick, "only": arguments.only}
     if arguments.name in REPLAYS:
         options["data"] = arguments.data or parser.error(f"{arguments.name} needs --data FOLDER")
     elif arguments.data:
         parser.error(f"--data is only for {', '.join(REPLAYS)}")
-    if arguments.out:
-        options["out"] = arguments.out
-        if arguments.name != "floor":
-            parser.error("--out is only for floor")
+    for key in ("out", "seed"):
+        if (value := getattr(arguments, key)) is not None:
+            options[key] = value
+            if arguments.name != "floor":
+                parser.error(f"--{key} is only for floor")
     try:
         with asyncio.Runner(loop_factory=loop_factory()) as runner:  # as devices run
             result = runner.run(_run(arguments.name, options))

@@ -6,7 +6,8 @@ device has no sensor. Its objects are read `READ_S` after each step of the truth
 
 Each scan takes a random time of up to `DETECTION_S`, since real observers do not finish at the same instant. The system
 `together` takes none, so that no observer hears of a frame before it has decided on its own. Settings differ between
-cameras and robots, but not between recordings. If there is a truth, the result is scored within `GATE_M`.
+cameras and robots, but not between recordings. If there is a truth, the result is scored within `GATE_M`, and both
+the cautious view and the map by their lapses. `--seed` decides those times and the ids, which break ties.
 """
 
 from __future__ import annotations
@@ -16,11 +17,13 @@ import csv
 import math
 import random
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from unittest import mock
 
 from bench.common.processes import BenchFailed
 from bench.common.result import BenchResult
 from bench.tracking.floor_recording import read_recording
+from bench.tracking.lapses import count_lapses, kept_detecting
 from bench.tracking.scores import score_tracks
 from flockmq import Observation, Sighting
 from flockmq.testing import LocalFleet
@@ -31,16 +34,23 @@ from flockmq_agent.sensors.camera.options import read_camera_options
 from flockmq_agent.sensors.camera.scene import Scene
 from flockmq_agent.sensors.camera.tracking.lens import Lens
 from flockmq_agent.sensors.camera.tracking.tracker import WEAK_SHARE
+from flockmq_agent.sensors.floor import observer
+from flockmq_agent.sensors.floor.tracker import FloorTracker
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable
+    from collections.abc import AsyncIterator, Callable, Iterable, Sequence
     from pathlib import Path
 
     from bench.tracking.floor_recording import Recording, Row, Scan
+    from bench.tracking.lapses import Scans, View
+    from flockmq_agent.contract.payloads.floor import Coverage, Point
+    from flockmq_agent.core.interfaces.sensor import FloorDetection
+    from flockmq_agent.sensors.floor.tracker import TrackerSettings
+    from flockmq_agent.world.floor.view import Floor
 
     Observe = Callable[[Scan, int], Iterable[Observation]]
 
-__all__ = ["replay", "run"]
+__all__ = ["Replayed", "replay", "run"]
 
 READ_S: Final = 0.02
 DETECTION_S: Final = 0.015
@@ -52,8 +62,23 @@ ROBOT_ACCELERATION_MPS2: Final = 0.05
 QUICK_S: Final = 5.0
 
 
+class Replayed(NamedTuple):
+    """What the device without sensors knew at each step, and what the observers had detected."""
+
+    rows: list[Row]
+    """The map's objects in the scored area."""
+    mapped: View
+    cautious: View
+    detections: list[Scans]
+
+
 async def run(
-    *, data: Path, out: Path | None = None, quick: bool = False, only: list[str] | None = None
+    *,
+    data: Path,
+    out: Path | None = None,
+    quick: bool = False,
+    only: list[str] | None = None,
+    seed: int = 0,
 ) -> BenchResult:
     """Replay the recording in `data`; if `quick`, only its start. `only` may name the system `together`."""
     recording, result = read_recording(data), BenchResult("floor")
@@ -62,23 +87,41 @@ async def run(
         steps_s = [each for each in recording.steps_s if each <= QUICK_S]
         recording = recording._replace(steps_s=steps_s, truth=truth)
     is_together = "together" in (only or ())
-    story = replay(recording, 0.0 if is_together else DETECTION_S)
+    story = replay(recording, 0.0 if is_together else DETECTION_S, seed)
     timeout_s = recording.steps_s[-1] + 600
-    rows = await asyncio.to_thread(run_on_virtual_time, story, timeout=timeout_s)
+    replayed = await asyncio.to_thread(run_on_virtual_time, story, timeout=timeout_s)
+    rows = replayed.rows
     if out is not None:
         _write(rows, out)
     name = f"{data.name}, together" if is_together else data.name
     if recording.truth:
         scores = score_tracks(recording.truth, rows, math.dist, GATE_M)
         mota, idf1 = 100 * scores.mota, 100 * scores.idf1
-        result.add(name, mota_percent=mota, idf1_percent=idf1, switches=scores.switches)
+        result.add(
+            name,
+            mota_percent=mota,
+            idf1_percent=idf1,
+            switches=scores.switches,
+            **_lapses(recording, replayed),
+        )
     else:
         result.add(name, rows=len(rows))
     return result
 
 
-async def replay(recording: Recording, detection_s: float, seed: int = 0) -> list[Row]:
-    """Return what a device without sensors knows at each step. Run it on virtual time."""
+def _lapses(recording: Recording, replayed: Replayed) -> dict[str, float]:
+    """Return the missed positions as a share of those detected, and the false objects as a share of the truth."""
+    detected = kept_detecting(recording, replayed.detections, GATE_M)
+    figures: dict[str, float] = {"detected": len(detected)}
+    for prefix, view in (("", replayed.cautious), ("map_", replayed.mapped)):
+        missed, false = count_lapses(recording, detected, view)
+        figures[f"{prefix}missed_percent"] = 100 * missed / max(len(detected), 1)
+        figures[f"{prefix}false_percent"] = 100 * false / len(recording.truth)
+    return figures
+
+
+async def replay(recording: Recording, detection_s: float, seed: int = 0) -> Replayed:
+    """Replay a recording through a fleet. Run it on virtual time."""
     started: asyncio.Future[int] = asyncio.get_running_loop().create_future()
     kinds = {
         row["class"] for scans in recording.scans.values() for scan in scans for row in scan.found
@@ -99,15 +142,47 @@ async def replay(recording: Recording, detection_s: float, seed: int = 0) -> lis
                 {"device": f"observer-{as_id(name, 20)}", "floor": floor}, sensor=sensor
             )
         started.set_result(start_ns := time.monotonic_ns() + 10**9)
-        left, bottom, right, top = recording.area
         rows: list[Row] = []
-        for step_s in recording.steps_s:
-            await _sleep_until(start_ns + round((step_s + READ_S) * 1e9))
-            for each in reader.world.snapshot().objects.values():
-                x, y = each.position_at(start_ns + round(step_s * 1e9))
-                if left <= x <= right and bottom <= y <= top:
-                    rows.append((step_s, each.id, (x, y)))
-        return rows
+        mapped, cautious = {}, {}
+        detections: list[Scans] = []
+        with mock.patch.object(
+            observer, "FloorTracker", _tapped_tracker(seed, start_ns, detections)
+        ):
+            for step_s in recording.steps_s:
+                await _sleep_until(start_ns + round((step_s + READ_S) * 1e9))
+                floor, at_ns = reader.world.snapshot().floor("map"), start_ns + round(step_s * 1e9)
+                places = {name: each.position_at(at_ns) for name, each in floor.objects.items()}
+                rows += [
+                    (step_s, name, each)
+                    for name, each in places.items()
+                    if recording.is_scored(each)
+                ]
+                mapped[step_s] = [[each] for each in places.values()]
+                cautious[step_s] = [each.places(at_ns) for each in floor.cautious]
+        return Replayed(rows, mapped, cautious, detections)
+
+
+def _tapped_tracker(seed: int, start_ns: int, observers: list[Scans]) -> type[FloorTracker]:
+    """Return a tracker that adds its input to `observers`, and whose ids follow from `seed` alone."""
+
+    class TappedTracker(FloorTracker):
+        def __init__(self, device: str, sensor: str, settings: TrackerSettings, _: object) -> None:
+            super().__init__(device, sensor, settings, seed)
+            self._scans: list[tuple[float, list[Point]]] = []
+            observers.append(self._scans)
+
+        def see(
+            self,
+            detections: Sequence[FloorDetection],
+            at_ns: int,
+            floor: Floor,
+            covers: Coverage | None = None,
+        ) -> None:
+            places = [(each.x_m, each.y_m) for each in detections if not each.is_weak]
+            self._scans.append(((at_ns - start_ns) / 1e9, places))
+            super().see(detections, at_ns, floor, covers)
+
+    return TappedTracker
 
 
 class _Replay:

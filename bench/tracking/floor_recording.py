@@ -45,6 +45,11 @@ class Recording(NamedTuple):
     """The least x and y, then the greatest, of the ground for which there is a truth."""
     truth: list[Row]
 
+    def is_scored(self, place: tuple[float, float]) -> bool:
+        """Return whether a place is in the area."""
+        left, bottom, right, top = self.area
+        return left <= place[0] <= right and bottom <= place[1] <= top
+
 
 def read_recording(folder: Path) -> Recording:
     """Read the recording in a folder.

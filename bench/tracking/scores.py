@@ -15,7 +15,7 @@ from flockmq_agent.sensors.tracking.assignment import assign
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
-__all__ = ["Scores", "score_tracks"]
+__all__ = ["Scores", "by_time", "score_tracks"]
 
 Place = TypeVar("Place")
 Pair = tuple[str, str]
@@ -44,7 +44,7 @@ def score_tracks(
         distance: Returns how far apart two places are.
         gate: The greatest distance at which a reported object can be a true one.
     """
-    true_at, reported_at = _by_time(truth), _by_time(reported)
+    true_at, reported_at = by_time(truth), by_time(reported)
     together: Counter[Pair] = Counter()
     last_ids: dict[str, str] = {}
     matches = switches = 0
@@ -67,7 +67,8 @@ def score_tracks(
     return Scores(1 - errors / true_rows, 2 * right_rows / (true_rows + reported_rows), switches)
 
 
-def _by_time(rows: Iterable[tuple[float, str, Place]]) -> defaultdict[float, dict[str, Place]]:
+def by_time(rows: Iterable[tuple[float, str, Place]]) -> defaultdict[float, dict[str, Place]]:
+    """Return the places of rows by time and id."""
     places: defaultdict[float, dict[str, Place]] = defaultdict(dict)
     for time, name, place in rows:
         places[time][name] = place

@@ -9,6 +9,8 @@ import pytest
 
 from bench.benchmarks.floor import run
 from bench.common.processes import BenchFailed
+from bench.tracking.floor_recording import Recording
+from bench.tracking.lapses import Lapses, count_lapses, kept_detecting
 from tests.agent.sensors.camera.pinhole import Pinhole
 
 STEPS = [step / 4 for step in range(17)]
@@ -70,6 +72,7 @@ async def test_two_walkers_are_followed_and_written(tmp_path, make):
     make(tmp_path)
     (scores,) = (await run(data=tmp_path, out=tmp_path / "out.csv")).systems.values()
     assert scores["mota_percent"] > 75
+    assert (scores["detected"], scores["missed_percent"]) == (2 * (len(STEPS) - 1), 0)
     header, *rows = csv.reader((tmp_path / "out.csv").read_text().splitlines())
     assert header == ["time", "id", "x", "y"]
     assert len({name for at, name, _, _ in rows if float(at) >= 1}) == 2  # the first ids may merge
@@ -80,3 +83,23 @@ async def test_two_walkers_are_followed_and_written(tmp_path, make):
 async def test_missing_recording_is_named(tmp_path):
     with pytest.raises(BenchFailed, match=r"is no recording of a floor: .*calibration\.json"):
         await run(data=tmp_path)
+
+
+async def test_seed_decides_the_result(tmp_path):
+    record_cameras(tmp_path)
+    written = []
+    for seed in (1, 1, 2):
+        await run(data=tmp_path, out=tmp_path / "out.csv", seed=seed)
+        written.append((tmp_path / "out.csv").read_text())
+    assert written[0] == written[1] != written[2]
+
+
+def test_view_is_blamed_only_for_what_one_observer_detects_in_two_of_three_scans():
+    steps = [0, 1, 2, 3, 4]
+    recording = Recording({}, {}, steps, (0, 0, 9, 9), [(at, "anna", (at, 0)) for at in steps])
+    one = [(0, [(0, 0)]), (1, []), (1.9, [(2, 0.4)]), (3, [(3, 0)]), (4, [])]
+    other = [(0, [(0, 0.6)]), (1, [(1, 0)]), (2, [])]
+    detected = kept_detecting(recording, [one, other], 0.5)
+    assert [at for at, _, _ in detected] == [2, 3, 4]
+    view = {2: [[(7, 7), (2, 0.9)]], 3: [[(3, 1.1)]], 4: [[(4, 0)], [(20, 0)]]}
+    assert count_lapses(recording, detected, view) == Lapses(missed=1, false=2)
