@@ -60,7 +60,7 @@ COPY --from=builder /opt/flockmq /opt/flockmq
 ENV PATH=/opt/flockmq/bin:$PATH PYTHONUNBUFFERED=1
 
 USER flockmq
-EXPOSE 8883
+EXPOSE 8883 8883/udp
 # Ends every command. The first process of a container ignores SIGTERM without a handler, which only devices have.
 STOPSIGNAL SIGINT
 

@@ -4,6 +4,8 @@ Each input is a sequence of (time step, kind, length, body). Records are put int
 not guess checksums; kind 255 stands for a raw frame. A finding is an exception, or a mesh that requests turns endlessly
 at the same moment; libFuzzer prints it and keeps the input in the working directory. The golden frames are the seed
 corpus. The tool needs atheris, which has wheels for few platforms.
+
+Each body also goes to both ends of a datagram channel: as it is, and encrypted with the right key.
 """
 
 import json
@@ -18,12 +20,15 @@ with atheris.instrument_imports(include=["flockmq_broker.mesh"]):
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.mesh.wire import frame
     from flockmq_broker.mesh.wire.control import Hello, encode_control
+    from flockmq_broker.services.datagrams.keys import SECRET_BYTES, make_channel
 
-NOW_NS = 10**12
+NOW_NS = 200 * MS
+"""Soon after the golden TIMED record was sent, so that it has not expired."""
 RAW = 255
+SECRET = bytes(range(SECRET_BYTES))
 ROUNDS_MAX = 64
 GOLDEN = Path(__file__).parents[1] / "tests/data/frames"
-HELLO = frame.encode_frame([encode_control(Hello(1, "b", 1, 0, 1, True))])
+HELLO = frame.encode_frame([encode_control(Hello(1, "b", 1, 0, 1, True, stamp=1))])
 
 
 def turn(mesh: Mesh, now_ns: int) -> None:
@@ -45,12 +50,23 @@ def one_input(data: bytes) -> None:
     mesh.publish("t", b"x", NOW_NS, qos=1, retained=True)
     mesh.link_up("b", NOW_NS)
     mesh.receive("b", HELLO, NOW_NS)
+    mesh.wishes.add("j-1-1", "a/b", 1 << 62)
+    sender, receiver = mesh.datagram_sender, mesh.datagram_receiver
+    sender.add(make_channel("j-1-1", SECRET, is_origin=True), NOW_NS)
+    receiver.add(make_channel("j-1-1", SECRET, is_origin=False))
+    far_origin, far_receiver = (make_channel("a", SECRET, is_origin=each) for each in (True, False))
     now_ns, at = NOW_NS, 0
     while at + 4 <= len(data):
         step, kind, length = data[at], data[at + 1], int.from_bytes(data[at + 2 : at + 4], "big")
         body = data[at + 4 : at + 4 + length]
         at += 4 + length
         now_ns += step * 10 * MS
+        if sender.receive(body, None, now_ns):
+            raise RuntimeError("an unauthenticated datagram got an answer")
+        if sender.receive(far_receiver.seal(body).data, None, now_ns):
+            mesh.publish("a/b", b"x", now_ns, lifetime_ms=500)
+        for datagram in (body, far_origin.seal(frame.encode_record(kind, body)).data):
+            receiver.receive("j-1-1", datagram, None, now_ns)
         if kind == RAW:
             mesh.receive("b", body, now_ns)
         else:

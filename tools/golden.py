@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from flockmq_broker.bridge.hubs.session import FRAME, HubSession, announcement
+from flockmq_broker.mesh.datagrams.channel import Wish, encode_wish
 from flockmq_broker.mesh.retained.retained_map import RetainedEntry, RetainedMap
 from flockmq_broker.mesh.wire import frame
 from flockmq_broker.mesh.wire.bundle import (
@@ -54,6 +55,7 @@ from flockmq_broker.mesh.wire.tags import with_tag
 from flockmq_broker.security.identity.certificates import key_number
 from flockmq_broker.security.signing.bundle_tags import mac_tag, signed_bytes
 from flockmq_broker.security.signing.mac_key import MacKey
+from flockmq_broker.services.datagrams.keys import SECRET_BYTES, make_channel
 
 DIRECTORY = Path(__file__).parents[1] / "tests/data/frames"
 CLOCK = 1_700_000_000_000 << 16 | 1
@@ -286,6 +288,19 @@ def envelopes() -> dict[str, str]:
     }
 
 
+def datagrams() -> dict[str, str]:
+    """Return the secret of a channel, a wish, its answer, and the record of `timed.json` as a datagram."""
+    secret = bytes(range(SECRET_BYTES))
+    origin = make_channel("j-2-2", secret, is_origin=True)
+    receiver = make_channel("j-1-1", secret, is_origin=False)
+    return {
+        "secret": secret.hex(),
+        "wish": receiver.seal(encode_wish(Wish(123_456_789, False, [text_hash("a/b")]))).data.hex(),
+        "answer": origin.seal(b"").data.hex(),
+        "value": origin.seal(bundles()["timed"][1][0]).data.hex(),
+    }
+
+
 def files() -> dict[str, str]:
     """Return the content of each file, by name."""
     made = {
@@ -297,6 +312,7 @@ def files() -> dict[str, str]:
         for name, (text, records) in (bundles() | controls()).items()
     }
     made["dictionary.json"] = {"text": DICTIONARY.decode()}
+    made["datagrams.json"] = {**datagrams()}
     made |= {"hashes.json": hashed(), "keys.json": keys(), "envelopes.json": envelopes()}
     return {name: json.dumps(content, indent=1) + "\n" for name, content in made.items()}
 

@@ -50,6 +50,7 @@ from flockmq_broker.mesh.trust.certificate_requests import CertificateRequests
 from flockmq_broker.mesh.trust.refused_messages import RefusedMessages
 from flockmq_broker.mesh.wire.bundle import PRIORITIES, START
 from flockmq_broker.mesh.wire.expiry import expiry_ms
+from flockmq_broker.mesh.wishes import Wishes
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -150,6 +151,7 @@ class MeshState:
         self.value_requests: dict[str, bytes] = {}
         """By device: its request for large retained values, to be answered in this turn."""
         self.peers: dict[str, Peer] = {}
+        self.wishes = Wishes()
         self.former_peers = FormerPeers()
         self.stream_names: dict[Stream, Stream] = {}
         """Interned stream names, shared by the vectors of all neighbours."""

@@ -24,6 +24,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.mesh.clock_steps import follow_step
+from flockmq_broker.mesh.datagrams.receiver import DatagramReceiver
+from flockmq_broker.mesh.datagrams.sender import DatagramSender
 from flockmq_broker.mesh.events import MeshChanges, MeshFullError, RestoredState
 from flockmq_broker.mesh.limits import (
     BEHIND_BYTES,
@@ -119,6 +121,9 @@ class Mesh:
         guard = BundleGuard(self._state)
         self._intake = BundleIntake(self._state, self._tree, guard)
         self.wills = self._intake.wills
+        self.wishes = self._state.wishes
+        self.datagram_sender = DatagramSender()
+        self.datagram_receiver = DatagramReceiver(self.wishes, self._intake)
         self.events = self._state.events
         """The events that the driver has to process, in order."""
         self._reconciler = Reconciler(self._state, self._intake, guard)
@@ -405,6 +410,8 @@ class Mesh:
                 if self._qos2_lanes >> header.lane & 1:
                     barrier.bundles.setdefault((turn, header.stream), header.position)
                 self._intake.accept_own(finished, now_ns)
+                if self.datagram_sender.receivers:
+                    self.datagram_sender.offer(finished.stored, now_ns)
             if state.origin.full:  # there are large messages
                 self._open_bytes = state.origin.unfinished_bytes
                 unfinished_turn = state.origin.unfinished_turn

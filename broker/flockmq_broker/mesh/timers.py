@@ -222,6 +222,7 @@ class MeshTimers:
         state = self._state
         self._count_steady()
         state.log.expire(now_ns)
+        state.wishes.expire(now_ns)
         state.hole_search.expire(now_ns)
         if state.hole_search.is_due(now_ns):
             self._search_holes(now_ns)

@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from flockmq_broker.base.values.payload import Payload
     from flockmq_broker.bridge.connection import BridgeAt
     from flockmq_broker.bridge.hubs.hub import HubAt
+    from flockmq_broker.mesh.datagrams.channel import Address, Datagram
     from flockmq_broker.mesh.events import Event, Gap, Loss, UndeliveredMessage
     from flockmq_broker.mesh.retained.retained_map import RetainedEntry
     from flockmq_broker.node.publisher import FindCurrent
@@ -118,6 +119,10 @@ class Node:
             earliest_ms=tls.trust.signed_ms if tls is not None else 0,
         )
         set_wall_clock(self._mesh)
+        self.wishes = self._mesh.wishes
+        """The latest values that this device wants from others."""
+        self.datagram_sender = self._mesh.datagram_sender
+        self.datagram_receiver = self._mesh.datagram_receiver
         self._neighbours = list(neighbours)
         self.links = Links(
             device, self._mesh, self.fault_switch, random, tls, self._schedule.request
@@ -524,6 +529,24 @@ class Node:
     def writers_of(self, topic: str) -> list[str]:
         """Return this device's clients that have recently published on a topic."""
         return writers_of(self._broker.sessions.values(), topic)
+
+    # For datagrams (`services/datagrams/`).
+
+    def subscribed_leases(self) -> list[tuple[str, str]]:
+        """Return owner and topic of the leased topics that a client of this device subscribes to."""
+        held = self._publisher.leases.held
+        owned = ((each.ownership.owner, topic) for topic, each in held.items())
+        return [(owner, topic) for owner, topic in owned if owner and self.has_subscribers(topic)]
+
+    def send_datagrams_with(self, send: Callable[[Datagram], None]) -> None:
+        """Call back with each datagram of `datagram_sender`, just before the frames of its turn are written."""
+        self._turn.send_datagram = send
+
+    def receive_datagram(self, origin: str, data: bytes, address: Address) -> None:
+        """Pass a datagram to `datagram_receiver`, and deliver its messages like all others."""
+        self.datagram_receiver.receive(origin, data, address, time.monotonic_ns())
+        if self._mesh.events:
+            self.request_flush()
 
     # For bridges, and other parts that act like a client.
 

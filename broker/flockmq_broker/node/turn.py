@@ -44,6 +44,7 @@ from flockmq_broker.topics.contract import classify
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from flockmq_broker.mesh.datagrams.channel import Datagram
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.node.problems import NodeProblems
     from flockmq_broker.node.publisher import Publisher
@@ -240,6 +241,7 @@ class Turn:
         """Whether the barrier was found full, and whether this flush blocks until the stalled write ends."""
         self._end_waiters: list[asyncio.Future[None]] = []
         self._undelivered_watchers: list[Callable[[UndeliveredMessage], None]] = []
+        self.send_datagram: Callable[[Datagram], None] = lambda _: None
         self.event_watchers: list[Callable[[Event], None]] = []
         """See `Node.watch_events`."""
         self.on_gap: Callable[[Gap], None] = lambda _: None
@@ -378,8 +380,12 @@ class Turn:
         self._end_waiters.clear()
 
     def _send(self, now_ns: int) -> None:
-        """Write frames to the neighbours."""
+        """Send datagrams, and write frames to the neighbours."""
         try:
+            if datagrams := self._mesh.datagram_sender.outgoing:
+                self._mesh.datagram_sender.outgoing = []
+                for datagram in datagrams:
+                    self.send_datagram(datagram)
             if self._links.send_frames(now_ns):
                 if self._broker.log.group:  # so that a bridge sends now, too
                     self._broker.log.log_group()

@@ -67,10 +67,12 @@ if TYPE_CHECKING:
     from flockmq_broker.security.signing.bundle_tags import BundleAuthenticator
     from flockmq_broker.security.signing.strength import TagStrength
 
-__all__ = ["TlsAt", "Trust", "TrustStatistics"]
+__all__ = ["KEYS_ALPN", "TlsAt", "Trust", "TrustStatistics"]
 
 logger = get_logger(__name__)
 
+KEYS_ALPN: Final = "flockmq-datagrams/1"
+"""The ALPN name of a connection that fetches the keys for datagrams."""
 _REASONS_MAX: Final = 32
 """Reasons that are counted separately; a certificate of the fleet can be invalid in a dozen ways."""
 _NEIGHBOURS_MAX: Final = 256
@@ -132,7 +134,9 @@ class Trust:
         """Returns the time by the neighbours' clocks; `CredentialUpdater` sets it."""
         self.server = tls_context(ssl.PROTOCOL_TLS_SERVER)
         self.client = tls_context(ssl.PROTOCOL_TLS_CLIENT)
-        self._contexts = [self.server, self.client]
+        self.client_for_keys = tls_context(ssl.PROTOCOL_TLS_CLIENT)
+        self.client_for_keys.set_alpn_protocols([KEYS_ALPN])
+        self._contexts = [self.server, self.client, self.client_for_keys]
         """The TLS contexts that present this device's certificate."""
         self._host_names: frozenset[str] | None = None
         """Cache for `host_names`; None until it is first read."""
@@ -311,6 +315,11 @@ class Trust:
         if len(self._neighbours) > _NEIGHBOURS_MAX:
             del self._neighbours[next(iter(self._neighbours))]
         return holder
+
+    @property
+    def neighbour_addresses(self) -> list[str]:
+        """The addresses at which devices of the fleet were, the newest first."""
+        return list(reversed(self._neighbours))
 
     def knows_neighbour_at(self, where: str) -> bool:
         """Return whether a device of the fleet was at this address, and no peer there was refused since."""

@@ -12,6 +12,7 @@ from zlib import crc32
 import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 
 from tests.support.paths import ROOT
@@ -20,7 +21,7 @@ from tools.golden import DIRECTORY, files
 FRAMES = sorted(
     path.stem
     for path in DIRECTORY.glob("*.json")
-    if path.stem not in {"dictionary", "hashes", "envelopes", "keys"}
+    if path.stem not in {"datagrams", "dictionary", "hashes", "envelopes", "keys"}
 )
 FIELDS = {
     1: ("protocol", "device", "incarnation", "known", "clock", "heard", "unpacks", "stamp"),
@@ -230,6 +231,19 @@ def test_hub_envelopes_match_the_documented_format():
         text = struct.pack(">BBQQQ", *head) + body
         tag = hmac.digest(key, f"{receiver}\0j-1-1\0".encode() + text, "sha256")[:16]
         assert (text + tag).hex() == golden[name]
+
+
+def test_datagrams_match_the_documented_format():
+    golden = json.loads((DIRECTORY / "datagrams.json").read_text())
+    secret = bytes.fromhex(golden["secret"])
+    record = bytes.fromhex(json.loads((DIRECTORY / "timed.json").read_text())["frame"])[5:]
+    for name, key, number, plain in (
+        ("wish", secret[36:], 1, struct.pack(">QBQ", 123_456_789, 0, hash_of("a/b"))),
+        ("answer", secret[4:36], 1, b""),
+        ("value", secret[4:36], 2, record),
+    ):
+        nonce = secret[:4] + number.to_bytes(8, "big")
+        assert (nonce + ChaCha20Poly1305(key).encrypt(nonce, plain, None)).hex() == golden[name]
 
 
 def tag_parts(name):

@@ -312,6 +312,17 @@ class DiscoveryStatus(msgspec.Struct, frozen=True):
     seeds: dict[str, str] = {}
 
 
+class DatagramStatus(msgspec.Struct, frozen=True):
+    """The datagrams of a device."""
+
+    origins: dict[str, str] = {}
+    """By device whose latest values this one needs: why they come only over links; empty if datagrams come."""
+    refused: int = 0
+    """Datagrams that were invalid, repeated or overtaken."""
+    left_out: int = 0
+    """Own values that took only the links, since they were too large or too frequent."""
+
+
 class RuleStatus(msgspec.Struct, frozen=True):
     """A rule of a device."""
 
@@ -395,6 +406,7 @@ class DeviceReport(NodeReport, frozen=True):
     topology: TopologyStatus = TopologyStatus()
     known: dict[str, KnownDeviceStatus] = {}
     discovery: DiscoveryStatus = DiscoveryStatus()
+    datagrams: DatagramStatus = DatagramStatus()
     peers: dict[str, bool] = {}
     obstacles: int = 0
     sensor: SensorState | None = None

@@ -42,7 +42,7 @@ from flockmq_broker.mesh.wire.bundle import (
 )
 from flockmq_broker.mesh.wire.counting import counted_messages
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY, RESENT, InvalidFrameError
-from flockmq_broker.mesh.wire.hashes import shortened
+from flockmq_broker.mesh.wire.hashes import shortened, text_hash
 from flockmq_broker.mesh.wire.pieces import REQUESTS_TOPIC, is_hidden, is_large, seems_piece
 
 if TYPE_CHECKING:
@@ -112,6 +112,34 @@ class BundleIntake:
             self._receive_kept(peer, stored, remaining_ms, now_ns)
         else:
             self._receive_fresh(peer, stored, remaining_ms, now_ns)
+
+    def deliver_early(self, stored: EncodedBundle, topics: list[int], now_ns: int) -> None:
+        """Deliver the messages on some topics from a best-effort bundle that came as a datagram.
+
+        Streams and trees do not change. The copy from a link is still forwarded, delivers the other messages in their
+        order, and counts the refused ones. `_is_newest` keeps it from repeating these.
+
+        Raises:
+            InvalidFrameError: The tag or the body is invalid.
+        """
+        guard, header, remaining_ms = self._guard, stored.header, stored.remaining_ms(now_ns)
+        stream = self._state.fresh.get(stored.stream)
+        if not remaining_ms or (stream is not None and stream.incarnation > header.incarnation):
+            return
+        if not guard.has_valid_tag(header, stored.head, stored.body):
+            raise InvalidFrameError("bundle with an invalid tag")
+        if guard.is_expired(header, remaining_ms, now_ns) or guard.is_replayed(header, now_ns):
+            return
+        try:
+            messages = guard.permitted(header, decode_body(header, stored.body))
+        except InvalidBundleError as error:
+            raise InvalidFrameError(str(error)) from None
+        stored.messages = [
+            m
+            for m in messages
+            if text_hash(m.topic) in topics and not (m.retained or _is_will(header, m))
+        ]
+        self.deliver_bundle(stored, now_ns)
 
     def _may_start_stream(self, header: Header) -> bool:
         """Return whether to process a bundle that belongs to no known reliable stream."""

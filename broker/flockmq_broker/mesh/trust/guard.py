@@ -92,6 +92,14 @@ class BundleGuard:
         state.refused_tags[fault.reason] += 1
         return False
 
+    def has_valid_tag(self, header: Header, head: bytes, body: bytes) -> bool:
+        """Return whether a bundle's tag is valid by the keys that are known now. Nobody is blamed or asked."""
+        authenticator = self._authenticator
+        return (
+            authenticator is None
+            or authenticator.check_tag(header, covered_bytes(header, head), body) is None
+        )
+
     # Permissions.
 
     def check_permissions(

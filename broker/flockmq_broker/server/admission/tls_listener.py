@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.security.trust import Trust
+from flockmq_broker.security.trust import KEYS_ALPN, Trust
 from flockmq_broker.server.admission.handshake_queue import HandshakeQueue
 from flockmq_broker.server.transport.byte_stream import ByteStream, ConnectionTable
 from flockmq_broker.server.transport.deadlines import Deadline
@@ -69,6 +69,7 @@ class TlsListener:
         self._connections = connections
         self._limits = connections.limits
         self._make_protocol = make_protocol
+        self._named: dict[str | None, Callable[[], asyncio.Protocol]] = {}
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[int, _WaitingConnection] = {}  # by file descriptor
         self._queue: HandshakeQueue[int] = HandshakeQueue(connections.limits)
@@ -89,6 +90,11 @@ class TlsListener:
         listener.settimeout(0)
         self.sockets = [listener]
         self._loop.add_reader(listener, self._accept)
+
+    def serve_keys(self, make_protocol: Callable[[], asyncio.Protocol]) -> None:
+        """Give the connections that ask for the keys of datagrams another protocol."""
+        self._named[KEYS_ALPN] = make_protocol
+        self._context.set_alpn_protocols([KEYS_ALPN])
 
     def close(self) -> None:
         """Stop accepting connections, and drop those without a complete handshake. Idempotent."""
@@ -211,7 +217,7 @@ class TlsListener:
                 unclaimed.pop(),
                 self._context,
                 self._limits.handshake_s,
-                self._make_protocol,
+                lambda name: self._named.get(name, self._make_protocol)(),
                 waiting.peer,
             )
         except (OSError, EOFError) as error:

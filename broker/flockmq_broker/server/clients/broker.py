@@ -432,6 +432,7 @@ class EmbeddedBroker:
                     self._proxies,
                 )
                 tls.listen(host, port)
+                self.serve_keys = tls.serve_keys
                 return tls
             # Create the socket here: on `::` asyncio would listen on IPv6 only, and for any address it starts a
             # resolver, which takes 0.4 MB.

@@ -249,6 +249,10 @@ class Links:
         if peer in self._diallers:
             self._diallers[peer][0].dial_now()
 
+    def dialled_at(self, peer: str) -> Neighbour | None:
+        """Return the address at which a device is dialled; None if it is not."""
+        return self._diallers[peer][0].neighbour if peer in self._diallers else None
+
     def absent_s(self, peer: str) -> float:
         """Return how long dialling a neighbour has failed; 0 if there is a link, or it is not dialled."""
         if peer in self._links or peer not in self._diallers:

@@ -124,7 +124,7 @@ async def server_handshake(
     connection: socket.socket,
     context: ssl.SSLContext,
     timeout_s: float,
-    make_protocol: Callable[[], asyncio.Protocol | ByteStream],
+    make_protocol: Callable[[str | None], asyncio.Protocol | ByteStream],
     peer: Peer | None = None,
 ) -> None:
     """Perform the server's side of a TLS handshake. The connection is closed if the handshake fails.
@@ -133,7 +133,7 @@ async def server_handshake(
         connection: The accepted socket, which belongs to the loop from now on.
         context: Configures TLS.
         timeout_s: How long the handshake may take.
-        make_protocol: Creates the protocol of the connection, after its handshake.
+        make_protocol: Creates the protocol of the connection after its handshake, given the agreed ALPN name.
         peer: The client that a proxy has named; None without a proxy.
 
     Raises:
@@ -154,7 +154,7 @@ async def client_handshake(
     Raises:
         OSError: The handshake has failed, and the connection is closed.
     """
-    await _secure(transport, b"", context, None, lambda: protocol, server_side=False)
+    await _secure(transport, b"", context, None, lambda _: protocol, server_side=False)
 
 
 async def _secure(
@@ -162,7 +162,7 @@ async def _secure(
     early: bytes,
     context: ssl.SSLContext,
     timeout_s: float | None,
-    make_protocol: Callable[[], asyncio.Protocol | ByteStream],
+    make_protocol: Callable[[str | None], asyncio.Protocol | ByteStream],
     *,
     server_side: bool,
     peer: Peer | None = None,
@@ -180,7 +180,7 @@ async def _secure(
         )
         assert secured is not None, "the handshake has succeeded"
         wrapper.secured = secured
-        protocol = make_protocol()
+        protocol = make_protocol(secured.get_extra_info("ssl_object").selected_alpn_protocol())
         secured.set_protocol(protocol)
         protocol.connection_made(with_peer(secured, peer))
         if data := first.take():  # asyncio's loop may have read data already

@@ -79,11 +79,11 @@ class Site:
         class Slow(type(intake)):
             __slots__ = ()
 
-            def receive_bundle(self, peer, data, now_ns):
+            def receive_bundle(self, peer, data, *times, **flags):
                 if decode_bundle(data)[0].origin == origin:
-                    held.append((peer, data, now_ns))
+                    held.append((peer, data, *times))
                 else:
-                    receive(self, peer, data, now_ns)
+                    receive(self, peer, data, *times, **flags)
 
         def end():
             intake.__class__ = Slow.__base__

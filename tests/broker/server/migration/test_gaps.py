@@ -179,12 +179,12 @@ async def test_large_message_with_a_missed_piece_outlasts_a_merge(
     intake, missed = site[device]._mesh._intake, []
     receive = type(intake).receive_bundle
 
-    def misses_a_piece(self, peer, data, now_ns):
+    def misses_a_piece(self, peer, data, *times, **flags):
         header = decode_bundle(data)[0]
         if self is intake and (header.origin, header.sequence) == (origin, sequence):
             missed.append(header)
         else:
-            receive(self, peer, data, now_ns)
+            receive(self, peer, data, *times, **flags)
 
     with monkeypatch.context() as patch:
         patch.setattr(type(intake), "receive_bundle", misses_a_piece)

@@ -76,6 +76,7 @@ def render(report: DeviceReport, console: Console) -> None:
         console.print("[yellow]no links:[/yellow] nothing reaches other devices now")
     else:
         console.print("no links")
+    _render_datagrams(report, console)
     for hub in report.hubs:
         console.print(_hub_line(hub))
     for bridge in report.bridges:
@@ -198,6 +199,21 @@ def _history_line(history: HistoryStatus) -> str:
 def _counters(counters: dict[str, int]) -> str:
     counted = ", ".join(f"{escaped(name)} {count}" for name, count in counters.items())
     return f" ({counted})" if counted else ""
+
+
+def _render_datagrams(report: DeviceReport, console: Console) -> None:
+    by_reason: dict[str, list[str]] = {}
+    for name, why in sorted(report.datagrams.origins.items()):
+        by_reason.setdefault(why, []).append(name)
+    for why, names in sorted(by_reason.items()):
+        listed = escaped(", ".join(names))
+        console.print(
+            f"[yellow]only TCP from {listed}:[/yellow] {escaped(why)}"
+            if why
+            else f"datagrams from: {listed}"
+        )
+    if left_out := report.datagrams.left_out:
+        console.print(f"own values that were too large or too frequent for datagrams: {left_out}")
 
 
 def _render_neighbourhood(report: DeviceReport, console: Console) -> None:

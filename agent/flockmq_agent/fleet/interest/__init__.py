@@ -1,0 +1,1 @@
+"""The latest values that a device needs from others, and the datagrams that bring them."""

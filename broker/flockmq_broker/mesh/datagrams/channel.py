@@ -1,0 +1,121 @@
+"""The wire format of datagrams: `u32 channel, u64 number, ciphertext`. The first twelve bytes are the nonce.
+
+A receiver sends wishes, and an origin sends TIMED records. Each direction has its own key, and numbers that only rise,
+so nothing can be replayed or reflected. A datagram that another has overtaken is dropped, too.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
+
+from flockmq_broker.mesh.wire.frame import InvalidFrameError
+from flockmq_broker.mesh.wishes import TOPICS_MAX
+
+__all__ = [
+    "DATAGRAM_BYTES_MAX",
+    "OVERHEAD_BYTES",
+    "Address",
+    "Channel",
+    "Cipher",
+    "Datagram",
+    "Wish",
+    "channel_of",
+    "decode_wish",
+    "encode_wish",
+]
+
+DATAGRAM_BYTES_MAX: Final = 8_192
+"""Six IP fragments, which arrive together about half of the time at 10 % loss. Anything longer takes only the links."""
+OVERHEAD_BYTES: Final = 28
+"""The nonce and the authentication tag."""
+_NONCE: Final = struct.Struct(">IQ")
+_WISH: Final = struct.Struct(">Q?")
+
+Address: TypeAlias = Any
+"""Where a datagram goes, in the driver's own form."""
+
+
+class Cipher(Protocol):
+    """Authenticated encryption, with one key for each direction."""
+
+    def encrypt(self, nonce: bytes, plain: bytes) -> bytes:
+        """Return the ciphertext and its tag."""
+
+    def decrypt(self, nonce: bytes, data: bytes) -> bytes | None:
+        """Return the plaintext; None if the other end has not made this."""
+
+
+class Datagram(NamedTuple):
+    """A datagram that the driver is to send."""
+
+    channel: Channel
+    data: bytes
+
+
+class Channel:
+    """One end of the channel between a receiver and an origin.
+
+    Args:
+        device: The device at the other end.
+        number: Identifies the channel at the origin.
+        cipher: Has keys that no other channel has ever had.
+        address: Where the other end is. The channel follows the newest authentic datagram.
+    """
+
+    def __init__(self, device: str, number: int, cipher: Cipher, address: Address = None) -> None:
+        self.device, self.number, self.address = device, number, address
+        self._cipher = cipher
+        self._sent = self._received = 0
+
+    def seal(self, plain: bytes) -> Datagram:
+        """Return the next datagram."""
+        self._sent += 1
+        nonce = _NONCE.pack(self.number, self._sent)
+        return Datagram(self, nonce + self._cipher.encrypt(nonce, plain))
+
+    def open(self, data: bytes, address: Address) -> bytes:
+        """Return the plaintext of a datagram.
+
+        Raises:
+            InvalidFrameError: It is not authentic, or not the newest. Nothing has changed then.
+        """
+        if not OVERHEAD_BYTES <= len(data) <= DATAGRAM_BYTES_MAX:
+            raise InvalidFrameError("datagram of an invalid size")
+        _, number = _NONCE.unpack_from(data)
+        if number <= self._received:
+            raise InvalidFrameError("datagram repeated or overtaken")
+        plain = self._cipher.decrypt(data[: _NONCE.size], data[_NONCE.size :])
+        if plain is None:
+            raise InvalidFrameError("datagram not authentic")
+        self._received, self.address = number, address
+        return plain
+
+
+def channel_of(data: bytes) -> int:
+    """Return the channel that a datagram claims."""
+    return int.from_bytes(data[:4], "big")
+
+
+class Wish(NamedTuple):
+    """All that a receiver wants from an origin."""
+
+    stamp: int
+    """The receiver's monotonic time."""
+    resets: bool
+    """Whether earlier stamps are void."""
+    topics: list[int]
+
+
+def encode_wish(wish: Wish) -> bytes:
+    """Encode a wish."""
+    return _WISH.pack(wish.stamp, wish.resets) + struct.pack(f">{len(wish.topics)}Q", *wish.topics)
+
+
+def decode_wish(plain: bytes) -> Wish:
+    """Decode a wish, or raise `InvalidFrameError`."""
+    count, rest = divmod(len(plain) - _WISH.size, 8)
+    if rest or not 0 <= count <= TOPICS_MAX or plain[0] >> 7:
+        raise InvalidFrameError("wish with an invalid size or stamp")
+    stamp, resets = _WISH.unpack_from(plain)
+    return Wish(stamp, resets, list(struct.unpack_from(f">{count}Q", plain, _WISH.size)))

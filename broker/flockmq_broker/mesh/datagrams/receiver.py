@@ -1,0 +1,103 @@
+"""The receiver's end of datagram channels: repeats this device's wishes, and delivers what the origins send.
+
+A wish also keeps firewalls open, tells the origin this device's address, and carries the stamp by which the origin
+dates its bundles. Channels do not depend on links, so the first report after an outage needs no handshake.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.datagrams.channel import Wish, encode_wish
+from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.spread.log import EncodedBundle
+from flockmq_broker.mesh.wire import frame
+from flockmq_broker.mesh.wire.bundle import KEPT
+from flockmq_broker.mesh.wire.packing import unpack
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.datagrams.channel import Address, Channel, Datagram
+    from flockmq_broker.mesh.spread.intake import BundleIntake
+    from flockmq_broker.mesh.wishes import Wishes
+
+__all__ = ["POLL_MS", "DatagramReceiver"]
+
+POLL_MS: Final = 100
+"""How often the driver calls `due_wishes`, and so how soon an unanswered wish is repeated: the period of a scan."""
+REPEAT_MS: Final = 500
+"""How often an answered wish is repeated. An origin learns a new address of this device within this time."""
+SILENT_MS: Final = 2_000
+"""A channel works while its last datagram is younger than this, which is also the time-out of a link."""
+HURRIED_MS: Final = 60_000
+"""How long into an outage wishes are repeated with each poll: a drive through a dead spot, by estimate."""
+
+
+class _Origin:
+    """A channel to an origin, and when it was last used."""
+
+    def __init__(self, channel: Channel) -> None:
+        self.channel = channel
+        self.heard_ns = self.wished_ns = -HURRIED_MS * MS
+        self.must_reset = False
+
+
+class DatagramReceiver:
+    """The channels on which this device receives."""
+
+    def __init__(self, wishes: Wishes, intake: BundleIntake) -> None:
+        self._wishes, self._intake = wishes, intake
+        self._origins: dict[str, _Origin] = {}
+        self.refused = 0
+
+    def add(self, channel: Channel) -> None:
+        """Use this channel for its device from now on."""
+        self._origins[channel.device] = _Origin(channel)
+
+    def remove(self, device: str) -> None:
+        """Forget the channel to an origin."""
+        self._origins.pop(device, None)
+
+    def hears(self, device: str, now_ns: int) -> bool:
+        """Return whether datagrams come from an origin."""
+        origin = self._origins.get(device)
+        return origin is not None and now_ns - origin.heard_ns < SILENT_MS * MS
+
+    def due_wishes(self, now_ns: int) -> list[Datagram]:
+        """Return the wishes to send now."""
+        due = []
+        for device, origin in self._origins.items():
+            is_unanswered = now_ns - HURRIED_MS * MS < origin.heard_ns < origin.wished_ns
+            if is_unanswered or origin.must_reset or now_ns - origin.wished_ns >= REPEAT_MS * MS:
+                wish = Wish(now_ns, origin.must_reset, self._wishes.topics(device))
+                origin.wished_ns, origin.must_reset = now_ns, False
+                due.append(origin.channel.seal(encode_wish(wish)))
+        return due
+
+    def receive(self, device: str, data: bytes, address: Address, now_ns: int) -> None:
+        """Process a datagram that should be an origin's. An invalid one is only counted."""
+        origin = self._origins.get(device)
+        if origin is None:
+            return
+        try:
+            plain = origin.channel.open(data, address)
+            origin.heard_ns = now_ns
+            if plain:
+                self._receive_record(origin, plain, now_ns)
+        except frame.InvalidFrameError:
+            self.refused += 1
+
+    def _receive_record(self, origin: _Origin, record: bytes, now_ns: int) -> None:
+        kind, data = frame.decode_record(record)
+        if kind != frame.TIMED:  # a later release may send other kinds
+            return
+        kind, data, sent_ns, _ = frame.decode_timed(data)
+        if kind == frame.PACKED:
+            _, data = unpack(data)
+        header, head, body, remaining_ms, _ = frame.decode_bundle(data)
+        if header.origin != origin.channel.device or header.lane & KEPT or not header.lifetime_ms:
+            raise frame.InvalidFrameError("a datagram carries only latest values of its sender")
+        if sent_ns > now_ns:
+            origin.must_reset = True
+            return
+        stored = EncodedBundle(header, head, body, sent_ns + remaining_ms * MS, 1)
+        self._intake.deliver_early(stored, self._wishes.topics(header.origin), now_ns)

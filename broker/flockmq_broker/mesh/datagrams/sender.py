@@ -1,0 +1,117 @@
+"""The origin's end of datagram channels: answers wishes, and copies own bundles to the devices that wish for them.
+
+Nothing is queued or repeated. Each bundle also takes the links, which carry whatever is left out or lost here.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.datagrams.channel import (
+    DATAGRAM_BYTES_MAX,
+    OVERHEAD_BYTES,
+    channel_of,
+    decode_wish,
+)
+from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.peer.peer_clock import PeerClock
+from flockmq_broker.mesh.wire import frame
+from flockmq_broker.mesh.wire.bundle import is_packable
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.datagrams.channel import Address, Channel, Datagram
+    from flockmq_broker.mesh.spread.log import EncodedBundle
+
+__all__ = ["DatagramSender"]
+
+CHANNELS_MAX: Final = 256
+"""One channel for each device of a large site. The one whose last wish is oldest gives way."""
+WISH_MS: Final = 5_000
+"""How long a wish holds: through a slow roam. The kernel queues what is sent to a host that has gone."""
+NS_PER_BYTE: Final = 10_000
+"""Datagrams have no congestion control, so a channel carries at most 100 kB/s: fifteen times an observer's reports."""
+BURST_MS: Final = 200
+"""How far a channel may be ahead of that rate: two datagrams of the largest size."""
+
+
+class _Receiver:
+    """A device that has keys, and its last wish."""
+
+    def __init__(self, channel: Channel, now_ns: int) -> None:
+        self.channel = channel
+        self.clock: PeerClock | None = None
+        self.topics: set[int] = set()
+        self.wished_ns = self.busy_until_ns = now_ns
+
+
+class DatagramSender:
+    """The channels on which this device is the origin."""
+
+    def __init__(self) -> None:
+        self.receivers: dict[int, _Receiver] = {}
+        """By the number of the channel."""
+        self.outgoing: list[Datagram] = []
+        """What the driver sends, and clears, along with the frames of each turn."""
+        self.refused = 0
+        self.left_out = 0
+        """Wanted bundles that were too long, or beyond the rate."""
+
+    def add(self, channel: Channel, now_ns: int) -> None:
+        """Add a channel. It replaces the device's working one only with its first wish, since the keys may get lost."""
+        receivers = self.receivers
+        for number, each in list(receivers.items()):
+            if each.channel.device == channel.device and each.clock is None:
+                del receivers[number]
+        if len(receivers) >= CHANNELS_MAX:
+            del receivers[min(receivers, key=lambda number: receivers[number].wished_ns)]
+        receivers[channel.number] = _Receiver(channel, now_ns)
+
+    def remove(self, channel: Channel) -> None:
+        """Forget a channel."""
+        self.receivers.pop(channel.number, None)
+
+    def receive(self, data: bytes, address: Address, now_ns: int) -> Datagram | None:
+        """Process a datagram. Return the answer to an authentic wish, and None for anything else."""
+        receiver = self.receivers.get(channel_of(data))
+        if receiver is None:
+            self.refused += 1
+            return None
+        channel = receiver.channel
+        try:
+            wish = decode_wish(channel.open(data, address))
+        except frame.InvalidFrameError:
+            self.refused += 1
+            return None
+        if receiver.clock is None:
+            for each in list(self.receivers.values()):
+                if each.channel.device == channel.device and each is not receiver:
+                    self.remove(each.channel)
+        if receiver.clock is None or wish.resets:
+            receiver.clock = PeerClock(wish.stamp, now_ns)
+        receiver.clock.hear(wish.stamp, now_ns)
+        receiver.topics, receiver.wished_ns = set(wish.topics), now_ns
+        return channel.seal(b"")
+
+    def offer(self, stored: EncodedBundle, now_ns: int) -> None:
+        """Send a new bundle of this device to all that wish for one of its topics, if it is best-effort and expires."""
+        remaining_ms, topics = stored.remaining_ms(now_ns), stored.header.topics
+        if not (topics and 0 < remaining_ms < frame.NO_EXPIRY):
+            return
+        for each in self.receivers.values():
+            has_ended = now_ns - each.wished_ns > WISH_MS * MS
+            if has_ended or each.clock is None or each.topics.isdisjoint(topics):
+                continue
+            sent_ns = each.clock.at_least_ns(stored.counted_from_ns(remaining_ms))
+            record = frame.encode_timed(_record(stored, remaining_ms), sent_ns, is_untimed=False)
+            size_bytes = len(record) + OVERHEAD_BYTES
+            if size_bytes > DATAGRAM_BYTES_MAX or each.busy_until_ns - now_ns > BURST_MS * MS:
+                self.left_out += 1
+            else:
+                each.busy_until_ns = max(each.busy_until_ns, now_ns) + size_bytes * NS_PER_BYTE
+                self.outgoing.append(each.channel.seal(record))
+
+
+def _record(stored: EncodedBundle, remaining_ms: int) -> bytes:
+    if is_packable(stored.body) and (packed := stored.packed()) is not None:
+        return frame.encode_bundle(packed[0], packed[1], remaining_ms, 0, frame.PACKED)
+    return frame.encode_bundle(stored.head, stored.body, remaining_ms, 0)

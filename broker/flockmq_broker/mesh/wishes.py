@@ -1,0 +1,47 @@
+"""The latest-value topics that this device wants from each origin. A wish ends unless it is renewed."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from flockmq_broker.mesh.wire.hashes import text_hash
+
+__all__ = ["ORIGINS_MAX", "TOPICS_MAX", "Wishes"]
+
+ORIGINS_MAX: Final = 64
+"""Each origin costs a socket and two small datagrams a second. A robot in a warehouse has about 15 around it."""
+TOPICS_MAX: Final = 64
+"""The topics of one origin, which then take 512 bytes of a datagram."""
+
+
+class Wishes:
+    """By origin and topic hash: when the wish ends."""
+
+    def __init__(self) -> None:
+        self._until_ns: dict[str, dict[int, int]] = {}
+
+    def add(self, origin: str, topic: str, until_ns: int) -> bool:
+        """Make or renew a wish. Return False if there is no room for it."""
+        if origin not in self._until_ns and len(self._until_ns) >= ORIGINS_MAX:
+            return False
+        topics, key = self._until_ns.setdefault(origin, {}), text_hash(topic)
+        if key not in topics and len(topics) >= TOPICS_MAX:
+            return False
+        topics[key] = until_ns
+        return True
+
+    def expire(self, now_ns: int) -> None:
+        """Remove the wishes that have ended."""
+        for origin, topics in list(self._until_ns.items()):
+            for key in [key for key, until_ns in topics.items() if until_ns <= now_ns]:
+                del topics[key]
+            if not topics:
+                del self._until_ns[origin]
+
+    def origins(self) -> list[str]:
+        """Return the origins from which something is wanted."""
+        return list(self._until_ns)
+
+    def topics(self, origin: str) -> list[int]:
+        """Return the hashes of the topics that are wanted from an origin."""
+        return list(self._until_ns.get(origin, ()))

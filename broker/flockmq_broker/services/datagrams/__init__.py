@@ -1,0 +1,1 @@
+"""The keys and sockets of datagrams. The protocol is in `mesh/datagrams/`."""

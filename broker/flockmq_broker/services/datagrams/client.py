@@ -1,0 +1,153 @@
+"""Keeps a datagram channel to each origin that this device has wishes for, and drives the mesh's receiver.
+
+It asks the origin through the mesh where it is, and fetches keys there. It does so again while the channel is silent,
+since the origin may have restarted. The old keys stay in use until then. On failure: the links carry the same values,
+and `states` has the reason.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_broker.base.errors import CallError, NotAdmitted, Refused
+from flockmq_broker.base.files.os_errors import error_text
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.mesh.datagrams.receiver import POLL_MS
+from flockmq_broker.services.datagrams.keys import fetch_keys
+from flockmq_broker.services.datagrams.server import SERVICE, DatagramOffer
+from flockmq_broker.services.datagrams.sockets import DatagramSocket
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.datagrams.channel import Address, Datagram
+    from flockmq_broker.node.node import Node
+    from flockmq_broker.security.identity.member import Certificate
+    from flockmq_broker.security.trust import TlsAt, Trust
+    from flockmq_broker.services.rpc.calls import Calls
+
+__all__ = ["DatagramClient"]
+
+CHECK_S: Final = 1.0
+"""How often a channel and its certificate are checked, and the first pause between two attempts."""
+RETRY_S_MAX: Final = 30.0
+"""The longest pause between two attempts. Each costs both devices a handshake: some 10 ms on a Pi."""
+ASK_S: Final = 3.0
+"""Time-out of the question where an origin is. The value is an estimate."""
+
+
+class _Feed:
+    """The channel to one origin. It has a socket of its own, whose buffer no absent origin can fill."""
+
+    def __init__(self, origin: str, node: Node, calls: Calls, trust: Trust) -> None:
+        self._origin, self._node, self._calls, self._trust = origin, node, calls, trust
+        self._socket: DatagramSocket | None = None
+        self._certificate: Certificate | None = None
+        self.why_not = "it has not answered yet"
+        self.task = start_task(self._run(), f"{node.device} datagrams of {origin}")
+
+    def works(self) -> bool:
+        return self._node.datagram_receiver.hears(self._origin, time.monotonic_ns())
+
+    def send(self, datagram: Datagram) -> None:
+        if self._socket is not None and self._is_allowed():
+            self._socket.send(datagram)
+
+    def _receive(self, data: bytes, address: Address) -> None:
+        if self._is_allowed():
+            self._node.receive_datagram(self._origin, data, address)
+
+    def _is_allowed(self) -> bool:
+        is_valid = self._certificate and not self._trust.is_revoked(self._certificate.serial)
+        return bool(is_valid) and self._origin not in self._node.fault_switch.silenced
+
+    async def _run(self) -> None:
+        pause_s, retry_s = CHECK_S, 0.0
+        try:
+            while True:
+                if self._certificate and not self._trust.standing(self._certificate).is_accepted:
+                    self._close()
+                if self.works():
+                    pause_s, retry_s, self.why_not = CHECK_S, 0.0, "its datagrams have stopped"
+                elif time.monotonic() >= retry_s:
+                    self.why_not = await self._connect()
+                    pause_s, retry_s = min(2 * pause_s, RETRY_S_MAX), time.monotonic() + pause_s
+                await asyncio.sleep(CHECK_S)
+        finally:
+            self._close()
+
+    async def _connect(self) -> str:
+        """Try to get new keys. Return the reason to give as long as no datagram comes."""
+        try:
+            answer = await self._calls.call(self._origin, SERVICE, b"{}", timeout=ASK_S)
+            offer = msgspec.json.decode(answer, type=DatagramOffer)
+            places = [(str(ip_address(host)), offer.port) for host in offer.hosts]
+        except (CallError, Refused, ValueError, RecursionError):
+            return (
+                "it offers no datagrams; it is away, is a program, or runs release 0.5.0 or earlier"
+            )
+        if offer.why_not or self.works():
+            return offer.why_not or self.why_not
+        if dialled := self._node.links.dialled_at(self._origin):  # this also passes a port mapping
+            places.insert(0, (dialled.host, dialled.port))
+        why_not = "it has no direct link, and so names no address"
+        for host, port in dict.fromkeys(places):
+            try:
+                await self._open(host, port)
+            except (OSError, NotAdmitted, ValueError) as error:
+                why_not = f"no keys come from TCP port {port} of {host}: {error_text(error)}"
+            else:
+                return f"UDP port {port} of {host} does not answer; open it in the firewall"
+        return why_not
+
+    async def _open(self, host: str, port: int) -> None:
+        channel, certificate = await fetch_keys(self._trust, self._origin, host, port)
+        self._close()
+        self._socket = DatagramSocket("::" if ":" in channel.address[0] else "", 0, self._receive)
+        self._certificate = certificate
+        self._node.datagram_receiver.add(channel)
+
+    def _close(self) -> None:
+        self._node.datagram_receiver.remove(self._origin)
+        if self._socket is not None:
+            self._socket.close()
+        self._socket = self._certificate = None
+
+
+class DatagramClient:
+    """The receiver's side of datagrams."""
+
+    def __init__(self, node: Node, calls: Calls, tls: TlsAt) -> None:
+        self._node, self._calls, self._trust = node, calls, tls.trust
+        self._is_padded = tls.steady_kbit_s is not None
+        self._feeds: dict[str, _Feed] = {}
+
+    def states(self) -> dict[str, str]:
+        """Return, for each wanted origin, why no datagrams come from it; empty if they do."""
+        if self._is_padded:
+            return dict.fromkeys(self._node.wishes.origins(), "this device's links are padded")
+        return {name: "" if feed.works() else feed.why_not for name, feed in self._feeds.items()}
+
+    async def run(self) -> None:
+        """Follow the node's wishes until cancelled."""
+        try:
+            while not self._is_padded:
+                await self._follow(self._node.wishes.origins())
+                for wish in self._node.datagram_receiver.due_wishes(time.monotonic_ns()):
+                    self._feeds[wish.channel.device].send(wish)
+                await asyncio.sleep(POLL_MS / 1000 if self._feeds else CHECK_S)
+        finally:
+            await self._follow([])
+
+    async def _follow(self, origins: list[str]) -> None:
+        feeds = self._feeds
+        for origin in origins:
+            if origin not in feeds:
+                feeds[origin] = _Feed(origin, self._node, self._calls, self._trust)
+        if ended := [feeds.pop(origin).task for origin in feeds.keys() - origins]:
+            for task in ended:
+                task.cancel()
+            await asyncio.wait(ended)

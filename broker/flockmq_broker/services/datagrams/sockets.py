@@ -1,0 +1,85 @@
+"""UDP sockets that drop what the kernel does not take at once. asyncio's own would queue it, and it would age."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.datagrams.channel import DATAGRAM_BYTES_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from flockmq_broker.mesh.datagrams.channel import Address, Datagram
+
+__all__ = ["DatagramSocket", "addresses_towards"]
+
+READS_MAX: Final = 32
+"""Datagrams that one socket reads in a turn, so that a flood leaves time for all else."""
+SEND_BUFFER_BYTES: Final = 1 << 20
+"""Datagrams for a host that has gone wait 3 s for ARP, and take about 60 kB of the buffer that all receivers share."""
+_CS5: Final = 0xA0
+"""The traffic class that Wi-Fi sends as video, ahead of downloads (RFC 8325)."""
+
+
+class DatagramSocket:
+    """A bound socket, which passes each datagram and its sender to `receive`. Raises OSError if it cannot be bound."""
+
+    def __init__(self, host: str, port: int, receive: Callable[[bytes, Address], None]) -> None:
+        self._receive = receive
+        self._socket = udp = _udp_socket(host)
+        options = [
+            (socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES),
+            (socket.IPPROTO_IP, socket.IP_TOS, _CS5),
+        ]
+        if udp.family == socket.AF_INET6:
+            options += [
+                (socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0),
+                (socket.IPPROTO_IPV6, socket.IPV6_TCLASS, _CS5),
+            ]
+        for option in options:
+            with contextlib.suppress(OSError):  # datagrams work without them
+                udp.setsockopt(*option)
+        try:
+            udp.bind((host, port))
+        except OSError:
+            udp.close()
+            raise
+        udp.settimeout(0)
+        self.host: str = udp.getsockname()[0]
+        asyncio.get_running_loop().add_reader(udp, self._read)
+
+    def send(self, datagram: Datagram) -> None:
+        """Send a datagram, or lose it."""
+        with contextlib.suppress(OSError):
+            self._socket.sendto(datagram.data, datagram.channel.address)
+
+    def close(self) -> None:
+        """Close the socket."""
+        asyncio.get_running_loop().remove_reader(self._socket)
+        self._socket.close()
+
+    def _read(self) -> None:
+        for _ in range(READS_MAX):
+            try:
+                data, address = self._socket.recvfrom(DATAGRAM_BYTES_MAX)
+            except OSError:
+                return
+            self._receive(data, address)
+
+
+def addresses_towards(hosts: Iterable[str]) -> list[str]:
+    """Return the own addresses from which this machine would now send to some IP addresses. Nothing is sent."""
+    found: dict[str, None] = {}
+    for host in hosts:
+        with contextlib.suppress(OSError), _udp_socket(host) as udp:
+            socket.inet_pton(udp.family, host)  # a name would block in the resolver
+            udp.connect((host, 1))
+            found[udp.getsockname()[0].removeprefix("::ffff:")] = None
+    return list(found)
+
+
+def _udp_socket(host: str) -> socket.socket:
+    return socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM)
