@@ -66,7 +66,11 @@ from flockmq_broker.server.links.link import (
 from flockmq_broker.server.transport.byte_stream import ByteStream, ConnectionTable
 from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX, SlotKind
 from flockmq_broker.server.transport.deadlines import Deadline
-from flockmq_broker.server.transport.sockets import is_local, peer_address
+from flockmq_broker.server.transport.sockets import (
+    is_local,
+    peer_address,
+    retransmit_without_backoff,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
@@ -691,6 +695,7 @@ class Connection(ByteStream):
         low = self._limits.link_unsent_bytes_low
         self._transport.set_write_buffer_limits(high=low, low=low // 2)
         self._slices, self._is_neighbour = self._connections.link_slices, True
+        retransmit_without_backoff(self._transport)
         self._pipe = AcceptedLinkPipe(self, self._router.device, peer)
         self._links.link_attached(peer, self._pipe)
         self._published = True

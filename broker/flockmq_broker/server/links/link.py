@@ -23,7 +23,7 @@ from flockmq_broker.mqtt.packet_connection import KEEP_ALIVE_S, PacketConnection
 from flockmq_broker.mqtt.topic_filters import is_valid_filter
 from flockmq_broker.security.identity.tls import NOT_ADMITTED_HINT, explain
 from flockmq_broker.server.limits import LINK_AHEAD_BYTES, LINK_SLICE_S
-from flockmq_broker.server.transport.sockets import read_rest
+from flockmq_broker.server.transport.sockets import read_rest, retransmit_without_backoff
 from flockmq_broker.server.transport.time_slices import TimeSlices
 from flockmq_broker.topics.topic_names import frame_topic
 
@@ -138,6 +138,7 @@ class DialledPipe(PacketConnection):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Check the peer's identity. Nothing is sent yet, since only one of several connections becomes the link."""
         super().connection_made(transport)
+        retransmit_without_backoff(transport)
         here, there = transport.get_extra_info("sockname"), transport.get_extra_info("peername")
         if here and there and here[0] == there[0] and there[1] in self._owner.own_ports:
             self.fail(

@@ -25,6 +25,7 @@ _KEEPALIVE_OPTIONS: Final = (
     ("TCP_KEEPINTVL", PROBE_EACH_S),
     ("TCP_KEEPCNT", PROBES_MAX),
 )
+_THIN_LINEAR_TIMEOUTS: Final = 16  # from `linux/tcp.h`; Python names it from 3.12 on
 _LAST_ACK_MS: Final = slice(56, 60)
 """The bytes of Linux's `tcp_info` that hold the time since the last acknowledgement (`linux/tcp.h`)."""
 
@@ -50,6 +51,14 @@ def listen_on(host: str, port: int, backlog: int = 128) -> socket.socket:
     # Accepted connections inherit TCP_NODELAY. asyncio sets it only for listening sockets that it has created itself.
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return listener
+
+
+def retransmit_without_backoff(transport: asyncio.BaseTransport) -> None:
+    """Keep TCP's first six retransmission time-outs from doubling while little is in flight, as during a roam."""
+    connection = transport.get_extra_info("socket")
+    if connection is not None and sys.platform == "linux":
+        with contextlib.suppress(OSError):
+            connection.setsockopt(socket.IPPROTO_TCP, _THIN_LINEAR_TIMEOUTS, 1)
 
 
 def is_any_ipv6(host: str) -> bool:
