@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from sim.loop.checks.tolerances import MISSED_S, SMOOTHING_M, TICK_S, VELOCITY_S
@@ -91,8 +92,37 @@ class LivenessChecks:
         )
 
     def _is_excused(self, at_s: float) -> bool:
-        """Return whether a failed observer has last seen something on the robot's ground, and count that."""
-        is_excused = any(
+        """Return whether the robot must assume a lost object on its ground, and count that."""
+        if self._has_failed_observer(at_s):
+            self._site.counts["excused: slow near the last detection of a failed observer"] += 1
+        elif self._has_turned_away(at_s):
+            self._site.counts[
+                "excused: slow near what only a robot saw, before it turned away"
+            ] += 1
+        else:
+            return False
+        return True
+
+    def _has_turned_away(self, at_s: float) -> bool:
+        """Return whether a robot's view has left an overlooked person, or a ghost that lasted as a person does."""
+        site = self._site
+        overlooked = {each.overlooks for each in site.plan.observers}
+        for name in site.robots.keys() & site.scans.keys():
+            scans = list(site.scans[name].known(self._robot.name, at_s))
+            views = [each.stated for each in scans if each.at_s > at_s - 2 * MISSED_S]
+            found = [seen for scan in scans for seen in scan.detections]
+            repeats = Counter(seen.place for seen in found)
+            for seen in found:
+                if (
+                    (seen.thing.name in overlooked if seen.thing else repeats[seen.place] >= 3)
+                    and self._may_slow(seen, at_s, 0, GROUND_M)
+                    and not all(view and view.sees(seen.place) for view in views)
+                ):
+                    return True
+        return False
+
+    def _has_failed_observer(self, at_s: float) -> bool:
+        return any(
             self._may_slow(seen, at_s, MISSED_S, GROUND_M)
             for log in self._site.logs
             for fault in self._site.plan.faults
@@ -101,9 +131,6 @@ class LivenessChecks:
             if scan.at_s < fault.to_s
             for seen in scan.detections
         )
-        if is_excused:
-            self._site.counts["excused: slow near the last detection of a failed observer"] += 1
-        return is_excused
 
     def _may_slow(self, seen: Detection, at_s: float, predicted_s: float, reach_m: float) -> bool:
         robot, thing = self._robot, seen.thing

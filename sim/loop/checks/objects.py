@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sim.loop.checks.tolerances import MISSED_S, TICK_S, around, position_error_m
+from sim.loop.checks.tolerances import MISSED_S, PREDICTED_S, TICK_S, around, position_error_m
 from sim.loop.clock import BOOT_S, now_s
 from sim.loop.settings import FALLBACK_MPS, FULL_MPS, PAUSE_M, SLOW_M, speed_for
 
@@ -20,7 +20,7 @@ __all__ = ["ObjectChecks"]
 
 RULE_S: Final = 0.2
 """How long a rule may take, which is the time between two evaluations during a flood."""
-REMEMBERED_M: Final = 10.0
+REMEMBERED_M: Final = 12.0
 """The distance up to which the manual promises that a lost object is remembered."""
 
 
@@ -101,6 +101,8 @@ class ObjectChecks:
             else:
                 check = "held"
             error_m = position_error_m(log, seen, at_s) + robot.pose_error_m(at_s, 0)
+            if check != "held" and at_s - seen.at_s > PREDICTED_S:
+                error_m += math.dist(thing.place(seen.at_s), thing.place(at_s))  # it has truly left
             speed_mps = speed_for(distance_m + error_m)
             if self._is_rule:
                 speed_mps = 0.0 if distance_m + error_m < PAUSE_M else FULL_MPS
@@ -161,7 +163,7 @@ class ObjectChecks:
             excuse = "the fallback of a command without `safe`"
         elif limit.check == "held":
             if math.dist(robot.place(seen.at_s), seen.place) > REMEMBERED_M:
-                excuse = "an object was lost more than 10 m away"
+                excuse = "an object was lost more than 12 m away"
             elif any(self._has_seen_empty(log, limit) for log in self._site.scans.values()):
                 excuse = "an observer that may release an object has overlooked it for 1 s"
         if excuse:
