@@ -43,7 +43,7 @@ class Drive:
         config = msgspec.convert(table | command, ModelCommandConfig)
         floor = msgspec.convert({"frame": "hall", "pose": "pose"} | (floor or {}), FloorConfig)
         self.world, self.pose, self.scans, self.sent = World(SITE, "robot"), (0, 0, 0), {}, []
-        self.has_model = True
+        self.has_model = self.has_floor_inputs = True
         if config.safe:
             self.world.floor_state.remember_lost((), 0)
         if floor.body:
@@ -65,6 +65,7 @@ class Drive:
 
     def hear(self, *messages):
         self.world.apply_batch(messages, time.monotonic_ns())
+        self.command.on_observation()
 
     async def speed(self, seconds=0.1):
         """Run for a while, and return the last speed."""
@@ -86,7 +87,17 @@ class Drive:
         await self.speed(seconds)
         return {value for value, _, _ in self.sent[start:]}
 
+    def give(self, value, age_ms=0):
+        """Give the result of a model without floor inputs."""
+        at_ns = time.monotonic_ns() - age_ms * 10**6
+        output = np.float32([[value]])
+        tensors = (TensorInfo(output.shape, "float32", name="speed"),)
+        self.command.on_result(ResultEvent(tensors, output, {}, at_ns, at_ns))
+
     def _infer(self):
+        if not self.has_floor_inputs:
+            self.give(FULL)
+            return
         self._fields.look(self.world, now_ns := time.monotonic_ns())
         try:
             distance, present, *_ = self._fields.inputs()["x"]

@@ -37,10 +37,12 @@ def settings(models, **command):
     return {"device": "r1", "model": model | {"unsigned": True}, "command": [command]}
 
 
-async def start_robot(fleet, models, **command):
+async def start_robot(fleet, models, floor=None, **command):
     """Add the robot to a fleet, and return it once it runs version 1."""
     manifest = version(models, 1)
-    robot = await fleet.add_device(settings(models, **command))
+    robot = await fleet.add_device(
+        settings(models, **command) | ({"floor": floor} if floor else {})
+    )
     await robot.publish_model(manifest)
     await until(lambda: model_state(robot).get("version") == "1", "version 1")
     return robot

@@ -5,6 +5,7 @@ import math
 import pytest
 
 from flockmq_agent.contract.messages import Resources
+from flockmq_agent.world.floor.observing import POSE_REPORT
 from tests.agent.actions.commands.drives import CRAWL, FULL, NEAR, Drive, area
 from tests.agent.sensors.floor.simulation import box
 from tests.agent.world.floor_messages import layout, thing
@@ -54,9 +55,12 @@ async def test_lease_and_status_have_the_age_of_the_oldest_needed_scan(guard):
     assert (drive.command.status.age_ms, drive.command.status.oldest) == (300, "the scan of east")
 
 
-async def test_object_is_as_old_as_the_scans_of_those_who_see_it():
-    drive = Drive(watched=AHEAD)
+@pytest.mark.parametrize("guard", [{}, {"watched": AHEAD}])
+async def test_object_is_as_old_as_the_scans_of_those_who_see_it(guard):
+    drive = Drive(**guard)
     drive.sees("lidar")
+    drive.sees("stock", thing(2, 3, 0, kind="pallet"), delay_ms=600)
+    drive.sees(f"worker/{POSE_REPORT}", thing(3, 3, 1), covers=None, delay_ms=600)
     drive.sees("camera", thing(1, 3.5, 0), delay_ms=600)
     assert await drive.speed() == CRAWL
     drive.sees("lidar", thing(1, 3.5, 0))
@@ -142,3 +146,84 @@ async def test_ground_must_be_watched_for_each_kind(kinds, watched, speed):
     drive = Drive(NEAR | {"kinds": kinds}, watched=AHEAD | {"kinds": watched})
     drive.sees("camera", covers=area(-9, -9, 9, 9, kinds=("person",)))
     assert await drive.speed() == speed
+
+
+async def test_result_is_as_old_as_the_oldest_of_its_kinds():
+    drive = Drive(NEAR | {"kinds": ["person", "pallet"]})
+    drive.sees("camera", covers=area(-9, -9, 9, 9, kinds=("person",)), delay_ms=300)
+    drive.sees("stock", covers=PALLETS)
+    await drive.speed()
+    assert drive.sent[-1] == (FULL, 200, CRAWL)
+
+
+@pytest.mark.parametrize(("sector", "lease_ms"), [({}, 500), ({"range_m": 7}, 200)])
+async def test_slow_camera_counts_only_within_the_range(sector, lease_ms):
+    drive = Drive(NEAR | sector)
+    drive.sees("near", covers=area(-6, -6, 6, 6))
+    drive.sees("slow", delay_ms=300)
+    await drive.speed()
+    assert drive.sent[-1] == (FULL, lease_ms, CRAWL)
+
+
+@pytest.mark.parametrize(
+    ("seen", "speed"),
+    [(thing(1, 4, 2), CRAWL), (thing(1, 4, 4), FULL), (thing(1, 4, 2, kind="pallet"), FULL)],
+)
+async def test_object_in_a_zone_has_an_age_of_its_own(seen, speed):
+    drive = Drive([NEAR, "floor/hall/zones.press.person"], watched={"range_m": 1})
+    drive.hear(layout())
+    drive.sees("lidar")
+    drive.sees("camera", seen, delay_ms=600)
+    assert await drive.speed() == speed
+
+
+@pytest.mark.parametrize("guard", [{"watched": AHEAD}, {"requires": ["camera"]}])
+@pytest.mark.parametrize(("has_floor_inputs", "speed"), [(True, CRAWL), (False, FULL)])
+async def test_later_scans_prolong_only_a_result_without_floor_inputs(
+    guard, has_floor_inputs, speed
+):
+    drive = Drive(**guard)
+    drive.has_floor_inputs = has_floor_inputs
+    drive.sees("camera", delay_ms=250)
+    assert await drive.speed(0.2) == FULL
+    drive.has_model = False
+    assert await drive.speed(0.3) == speed
+    assert await drive.speed(0.3) == CRAWL
+
+
+@pytest.mark.parametrize("guard", [{"watched": AHEAD}, {"requires": ["camera"]}])
+async def test_result_without_floor_inputs_ends_with_its_evidence_and_must_follow_its_return(guard):
+    drive = Drive(**guard)
+    drive.has_model = False
+    drive.sees("camera", delay_ms=250)
+    await drive.speed()
+    drive.give(FULL)
+    drive.scans.clear()
+    assert (await drive.speed(0.2), await drive.speed()) == (FULL, CRAWL)
+    drive.give(FULL)
+    assert drive.sent[-1][0] == CRAWL
+    drive.sees("camera")
+    await drive.speed(0.2)
+    for age_ms, speed in ((150, CRAWL), (50, FULL), (500, CRAWL)):
+        drive.give(FULL, age_ms)
+        assert drive.sent[-1][0] == speed
+
+
+async def test_command_is_repeated_with_the_rest_of_its_lease_and_ends_with_the_stop():
+    drive = Drive(floor={"pose": [0, 0, 0]}, min=None, max=None, age_max_ms=1_500)
+    drive.has_model = drive.pose = None
+    drive.give(-7)
+    await drive.speed(2.6)
+    assert [(value, round(ms, -2)) for value, ms, _ in drive.sent[1:]] == [
+        (-7, 1_500),
+        (-7, 500),
+        (CRAWL, 2_000),
+        (CRAWL, 2_000),
+    ]
+    drive.give(1)
+    drive.give(math.nan)
+    drive.command.fall_back("it fails")
+    drive.command.stop()
+    drive.give(1)
+    await drive.speed(2)
+    assert [value for value, _, _ in drive.sent[5:]] == [1, CRAWL, CRAWL]

@@ -5,6 +5,7 @@ import os
 import signal
 import time
 
+import aiomqtt
 import msgspec
 import pytest
 from rich.console import Console
@@ -23,6 +24,7 @@ from tests.agent.actions.commands.robots import (
     status,
     version,
 )
+from tests.agent.sensors.floor.simulation import box
 from tests.support.waiting import until
 
 
@@ -30,6 +32,10 @@ def shown(robot):
     out = io.StringIO()
     render(msgspec.convert(robot.report(), DeviceReport), Console(file=out, width=300))
     return out.getvalue()
+
+
+def problems_of(robot, kind):
+    return [each for each in robot.report()["problems"] if each["kind"] == kind]
 
 
 async def test_result_becomes_a_command_within_limits_between_fallbacks_at_start_and_stop(tmp_path):
@@ -131,18 +137,15 @@ async def test_first_version_that_does_not_fit_is_refused_and_the_fallback_stays
 async def test_lasting_fallback_is_a_problem_that_names_the_missing_observer(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.actions.commands.part.START_S", 0)
 
-    def problems():
-        return [each for each in robot.report()["problems"] if each["kind"] == "command"]
-
     async with LocalFleet() as fleet:
         robot = await start_robot(fleet, tmp_path, requires=["r1/lidar"])
-        (problem,) = problems()
+        (problem,) = problems_of(robot, "command")
         assert problem["what"] == f"{TOPIC} has its fallback, 0.2"
         assert "r1/lidar" in problem["why"]
         await robot.publish("local/flockmq/scan/lidar", [])
         await until(lambda: "r1/lidar" not in status(robot)["why"], "the observer")
         await robot.publish(READING, {"m": 1})
-        await until(lambda: not problems(), "the end of the problem")
+        await until(lambda: not problems_of(robot, "command"), "the end of the problem")
 
 
 @pytest.mark.slow
@@ -172,3 +175,49 @@ async def test_reading_that_was_long_on_its_way_is_old_for_the_world_and_for_the
             await motor.gets(1)
         assert robot.world.reading("r1", "gap").made_ns <= made_ns
         assert robot.node.lease_end_ns(TOPIC) < made_ns + (LONG_MS + 500) * 10**6
+
+
+async def test_fifth_lapse_is_a_problem_although_the_command_has_its_result(tmp_path):
+    async with LocalFleet() as fleet:
+        robot = await start_robot(fleet, tmp_path)
+        async with controller(robot) as motor:
+            for gap, speed in [(1, 1.0), *[("far", 0.2), (1, 1.0)] * 5]:
+                await robot.publish(READING, {"m": gap})
+                await motor.gets(speed)
+                if speed == 1.0:
+                    assert len(problems_of(robot, "command")) == status(robot)["fallbacks"] // 5
+        (problem,) = problems_of(robot, "command")
+        assert problem["what"].startswith(f"{TOPIC} has lost its result 5 times in a minute")
+        assert "is text" in problem["why"]
+
+
+@pytest.mark.parametrize("guard", [{}, {"safe": "low", "min": 0}])
+async def test_second_writer_is_named_and_with_safe_does_not_reach_the_motor(tmp_path, guard):
+    async with LocalFleet() as fleet:
+        robot = await start_robot(fleet, tmp_path, **guard)
+        assert not problems_of(robot, "command_writer")
+        async with controller(robot) as motor, aiomqtt.Client("127.0.0.1", robot.port) as joystick:
+            await joystick.publish(TOPIC, "9")
+            await until(lambda: problems_of(robot, "command_writer"), "the problem")
+            await robot.publish(READING, {"m": 1})
+            await motor.gets(1.0)
+        assert (9 in motor.got) == (not guard)
+        assert problems_of(robot, "command_writer")[0]["why"] == "a client of r1"
+
+
+async def test_watched_guards_a_model_without_floor_inputs(tmp_path):
+    async def scan(covers):
+        await robot.publish("local/flockmq/scan/lidar", {"objects": [], "covers": covers})
+        await until(
+            lambda: [each.outline for each in robot.world.floor("map").coverages] == [covers],
+            "the scan",
+        )
+        await robot.publish(READING, {"m": 1})
+
+    async with LocalFleet() as fleet:
+        robot = await start_robot(fleet, tmp_path, {"pose": [0, 0, 0]}, watched={"range_m": 2})
+        async with controller(robot) as motor:
+            for east_m, speed in ((3, 1.0), (1, 0.2)):
+                await scan(box(-3, -3, east_m, 3))
+                await motor.gets(speed)
+                assert ("is not watched" in status(robot)["why"]) == (speed == 0.2)

@@ -1,5 +1,6 @@
 """Losing knowledge never releases a robot whose command names its safe direction."""
 
+import math
 import time
 
 import pytest
@@ -237,3 +238,26 @@ async def test_robot_is_not_its_own_obstacle_even_after_the_camera_has_died(seen
     await drive.speed(0.5)
     del drive.scans["camera"]
     assert await drive.speeds(3) == {speed}
+
+
+@pytest.mark.parametrize("output", [math.nan, [1, 2]])
+async def test_unusable_output_holds_the_last_value_until_the_release(output):
+    drive = Drive(floor={"pose": [0, 0, 0]}, safe="low")
+    drive.give(0.1, age_ms=200)
+    assert drive.sent[-1] == (0.1, 300, 0.1)
+    drive.give(output)
+    assert drive.sent[-1] == (0.1, 2_000, 0.1)
+    drive.command.release()
+    assert drive.sent[-1][0] == CRAWL
+
+
+async def test_command_that_waits_for_steady_evidence_still_stops_and_notices_a_lapse():
+    drive = Drive(floor={"pose": [0, 0, 0]}, safe="low")
+    drive.has_model = drive.pose = None
+    for value in (FULL, math.nan) * 3:
+        drive.give(value)
+    drive.give(0)
+    assert drive.sent[-1][0] == 0
+    drive.give(0, age_ms=450)
+    await drive.speed()
+    assert drive.why == "the model has given no result for 500 ms"

@@ -60,3 +60,17 @@ async def test_observer_is_named_until_it_has_reported_a_used_kind():
         await is_paused_after(2, vehicle, "person")
         await is_paused_after(5, vehicle, "pallet")
         assert not problems(vehicle, "unused_kinds")
+
+
+@pytest.mark.parametrize("content", [b'[{"frame": "ma', b'[{"frame": "\xff"}]', b"[{}]"])
+async def test_damaged_file_is_kept_and_named_and_later_objects_are_stored(content, caplog):
+    async with LocalFleet() as fleet:
+        await fleet.add_device(VEHICLE)
+        await fleet.kill("vehicle")
+        (fleet._state("vehicle") / "lost-objects.json").write_bytes(content)
+        await fleet.restart("vehicle")
+        assert "lost objects are forgotten" in caplog.text
+        assert "lost-objects.json" in str(fleet.device("vehicle").report()["problems"])
+        assert await is_paused_after(12, fleet.device("vehicle"), "person")
+        await fleet.restart("vehicle")
+        assert await is_paused_after(12, fleet.device("vehicle"))

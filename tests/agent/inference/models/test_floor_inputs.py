@@ -250,3 +250,26 @@ def test_object_counts_once_and_where_it_was_seen(scans, after_s):
         0,
         0,
     ]
+
+
+@pytest.mark.parametrize(("detected", "free"), [((), 0), (("dog", "person"), 0), (("dog",), -1)])
+def test_oblong_grid_has_the_objects_and_the_coverage_of_its_kinds(detected, free):
+    things = (
+        thing(1, 0.1, 0.1, kind="dog"),
+        thing(2, 0.7, -0.3),
+        thing(3, -0.7, 0.6),
+        thing(4, 1.1, 0),
+    )
+    world = world_of(pose(0, 0), scan(*things, covers=replace(HALL, kinds=detected)))
+    grid = values({"grid": [4, 3], "cell_m": 0.5, "kinds": ["person"]}, world)
+    assert grid == [1 if cell in {2, 9} else free for cell in range(12)]
+
+
+@pytest.mark.parametrize(
+    ("fresh_m", "oldest"), [(2.1, "the scan of slow/door"), (2.7, "the pose of this device")]
+)
+def test_grid_is_as_old_as_its_pose_and_the_circle_around_it(fresh_m, oldest):
+    fresh = Coverage(((-9, -9), (fresh_m, -9), (fresh_m, 9), (-9, 9)))
+    world = world_of(pose(0, 0), scan(covers=fresh), scan(device="slow", delay_ms=300))
+    world.own_pose = OwnPose("hall", START_NS - S // 10, (0, 0, 0))
+    assert fields_at({"grid": [6, 8], "cell_m": 0.5}, world).floor.oldest()[1] == oldest

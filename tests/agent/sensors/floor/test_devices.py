@@ -295,6 +295,21 @@ async def test_zone_with_two_outlines_in_one_frame_is_a_problem_that_names_both_
         await until(lambda: "the zone press has different outlines on b and c" in problems(edited))
 
 
+async def test_disputed_zone_is_not_watched_although_both_outlines_are_covered():
+    async with LocalFleet() as fleet:
+        first = await fleet.add_device(observer("a", zones={"press": box(0, 0, 1, 1)}))
+        await send(first, [])
+        assert first.world.floor("hall").zones["press"].count() == 0
+        second = await fleet.add_device(observer("b", zones={"press": box(1, 1, 2, 2)}))
+        await send(first, [])
+        for floor in (first.world.floor("hall"), second.world.floor("hall")):
+            assert floor.is_watched(2, 2)
+            assert (floor.zones["press"].is_watched(), floor.zones["press"].count()) == (
+                False,
+                None,
+            )
+
+
 async def test_observer_without_coverage_reports_its_kinds():
     async with LocalFleet() as fleet:
         device = await fleet.add_device(observer("post", {"kinds": ["Pallet"]}))

@@ -1,0 +1,78 @@
+"""Which tracks the cautious view has, and at which places."""
+
+import pytest
+from msgspec.structs import replace
+
+from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.floor.own_pose import OwnPose, body_id
+from tests.agent.world.floor.reports import FRAME, NOW_NS, floor_of, report, track, world_of
+from tests.agent.world.world_inputs import S
+
+SEEN = track("1-a", 5, 7)
+HIDDEN = replace(SEEN, state="hidden", age_ms=800)
+
+
+def places(objects, after_s=0):
+    at_ns = NOW_NS + int(after_s * S)
+    return [{(round(x, 2), round(y, 2)) for x, y in each.places(at_ns)} for each in objects]
+
+
+@pytest.mark.parametrize(
+    ("fields", "after_s", "expected"),
+    [
+        ({}, 0.4, {(5.8, 5.8)}),
+        ({}, 0.6, {(6.2, 5.2), (5, 7)}),
+        ({"age_ms": 200}, 0.1, {(5.2, 6.7), (4.6, 7.6)}),
+        ({"detected_at": (4, 7)}, 0.1, {(5.2, 6.7), (4.2, 6.7)}),
+    ],
+)
+def test_prediction_replaces_only_a_recent_detection(fields, after_s, expected):
+    floor = floor_of(report("a", replace(SEEN, velocity=(2, -3), **fields), period_ms=1_000))
+    assert places(floor.cautious, after_s) == [expected]
+
+
+@pytest.mark.parametrize(
+    ("other", "expected"),
+    [
+        (track("1-a", 6, 7, state="doubted"), [{(5, 7), (5.5, 7), (6, 7)}]),
+        (track("1-a", 7, 7, state="doubted"), [{(5, 7)}, {(7, 7)}]),
+        (replace(HIDDEN, position=(5.4, 7)), [{(5, 7)}]),
+        (replace(HIDDEN, position=(5.6, 7)), [{(5, 7), (5.6, 7)}]),
+        (replace(HIDDEN, kind="pallet"), [{(5, 7)}, {(5, 7)}]),
+    ],
+)
+def test_track_with_the_id_of_another_keeps_its_place_unless_it_was_followed(other, expected):
+    objects = floor_of(report("a", SEEN), report("b", other)).cautious
+    assert places(objects) == expected
+    assert len({each.object.id for each in objects}) == len(expected)
+
+
+@pytest.mark.parametrize(("age_ms", "count"), [(2_400, 1), (2_600, 0)])
+def test_track_of_a_slow_observer_outlasts_two_misses(age_ms, count):
+    assert (
+        len(floor_of(report("a", replace(HIDDEN, age_ms=age_ms), period_ms=1_000)).cautious)
+        == count
+    )
+
+
+def test_report_after_a_reboot_counts_although_its_clock_is_older():
+    before, after = report("a", at=9_000), report("a", SEEN)
+    floor = floor_of(replace(before, incarnation=1), replace(after, incarnation=2))
+    assert places(floor.cautious) == [{(5, 7)}]
+
+
+@pytest.mark.parametrize(
+    ("sensor", "owner", "x", "count"),
+    [
+        ("eye", "reader", 5.7, 0),
+        ("eye", "reader", 5.9, 1),
+        ("eye", "b", 5.5, 1),
+        (POSE_REPORT, "b", 5.1, 1),
+    ],
+)
+def test_robot_is_the_own_body_only_where_no_second_one_fits(sensor, owner, x, count):
+    own = report("reader", track(body_id("reader"), 5, 7, "robot"), sensor=POSE_REPORT)
+    world = world_of(own, report("b", track(body_id(owner), x, 7, "robot"), sensor=sensor))
+    world.floor_state.set_own_body("robot", 0.4)
+    world.own_pose = OwnPose(FRAME, NOW_NS, (5, 7, 0))
+    assert places(world.floor(FRAME).others) == [{(x, 7)}] * count

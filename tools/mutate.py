@@ -1,0 +1,214 @@
+"""Plants mutmut's one-line bugs on the way to the motor, and prints those that no quick test notices.
+
+    python -m tools.mutate [--percent FROM TO] [PART_OF_A_PATH ...]
+
+`mutmut run` starts pytest for each mutant. Here a fork replaces one function, and runs only the tests that reach the
+changed statement, until one fails. Left out are module constants, texts, `<=` for `<`, and mutants that drop a value.
+"""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import os
+import signal
+import sys
+import time
+import zlib
+from collections import Counter
+from pathlib import Path
+from types import CodeType, FunctionType
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import coverage
+import libcst as cst
+import pytest
+from mutmut.mutation.mutators import mutation_operators
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+SOURCES: Final = (
+    *(f"actions/commands/{name}" for name in ("command", "fallback", "lapses", "outputs", "requirements")),
+    "actions/commands/watched_ground", "inference/local/floor_inputs", "inference/local/occupancy_grid",
+    "world/values/floor_values", "world/values/floor_basis",
+    *(f"world/floor/{name}" for name in ("fusion", "cautious", "evidence", "ground", "raster", "own_body", "lost")),
+)  # fmt: skip
+TESTS: Final = (
+    "tests/agent/actions/commands", "tests/agent/world/floor", "tests/agent/inference/models/test_floor_inputs.py",
+    "--ignore=tests/agent/actions/commands/test_part.py", "--ignore=tests/agent/actions/commands/test_command.py",
+)  # fmt: skip
+LEFT_OUT: Final = ("string", "argument", "lambda")
+OPPOSITES: Final = {"min": "max", "max": "min", "any": "all", "all": "any"}
+TEST_CPU_S: Final = 2
+"""A test that takes longer has met an endless loop. The slowest needs a tenth of this."""
+
+
+class Mutant(NamedTuple):
+    """A module with one change."""
+
+    line: int
+    function: str
+    change: str
+    source: str
+
+
+def replacements(node: Any) -> Iterator[Any]:
+    """Yield mutmut's replacements of a node, and two more: the opposite aggregate, and no statement."""
+    for kind, name, operator in mutation_operators:
+        if isinstance(node, kind) and not name.startswith(LEFT_OUT) and name != "assignment":
+            yield from operator(node)
+    if (
+        isinstance(node, cst.Call)
+        and isinstance(node.func, cst.Name)
+        and node.func.value in OPPOSITES
+    ):
+        yield node.with_changes(func=cst.Name(OPPOSITES[node.func.value]))
+    if (isinstance(node, cst.Expr) and isinstance(node.value, cst.Call | cst.Yield)) or (
+        isinstance(node, cst.Assign)
+        and isinstance(node.targets[0].target, cst.Attribute | cst.Subscript)
+    ):
+        yield cst.Pass()
+
+
+def nodes_in_functions(node: Any, scope: str = "", function: str = "") -> Iterator[tuple[Any, str]]:
+    """Yield each node in the body of a function, with the qualified name of the outermost one."""
+    if function:
+        yield node, function
+    if isinstance(node, cst.FunctionDef):
+        yield from nodes_in_functions(node.body, scope, function or scope + node.name.value)
+    elif isinstance(node, cst.ClassDef):
+        yield from nodes_in_functions(node.body, f"{node.name.value}.", function)
+    elif not isinstance(node, cst.FormattedString | cst.Annotation):
+        for child in node.children:
+            yield from nodes_in_functions(child, scope, function)
+
+
+def mutants(path: Path) -> Iterator[Mutant]:
+    """Yield the mutants of a module."""
+    lines = path.read_text().splitlines(keepends=True)
+    wrapper = cst.MetadataWrapper(cst.parse_module("".join(lines)))
+    spans = wrapper.resolve(cst.metadata.WhitespaceInclusivePositionProvider)
+    for node, function in nodes_in_functions(wrapper.module):
+        if isinstance(node, cst.BaseCompoundStatement):
+            continue
+        for replacement in replacements(node):
+            old, new = map(wrapper.module.code_for_node, (node, replacement))
+            if old.replace("<=", "<").replace(">=", ">") == new.replace("<=", "<").replace(
+                ">=", ">"
+            ):
+                continue
+            start, end = spans[node].start, spans[node].end
+            changed = (
+                lines[start.line - 1][: start.column] + new + lines[end.line - 1][end.column :]
+            )
+            source = "".join([*lines[: start.line - 1], changed, *lines[end.line :]])
+            change = " ".join(f"{old:.50} => {changed}".split())
+            yield Mutant(start.line, function, change, source)
+
+
+def codes(code: CodeType) -> Iterator[CodeType]:
+    """Yield a code object and those within it."""
+    yield code
+    for each in code.co_consts:
+        if isinstance(each, CodeType):
+            yield from codes(each)
+
+
+def run(test: Any) -> None:
+    """Run a test with its fixtures, and raise its failure."""
+    test._initrequest()  # noqa: SLF001 - pytest has no public way to repeat a test
+    test.ihook.pytest_runtest_setup(item=test)
+    test.ihook.pytest_runtest_call(item=test)
+    test.ihook.pytest_runtest_teardown(item=test, nextitem=None)
+
+
+def killer(mutant: Mutant, function: FunctionType, tests: list[Any]) -> Any:
+    """Return the first test that fails with a mutant; None if it survives."""
+    module = compile(mutant.source, function.__code__.co_filename, "exec")
+    reading, writing = os.pipe()
+    if not (child := os.fork()):
+        try:
+            function.__code__ = next(
+                each for each in codes(module) if each.co_qualname == mutant.function
+            )
+            for test in tests:
+                signal.setitimer(signal.ITIMER_PROF, TEST_CPU_S)
+                run(test)
+                os.write(writing, b".")
+        finally:
+            os._exit(0)
+    os.close(writing)
+    os.waitpid(child, 0)
+    with os.fdopen(reading) as passed:
+        return [*tests, None][len(passed.read())]
+
+
+class MutationRun:
+    """The plugin that replaces pytest's loop over the tests."""
+
+    def __init__(self, paths: list[Path], sample: range) -> None:
+        self._paths, self._sample = paths, sample
+        self._cost_s: dict[Any, float] = {}
+        self._coverage = coverage.Coverage(
+            data_file=None, config_file=False, include=list(map(str, paths))
+        )
+
+    def pytest_runtestloop(self, session: pytest.Session) -> bool:
+        """Find which lines each test reaches, and then try all mutants."""
+        caches = [each for each in self._objects() if type(each).__name__ == "_lru_cache_wrapper"]
+        caches = [each for each in caches if each.__module__.startswith("flockmq_agent")]
+        with self._coverage.collect():
+            for test in session.items:
+                self._coverage.switch_context(test.nodeid)
+                began_s = time.process_time()
+                run(test)
+                self._cost_s[test] = time.process_time() - began_s
+                for cache in caches:
+                    cache.cache_clear()
+        for path in self._paths:
+            self._mutate(path)
+        return True
+
+    def _objects(self) -> list[Any]:
+        gc.unfreeze()
+        objects = gc.get_objects()
+        gc.freeze()
+        return objects
+
+    def _mutate(self, path: Path) -> None:
+        functions = {
+            each.__code__.co_qualname: each
+            for each in self._objects()
+            if type(each) is FunctionType and each.__code__.co_filename == str(path)
+        }
+        reached = self._coverage.get_data().contexts_by_lineno(str(path))
+        kills: Counter[Any] = Counter()
+        for mutant in mutants(path):
+            if zlib.crc32(mutant.change.encode()) % 100 not in self._sample:
+                continue
+            names = {*reached.get(mutant.line, ())} or {*reached.get(mutant.line + 1, ())}
+            tests = [each for each in self._cost_s if each.nodeid in names]
+            tests.sort(key=lambda each: self._cost_s[each] / (0.1 + kills[each]))
+            test = killer(mutant, functions[mutant.function], tests)
+            kills[test] += 1
+            if test is None:
+                print(f"{path.name}:{mutant.line}: {mutant.change:.220}", flush=True)
+        print(
+            f"{path.name}: {kills.total() - kills[None]} killed, {kills[None]} survived", flush=True
+        )
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("parts", nargs="*", default=[""])
+    parser.add_argument(
+        "--percent", nargs=2, type=int, default=(0, 100), help="a repeatable sample"
+    )
+    options = parser.parse_args()
+    chosen = [each for each in SOURCES if any(part in each for part in options.parts)]
+    plugin = MutationRun(
+        [Path(f"agent/flockmq_agent/{each}.py").resolve() for each in chosen],
+        range(*options.percent),
+    )
+    sys.exit(pytest.main([*TESTS, "-qs", "-m", "not slow and not long"], plugins=[plugin]))
