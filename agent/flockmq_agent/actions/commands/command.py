@@ -89,6 +89,8 @@ class Command:
         self._published_ns = 0
         self._newest_until_ns = 0
         """When the newest result is too old, whatever its evidence."""
+        self._released_ns = -math.inf
+        """The time of a release that no result reflects yet."""
         self._result: Deadline | None = None
         """The end of the newest result; None unless that result is usable."""
         self._required = NEVER
@@ -141,6 +143,8 @@ class Command:
         # Seven digits are what float32 holds; more would publish 0.3 as 0.30000001192092896.
         value = min(max(float(f"{value:.7g}"), self._low), self._high)
         now_ns, basis = time.monotonic_ns(), result.basis
+        if result.filled_ns >= self._released_ns:
+            self._released_ns = -math.inf
         deadline = self._deadline_of(result, now_ns)
         is_proven = not _has_passed(deadline, now_ns)
         # Floor inputs keep lost objects, but an old pose puts them in the wrong place.
@@ -160,12 +164,15 @@ class Command:
         """Publish the fallback for an inference without a usable number, unless it is active already."""
         self.fallback.on_failure()
         self._check_present(now_ns := time.monotonic_ns())
+        if self._has_floor_inputs and now_ns - self._released_ns < self._age_max_ns:
+            self.fallback.release()  # the released objects may have been the model's last inputs
         self._lapse(Deadline(-math.inf, self.lacking or why), now_ns)
         self._why = why
 
     def release(self) -> None:
         """End the hold that earlier results, or the start, have on the fallback."""
-        if time.monotonic_ns() >= self._newest_until_ns:
+        self._released_ns = time.monotonic_ns()
+        if self._released_ns >= self._newest_until_ns:
             self.fallback.on_failure()
         self.fallback.release()
         if self._why:

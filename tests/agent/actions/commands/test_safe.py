@@ -173,6 +173,25 @@ async def test_last_value_holds_without_a_pose_or_a_model_until_the_release(lost
     assert await drive.speeds(1) == {CRAWL}
 
 
+async def test_one_release_suffices_although_it_leaves_the_model_without_inputs():
+    drive = await stopped()
+    drive.scans.clear()
+    assert await drive.speeds(6) == {0}
+    drive.world.floor_state.release_lost()
+    drive.command.release()
+    assert await drive.speed() == CRAWL
+
+
+@pytest.mark.parametrize(("has_model", "after_s"), [(True, 0.1), (False, 0.6)])
+async def test_release_does_not_apply_to_a_later_failure(has_model, after_s):
+    drive = await stopped()
+    drive.command.release()
+    drive.has_model = has_model
+    await drive.speed(after_s)
+    drive.command.fall_back("the worker has died")
+    assert await drive.speeds(0.2) == {0}
+
+
 async def test_release_does_not_start_a_robot_beside_a_detected_person():
     drive = await stopped(requires=["other"])
     del drive.scans["other"]
