@@ -175,7 +175,7 @@ async def test_lasting_stall_is_a_problem(row, monkeypatch):
 @pytest.mark.interpreted
 async def test_full_barrier_ends_all_leases_and_then_blocks(row, monkeypatch):
     monkeypatch.setattr(write_barrier, "HELD_BYTES_MAX", 10_000)
-    thread, before_block = row.b._commits._thread, []
+    thread, before_block = row.b._commits._writer, []
     wait = thread.wait
 
     def resume_if_blocking(timeout_s):

@@ -102,7 +102,7 @@ class Commits:
         self._unstored: MeshChanges | None = None
         """Changes of turns whose commit has failed."""
         self._background = BackgroundSync(store, self._on_sync_end)
-        self._thread = WriteThread(flush)
+        self._writer = WriteThread(flush)
         self.uses_thread = False
         """Whether commits are written in a thread."""
         self._is_stopping = False
@@ -186,7 +186,7 @@ class Commits:
         try:
             if not self.uses_thread or self._is_stopping:
                 self._store.commit(changes, sessions)
-            elif not self._thread.run(partial(self._store.commit, changes, sessions)):
+            elif not self._writer.run(partial(self._store.commit, changes, sessions)):
                 self.is_stalled, self._stalled_s = True, time.monotonic()
                 self._stall_ended.clear()
                 return True
@@ -198,7 +198,7 @@ class Commits:
         """Complete the stalled commit if its write has ended, or block until then. Return what `commit` does."""
         self.is_stalled = False  # also if the write raises
         try:
-            self.is_stalled = not self._thread.wait(None if blocks else 0)
+            self.is_stalled = not self._writer.wait(None if blocks else 0)
         except StoreFailed as error:
             return self._on_write_failed(error)
         finally:
@@ -232,7 +232,7 @@ class Commits:
         """Wait for a stalled write, and make all later ones in the event loop, so that a stop leaves nothing held."""
         self._is_stopping = True
         await self.wait_while_stalled()
-        self._thread.close()
+        self._writer.close()
 
     def _on_write_failed(self, error: StoreFailed) -> bool:
         self.failed += 1
