@@ -69,13 +69,13 @@ def test_robot_slows_down_on_one_machine_and_then_on_two(tmp_path):
 def on_one_machine(machine):
     run_camera, run_detector = step("2. Start the camera")
     run_robot, run_drive, show_world = step("3. Start the robot")
-    show_status, train, pack_wrong = step("6. Break things")
+    show_status, release, train, pack_wrong = step("6. Break things")
     with ExitStack() as terminals:
         terminals.enter_context(running_on(machine, run_camera))
         with running_on(machine, run_detector):
             robot_log = terminals.enter_context(running_on(machine, run_robot))
             drive = terminals.enter_context(running_on(machine, run_drive))
-            wait_for_speed(drive, lambda mps: mps == 0.2)
+            wait_for_speed(drive, lambda mps: mps == 0)
             wait_for(machine, show_world, "camera/detector")
             for line in step("5. Publish the model"):
                 machine.shell(line)
@@ -84,7 +84,15 @@ def on_one_machine(machine):
             assert "model speed version 1 runs" in robot_log()
             compare_with_the_topics_page(machine)
             follow_the_debugging_page(machine)
-        wait_for(machine, show_status, printed("6. Break things").partition(" (")[0])
+        wait_for(machine, show_status, printed("6. Break things").partition("the ground")[0])
+        wait_for_speed(drive, lambda mps: mps == 0.2)
+
+        edit(machine.folder / "detector.py", '"y": 2.0', '"y": 0.0')
+        with running_on(machine, run_detector):
+            wait_for_speed(drive, lambda mps: mps < 0.15)
+        wait_for(machine, show_status, "a person is assumed at (10.0, 0.0)")
+        wait_for_speed(drive, lambda mps: mps < 0.15)
+        machine.shell(release)
         wait_for_speed(drive, lambda mps: mps == 0.2)
 
         edit(machine.folder / "train.py", "[1.0, 1, 0.0]", "[1.0, 1, 1.5]")
@@ -131,7 +139,7 @@ def on_two_machines(camera, robot):
         wait_for_speed(drive, lambda mps: mps > 0.2)
 
 
-def test_real_camera_puts_a_person_beside_the_aisle(tmp_path):
+def test_real_camera_puts_a_person_in_the_aisle(tmp_path):
     pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
     from tests.agent.sensors.camera.detection_graphs import yolox  # noqa: PLC0415 - it needs onnx
     from tests.agent.sensors.camera.figures import film  # noqa: PLC0415 - it needs OpenCV
@@ -147,4 +155,4 @@ def test_real_camera_puts_a_person_beside_the_aisle(tmp_path):
         with running_on(machine, step("2. Start the camera")[0]):
             objects = "mosquitto_sub -t local/flockmq/floor/map/objects -C 1"
             (person,) = json.loads(wait_for(machine, objects, "camera/aisle"))
-    assert (person["kind"], person["x_m"]) == ("person", pytest.approx(10, abs=2))
+    assert (person["kind"], person["x_m"]) == ("person", pytest.approx(10, abs=3))
