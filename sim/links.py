@@ -218,7 +218,7 @@ class Links(VirtualTime, abc.ABC):
             self.frame_bytes += len(frame)
             path.sent_frames += 1
             path.sent_bytes += len(frame)
-            at_ns = self.now_ns + path.delay_ns()
+            at_ns = path.transmit(frame, self.now_ns) + path.delay_ns()
             if self._grain_ns:
                 at_ns += -at_ns % self._grain_ns
             if conditions.loss and path.random.random() < conditions.loss:

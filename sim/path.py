@@ -38,6 +38,8 @@ class PathConditions:
     duplicate: float = 0.0
     reorder: float = 0.0
     """The probability that a frame is sent outside the queue, so that others may overtake it."""
+    bytes_per_s: int = 0
+    """The bandwidth; 0 for no limit. Frames queue for it, as far as the capacity goes."""
 
 
 class Path:
@@ -47,6 +49,7 @@ class Path:
         "blocked",
         "clogged_until_ns",
         "conditions",
+        "free_ns",
         "head_due",
         "in_flight_bytes",
         "queue",
@@ -74,6 +77,8 @@ class Path:
         self.in_flight_bytes = 0
         self.sent_bytes = self.sent_frames = 0
         """Totals since the start of the simulation."""
+        self.free_ns = 0
+        """When all frames so far will have been transmitted."""
         self.session = 0
         self.up = False
         """Whether the source considers the link up."""
@@ -92,8 +97,15 @@ class Path:
         self.up = True
         self.session = session
         self.queue.clear()
-        self.in_flight_bytes = 0
+        self.in_flight_bytes = self.free_ns = 0
         self.starved = False
+
+    def transmit(self, frame: bytes, now_ns: int) -> int:
+        """Occupy the path's bandwidth with a frame, and return when its last byte leaves."""
+        if not (bytes_per_s := self.conditions.bytes_per_s):
+            return now_ns
+        self.free_ns = max(self.free_ns, now_ns) + len(frame) * 1_000 * MS // bytes_per_s
+        return self.free_ns
 
     def delay_ns(self) -> int:
         """Draw the latency of the next frame."""

@@ -16,25 +16,17 @@ from sim.faults.plants import PlantedBug
 from sim.path import PathConditions
 
 if TYPE_CHECKING:
-    from flockmq_broker.mesh.spread.log import EncodedBundle
     from sim.scene import Scene
 
 RULE = "a bundle is kept or fresh, and a queued fresh one is replaced only by one that covers it"
 
 
-def _replace_anything(original: Any) -> Any:
-    def bug(self: Outbox, stored: EncodedBundle) -> bool:
-        slot = self._fresh.get(stored.header.stream)
-        if slot is not None:
-            slot[0] = stored
-            return True
-        return bool(original(self, stored))
-
-    return bug
+def _replace_anything(_original: Any) -> Any:
+    return lambda *_: True
 
 
 BUG = PlantedBug(
-    "a fresh bundle replaces any other of its lane", "", Outbox, "_conflate", _replace_anything
+    "a fresh bundle replaces any other of its lane", "", Outbox, "_supersedes", _replace_anything
 )
 
 

@@ -208,6 +208,16 @@ OUTBOX_BUNDLES_MAX: Final = 8_192
 BEHIND_BYTES: Final = 64 * 1024
 """A neighbour is behind while more than this (one frame) is queued for it at the end of a turn. Newer values then
 replace older ones at QoS 0. A frame takes half a second on a link with 1 Mbit/s."""
+BEHIND_MS: Final = 1_000
+"""How long a burst may wait for the send window before its neighbour counts as behind. The window opens fully within
+this time on a fast link with a round trip of 150 ms."""
+TIMELY_LIFETIME_MS_MAX: Final = 10_000
+"""The longest lifetime of a timely message: that of a slow sensor's track report."""
+TIMELY_MESSAGE_BYTES_MAX: Final = 16 * 1024
+"""The largest timely message, after compression: more than a report of 256 tracks, and less than most pictures."""
+OVERDRAFT_BYTES_MAX: Final = 32 * 1024
+"""Bytes of urgent and timely bundles that may be sent out of turn: a second of a fleet of twelve. Other traffic repays
+them, so a flood of such bundles is paced too."""
 CONGESTED_BYTES: Final = 2 * 1024 * 1024
 """Congestion threshold for the queue of a neighbour that still reads: half of OUTBOX_BYTES_MAX. Beyond it publishers
 wait, and no credit is granted."""
@@ -421,6 +431,12 @@ GRAFT_TIMEOUT_MS: Final = 80
 Plumtree timer."""
 GRAFT_RETRY_MS: Final = 40
 """The next announcer is grafted after this time, or one round trip. iroh's second Plumtree timer."""
+TREE_ALIVE_MS: Final = 250
+"""A tree works if it has brought a timely bundle within this time: more than two scans at 10 Hz. A bundle that is lost
+after that one is overdue no sooner."""
+TREE_TRIAL_MS: Final = 10_000
+"""Interval at which a working tree with overdue bundles tries another path, which doubles its traffic for a moment. An
+estimate, not measured."""
 OPTIMISE_HOPS: Final = 3
 """A lazy path that is shorter by this many links replaces the eager one. The Plumtree paper uses 7 among 10,000 nodes.
 An estimate, not measured."""

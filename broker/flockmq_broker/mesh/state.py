@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict, deque
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from flockmq_broker.mesh.clock import HybridClock
 from flockmq_broker.mesh.departures import Departures
@@ -23,7 +23,6 @@ from flockmq_broker.mesh.events import (
     RestoredState,
 )
 from flockmq_broker.mesh.limits import (
-    CONGESTED_BUNDLES,
     CONGESTED_BYTES,
     INCARNATION_KNOWN_MAX,
     MS,
@@ -62,9 +61,6 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.tags import Authenticator
 
 __all__ = ["MeshState", "MeshStatistics", "RandomChoice", "RelayedUnicast"]
-
-_BYTES_PER_BUNDLE: Final = CONGESTED_BYTES // CONGESTED_BUNDLES
-"""The minimum size that a queued bundle counts for, so that many small bundles also show as congestion."""
 
 
 class RandomChoice(Protocol):
@@ -422,8 +418,7 @@ class MeshState:
         for peer in self.peers.values():
             outbox = peer.outbox
             if outbox.count and not peer.suspended:
-                small_bytes = outbox.count * _BYTES_PER_BUNDLE
-                longest_bytes = max(longest_bytes, outbox.size_bytes, small_bytes)
+                longest_bytes = max(longest_bytes, outbox.backlog_bytes)
         if longest_bytes < self.backlog_bytes:
             self.timers_changed = True  # there may be capacity to grant credit
         self.backlog_bytes = longest_bytes

@@ -28,10 +28,8 @@ from flockmq_broker.mesh.datagrams.receiver import DatagramReceiver
 from flockmq_broker.mesh.datagrams.sender import DatagramSender
 from flockmq_broker.mesh.events import MeshChanges, MeshFullError, RestoredState
 from flockmq_broker.mesh.limits import (
-    BEHIND_BYTES,
     CLIENTS_BLOCKED_BYTES,
     CLOCK_STEP_MS,
-    CONGESTED_BYTES,
     DOUBTFUL_TRANSIT_MS,
     INCARNATION_KNOWN_MAX,
     JOIN_WAIT_MS,
@@ -332,6 +330,8 @@ class Mesh:
         if kind == frame.PART:
             whole = peer.part_assembler.add(body)
             if whole is None:
+                if peer.part_assembler.is_resent():
+                    peer.last_resend_ns = now_ns
                 return
             kind, body = whole
         if kind == frame.BOOT_ID:
@@ -439,7 +439,7 @@ class Mesh:
                 peer.held_digests = None
 
     def link_up(self, name: str, now_ns: int, steady_bytes: int = 0) -> None:
-        """Add a neighbour whose link has come up, and send it a hello. For `steady_bytes` see `peer/outbox.py`."""
+        """Add a newly linked neighbour, and send it a hello. For `steady_bytes` see `peer/frame_builder.py`."""
         state = self._state
         state.timers_changed = True
         if name in state.peers:
@@ -450,6 +450,12 @@ class Mesh:
         self._missing_values.on_link_up()
         if state.joining and state.join_until_ns is None:
             state.join_until_ns = now_ns + JOIN_WAIT_MS * MS
+
+    def disable_window(self, name: str) -> None:
+        """Stop pacing a link by its delay, because a hub or the neighbour's padding causes that delay."""
+        peer = self._state.peers.get(name)
+        if peer is not None:
+            peer.window.disable()
 
     def link_down(self, name: str, now_ns: int) -> None:
         """Remove a neighbour whose link has gone down."""
@@ -536,8 +542,10 @@ class Mesh:
         self._state.all_devices_alive = are_alive
 
     def stop_pacing(self) -> None:
-        """Stop pausing between the pieces of large messages, because the device is shutting down."""
+        """Send large messages and all that is queued without pauses, because the device is shutting down."""
         self._state.origin.pauses = False
+        for name in self._state.peers:
+            self.disable_window(name)
 
     def take_changes(self) -> MeshChanges | None:
         """Return the changes that must be committed before this turn's events are processed; None if there are none."""
@@ -597,9 +605,9 @@ class Mesh:
                         peer.send(digest)
             peer.frame_builder.barrier = barrier if barrier.turn and barrier.bundles else None
             frames = peer.frame_builder.build(budget_bytes, state.log, state.retained, now_ns)
-            if self.is_congested:
-                self.is_congested = state.measure_backlog()
-        peer.outbox.is_behind = peer.outbox.size_bytes > BEHIND_BYTES
+        peer.update_behind(budget_bytes, now_ns)
+        if self.is_congested:
+            self.is_congested = state.measure_backlog()
         return frames
 
     @property
@@ -629,10 +637,10 @@ class Mesh:
     def has_room_for_clients(self, *, kept: bool) -> bool:
         """Return whether MQTT clients may publish. The remaining capacity is reserved for this device's programs.
 
-        Best-effort messages are refused first, since clients need no acknowledgement for them.
+        Best-effort messages do not depend on any neighbour: what a slow one cannot take is dropped for it alone.
         """
-        limit_bytes = CLIENTS_BLOCKED_BYTES if kept else CONGESTED_BYTES
-        return self._state.backlog_bytes + self._open_bytes < limit_bytes
+        backlog_bytes = self._state.backlog_bytes if kept else 0
+        return backlog_bytes + self._open_bytes < CLIENTS_BLOCKED_BYTES
 
     def last_arrivals(self, topic: str) -> Iterator[Arrival | None]:
         """Search for the last messages on a topic that have reached this device; see `spread/last_arrival.py`."""

@@ -191,7 +191,7 @@ class MeshTimers:
                 for request in state.repair.pages(rows, hops):
                     state.peers[name].send(request)
         for origin, name in actions.grafts:
-            self._tree.graft(origin, state.peers[name])
+            self._tree.graft_announcer(origin, state.peers[name], now_ns)
         for stream, position in actions.skips:
             self._intake.skip_gap(stream, position, now_ns)
 

@@ -23,7 +23,7 @@ from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire.pieces import is_large
 from flockmq_broker.node.missed_messages import GapSubscribers
 from flockmq_broker.node.problems import NodeProblems
-from flockmq_broker.node.publisher import Publisher
+from flockmq_broker.node.publisher import Publisher, is_sent_reliably
 from flockmq_broker.node.site_filter import SiteFilter
 from flockmq_broker.node.statistics import NodeProgress, NodeStatistics, RetainedStatistics
 from flockmq_broker.node.turn import Turn, TurnSchedule
@@ -381,10 +381,10 @@ class Node:
     ) -> int:
         """Publish a message as `publish_nowait` does, and return once it is stored.
 
-        The message then survives a power cut, unless `durability` is weaker. This method applies back pressure: it
-        waits while a responsive neighbour is far behind, and for a limited time if a delivery-log reader of this topic
-        is far behind. On a node that carries commands or their inputs, a message that is never stored waits for
-        no disk.
+        The message then survives a power cut, unless `durability` is weaker. This method applies back pressure to
+        reliable messages: it waits while a responsive neighbour is far behind, and for a limited time if a delivery-log
+        reader of this topic is far behind. On a node that carries commands or their inputs, a message that is never
+        stored waits for no disk.
 
         Raises:
             StoreFailed: The disk could not be written.
@@ -401,7 +401,8 @@ class Node:
             await self._turn.ended()
         else:
             await self.committed()
-        await self._turn.wait_while_congested()
+        if self._mesh.is_congested and is_sent_reliably(topic, payload, qos):
+            await self._turn.wait_while_congested()
         if qos:
             await self._broker.log.pace.wait(topic)
         return clock

@@ -34,6 +34,7 @@ from flockmq_broker.mesh.wire.expiry import (
     with_lease,
     without_lease,
 )
+from flockmq_broker.mesh.wire.pieces import is_large
 from flockmq_broker.mqtt.user_properties.timestamp import with_time
 from flockmq_broker.node.claims import Claims
 from flockmq_broker.node.leases import Leases
@@ -62,7 +63,7 @@ if TYPE_CHECKING:
     from flockmq_broker.server.clients.broker import EmbeddedBroker
     from flockmq_broker.server.ingress import KnownWills
 
-__all__ = ["FindCurrent", "Publisher"]
+__all__ = ["FindCurrent", "Publisher", "is_sent_reliably"]
 
 FindCurrent: TypeAlias = "Callable[[str], Iterable[tuple[str, bytes, int]]]"
 """Returns topic, payload and QoS of the values that match a filter."""
@@ -73,6 +74,12 @@ _CONTROL: Final = Priority.CONTROL
 """Cached because looking up an enum member takes 70 ns, and each publish needs these three."""
 _CONTRACT: Final = ("flock/", "mesh/")
 """For these topics the topic contract decides QoS and route, not the client."""
+
+
+def is_sent_reliably(topic: str, payload: bytes, qos: int) -> bool:
+    """Return whether a message goes to other devices on a reliable lane, where slow neighbours make it wait."""
+    placement = place(topic, payload, qos, retained=not payload)
+    return placement.route is not _LOCAL and (placement.qos > 0 or is_large(payload))
 
 
 class Publisher:
@@ -218,7 +225,14 @@ class Publisher:
                 topic, payload, 0, properties=properties and without_lease(properties)
             )
             return 0
-        if not self._mesh.has_room_for_clients(kept=qos > 0) and not topic.startswith("local/"):
+        if (
+            not self._mesh.has_room_for_clients(kept=True)
+            and not topic.startswith("local/")
+            and (
+                is_sent_reliably(topic, payload, qos)
+                or not self._mesh.has_room_for_clients(kept=False)
+            )
+        ):
             # Reserve capacity for this device's own messages, since clients may not wait for acknowledgements.
             raise Refused("a neighbour is far behind; publish when it has caught up")
         return self.publish(

@@ -47,6 +47,7 @@ def new_mesh(restored=None):
 def mesh_with_neighbour(restored=None, *, known=0, clock=1):
     mesh = new_mesh(restored)
     mesh.link_up("h", NOW_NS)
+    mesh.disable_window("h")  # h answers no ping
     receive(mesh, Hello(1, "h", 1, known, clock, True))
     return mesh
 
@@ -161,6 +162,7 @@ def test_request_that_repeats_a_stream_is_answered_once():
     for _ in range(200):
         mesh.publish("t", b"x", NOW_NS, qos=1)
         mesh.finish_bundles(NOW_NS)
+    mesh._state.peers["h"].outbox.clear()
     receive(mesh, BundleRequest([("a", 5, 0, 0, 9, 9)] * 500))
     assert len(mesh._state.peers["h"].resends) == 200
 

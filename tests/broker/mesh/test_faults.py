@@ -2,7 +2,7 @@
 
 import pytest
 
-from flockmq_broker.mesh.peer.outbox import FrameBuilder
+from flockmq_broker.mesh.peer.frame_builder import FrameBuilder
 from sim.disk import Disk
 from sim.network import Network
 from sim.path import PathConditions

@@ -12,7 +12,7 @@ from flockmq_broker.mesh.limits import (
     OUTBOX_BYTES_MAX,
     STALL_MS,
 )
-from flockmq_broker.mesh.peer.outbox import Credit
+from flockmq_broker.mesh.peer.credit import Credit
 from flockmq_broker.mesh.timers import DigestInterval
 from sim.network import Network
 from sim.path import PathConditions
@@ -60,6 +60,7 @@ def test_bytes_in_flight_do_not_exceed_the_granted_credit():
     network = Network("ab", [("a", "b")])
     network.run(1_000)
     network.conditions.capacity_bytes = 64 << 20
+    network.devices["a"].running.disable_window("b")
     network.clog("a", "b", network.now_ns + 1_000_000_000)
     fill(network, "a", 2 << 20)
     credit = peer_of(network, "a", "b").credit

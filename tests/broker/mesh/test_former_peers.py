@@ -3,7 +3,7 @@
 import pytest
 
 from flockmq_broker.mesh.limits import FORMER_PEERS_MAX
-from flockmq_broker.mesh.peer.outbox import FrameBuilder
+from flockmq_broker.mesh.peer.frame_builder import FrameBuilder
 from flockmq_broker.mesh.peer.peer import FormerPeers, Peer, PeerProgress
 from flockmq_broker.mesh.repair.vector import VersionVector
 from flockmq_broker.mesh.wire.control import Hello

@@ -302,6 +302,7 @@ def test_every_requested_range_is_answered():
     for number in range(9):
         driver.mesh.publish("t", b"%d" % number, driver.now_ns, qos=1)
         driver.settle()
+    driver.now_ns += 100_000_000  # the bundles have left the link
     driver.receive_records(
         "h", BundleRequest([("a", 5, 1, 1, 1, 2), ("a", 5, 1, 4, 1, 6), ("b", 5, 0, 0, 9, 9)])
     )
@@ -404,7 +405,7 @@ def test_unrequested_history_is_accepted_up_to_the_size_of_a_log(small_limits):
 
 @pytest.mark.interpreted
 def test_control_queue_of_neighbour_that_does_not_read_is_limited_in_bytes(monkeypatch):
-    monkeypatch.setattr("flockmq_broker.mesh.peer.outbox.CONTROL_BYTES_MAX", 10_000)
+    monkeypatch.setattr("flockmq_broker.mesh.peer.frame_builder.CONTROL_BYTES_MAX", 10_000)
     driver = Driver(Random(1))
     introduce(driver, "h", budget=0)
     peer = driver.mesh._state.peers["h"]

@@ -185,8 +185,9 @@ def test_older_bundles_lower_the_floor_as_far_as_they_are_contiguous():
 
 def pop_all(outbox, now_ns=0):
     found = []
-    while (bundle := outbox.pop(range(5), now_ns)) is not None:
-        found.append(bundle)
+    for traffic_class in outbox.classes():
+        while (bundle := outbox.pop(traffic_class, now_ns)) is not None:
+            found.append(bundle)
     return found
 
 
@@ -205,7 +206,7 @@ def test_outbox_returns_bundles_by_priority_and_then_in_order():
 def outbox_behind():
     """Return an empty outbox whose neighbour was behind when the last turn ended."""
     outbox = Outbox()
-    outbox.is_behind = True
+    outbox.set_behind(is_behind=True)
     return outbox
 
 
@@ -219,7 +220,7 @@ def test_fresh_bundles_that_arrive_in_one_turn_are_all_sent():
 
 def test_fresh_bundles_are_all_sent_again_once_the_neighbour_has_caught_up():
     outbox = outbox_behind()
-    outbox.is_behind = False
+    outbox.set_behind(is_behind=False)
     both = [stored(1, number, lane=FRESH, topics=(7,)) for number in (1, 2)]
     for bundle in both:
         outbox.add(bundle)

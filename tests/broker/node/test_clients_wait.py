@@ -7,7 +7,6 @@ import pytest
 from flockmq_broker.base.errors import Refused
 from flockmq_broker.mesh.limits import (
     CLIENTS_BLOCKED_BYTES,
-    CONGESTED_BYTES,
     MESSAGE_BYTES_MAX,
     PUBLISH_REFUSED_BYTES,
 )
@@ -22,10 +21,9 @@ from tests.support.waiting import until
 @pytest.mark.parametrize(
     ("backlog_bytes", "taken"),
     [
-        (CONGESTED_BYTES - 1, {0, 1, "local", "own"}),
-        (CONGESTED_BYTES, {1, "local", "own"}),
-        (CLIENTS_BLOCKED_BYTES, {"local", "own"}),
-        (PUBLISH_REFUSED_BYTES, {"local"}),
+        (CLIENTS_BLOCKED_BYTES - 1_000, {0, 1, "local", "own"}),
+        (CLIENTS_BLOCKED_BYTES, {0, "local", "own"}),
+        (PUBLISH_REFUSED_BYTES, {0, "local"}),
     ],
 )
 async def test_publishes_are_refused_by_importance(tmp_path, backlog_bytes, taken):

@@ -32,10 +32,10 @@ class Pipe:
     ahead_bytes = LINK_AHEAD_BYTES
 
     def __init__(self):
-        self.turns = []
+        self.turns = [0]
 
     def send(self, frames):
-        self.turns.append(sum(map(len, frames)))
+        self.turns[-1] += sum(map(len, frames))
 
 
 def turn_of(mesh, pipe, broker=None, commit=lambda *_: True):
@@ -70,12 +70,14 @@ async def test_remaining_frames_are_sent_in_the_next_turn():
     mesh.link_up("h", now_ns)
     mesh.receive("h", encode_frame([encode_control(Hello(1, "h", 1, 0, 1, True))]), now_ns)
     mesh.receive("h", encode_frame([encode_credit(CREDIT_BYTES)]), now_ns)
+    mesh.disable_window("h")
     turn = turn_of(mesh, pipe)
     for topic in ("left", "right"):
         mesh.publish(topic, Random(1).randbytes(MESSAGE_BYTES_MAX), now_ns)
     turn._schedule.request()
     for _ in range(20):
         await asyncio.sleep(0)
+        pipe.turns.append(0)
     turn.close()
     turns = pipe.turns
     assert sum(turns) > 2 * MESSAGE_BYTES_MAX

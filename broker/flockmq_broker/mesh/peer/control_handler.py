@@ -145,7 +145,7 @@ class ControlHandler:
             after, upto = (numbers[0], numbers[1]), (numbers[2], numbers[3])
             positions = self._state.log.positions((origin, lane), after, upto)
             peer.work_budget.charge(1 + WORK_RESEND * len(positions), "bundle requests", now_ns)
-            peer.queue_resends([((origin, lane), position) for position in positions])
+            peer.queue_resends([((origin, lane), position) for position in positions], now_ns)
 
     def send_hello(self, peer: Peer, now_ns: int) -> None:
         """Send this device's hello to a neighbour."""

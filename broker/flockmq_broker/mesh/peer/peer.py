@@ -2,7 +2,7 @@
 
 A neighbour is pinged when it is silent, and its link is closed after a time-out that grows with its slowest recent
 round trip. One that accepts nothing for STALL_MS is suspended: its queue is dropped, and it fetches what it missed once
-it reads again. `outbox.py` decides what goes into the frames to it.
+it reads again. `frame_builder.py` decides what goes into the frames to it.
 """
 
 from __future__ import annotations
@@ -14,6 +14,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from flockmq_broker.mesh.limits import (
     BAD_FRAMES_FORGET_MS,
     BAD_FRAMES_MAX,
+    BEHIND_BYTES,
+    BEHIND_MS,
+    CONGESTED_BYTES,
     DIGEST_INTERVAL_MAX_MS,
     DIGESTS_RESENT_MAX,
     FORMER_PEERS_MAX,
@@ -30,7 +33,10 @@ from flockmq_broker.mesh.limits import (
     WORK_MAX,
     WORK_MS,
 )
-from flockmq_broker.mesh.peer.outbox import Credit, FrameBuilder, Outbox
+from flockmq_broker.mesh.peer.credit import Credit
+from flockmq_broker.mesh.peer.frame_builder import FrameBuilder
+from flockmq_broker.mesh.peer.outbox import Outbox
+from flockmq_broker.mesh.peer.send_window import SendWindow
 from flockmq_broker.mesh.retained.map_exchange import MapExchange
 from flockmq_broker.mesh.trust.work_budget import WorkBudget
 from flockmq_broker.mesh.wire import frame
@@ -226,8 +232,11 @@ class Peer:
         """Whether the neighbour's digest has made this device raise its incarnation; allowed once per link."""
         self.frames_in = self.bytes_in = 0
         self.credit = Credit()
+        self.window = SendWindow(now_ns, is_paced=not steady_bytes)
+        self._long_queue_ns: int | None = None
+        """Since when more than BEHIND_BYTES are queued."""
         self.suspended = False
-        """Whether the neighbour has accepted nothing for STALL_MS. No bundles are queued until it reads again."""
+        """Whether the neighbour has accepted nothing for STALL_MS. It then gets only timely bundles."""
         self.suspensions = 0
         self.stalled_ns: int | None = None
         """Since when the neighbour has accepted nothing although bundles are queued; None if it reads."""
@@ -245,7 +254,7 @@ class Peer:
         # Anti-entropy.
         self.progress = PeerProgress()
         self.last_resend_ns = now_ns
-        """When the neighbour last resent a requested bundle."""
+        """When the neighbour last resent a requested bundle, or a part of one."""
         self.digest_due = False
         self.held_digests: tuple[int, list[Digest]] | None = None
         """The turn for which digest records wait at the write barrier, and these records."""
@@ -257,7 +266,7 @@ class Peer:
         """The bundles that the neighbour has requested."""
         self.exchange = MapExchange(now_ns)
         self.frame_builder = FrameBuilder(
-            self.outbox, self.resends, self.exchange, self.credit, steady_bytes
+            self.outbox, self.resends, self.exchange, self.credit, self.window, steady_bytes
         )
 
     @property
@@ -273,6 +282,7 @@ class Peer:
     def on_pong(self, sent_ns: int, now_ns: int) -> None:
         """Update the round trip from the answer to a ping."""
         self.frame_builder.on_pong(sent_ns, now_ns)
+        self.window.on_pong(sent_ns, now_ns)
         rtt_ns = now_ns - sent_ns
         if 0 <= rtt_ns < LINK_TIMEOUT_MAX_MS * MS:
             self._adapt_timeout(rtt_ns, now_ns)
@@ -295,7 +305,8 @@ class Peer:
     @property
     def ping_due_ns(self) -> int:
         """Return when to send the next ping. While frames arrive, pings only serve to measure the round trip."""
-        if self.rtt_ns is None or self.stalled_ns is not None:  # a ping restores lost credit
+        # A ping also restores lost credit, and opens a window whose last ping was lost.
+        if self.rtt_ns is None or self.stalled_ns is not None or not self.window.is_open():
             return self.next_ping_ns
         quiet_ns = self.last_received_ns + 2 * PING_INTERVAL_MS * MS
         return max(self.next_ping_ns, min(quiet_ns, self._last_pong_ns + RTT_INTERVAL_MS * MS))
@@ -335,11 +346,12 @@ class Peer:
         self.ihave_due = False
         return taken
 
-    def queue_resends(self, requested: list[tuple[Stream, Position]]) -> None:
-        """Queue requested bundles. A suspended neighbour requests them again when it resumes reading."""
+    def queue_resends(self, requested: list[tuple[Stream, Position]], now_ns: int) -> None:
+        """Queue requested bundles that are not on their way. A suspended neighbour requests them again later."""
         if not self.suspended:
             for each in requested[: max(0, LOG_BUNDLES_MAX - len(self.resends))]:
-                self.resends[each] = None
+                if not self.frame_builder.is_on_its_way((each[0], each[1], ""), now_ns):
+                    self.resends[each] = None
 
     def queue_tree_change(self, origin: str, *, eager: bool) -> None:
         """Queue a GRAFT (eager) or PRUNE for an origin; bounded, in case the neighbour does not read."""
@@ -350,8 +362,11 @@ class Peer:
 
     def update_stall(self, budget_bytes: int, now_ns: int) -> bool:
         """Record whether the neighbour accepts data now. Returns True if it was suspended and has resumed."""
-        credit = self.credit
-        if budget_bytes > 0 and credit.sent_bytes < credit.send_limit_bytes:
+        self.window.advance(now_ns)
+        credit_bytes = self.credit.send_limit_bytes - self.credit.sent_bytes
+        if not self.window.is_open():  # that is a stall only if the queue would use up the credit
+            credit_bytes = 0 if self.suspended else credit_bytes - self.outbox.backlog_bytes
+        if budget_bytes > 0 and credit_bytes > 0:
             self.stalled_ns = None
             if self.suspended:
                 self.suspended = False
@@ -360,6 +375,22 @@ class Peer:
         elif self.stalled_ns is None and (self.outbox.count or self.resends):
             self.stalled_ns = now_ns
         return False
+
+    def update_behind(self, budget_bytes: int, now_ns: int) -> None:
+        """Decide whether the neighbour is behind, after frames were built. A burst gets time to open the window."""
+        outbox = self.outbox
+        if outbox.size_bytes <= BEHIND_BYTES:
+            if self._long_queue_ns is not None:
+                self._long_queue_ns = None
+                outbox.set_behind(is_behind=False)
+            return
+        if self._long_queue_ns is None:
+            self._long_queue_ns = now_ns
+        is_burst = (
+            now_ns - self._long_queue_ns < BEHIND_MS * MS and outbox.backlog_bytes < CONGESTED_BYTES
+        )
+        if not (is_burst and self.window.is_limiting and budget_bytes > 0):
+            outbox.set_behind(is_behind=True)
 
     @property
     def suspend_at_ns(self) -> int | None:
@@ -386,7 +417,7 @@ class Peer:
         return next_ns
 
     def suspend(self) -> None:
-        """Drop the queue, and queue no bundles until the neighbour reads again."""
+        """Drop the queue, and queue only timely bundles until the neighbour reads again."""
         self.suspended = True
         self.suspensions += 1
         self.outbox.clear()
@@ -424,7 +455,7 @@ class Peer:
     def send_ping(self, now_ns: int) -> None:
         """Send a ping, with the current credit counters."""
         self.next_ping_ns = now_ns + PING_INTERVAL_MS * MS
-        self.send(Ping(now_ns, self.credit.sent_bytes, self.credit.granted_bytes))
+        self.send_record(self.frame_builder.encode_ping(now_ns))
 
     def on_ping(self, ping: Ping) -> None:
         """Answer a ping, and apply its credit counters."""

@@ -194,7 +194,8 @@ class GapRepair:
         stream, gap, mine = search.stream, search.gap, search.mine
         after = position = search.position
         if position != gap.position:
-            gap.position = position
+            # The neighbour resends nothing that it is about to push, so any progress counts as an answer.
+            gap.position, gap.requested_ns = position, now_ns
             gap.failed_requests.clear()
         resent_upto, gap.resent_upto = gap.resent_upto, START
         peer = self._peers.get(gap.requested_from)

@@ -26,6 +26,7 @@ from flockmq_broker.mesh.limits import (
     PIECES_FRESH_MS,
     PIECES_PAUSE_MS,
     PIECES_TURN_MAX,
+    TIMELY_MESSAGE_BYTES_MAX,
 )
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire.bundle import (
@@ -196,6 +197,8 @@ class BundleBuilder:
             message.clock > self._clock.last
             or (self._authenticator is not None and self._authenticator.requires_signature(lane))
         )
+        if size > TIMELY_MESSAGE_BYTES_MAX and lifetime_ms and not lane & KEPT:
+            alone = True  # a picture must not share the class of a reading
         if (
             bundle is None
             or alone

@@ -15,6 +15,8 @@ Differences from the paper:
   device fetches its history once, from one neighbour.
 - Best-effort bundles are announced too, although they are not resent. Otherwise an origin that only sends heartbeats
   would seem dead when its tree breaks.
+- A bundle that a timely one of its origin has overtaken changes no tree: the two may prefer different paths, and would
+  prune both. While timely bundles arrive, the tree is slow and not broken, so another path is tried only now and then.
 - Announcements are batched for IHAVE_DELAY_MS, and omitted if the neighbour has meanwhile shown that it has the bundle.
 """
 
@@ -34,8 +36,11 @@ from flockmq_broker.mesh.limits import (
     MS,
     OPTIMISE_HOPS,
     STREAMS_MAX,
+    TREE_ALIVE_MS,
+    TREE_TRIAL_MS,
     WORK_GRAFT,
 )
+from flockmq_broker.mesh.peer.traffic_classes import is_timely
 from flockmq_broker.mesh.wire.bundle import INTEGER_MAX, KEPT, PRIORITIES, START, is_device_id
 from flockmq_broker.mesh.wire.control import GraftPrune, IHave
 from flockmq_broker.mesh.wire.frame import RESENT, InvalidFrameError
@@ -65,10 +70,23 @@ class _MissingBundles:
         self.announcers: list[str] = []
 
 
+class _TimelyArrivals:
+    """The newest timely bundle of an origin."""
+
+    __slots__ = ("arrived_ns", "made", "next_trial_ns")
+
+    def __init__(self) -> None:
+        self.made = (0, 0)
+        """The bundle's incarnation and clock."""
+        self.arrived_ns = 0
+        self.next_trial_ns = 0
+        """When another path may be tried although such bundles arrive."""
+
+
 class BroadcastTrees:
     """The broadcast trees of all origins, as seen by one device."""
 
-    __slots__ = ("_lazy", "_missing", "_paths", "_state")
+    __slots__ = ("_lazy", "_missing", "_paths", "_state", "_timely")
 
     def __init__(self, state: MeshState) -> None:
         self._state = state
@@ -78,6 +96,7 @@ class BroadcastTrees:
         """By origin: the parent, which pushed its latest bundle first, and the number of links that the bundle had
         crossed."""
         self._missing: dict[Stream, _MissingBundles] = {}
+        self._timely: dict[str, _TimelyArrivals] = {}
 
     # Pushing.
 
@@ -87,16 +106,32 @@ class BroadcastTrees:
         flooded = header.lane >> 1 == _URGENT
         lazy = _NO_PEERS if flooded else self._lazy.get(header.origin, _NO_PEERS)
         resent = hops == RESENT
+        timely = is_timely(header)
+        if timely:
+            self._note_timely(header, now_ns)
         for name, peer in self._state.peers.items():
             if peer is exclude or peer.hello is None:
                 continue
-            if not (resent or peer.suspended or name in lazy):
+            if not (resent or name in lazy or (peer.suspended and not timely)):
                 peer.outbox.add(stored)
             elif header.lane & KEPT or not flooded:
                 ready_ns = now_ns + (0 if resent else self._announce_ms(name, header.lane)) * MS
                 alone_ms = IHAVE_FRESH_ALONE_MS if header.lane == _TELEMETRY_FRESH else 0
                 peer.queue_ihave(stored.stream, hops, ready_ns, ready_ns + alone_ms * MS)
                 self._state.timers_changed = True
+
+    def _note_timely(self, header: Header, now_ns: int) -> None:
+        newest = self._timely.get(header.origin)
+        if newest is None:
+            newest = self._timely[header.origin] = _TimelyArrivals()
+        newest.made, newest.arrived_ns = (header.incarnation, header.clock), now_ns
+
+    def _shapes_tree(self, header: Header) -> bool:
+        """Return whether a bundle's path counts: it is not flooded, and no timely bundle has overtaken it."""
+        newest = self._timely.get(header.origin)
+        return header.lane >> 1 != _URGENT and (
+            newest is None or (header.incarnation, header.clock) >= newest.made or is_timely(header)
+        )
 
     def push_to_all(self, origin: str) -> None:
         """Make all neighbours eager for an origin, until duplicates prune them again."""
@@ -120,7 +155,7 @@ class BroadcastTrees:
         route = self._state.routes.hops.get(header.origin)
         if route is None or route[0] != peer.name:
             self._state.routes.note_first(header.origin, peer.name)
-        if header.lane >> 1 == _URGENT:
+        if not self._shapes_tree(header):
             return
         self._paths[header.origin] = (peer.name, hops)
         if header.origin in self._lazy:
@@ -133,7 +168,7 @@ class BroadcastTrees:
         """
         if header.origin == self._state.device and header.position > self._position(header.stream):
             self._state.suspects_duplicate_name = True
-        if header.lane >> 1 != _URGENT:
+        if self._shapes_tree(header):
             was_lazy = peer.name in self._lazy.get(header.origin, _NO_PEERS)
             self._set_lazy(header.origin, peer, notify=was_lazy)
 
@@ -156,6 +191,15 @@ class BroadcastTrees:
         self._set_eager(origin, peer.name)
         peer.queue_tree_change(origin, eager=True)
 
+    def graft_announcer(self, origin: str, peer: Peer, now_ns: int) -> None:
+        """Graft a neighbour that has announced overdue bundles, unless they are probably queued on a slow link."""
+        newest = self._timely.get(origin)
+        if newest is not None and now_ns - newest.arrived_ns < TREE_ALIVE_MS * MS:
+            if now_ns < newest.next_trial_ns:
+                return
+            newest.next_trial_ns = now_ns + TREE_TRIAL_MS * MS
+        self.graft(origin, peer)
+
     # Neighbours and their GRAFT and PRUNE messages.
 
     def forget_peer(self, name: str) -> None:
@@ -175,6 +219,7 @@ class BroadcastTrees:
         """Remove the tree of an origin."""
         self._lazy.pop(origin, None)
         self._paths.pop(origin, None)
+        self._timely.pop(origin, None)
 
     def on_grafts_and_prunes(self, peer: Peer, changes: GraftPrune, now_ns: int) -> None:
         """Make a neighbour eager or lazy, as it asks.
@@ -306,4 +351,4 @@ class BroadcastTrees:
             peer = self._state.peers[names[0]]
             missing.announcers = names[1:]
             missing.due_ns = now_ns + max(GRAFT_RETRY_MS * MS, peer.rtt_ns or 0)
-            self.graft(stream[0], peer)
+            self.graft_announcer(stream[0], peer, now_ns)

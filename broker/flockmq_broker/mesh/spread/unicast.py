@@ -27,10 +27,12 @@ from flockmq_broker.mesh.limits import (
     UNICAST_HOPS_MAX,
     UNICAST_LIFETIME_MAX_MS,
     UNICAST_RELAYED_MAX,
+    UNICAST_RESEND_FIRST_MS,
     UNICAST_RETRIES_MAX,
     UNICAST_SENDERS_MAX,
 )
 from flockmq_broker.mesh.peer.name_search import BOOT_MIN
+from flockmq_broker.mesh.peer.outbox import id_of
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.spread.streams import SequenceWindow
 from flockmq_broker.mesh.state import RelayedUnicast
@@ -101,6 +103,9 @@ class Unicast:
             if now_ns >= flight.expires_ns:
                 self._fail(flight, "unreachable" if flight.refused else "unanswered")
                 continue
+            if self._is_on_live_link(flight, now_ns):
+                self._state.flights.schedule_resend(flight, now_ns)
+                continue
             flight.timeouts += 1
             if flight.next_hop:
                 flight.refused = False
@@ -108,6 +113,16 @@ class Unicast:
             if flight.tried.issuperset(self._candidates(flight)):
                 flight.tried.clear()
             self._dispatch(flight, now_ns)
+
+    def _is_on_live_link(self, flight: Flight, now_ns: int) -> bool:
+        """Return whether a bundle is still on its way to a neighbour that is slow, but has been heard lately."""
+        peer = self._state.peers.get(flight.next_hop)
+        return (
+            peer is not None
+            and flight.stored is not None
+            and now_ns - peer.last_received_ns < UNICAST_RESEND_FIRST_MS * MS
+            and peer.frame_builder.is_on_its_way(id_of(flight.stored), now_ns)
+        )
 
     def reroute_from(self, name: str, now_ns: int) -> None:
         """Reroute the bundles that were sent through a neighbour whose link or queue was dropped."""
@@ -271,7 +286,9 @@ class Unicast:
         state.routes.note_duplicate(header.origin, source)
         state.counters["unicast_relayed"] += 1
         stored.is_hidden = seems_piece(stored.body)
-        state.peers[next_hops[0]].outbox.add(stored)
+        peer = state.peers[next_hops[0]]
+        if before is None or not peer.frame_builder.is_on_its_way(id_of(stored), now_ns):
+            peer.outbox.add(stored)
 
     def _reject_upstream(self, source: str, key: UnicastId, *, retry: bool) -> None:
         """Send NO_ROUTE to the neighbour from which a bundle came."""

@@ -14,8 +14,11 @@ from typing import Final
 
 from flockmq_broker.mesh.limits import MESSAGE_BYTES_MAX
 from flockmq_broker.mesh.wire.frame import (
+    BUNDLE,
     PART,
     RECORD_BYTES,
+    RESENT,
+    TIMED,
     InvalidFrameError,
     decode_record,
     encode_record,
@@ -29,6 +32,7 @@ PARTS_MAX: Final = (2 * MESSAGE_BYTES_MAX) // PART_BYTES + 1
 _HALF: Final = 1 << 31
 _MASK: Final = (1 << 32) - 1
 _PART: Final = struct.Struct(">IHH")
+_HOPS_AT: Final = RECORD_BYTES + 4
 PART_HEAD_BYTES: Final = RECORD_BYTES + _PART.size
 
 
@@ -51,6 +55,11 @@ class PartAssembler:
         self._chunks: dict[int, bytes] = {}
         self._whole = False
         """Whether the record with this number is complete."""
+
+    def is_resent(self) -> bool:
+        """Return whether the incomplete record is a bundle that was resent on request."""
+        first = self._chunks.get(0, b"")
+        return len(first) > _HOPS_AT and first[0] in (BUNDLE, TIMED) and first[_HOPS_AT] == RESENT
 
     def add(self, data: bytes) -> tuple[int, bytes] | None:
         """Add a part. Returns the (kind, body) of the record that it completes, or None.

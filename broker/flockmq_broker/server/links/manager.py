@@ -151,7 +151,8 @@ class Links:
             frames = self._mesh.frames_to_send(peer, room, now_ns)
             if frames:
                 sent = True
-                link.pipe.send(frames)
+                for frame in frames:  # in one TLS record, a frame would wait for those behind it
+                    link.pipe.send([frame])
                 if sum(map(len, frames)) >= room:
                     # There may be more, and a socket that took everything does not call back.
                     self.request_flush()
@@ -300,6 +301,7 @@ class Links:
         if link_message is not None and link_message[0] == PADDING:
             if peer not in self._silenced:  # padding is a sign of life
                 self._padded.add(peer)
+                self._mesh.disable_window(peer)
                 self._mesh.on_direct(peer, 0, time.monotonic_ns())
             return
         if peer in self._silenced:
@@ -387,6 +389,8 @@ class Links:
         if self.pacer is not None and new.pipe.use_constant_rate(self.pacer):
             steady_bytes = self.pacer.frame_bytes
         self._mesh.link_up(peer, time.monotonic_ns(), steady_bytes)
+        if new.dialled_by is None:
+            self._mesh.disable_window(peer)
         self._notify(peer, up=True)
 
     def _receive(self, peer: str, frame: bytes) -> None:

@@ -160,7 +160,7 @@ async def test_interrupted_upload_continues(tmp_path, monkeypatch):
 
         with monkeypatch.context() as patch:
             patch.setattr(Transfers, "_on_chunk", received)
-            patch.setattr(model_upload, "WINDOW", 1)
+            patch.setattr(model_upload, "WINDOW_MAX", 1)
             giving = asyncio.create_task(give(at, found))
             await half.wait()
             giving.cancel()

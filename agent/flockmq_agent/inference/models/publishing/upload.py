@@ -5,8 +5,8 @@ signed manifest, the device returns the digests of missing files, and the sender
 Chunks that the device already has, from an interrupted upload or from its neighbours, are not sent again.
 `flockmq_agent/inference/models/rollout/upload_receiver.py` is the receiving side.
 
-The device acknowledges each chunk; at most WINDOW chunks are unacknowledged. On failure, `NoDevice` has the reason of
-each device, and the devices keep what they received.
+The sender polls which chunks have arrived, and keeps about a second of them in transit, so that none expires on a slow
+link. On failure, `NoDevice` has the reason of each device, and the devices keep what they received.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import msgspec
 
 from flockmq_agent.contract.errors import NoDevice
 from flockmq_agent.contract.text.printable import printable
-from flockmq_agent.inference.models.publishing.device_calls import DeviceCalls
+from flockmq_agent.inference.models.publishing.device_calls import ANSWER_S, DeviceCalls
 from flockmq_agent.inference.models.rollout.upload_receiver import SERVICE as OFFER
 from flockmq_agent.inference.models.rollout.upload_receiver import OfferReply
 from flockmq_agent.inference.models.transfer.chunks import SERVICE as CHUNKS
@@ -40,10 +40,16 @@ if TYPE_CHECKING:
 
 __all__ = ["UploadResult", "upload"]
 
-WINDOW: Final = 8
-"""Maximum number of unacknowledged chunks: 480 KiB for most models, as between devices."""
+WINDOW_MIN: Final = 2
+"""Chunks in transit at the start and on a slow link: one that is being sent, and the next."""
+WINDOW_MAX: Final = 16
+"""Maximum number of chunks in transit: 1 MiB for most models, as between devices."""
+TRANSIT_S: Final = 1.0
+"""The window grows while chunks arrive within this time: half of the mesh's longest retransmission time-out."""
+POLL_MIN_S: Final = 0.02
+"""The first pause after a poll without progress. The largest window lasts longer, up to 400 Mbit/s."""
 POLL_S: Final = 0.2
-"""How often the device is asked for its progress."""
+"""The longest pause between two polls."""
 IDLE_S: Final = 15.0
 """A device without progress for this long has failed. Devices wait twice as long for an upload."""
 
@@ -99,6 +105,30 @@ async def upload(
             except NoDevice as error:
                 failures.append(str(error))
     raise NoDevice("; ".join(failures))
+
+
+class _ChunkWindow:
+    """Decides which chunks of a file to send next."""
+
+    def __init__(self, count: int) -> None:
+        self._count = count
+        self._size = WINDOW_MIN
+        self._sent_s: dict[int, float] = {}
+        """When each chunk in transit was sent."""
+
+    def take(self, have: int, now_s: float) -> list[int]:
+        """Return the chunks to send, given those that the device has. A chunk is repeated once it has expired."""
+        for index, sent_s in list(self._sent_s.items()):
+            if have >> index & 1 or now_s - sent_s > ANSWER_S:
+                del self._sent_s[index]
+                change = 1 if now_s - sent_s < TRANSIT_S else -1
+                self._size = min(max(self._size + change, WINDOW_MIN), WINDOW_MAX)
+        missing = [
+            each for each in range(self._count) if not (have >> each & 1 or each in self._sent_s)
+        ]
+        chosen = missing[: max(self._size - len(self._sent_s), 0)]
+        self._sent_s.update(dict.fromkeys(chosen, now_s))
+        return chosen
 
 
 class _Sender:
@@ -161,7 +191,7 @@ class _Sender:
         """Send missing chunks until the device has all of them."""
         before_bytes = self._present_bytes
         clock = asyncio.get_running_loop().time
-        before, since_s = -1, clock()
+        before, since_s, window = -1, clock(), _ChunkWindow(content.count)
         while True:
             have = await self._fetch_chunk_bits(content)
             received = -1 if have is None else have.bit_count()
@@ -178,29 +208,25 @@ class _Sender:
                     "upload continues where it stopped"
                 )
             else:
-                await asyncio.sleep(POLL_S)
+                await asyncio.sleep(min(max(clock() - since_s, POLL_MIN_S), POLL_S))
             if have is None:
+                window = _ChunkWindow(content.count)
                 await self.offer()  # raises an error if the device has stopped the upload
             else:
-                await self._send_missing_chunks(content, data, have)
+                await self._send_chunks(content, data, window.take(have, clock()))
 
-    async def _send_missing_chunks(self, content: Content, data: bytes, have: int) -> None:
+    async def _send_chunks(self, content: Content, data: bytes, indices: list[int]) -> None:
         fleet, transfer = self._calls.fleet, transfer_id(content.sha256)
         topic = chunk_topic(
             site=fleet.site, to=self._device, sender=fleet.device, transfer=transfer
         )
-        missing = [index for index in range(content.count) if not have >> index & 1]
-        for at in range(0, len(missing), WINDOW):
-            sent_bytes = 0
-            publishes = []
-            for index in missing[at : at + WINDOW]:
-                begin, length = content.span(index)
-                sent_bytes += length
-                chunk = encode_chunk(index, 0, content.count, data[begin : begin + length])
-                publishes.append(self._client.publish(topic, chunk, timeout_s=WINDOW * IDLE_S))
-            await asyncio.gather(*publishes)
-            self._sent_bytes += sent_bytes
-            self._present_bytes += sent_bytes
+        publishes = []
+        for index in indices:
+            begin, length = content.span(index)
+            self._sent_bytes += length
+            chunk = encode_chunk(index, 0, content.count, data[begin : begin + length])
+            publishes.append(self._client.publish(topic, chunk, timeout_s=len(indices) * IDLE_S))
+        await asyncio.gather(*publishes)
 
     async def _wait_until_stored(self) -> None:
         """Wait until the device has written all files to disk."""

@@ -1,0 +1,437 @@
+"""Decides what goes into the frames to one neighbour.
+
+Control records are sent first. The classes of `traffic_classes.py` share the rest, as far as the send window
+(`send_window.py`) and credit allow. Answers to requests are encoded only when there is space in a frame, so a neighbour
+that sends requests without reading has a bounded cost. A record that is larger than a frame, or would occupy a slow
+link for long, is sent in parts. Urgent and timely bundles overtake these parts, and may overdraw the window.
+
+Even on a fast link, the pieces of large messages would keep the neighbour busy for a whole window. So after a few of
+them, further pieces wait until the neighbour has answered a ping, which shows that it has processed the earlier ones.
+
+A steady link uses constant-rate padding (`flockmq_broker/server/links/padding.py`) and accepts little data at a time,
+so its frames are short and longer records are sent in parts. Two kinds of record are sent whole, outside the constant
+rate, where an observer can see them: records that are too long for PARTS_MAX parts, which are counted, and records of
+priority bulk. Bulk records carry models, which are fetched by many requests with deadlines.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.limits import (
+    CONTROL_BYTES_MAX,
+    CONTROL_RECORDS_MAX,
+    FRAME_BYTES_MAX,
+    MS,
+    OVERDRAFT_BYTES_MAX,
+    PIECES_BYTES_MAX,
+    PIECES_NEAR_BYTES_MAX,
+    PIECES_NEAR_MS,
+    PIECES_NEAR_WAIT_MS,
+    PIECES_WAIT_MS,
+    RECORDS_MAX,
+)
+from flockmq_broker.mesh.peer.outbox import id_of
+from flockmq_broker.mesh.peer.traffic_classes import (
+    NORMAL,
+    OVERTAKING,
+    RECONCILIATION,
+    REPAIR,
+    URGENT,
+    WITHOUT_CREDIT,
+    Scheduler,
+)
+from flockmq_broker.mesh.wire import frame
+from flockmq_broker.mesh.wire.bundle import KEPT, is_packable
+from flockmq_broker.mesh.wire.control import Ping, encode_control
+from flockmq_broker.mesh.wire.frame import NO_EXPIRY, RESENT
+from flockmq_broker.mesh.wire.parts import (
+    PART_BYTES,
+    PART_HEAD_BYTES,
+    PARTS_MAX,
+    split_record,
+)
+from flockmq_broker.mesh.wire.pieces import seems_piece
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sized
+
+    from flockmq_broker.mesh.peer.credit import Credit
+    from flockmq_broker.mesh.peer.outbox import BundleId, Outbox
+    from flockmq_broker.mesh.peer.peer_clock import PeerClock
+    from flockmq_broker.mesh.peer.send_window import SendWindow
+    from flockmq_broker.mesh.retained.map_exchange import MapExchange
+    from flockmq_broker.mesh.retained.retained_map import RetainedMap
+    from flockmq_broker.mesh.spread.log import BundleLog, EncodedBundle
+    from flockmq_broker.mesh.wire.bundle import Position, Stream
+    from flockmq_broker.mesh.write_barrier import WriteBarrier
+
+__all__ = ["FrameBuilder"]
+
+_RECORDS_BYTES_MAX: Final = FRAME_BYTES_MAX - frame.HEAD_BYTES
+"""Space for records in one frame."""
+
+
+class FrameBuilder:
+    """Fills frames for one neighbour.
+
+    Args:
+        outbox: The bundles queued for the neighbour.
+        resends: The bundles that the neighbour requested, by stream and position.
+        exchange: The records that reconcile retained values with the neighbour.
+        credit: The flow control of the link.
+        window: The congestion control of the link.
+        steady_bytes: The longest frame that fits the constant rate of a steady link; 0 for other links.
+    """
+
+    __slots__ = (
+        "_control_bytes",
+        "_credit",
+        "_exchange",
+        "_held",
+        "_in_flight",
+        "_in_parts",
+        "_is_near",
+        "_is_part_next",
+        "_left_over",
+        "_outbox",
+        "_overdraft_bytes",
+        "_part_number",
+        "_parts",
+        "_parts_bytes",
+        "_pieces_bytes",
+        "_pieces_ping_ns",
+        "_record_bytes_max",
+        "_resends",
+        "_scheduler",
+        "_steady_bytes",
+        "_window",
+        "adapt_bundle",
+        "barrier",
+        "bundles_sent",
+        "bytes_sent",
+        "control",
+        "exceeded",
+        "frames_sent",
+        "packs",
+        "peer_clock",
+        "queues",
+    )
+
+    def __init__(
+        self,
+        outbox: Outbox,
+        resends: dict[tuple[Stream, Position], None],
+        exchange: MapExchange,
+        credit: Credit,
+        window: SendWindow,
+        steady_bytes: int = 0,
+    ) -> None:
+        self._outbox = outbox
+        self._resends = resends
+        self._exchange = exchange
+        self._credit = credit
+        self.control: deque[bytes] = deque()
+        """Control records to send."""
+        self.adapt_bundle: Callable[[EncodedBundle, int], EncodedBundle] | None = None
+        """Adapts a bundle for a neighbour that runs release 0.1.0; None for newer ones."""
+        self.barrier: WriteBarrier | None = None
+        """The write barrier, while it holds bundles. Their retained values must not be sent either."""
+        self._held: dict[tuple[Stream, Position], EncodedBundle] = {}
+        self.packs = False
+        """Whether the neighbour accepts packed bundles."""
+        self.peer_clock: PeerClock | None = None
+        """The neighbour's clock; None if the neighbour accepts no timed bundles."""
+        self._control_bytes = 0
+        self._parts: deque[bytes] = deque()
+        self._parts_bytes = 0
+        self._in_parts: list[BundleId] = []
+        """The reliable bundles that these parts carry."""
+        self._part_number = 0
+        self._is_part_next = False
+        """Whether a steady link sends a part next, and not a bundle of normal priority."""
+        self._left_over: list[bytes] = []
+        """The record that did not fit into the last frame, if any."""
+        own = (self.control, self._parts, self._left_over, resends)
+        self.queues: list[Sized] = [*own, *exchange.queues]
+        """All queues other than the outbox that may hold data to send."""
+        self._window = window
+        self._scheduler = Scheduler()
+        self._overdraft_bytes = 0
+        """Bytes that were sent out of turn, less those that were sent in turn since."""
+        self._in_flight: dict[BundleId, int] = {}
+        """The window's `sent_bytes` at the end of each reliable bundle. Each ping removes the delivered ones."""
+        self._pieces_bytes = 0
+        """Bytes of pieces sent since the last pacing ping."""
+        self._is_near = False
+        """Whether the neighbour has answered the last ping within PIECES_NEAR_MS."""
+        self._pieces_ping_ns = 0
+        """When the unanswered pacing ping was sent; 0 if there is none."""
+        self.frames_sent = self.bytes_sent = self.bundles_sent = 0
+        self._steady_bytes = min(steady_bytes, FRAME_BYTES_MAX)
+        self._record_bytes_max = (self._steady_bytes or FRAME_BYTES_MAX) - frame.HEAD_BYTES
+        """Longer records are split, if possible."""
+        self.exceeded = 0
+        """The number of records, other than bulk, that were too long for a steady link."""
+
+    def on_pong(self, sent_ns: int, now_ns: int) -> None:
+        """Allow further pieces to be sent, since the neighbour has answered a ping."""
+        if sent_ns >= self._pieces_ping_ns:
+            self._pieces_ping_ns = 0
+        self._is_near = now_ns - sent_ns < PIECES_NEAR_MS * MS
+
+    def encode_ping(self, now_ns: int) -> bytes:
+        """Return a ping with the current credit counters, which must be sent before any further bundle."""
+        self._window.on_ping(now_ns)
+        delivered_bytes = self._window.delivered_bytes
+        self._in_flight = {
+            key: end for key, end in self._in_flight.items() if end > delivered_bytes
+        }
+        return encode_control(Ping(now_ns, self._credit.sent_bytes, self._credit.granted_bytes))
+
+    def is_on_its_way(self, bundle: BundleId, now_ns: int) -> bool:
+        """Return whether a reliable bundle is queued or still on the link, so that a copy would only follow it."""
+        window = self._window
+        window.advance(now_ns)
+        is_in_flight = (
+            window.is_limiting and self._in_flight.get(bundle, 0) > window.delivered_bytes
+        )
+        return is_in_flight or bundle in self._in_parts or bundle in self._outbox.reliable
+
+    def add_control(self, record: bytes) -> None:
+        """Queue a control record. It is dropped when the queue is full, since the neighbour does not read."""
+        if (
+            len(self.control) < CONTROL_RECORDS_MAX
+            and self._control_bytes + len(record) <= CONTROL_BYTES_MAX
+        ):
+            self.control.append(record)
+            self._control_bytes += len(record)
+
+    def requeue_held(self) -> None:
+        """Queue the bundles again that the write barrier has held."""
+        for key in sorted(self._held):
+            self._outbox.add(self._held.pop(key))
+
+    def build(
+        self, budget_bytes: int, log: BundleLog, retained: RetainedMap, now_ns: int
+    ) -> list[bytes]:
+        """Build frames of about `budget_bytes` in total, and at least one if there is anything to send.
+
+        On a steady link, the first record of a frame may be longer than the budget.
+        """
+        frames: list[bytes] = []
+        has_more = True
+        while has_more and budget_bytes > 0:
+            filled: list[bytes] = []
+            free_bytes = budget_bytes if self._steady_bytes else _RECORDS_BYTES_MAX
+            while free_bytes > 0 and len(filled) < RECORDS_MAX:
+                record: bytes | None = None
+                if self._left_over:
+                    record = self._left_over.pop()
+                elif self.control:
+                    record = self._next_control()
+                elif self._window.needs_ping():
+                    record = self.encode_ping(now_ns)
+                    # The frame ends here, since a ping is answered only when all of its frame has arrived.
+                    free_bytes = min(free_bytes, len(record))
+                elif self._outbox.count or any(self.queues):
+                    record = self._next_data(log, retained, now_ns)
+                else:
+                    self._scheduler.reset()
+                if record is None:
+                    has_more = False
+                    break
+                if not record:
+                    continue
+                if len(record) > free_bytes and filled:
+                    self._left_over.append(record)
+                    break
+                filled.append(record)
+                free_bytes -= len(record)
+            if filled:
+                data = frame.encode_frame(filled)
+                frames.append(data)
+                budget_bytes -= len(data)
+                self.bytes_sent += len(data)
+        self.frames_sent += len(frames)
+        return frames
+
+    def _next_control(self) -> bytes:
+        """Return the next control record; empty if it was queued in parts."""
+        record = self.control.popleft()
+        self._control_bytes -= len(record)
+        return b"" if len(record) > self._record_bytes_max and self._split(record) else record
+
+    def _next_data(self, log: BundleLog, retained: RetainedMap, now_ns: int) -> bytes | None:
+        """Return the next record that the window counts; empty if it was split or held, and None if all must wait."""
+        ready, is_open = self._ready_classes(), self._window.is_open()
+        if self._parts or not is_open:
+            record = self._next_out_of_turn(ready, log, retained, now_ns)
+            if record is not None or not is_open:
+                return record
+            record = self._parts.popleft()
+            self._parts_bytes -= len(record)
+            self._window.sent_bytes += len(record)
+            while self._in_parts and not self._parts:
+                self._in_flight[self._in_parts.pop()] = self._window.sent_bytes
+        elif len(ready) == 1:
+            record = self._take(ready[0], log, retained, now_ns)
+        else:
+            record = self._next_in_turn(ready, log, retained, now_ns)
+        if record and self._overdraft_bytes:
+            self._overdraft_bytes = max(self._overdraft_bytes - len(record), 0)
+        return record
+
+    def _ready_classes(self) -> list[int]:
+        """Return the classes that have something queued and the credit to send it, in rising order."""
+        ready = self._outbox.classes()
+        if self._credit.sent_bytes >= self._credit.send_limit_bytes:
+            ready = [each for each in ready if each in WITHOUT_CREDIT]
+        elif self._resends:
+            ready.append(REPAIR)
+        if self.barrier is None and any(self._exchange.queues):
+            ready.append(RECONCILIATION)
+        ready.sort()
+        return ready
+
+    def _next_in_turn(
+        self, ready: list[int], log: BundleLog, retained: RetainedMap, now_ns: int
+    ) -> bytes | None:
+        while ready:
+            chosen = self._scheduler.choose(ready)
+            record = self._take(chosen, log, retained, now_ns)
+            if record is not None:
+                self._scheduler.charge(chosen, len(record) + self._parts_bytes)
+                return record
+            ready.remove(chosen)
+        return None
+
+    def _next_out_of_turn(
+        self, ready: list[int], log: BundleLog, retained: RetainedMap, now_ns: int
+    ) -> bytes | None:
+        if self._overdraft_bytes >= OVERDRAFT_BYTES_MAX:
+            return None
+        # Parts take seconds on a steady link, so bundles that are not urgent alternate with them.
+        is_steady, parts_bytes = self._steady_bytes > 0, self._parts_bytes
+        self._is_part_next = is_steady and not self._is_part_next
+        for each in ready:
+            if self._is_part_next and each > URGENT:
+                break
+            if each in OVERTAKING or (is_steady and each == NORMAL):
+                record = self._take(each, log, retained, now_ns)
+                if record is not None:
+                    self._overdraft_bytes += len(record) + self._parts_bytes - parts_bytes
+                    return record
+        return None
+
+    def _take(
+        self, traffic_class: int, log: BundleLog, retained: RetainedMap, now_ns: int
+    ) -> bytes | None:
+        """Return the next record of a class; empty if it was split or held, and None if the class has none."""
+        if traffic_class == RECONCILIATION:
+            answer = self._exchange.next_record(retained, now_ns)
+            return self._start_sending(answer, traffic_class) if answer else None
+        pieces = True
+        if self._pieces_ping_ns and traffic_class > URGENT:
+            wait_ms = PIECES_NEAR_WAIT_MS if self._is_near else PIECES_WAIT_MS
+            pieces = now_ns - self._pieces_ping_ns > wait_ms * MS
+        if traffic_class == REPAIR:
+            stored = self._next_resend(log, pieces=pieces)
+        else:
+            stored = self._outbox.pop(traffic_class, now_ns, pieces=pieces)
+        if stored is None:
+            return None
+        if self.barrier is not None and self.barrier.holds_bundle(stored.header):
+            self._held[stored.stream, stored.position] = stored
+            return b""
+        whole = self._bundle(stored, RESENT if traffic_class == REPAIR else stored.hops, now_ns)
+        record = self._start_sending(whole, traffic_class)
+        if stored.header.lane & KEPT and self._window.is_limiting:
+            if record:
+                self._in_flight[id_of(stored)] = self._window.sent_bytes
+            else:
+                self._in_parts.append(id_of(stored))
+        if stored.is_hidden:
+            self._count_piece(len(whole), now_ns)
+        return record
+
+    def _start_sending(self, record: bytes, traffic_class: int) -> bytes:
+        """Count a record as sent and return it, or queue it in parts and return no bytes."""
+        window = self._window
+        if (
+            len(record) > 2 * window.step_bytes
+            and window.is_limiting
+            and traffic_class not in OVERTAKING
+        ):
+            window.before_parts()
+            shortest = -(-len(record) // PARTS_MAX)
+            self._queue_parts(record, min(max(window.step_bytes, shortest), PART_BYTES))
+            return b""
+        if len(record) > self._record_bytes_max and self._split(record):
+            return b""
+        window.sent_bytes += len(record)
+        return record
+
+    def _count_piece(self, size_bytes: int, now_ns: int) -> None:
+        self._pieces_bytes += size_bytes
+        if self._pieces_bytes >= (PIECES_NEAR_BYTES_MAX if self._is_near else PIECES_BYTES_MAX):
+            self._pieces_bytes, self._pieces_ping_ns = 0, now_ns
+            self.add_control(self.encode_ping(now_ns))
+
+    def _split(self, record: bytes) -> bool:
+        """Queue a long record in parts. Returns False if a steady link sends it whole, outside its constant rate."""
+        part_bytes = PART_BYTES
+        if self._steady_bytes:
+            bulk = frame.is_bulk(record)
+            shortest = -(-len(record) // PARTS_MAX)
+            if not bulk and shortest + PART_HEAD_BYTES <= self._record_bytes_max:
+                part_bytes = shortest
+            else:
+                self.exceeded += not bulk
+                if len(record) <= _RECORDS_BYTES_MAX:
+                    return False
+        self._queue_parts(record, part_bytes)
+        return True
+
+    def _queue_parts(self, record: bytes, part_bytes: int) -> None:
+        self._part_number = (self._part_number + 1) & 0xFFFFFFFF
+        for part in split_record(record, self._part_number, part_bytes):
+            self._parts.append(part)
+            self._parts_bytes += len(part)
+
+    def _next_resend(self, log: BundleLog, *, pieces: bool) -> EncodedBundle | None:
+        """Return the next requested bundle that is still in the log. If `pieces` is False, stop at a piece."""
+        while self._resends:
+            requested = next(iter(self._resends))
+            stored = log.get(*requested)
+            if stored is not None:
+                stored.is_hidden = seems_piece(stored.body)
+                if stored.is_hidden and not pieces:
+                    return None
+            del self._resends[requested]
+            if stored is not None:
+                return stored
+        return None
+
+    def _bundle(self, stored: EncodedBundle, hops: int, now_ns: int) -> bytes:
+        if self.adapt_bundle is not None:
+            stored = self.adapt_bundle(stored, now_ns)
+        remaining_ms = NO_EXPIRY if stored.expires_ns is None else stored.remaining_ms(now_ns)
+        head, body = stored.head, stored.body if remaining_ms else b""
+        kind = frame.UNICAST if stored.header.to else frame.BUNDLE
+        # Resent bundles are not packed: there may be thousands of them, each for only one neighbour.
+        if (
+            self.packs
+            and hops != RESENT
+            and is_packable(body)
+            and (packed := stored.packed()) is not None
+        ):
+            kind, (head, body) = frame.PACKED, packed
+        record = frame.encode_bundle(head, body, remaining_ms, hops, kind)
+        if self.peer_clock is not None and 0 < remaining_ms < NO_EXPIRY and not stored.header.to:
+            sent_ns = self.peer_clock.at_least_ns(stored.counted_from_ns(remaining_ms))
+            record = frame.encode_timed(record, sent_ns, is_untimed=stored.is_untimed)
+        self.bundles_sent += 1
+        self._credit.sent_bytes += len(record)
+        return record

@@ -1,0 +1,90 @@
+"""The classes of traffic to a neighbour, and the scheduler that divides a link among them.
+
+The scheduler is deficit round robin (Shreedhar and Varghese, 1996), except that the first class with a share left is
+always served. So a short burst goes strictly by priority, and under lasting load no class starves.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.limits import TIMELY_LIFETIME_MS_MAX, TIMELY_MESSAGE_BYTES_MAX
+from flockmq_broker.mesh.wire.bundle import KEPT
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.wire.bundle import Header
+
+__all__ = ["Scheduler", "class_of", "is_timely"]
+
+CONTROL: Final = 0
+URGENT: Final = 1
+TIMELY: Final = 2
+"""Timely bundles of normal priority, such as track reports and commands."""
+REPAIR: Final = 3
+"""Bundles that the neighbour has requested."""
+RECONCILIATION: Final = 4
+"""Records that reconcile retained values."""
+NORMAL: Final = 5
+TIMELY_TELEMETRY: Final = 6
+"""Timely bundles of a lower priority, such as readings and heartbeats."""
+SURPLUS: Final = 7
+"""The other best-effort bundles, such as pictures, while the neighbour is behind."""
+TELEMETRY: Final = 8
+BULK: Final = 9
+CLASSES: Final = 10
+
+OVERTAKING: Final = frozenset((CONTROL, URGENT, TIMELY, TIMELY_TELEMETRY))
+"""The classes that wait neither for the send window nor for the parts of a long record."""
+DROPPABLE: Final = frozenset((TIMELY, TIMELY_TELEMETRY, SURPLUS))
+"""The classes that are dropped for a slow neighbour. They make no publisher wait."""
+WITHOUT_CREDIT: Final = frozenset((TIMELY, TIMELY_TELEMETRY))
+"""The classes that are also sent to a neighbour which grants no credit, because one of its own neighbours is slow."""
+
+_BY_PRIORITY: Final = [CONTROL, URGENT, NORMAL, TELEMETRY, BULK]
+_SHARES_BYTES: Final = [1024 * kib for kib in (32, 32, 16, 16, 16, 4, 2, 2, 2, 1)]
+"""What each class may send in one round. The values are estimates, not measured."""
+
+
+def is_timely(header: Header) -> bool:
+    """Return whether a bundle holds short, short-lived messages at QoS 0, which are useful only while they are new."""
+    return (
+        0 < header.lifetime_ms <= TIMELY_LIFETIME_MS_MAX
+        and not header.lane & KEPT
+        and header.body_bytes <= header.messages * TIMELY_MESSAGE_BYTES_MAX
+    )
+
+
+def class_of(header: Header) -> int:
+    """Return the class of a bundle for a neighbour that is not behind."""
+    by_priority = _BY_PRIORITY[header.lane >> 1]
+    if by_priority > URGENT and header.lifetime_ms and is_timely(header):
+        return TIMELY if by_priority == NORMAL else TIMELY_TELEMETRY
+    return by_priority
+
+
+class Scheduler:
+    """Chooses the class of the next record."""
+
+    __slots__ = ("_left_bytes",)
+
+    def __init__(self) -> None:
+        self._left_bytes = _SHARES_BYTES.copy()
+
+    def choose(self, ready: list[int]) -> int:
+        """Return one of the classes that have something to send, which are given in rising order."""
+        left_bytes = self._left_bytes
+        for each in ready:
+            if left_bytes[each] > 0:
+                return each
+        rounds = min([-left_bytes[each] // _SHARES_BYTES[each] + 1 for each in ready])
+        for each, share_bytes in enumerate(_SHARES_BYTES):
+            left_bytes[each] = min(left_bytes[each] + rounds * share_bytes, share_bytes)
+        return self.choose(ready)
+
+    def charge(self, traffic_class: int, size_bytes: int) -> None:
+        """Take a record from the share of its class."""
+        self._left_bytes[traffic_class] -= size_bytes
+
+    def reset(self) -> None:
+        """Give each class its whole share, because nothing waits."""
+        self._left_bytes = _SHARES_BYTES.copy()

@@ -1,0 +1,154 @@
+"""On a slow link, bulk traffic does not delay reports, is sent once, and harms no other device."""
+
+import pytest
+
+from flockmq_broker.mesh.limits import CONGESTED_BYTES, OUTBOX_BYTES_MAX
+from tests.broker.mesh.slow_links import SCAN_MS, Radio
+
+paths = pytest.mark.parametrize(
+    "links", [{"ab": 2}, {"ac": 100, "cb": 2}], ids=["direct", "relayed"]
+)
+CHUNK = {"to": "b", "priority": 4, "lifetime_ms": 10_000}
+
+
+def assert_fresh(radio, name, seconds):
+    """Check that each report came before the next was made. The first may precede its link."""
+    delays_ms = radio.delays_ms(name, "report")
+    assert len(delays_ms) >= seconds * 1_000 / SCAN_MS - 1
+    assert max(delays_ms) < SCAN_MS
+
+
+def saturate(radio, seconds):
+    """Keep the camera's queue filled, and return how many messages arrive meanwhile."""
+
+    def fill():
+        for _ in range(10):
+            if not radio.mesh("a").is_congested:
+                radio.publish("log", 50_000, qos=1)
+
+    before = len(radio.arrivals["b", "log"])
+    radio.scan(seconds, fill)
+    return len(radio.arrivals["b", "log"]) - before
+
+
+@paths
+@pytest.mark.parametrize("size", [2_000, 200_000])
+@pytest.mark.parametrize("is_missed", [False, True], ids=["pushed", "repaired"])
+def test_reports_overtake_a_backlog_which_is_sent_once(links, size, is_missed):
+    radio = Radio(**links)
+    radio.network.partition([edge for edge in radio.network.edges if is_missed and "b" in edge])
+    for _ in range(800_000 // size):
+        radio.publish("log", size, qos=1)
+    radio.network.run(200)
+    radio.network.heal()
+    radio.scan(5)
+    assert_fresh(radio, "b", 5)
+    assert len(radio.arrivals["b", "log"]) == 800_000 // size
+    assert radio.bytes_to("b") < 900_000
+
+
+@paths
+def test_reports_overtake_chunks_which_are_sent_once(links):
+    radio = Radio(**links)
+    for _ in range(16):
+        radio.publish("chunk", 60_000, **CHUNK)
+    radio.scan(6)
+    assert_fresh(radio, "b", 6)
+    assert len(radio.arrivals["b", "chunk"]) == 16
+    assert radio.bytes_to("b") < 17 * 60_000
+
+
+def test_reading_does_not_wait_for_a_picture_of_the_same_turn():
+    radio = Radio(ab=1)
+    radio.mesh("a").publish(
+        "picture", radio.payload(50_000), radio.network.now_ns, lifetime_ms=9_000
+    )
+    radio.scan(1)
+    assert_fresh(radio, "b", 1)
+    assert radio.arrivals["b", "picture"]
+
+
+def test_link_that_became_slow_while_it_was_idle_is_not_flooded():
+    radio = Radio(ab=100)
+    saturate(radio, 0.5)
+    radio.network.run(2_000)
+    radio.conditions["ab"].bytes_per_s = 250_000
+    saturate(radio, 2)
+    assert_fresh(radio, "b", 2.5)
+
+
+def test_own_queue_never_becomes_the_least_round_trip():
+    radio = Radio(ab=2)
+    saturate(radio, 65)
+    assert_fresh(radio, "b", 65)
+
+
+@pytest.mark.parametrize("latency_ms", [1, 50])
+def test_fast_link_is_used_fully(latency_ms):
+    radio = Radio(latency_ms, ab=20)
+    saturate(radio, 1.5)
+    assert saturate(radio, 2) >= 95
+
+
+def test_link_whose_path_became_longer_is_used_fully_again():
+    radio = Radio(ab=20)
+    radio.conditions["ab"].latency_min_ms = 40
+    saturate(radio, 3)
+    assert saturate(radio, 2) >= 95
+
+
+def test_light_traffic_causes_no_pings():
+    radio = Radio(ab=2)
+    before = radio.network.path("b", "a").sent_frames
+    radio.scan(10)
+    assert radio.network.path("b", "a").sent_frames - before < 20
+
+
+def test_burst_on_a_fast_link_keeps_all_its_messages_and_their_order():
+    radio = Radio(20, ab=100)
+    for _ in range(80):
+        radio.publish("value", 10_000)
+    radio.publish("end", 8, qos=1)
+    radio.network.run(2_000)
+    assert len(radio.arrivals["b", "value"]) == 80
+    assert radio.arrivals["b", "value"][-1] <= radio.arrivals["b", "end"][0]
+
+
+def test_flood_of_readings_starves_neither_reports_nor_reliable_messages():
+    radio, topics = Radio(ab=2), iter(range(1_000))
+
+    def flood():
+        for _ in range(20):
+            radio.publish(f"reading/{next(topics)}", 2_000, priority=3, lifetime_ms=3_000)
+        radio.publish("order", 1_000, qos=1)
+
+    radio.scan(4, flood)
+    for topic in ("report", "order"):
+        assert len(radio.arrivals["b", topic]) > 36
+        assert max(radio.delays_ms("b", topic)) < 3 * SCAN_MS
+
+
+@pytest.mark.parametrize("topics", [1, 1_000])
+def test_pictures_are_dropped_for_the_weak_robot_alone(topics):
+    radio, numbers = Radio(ab=2, ac=100, bc=2), iter(range(1_000))
+
+    def show():
+        radio.publish(f"picture/{next(numbers) % topics}", 100_000)
+        radio.publish("order", 100, qos=1)
+        assert not radio.mesh("a").is_congested
+
+    radio.scan(8, show)
+    for name in "bc":
+        assert_fresh(radio, name, 8)
+        assert len(radio.arrivals[name, "order"]) > 70
+    assert sum(len(radio.arrivals["c", f"picture/{each}"]) for each in range(topics)) == 80
+    assert max(each.queued_bytes for each in radio.mesh("a").statistics().peers) <= OUTBOX_BYTES_MAX
+
+
+def test_relay_gets_reports_while_its_weak_neighbour_leaves_it_no_credit_to_grant():
+    radio = Radio(ac=100, cb=0.5)
+    for _ in range(CONGESTED_BYTES * 7 // 5 // 50_000):
+        radio.publish("log", 50_000, by="c", qos=1)
+    radio.scan(5, lambda: radio.publish("log", 50_000, qos=1))
+    assert radio.mesh("a").statistics().peers[0].suspended
+    assert_fresh(radio, "c", 5)
