@@ -43,7 +43,7 @@ def _all_scans(original: Any) -> Any:
 PLANTS: Final = {
     "tidy-map": PlantedBug(
         "decisions use the map, which lacks new, doubted and hidden tracks",
-        "none", Floor, "cautious", _only_the_map, seed=1,
+        "none", Floor, "cautious", _only_the_map, seed=8,
     ),
     "no-sector": PlantedBug(
         "`nearest` ignores its sector, so that people behind the robot count",
@@ -51,11 +51,11 @@ PLANTS: Final = {
     ),
     "no-body": PlantedBug(
         "a robot's pose is no object for the others",
-        "none", PoseReporter, "_tracks", _returns(()), seed=1,
+        "none", PoseReporter, "_tracks", _returns(()), seed=35,
     ),
     "own-obstacle": PlantedBug(
         "a robot brakes for its own body",
-        "none", Floor, "others", lambda _: property(lambda floor: floor.cautious), seed=1,
+        "none", Floor, "others", lambda _: property(lambda floor: floor.cautious), seed=4,
     ),
     "forgets-the-lost": PlantedBug(
         "objects expire together with their observer",
@@ -67,7 +67,7 @@ PLANTS: Final = {
     ),
     "age-from-report": PlantedBug(
         "a scan is as old as its report, however long the detector took",
-        "lag", Observing, "scanned_ns", lambda _: property(lambda each: each.published_ns), seed=1,
+        "lag", Observing, "scanned_ns", lambda _: property(lambda each: each.published_ns), seed=3,
     ),
     "ageless-pose": PlantedBug(
         "a command does not look at the age of the pose",
@@ -75,11 +75,11 @@ PLANTS: Final = {
     ),
     "endless-lease": PlantedBug(
         "a device keeps the last command when its lease has ended",
-        "partition", Leases, "_on_timer", _returns(None), seed=1,
+        "partition", Leases, "_on_timer", _returns(None), seed=8,
     ),
     "requires-nothing": PlantedBug(
         "each entry of `requires` counts as met",
-        "refused", Requirements, "_of_entry", _returns(NEVER), seed=1,
+        "refused", Requirements, "_of_entry", _returns(NEVER), seed=8,
     ),
     "all-is-watched": PlantedBug(
         "ground that nobody covers counts as watched",
@@ -87,7 +87,7 @@ PLANTS: Final = {
     ),
     "far-scans-count": PlantedBug(
         "a result is as old as the oldest scan of any ground",
-        "lag", Requirements, "_on_the_ground", _all_scans, seed=1,
+        "lag", Requirements, "_on_the_ground", _all_scans, seed=11,
     ),
     "silent-fallback": PlantedBug(
         "a fallback is never a problem",

@@ -62,10 +62,15 @@ class Sensor:
         device, stutter = self._site.devices.get(plan.device), fault("stutter", plan.device, at_s)
         if device is None:
             self._recent.clear()
-        elif not (fault("hang", plan.device, at_s) or (stutter and at_s % 1.1 > 0.25)):
+        elif not (fault("hang", plan.device, at_s) or (stutter and self._is_pausing(at_s))):
             lag = fault("lag", plan.device, at_s)
             latency_s = plan.latency_s + (0.3 + 1.5 * lag.severity if lag else 0)
             call_at(at_s + latency_s, self._hand_over, device, scan, time.monotonic_ns())
+
+    def _is_pausing(self, at_s: float) -> bool:
+        """Return whether a stuttering observer leaves out a scan. It is always a little too late for a robot."""
+        pause_s = self._site.plan.robots[0].age_max_s + 0.1
+        return bool(self._recent) and at_s - self._recent[-1].at_s < pause_s
 
     def _views(self, at_s: float) -> tuple[View | TopView, View | TopView]:
         """Return what the observer sees, and what it claims to see."""
