@@ -57,6 +57,8 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
     members: Sequence[Member] = ()
     is_lost: bool = False
     """Whether its observer has stopped looking, and nobody has seen it leave (`lost.py`)."""
+    is_glimpse: bool = False
+    """Whether a lost object was detected as briefly as a ghost is, on ground that another observer saw empty."""
 
     def places(self, at_ns: int) -> list[Point]:
         """Return where the object may be at a time. The first place is the best estimate."""

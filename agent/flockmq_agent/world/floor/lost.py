@@ -191,11 +191,18 @@ class LostObjects:
         groups: dict[tuple[str, str], list[Member]] = {}
         for each in self._lost:
             groups.setdefault((each.stored.frame, each.last.track.object), []).append(each.last)
-        for (frame, _), members in groups.items():
+        credible = {
+            each.last.track.object
+            for each in self._lost
+            if each.stored.reports >= SUSTAINED or not each.stored.missed_by
+        }
+        for (frame, object_id), members in groups.items():
             for fused in from_tracks(frame, members, is_id_taken=True):
                 x, y = detected_place(fused.members[0].track)
                 standing = replace(fused.object, x_m=x, y_m=y, vx_mps=0.0, vy_mps=0.0, observers=())
-                yield CautiousObject(standing, fused.members, is_lost=True)
+                yield CautiousObject(
+                    standing, fused.members, is_lost=True, is_glimpse=object_id not in credible
+                )
 
     def on_silence(self, observer: str) -> None:
         """Note that an observer's report has expired."""

@@ -147,3 +147,13 @@ def test_lost_object_is_forgotten_once_the_robot_is_far_away():
     memory = Memory().lose()
     memory.is_near = False
     assert memory.hear("robot", covers=None) == 0
+
+
+@pytest.mark.parametrize(
+    ("detections", "covers", "is_glimpse"),
+    [(2, HALL, True), (3, HALL, False), (1, east_of(1), False)],
+)
+def test_brief_detection_that_another_observer_missed_is_a_glimpse(detections, covers, is_glimpse):
+    memory = Memory()
+    memory.hear("b", covers=covers)
+    assert [each.is_glimpse for each in memory.lose(detections).objects()] == [is_glimpse]
