@@ -6,20 +6,20 @@ import math
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sim.loop.hall import draw_hall, draw_movers
+from sim.loop.hall import Mover, draw_hall, draw_movers
 from sim.randomness import stream
 
 if TYPE_CHECKING:
     from random import Random
 
     from flockmq_agent.apps.hall.layout import Box, Pose
-    from sim.loop.hall import Hall, Mover
+    from sim.loop.hall import Hall
 
 __all__ = ["FAULTS", "GATEWAY", "Fault", "ObserverPlan", "Plan", "RobotPlan", "draw_plan"]
 
 GATEWAY: Final = "gateway"
 """The device at which remote drives subscribe."""
-FLAWS: Final = "ghosts", "gap", "word", "overlook"
+FLAWS: Final = "ghosts", "gap", "word", "overlook", "hidden"
 """Faults of the installation, which last for the whole run."""
 OF_OBSERVERS: Final = "death", "hang", "lag", "stutter", "refused", "partial"
 OF_LINKS: Final = "partition", "delay", "loss"
@@ -147,6 +147,10 @@ def draw_plan(seed: int, seconds: float, faults: str) -> Plan:
         if kind not in FLAWS
     ]
     movers = draw_movers(stream(seed, "movers"), hall, seconds, (focus_x, hall.lanes_y[0]))
+    if "hidden" in kinds:
+        observers[2:] = (replace(each, overlooks="worker") for each in observers[2:])
+        place = focus_x + 0.6, hall.lanes_y[0] - 0.8
+        movers.append(Mover("worker", "person", [-1, seconds + 1], [place, place]))
     return Plan(seed, has_guards, delay_s, hall, movers, observers, robots, kinds, failures)
 
 
@@ -154,6 +158,8 @@ def _fault_kinds(random: Random, faults: str) -> list[str]:
     if faults == "swarm":
         count = random.choice((0, 1, 2, 3, 5))
         chosen = {*random.sample(FAULTS, count), *(["ghosts"] if random.random() < 0.2 else [])}
+        if random.random() < 0.25:  # the only camera that sees somebody fails: too rare by chance
+            chosen |= {"hidden", random.choice(("death", "hang", "refused", "partition"))}
     else:
         chosen = set(faults.split(",")) - {"none"}
     if unknown := chosen - set(FAULTS):

@@ -59,11 +59,11 @@ PLANTS: Final = {
     ),
     "forgets-the-lost": PlantedBug(
         "objects expire together with their observer",
-        "death", LostObjects, "objects", _returns(()), seed=1,
+        "hidden,death", LostObjects, "objects", _returns(()), seed=4,
     ),
     "plain-fallback": PlantedBug(
         "a command with `safe` gives its configured fallback, whatever it knows",
-        "model-error", Fallback, "_safer", lambda _: lambda _, fallback, _known: fallback, seed=1,
+        "hidden,model-error", Fallback, "_safer", lambda _: lambda _, fallback, _known: fallback, seed=11,
     ),
     "age-from-report": PlantedBug(
         "a scan is as old as its report, however long the detector took",
@@ -95,7 +95,7 @@ PLANTS: Final = {
     ),
     "silent-chatter": PlantedBug(
         "repeated short fallbacks are no problem",
-        "stutter", Lapses, "chatter", _returns(None), seed=1,
+        "stutter", Lapses, "chatter", _returns(None), seed=10,
     ),
     "silent-word": PlantedBug(
         "an observer that reports only unused kinds is not noticed",

@@ -106,7 +106,7 @@ class LivenessChecks:
     def _has_turned_away(self, at_s: float) -> bool:
         """Return whether a robot's view has left an overlooked person, or a ghost that lasted as a person does."""
         site = self._site
-        overlooked = {each.overlooks for each in site.plan.observers}
+        overlooked = {each.overlooks for each in site.plan.observers if each.tile}
         for name in site.robots.keys() & site.scans.keys():
             scans = list(site.scans[name].known(self._robot.name, at_s))
             views = [each.stated for each in scans if each.at_s > at_s - 2 * MISSED_S]

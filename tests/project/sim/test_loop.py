@@ -85,7 +85,9 @@ def test_a_seed_gives_the_same_run_in_another_process():
         capture_output=True,
         check=False,
     )  # fmt: skip
-    assert json.loads(done.stdout)["counts"] == simulate(Options(9, faults="ghosts,loss,kill")).counts
+    assert (
+        json.loads(done.stdout)["counts"] == simulate(Options(9, faults="ghosts,loss,kill")).counts
+    )
 
 
 @pytest.mark.parametrize("options", [Options(faults="rain"), Options(plant="rain")])
