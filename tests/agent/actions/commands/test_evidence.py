@@ -1,15 +1,18 @@
 """Which scans give a result its age, and which ground must be watched."""
 
+import asyncio
 import math
+import time
 
 import pytest
 
-from flockmq_agent.contract.messages import Resources
+from flockmq_agent.contract.messages import Obstacle, Resources
 from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.floor.own_pose import OwnPose
 from tests.agent.actions.commands.drives import CRAWL, FULL, NEAR, Drive, area
 from tests.agent.sensors.floor.simulation import box
 from tests.agent.world.floor_messages import layout, thing
-from tests.agent.world.world_inputs import SITE, clock, delivered, measurement
+from tests.agent.world.world_inputs import SITE, WALL_MS, clock, delivered, measurement
 
 pytestmark = pytest.mark.virtual_time
 
@@ -227,3 +230,65 @@ async def test_command_is_repeated_with_the_rest_of_its_lease_and_ends_with_the_
     drive.give(1)
     await drive.speed(2)
     assert [value for value, _, _ in drive.sent[5:]] == [1, CRAWL, CRAWL]
+
+
+@pytest.mark.parametrize("problem", [None, "the pose is refused"])
+async def test_result_without_floor_inputs_needs_the_pose(problem):
+    drive = Drive()
+    drive.world.own_pose = problem and OwnPose(
+        "hall", time.monotonic_ns(), (0, 0, 0), problem=problem
+    )
+    drive.give(FULL)
+    assert drive.sent[-1][0] == CRAWL
+
+
+async def test_no_ground_is_watched_while_a_fixed_pose_is_not_on_the_floor():
+    drive = Drive(floor={"pose": [0, 0, 0]}, watched=AHEAD)
+    drive.give(FULL)
+    assert "no current pose" in drive.why
+
+
+async def test_watched_replaces_the_sector_of_an_input_and_takes_no_kinds_from_zones():
+    floor = {"body": {"kind": "robot"}, "walls": box(-1, -9, 9, 9)}
+    drive = Drive([NEAR, "floor/hall/zones.press.pallet"], floor, watched={"range_m": 2})
+    drive.hear(layout())
+    drive.sees("near", covers=area(-1, -3, 3, 3, kinds=("person",)))
+    drive.sees("slow", covers=area(3, -9, 9, 9, kinds=("person",)), delay_ms=600)
+    drive.sees("stock", covers=area(2, 0, 6, 4, kinds=("pallet",)), delay_ms=300)
+    await drive.speed()
+    assert drive.sent[-1] == (FULL, 200, CRAWL)
+
+
+async def test_object_of_any_kind_ages_a_model_that_takes_all():
+    drive = Drive(NEAR | {"kinds": []}, watched=AHEAD)
+    drive.sees("lidar")
+    drive.sees("camera", thing(1, 3.5, 0), delay_ms=600)
+    assert await drive.speed() == CRAWL
+
+
+async def test_newest_sensor_of_a_required_device_counts_if_it_detects_one_of_the_kinds():
+    drive = Drive(NEAR | {"kinds": ["person", "dog"]}, requires=["a"])
+    drive.sees("a/quick", covers=None, kinds=("person",))
+    drive.sees("a/slow", thing(1, 8, 0), covers=None, kinds=("person",), delay_ms=600)
+    assert await drive.speed() == FULL
+
+
+async def test_reading_of_a_program_counts_once_no_list_of_sensors_has_come():
+    drive = Drive(requires=["gate/door"], age_max_ms=9_000)
+    drive.sees("lidar")
+    drive.hear(measurement("gate", "door", person=1))
+    assert await drive.speed() == CRAWL
+    await asyncio.sleep(6)
+    assert await drive.speed() == FULL
+
+
+async def test_obstacle_event_is_evidence_only_on_a_floor_without_observers():
+    drive = Drive()
+    event = Obstacle(
+        kind="person", state="present", approach="", distance_m=3, version=1, at_ms=WALL_MS, ttl_ms=60_000,
+        x_m=3, y_m=0, frame="hall",
+    )  # fmt: skip
+    drive.hear(delivered("old", clock(), f"flock/v1/{SITE}/obstacle/old/o", event, made_ns=0))
+    assert await drive.speed(0.7) == FULL
+    drive.sees("camera", delay_ms=600)
+    assert await drive.speed() == CRAWL

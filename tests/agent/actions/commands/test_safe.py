@@ -280,3 +280,41 @@ async def test_command_that_waits_for_steady_evidence_still_stops_and_notices_a_
     drive.give(0, age_ms=450)
     await drive.speed()
     assert drive.why == "the model has given no result for 500 ms"
+
+
+async def test_lost_person_beyond_the_braking_distance_gives_the_fallback():
+    drive = Drive(safe="low")
+    drive.sees("other")
+    drive.sees("camera", thing(1, 4, 0))
+    assert await drive.speed(0.3) == FULL
+    drive.sees("camera", covers=area(5, 5, 9, 9))
+    assert (await drive.speed(), drive.why) == (CRAWL, "camera has lost sight of a person nearby")
+
+
+async def test_observer_of_other_kinds_does_not_replace_a_failed_camera():
+    drive = Drive(safe="low")
+    drive.sees("behind", covers=area(-9, -9, 0, 9))
+    drive.sees("stock", covers=area(-9, -9, 9, 9, kinds=("pallet",)))
+    drive.sees("camera")
+    assert await drive.speed() == FULL
+    drive.sees("camera", covers=None, is_partial=True)
+    assert await drive.speed() == CRAWL
+
+
+async def test_robot_that_was_released_after_its_start_crawls_on_when_a_person_has_left():
+    drive = Drive(safe="low", requires=["absent"])
+    drive.command.release()
+    drive.sees("camera", PERSON)
+    assert await drive.speed() == 0
+    drive.sees("camera")
+    assert await drive.speed() == CRAWL
+
+
+async def test_lost_robot_does_not_become_the_own_body_when_this_one_reaches_it():
+    drive = Drive(NEAR | {"kinds": []}, {"body": {"kind": "robot"}}, safe="low")
+    drive.sees("camera", thing(1, 2, 0, kind="robot"))
+    await drive.speed()
+    drive.sees("camera", covers=area(3, 3, 9, 9))
+    await drive.speed()
+    drive.pose = 1.8, 0, 0
+    assert await drive.speed() == 0

@@ -63,6 +63,7 @@ def test_command_needs_a_model_a_fallback_and_a_topic_of_its_own():
         ("speed.0", [SPEED], 0),
         ("1", [WHEELS], 1),
         ("speed", [WHEELS, SPEED], 2),
+        ("p.free", [WHEELS, SPEED, CLASSES], 3),
         ("dense.1.1", [SPEED, WHEELS], 2),
         ("p.blocked", [LABEL, CLASSES], 1),
     ],

@@ -273,3 +273,30 @@ def test_grid_is_as_old_as_its_pose_and_the_circle_around_it(fresh_m, oldest):
     world = world_of(pose(0, 0), scan(covers=fresh), scan(device="slow", delay_ms=300))
     world.own_pose = OwnPose("hall", START_NS - S // 10, (0, 0, 0))
     assert fields_at({"grid": [6, 8], "cell_m": 0.5}, world).floor.oldest()[1] == oldest
+
+
+def test_refused_pose_ends_the_inputs_although_its_report_lives():
+    world = world_of(pose(0, 0), scan())
+    world.own_pose = OwnPose("hall", START_NS, (0, 0, 0), problem="it is in degrees")
+    with pytest.raises(InputRefused, match="it is in degrees"):
+        values({"nearest": 1}, world)
+
+
+def test_robot_does_not_count_itself_in_a_zone_or_as_the_nearest():
+    world = world_of(layout(), scan(thing(1, 4, 2, kind="robot")))
+    world.floor_state.set_own_body("robot", 0.4)
+    world.own_pose = OwnPose("hall", START_NS, (4, 2, 0))
+    assert values([f"{ZONE}.count", f"{NEAREST}.bearing_rad"], world) == [0, 0]
+
+
+def test_grid_tells_the_model_that_nobody_observes_and_is_no_evidence():
+    fields = fields_at(
+        [{"grid": [1, 1], "cell_m": 1}, {"nearest": 1, "of": "present"}], world_of(pose(0, 0))
+    )
+    assert list(fields.inputs()["x"]) == [-1, 0]
+    assert all(each.is_missing for each in fields.floor.basis().scans.values())
+
+
+def test_path_reads_no_other_floor_than_it_names():
+    with pytest.raises(InputRefused, match="the floor yard has no zone"):
+        values("floor/yard/zones.press.count", world_of(layout(), pose(0, 0), scan()))

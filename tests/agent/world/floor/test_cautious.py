@@ -5,7 +5,16 @@ from msgspec.structs import replace
 
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.own_pose import OwnPose, body_id
-from tests.agent.world.floor.reports import FRAME, NOW_NS, floor_of, report, track, world_of
+from tests.agent.sensors.floor.simulation import box
+from tests.agent.world.floor.reports import (
+    FRAME,
+    NOW_NS,
+    floor_of,
+    landmark,
+    report,
+    track,
+    world_of,
+)
 from tests.agent.world.world_inputs import S
 
 SEEN = track("1-a", 5, 7)
@@ -76,3 +85,24 @@ def test_robot_is_the_own_body_only_where_no_second_one_fits(sensor, owner, x, c
     world.floor_state.set_own_body("robot", 0.4)
     world.own_pose = OwnPose(FRAME, NOW_NS, (5, 7, 0))
     assert places(world.floor(FRAME).others) == [{(x, 7)}] * count
+
+
+def test_query_takes_the_place_that_matters_to_it_with_its_velocity():
+    missed = replace(SEEN, velocity=(2, -3), age_ms=500, detected_at=(3, 7))
+    (each,) = floor_of(report("a", missed)).cautious
+    assert each.may_be_in(box(2, 6, 3.5, 8))
+    assert each.nearest_to(0, 7).x_m == 3
+    velocities = {place: each.velocity_at(place, NOW_NS) for place in each.places(NOW_NS)}
+    assert velocities == {(5, 7): (2, -3), (4, 5.5): (2, -3), (3, 7): (0, 0)}
+
+
+def test_landmark_counts_without_an_observer():
+    assert places(floor_of(landmark("1-a", 5, 7)).cautious) == [{(5, 7)}]
+
+
+@pytest.mark.parametrize("body", ["robot", "person"])
+def test_own_body_hides_no_person(body):
+    world = world_of(report("a", SEEN, track("2-a", 9, 9)))
+    world.floor_state.set_own_body(body, 0.4)
+    world.own_pose = OwnPose(FRAME, NOW_NS, (5, 7, 0))
+    assert len(world.floor(FRAME).others) == 2

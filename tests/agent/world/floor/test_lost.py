@@ -36,7 +36,11 @@ class Memory(LostObjects):
         fields = {"frame": "hall", "ttl_ms": 9_000, "period_ms": 1_000, "covers": HALL} | fields
         for _ in range(times):
             self.now_ns += step_ms * 10**6
-            self.on_report(Observing(name, "", TrackReport(tracks=tracks, **fields), self.now_ns))
+            self.on_report(
+                Observing(
+                    *name.partition("/")[::2], TrackReport(tracks=tracks, **fields), self.now_ns
+                )
+            )
         return len(self.tracks)
 
     def lose(self, times=3):
@@ -157,3 +161,26 @@ def test_brief_detection_that_another_observer_missed_is_a_glimpse(detections, c
     memory = Memory()
     memory.hear("b", covers=covers)
     assert [each.is_glimpse for each in memory.lose(detections).objects()] == [is_glimpse]
+
+
+@pytest.mark.parametrize(("name", "lost"), [("camera", 0), ("b", 1)])
+def test_only_its_own_observer_is_believed_beyond_its_coverage(name, lost):
+    memory, covers = Memory(), Coverage(box(0, 8, 9, 9))
+    for each in ("b", "camera"):
+        memory.hear(each, thing(1, 5, 7), covers=covers)
+    memory.on_silence("camera")
+    assert memory.hear(name, times=12, covers=covers) == lost
+
+
+def test_observer_that_was_dead_has_not_missed_the_object():
+    memory = Memory()
+    memory.hear("b")
+    memory.on_silence("b")
+    assert memory.lose().hear("b", times=12) == 0
+
+
+def test_named_sensor_releases_what_it_has_lost():
+    memory = Memory()
+    memory.hear("a/door", PERSON, covers=None)
+    memory.on_silence("a/door")
+    assert memory.hear("a/door", times=12, covers=None) == 0
