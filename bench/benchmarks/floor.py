@@ -17,6 +17,7 @@ import csv
 import math
 import random
 import time
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from unittest import mock
 
@@ -36,6 +37,7 @@ from flockmq_agent.sensors.camera.tracking.lens import Lens
 from flockmq_agent.sensors.camera.tracking.tracker import WEAK_SHARE
 from flockmq_agent.sensors.floor import observer
 from flockmq_agent.sensors.floor.tracker import FloorTracker
+from flockmq_broker.node import node
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Sequence
@@ -126,7 +128,7 @@ async def replay(recording: Recording, detection_s: float, seed: int = 0) -> Rep
     kinds = {
         row["class"] for scans in recording.scans.values() for scan in scans for row in scan.found
     }
-    async with LocalFleet() as fleet:
+    async with _repeatable_fleet(seed) as fleet:
         reader = await fleet.add_device({"device": "reader"})
         for name, calibration in recording.calibrations.items():
             floor: dict[str, Any] = {}
@@ -160,6 +162,22 @@ async def replay(recording: Recording, detection_s: float, seed: int = 0) -> Rep
                 mapped[step_s] = [[each] for each in places.values()]
                 cautious[step_s] = [each.places(at_ns) for each in floor.cautious]
         return Replayed(rows, mapped, cautious, detections)
+
+
+@asynccontextmanager
+async def _repeatable_fleet(seed: int) -> AsyncIterator[LocalFleet]:
+    """Run a fleet whose mesh draws from a seed, and whose disks take no time: a thread's time depends on the load."""
+    loop, seeds = asyncio.get_running_loop(), random.Random(seed)
+
+    async def inline(_: object, function: Callable[..., object], *arguments: object) -> object:
+        return function(*arguments)
+
+    with (
+        mock.patch.object(node, "Random", side_effect=lambda _: random.Random(seeds.random())),
+        mock.patch.object(loop, "run_in_executor", lambda *job: loop.create_task(inline(*job))),
+    ):
+        async with LocalFleet() as fleet:
+            yield fleet
 
 
 def _tapped_tracker(seed: int, start_ns: int, observers: list[Scans]) -> type[FloorTracker]:
