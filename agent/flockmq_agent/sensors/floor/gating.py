@@ -36,7 +36,7 @@ __all__ = [
 
 GATE: Final = 16.0
 """The squared Mahalanobis distance up to which a detection may belong to an object: four standard deviations."""
-MERGE_GATE: Final = 12.0
+MERGE_GATE: Final = 10.0
 """The squared Mahalanobis distance, of position and velocity together, up to which two objects are one."""
 APART_M: Final = 1.0
 """Two tracks that are nearer than this are never split for their distance: calibrations may differ by that much."""

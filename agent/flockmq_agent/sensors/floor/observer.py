@@ -113,7 +113,7 @@ class FloorObserver:
                 for each in tracker.tracks.values()
             ]
         )
-        sent = tracks_that_fit(tracks, placed.covers)
+        sent = tracks_that_fit(tracks, placed)
         if len(sent) < len(tracks):
             self._reject(
                 "sighting",

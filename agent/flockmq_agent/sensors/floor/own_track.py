@@ -82,13 +82,17 @@ class OwnTrack:
         (xx, xy, yy), (a, b, c) = own.covariance, detection.covariance
         return mahalanobis(detection.x_m - own.x, detection.y_m - own.y, (xx + a, xy + b, yy + c))
 
+    def offset_m(self, detection: FloorDetection) -> float:
+        """Return how far a detection is from the filter."""
+        return math.hypot(detection.x_m - self.filter.x, detection.y_m - self.filter.y)
+
     def can_reach(self, detection: FloorDetection, at_ns: int) -> bool:
         """Return whether the object can have moved to a detection. The filter must be predicted to `at_ns`."""
         last, seconds = self.detection, max((at_ns - self.seen_ns) / 1e9, BURST_S)
         place = detection.x_m, detection.y_m
         jump_m, speed_mps = math.dist(place, (last.x_m, last.y_m)), SPRINT_MPS
         if self.kind != "person":
-            jump_m = min(jump_m, math.dist(place, (self.filter.x, self.filter.y)))
+            jump_m = min(jump_m, self.offset_m(detection))
             speed_mps = SPRINT_MPS if self.hits >= VELOCITY_HITS else SPEED_MPS_MAX
         error_m = math.sqrt(max(last.covariance) + max(detection.covariance))
         return jump_m <= speed_mps * seconds + 3 * error_m

@@ -74,6 +74,10 @@ people per square metre."""
 APART_SCANS: Final = 5
 """The scans for which a track must be far from the others of its object to be split off. A filter catches up with a
 turn in fewer."""
+IN_PLACE_M: Final = 0.25
+"""A detection this near to a track is at its very place: half the width of a person."""
+ASIDE_M: Final = 0.4
+"""A detection that is further than this from a track may be that of a neighbour."""
 SINGLES_MAX: Final = 16
 """Maximum tracks of one detection among which trails are sought, at a quadratic cost: eight new vehicles."""
 GAP_S_MAX: Final = 1.0
@@ -151,6 +155,7 @@ class FloorTracker:
         self._at_ns, self.skipped = at_ns, 0
         chosen = self._assign(detections, expected)
         chosen |= self._continue_own(detections, chosen)
+        self._hand_back(detections, chosen)
         for index, detection in enumerate(detections):
             if index in chosen:
                 self._follow(detection, chosen[index], expected.get(chosen[index]))
@@ -445,6 +450,26 @@ class FloorTracker:
             for row in rows
         ]
         return {rows[row]: free[column].object for row, column in assign(costs, GATE).items()}
+
+    def _hand_back(self, detections: Sequence[FloorDetection], chosen: dict[int, str]) -> None:
+        """Give a detection that would pull an own track aside to one that is left over at its very place.
+
+        Otherwise, by a wrong id or by being confirmed, the track of a missed person would move onto a neighbour.
+        """
+        taken = set(chosen.values())
+        free = [
+            t for t in self.tracks.values() if t.object not in taken and t.misses <= MISSES_MAX + 1
+        ]
+        for index, object_id in chosen.items() if free else ():
+            detection, pulled = detections[index], self.tracks.get(object_id)
+            if pulled is None or detection.is_weak or pulled.offset_m(detection) <= ASIDE_M:
+                continue
+            for track in free:
+                if track.kind == detection.kind and track.offset_m(detection) <= IN_PLACE_M:
+                    chosen[index] = track.object
+                    pulled.has_lost_id |= bool(detection.id) and detection.id == pulled.detection.id
+                    free.remove(track)
+                    break
 
     # Step 4: filtering
 

@@ -152,6 +152,14 @@ async def test_id_that_is_reused_far_away_names_only_the_new_track():
     assert len(device.rejected) == 1
 
 
+async def test_id_that_passes_to_a_neighbour_leaves_the_missed_person_in_place():
+    device = observer()
+    for xs in [(1, 1.6)] * 3 + [(1.6,)] * 2:
+        see(device, *(sighting(x, name=str(index)) for index, x in enumerate(xs)))
+        await asyncio.sleep(SCAN_S)
+        assert xs_of(device) == [1, 1.6]
+
+
 async def test_id_of_a_car_on_a_motorway_is_believed():
     device = observer()
     for step in range(8):
@@ -193,7 +201,7 @@ async def test_tracks_that_move_out_of_each_others_coverage_are_split():
 async def test_person_who_is_detected_now_and_then_beside_another_keeps_a_track(names, is_camera):
     simulation, bert = Simulation(), ("person", 1.5, 0)
     devices = [observer(simulation, name, is_camera=is_camera) for name in names]
-    for things in [[ANNA]] + [[ANNA, bert]] * 2 + [[ANNA, bert], [bert], [bert]] * 5:
+    for things in [[ANNA]] * 3 + [[ANNA, bert], [bert], [bert]] * 5:
         for device in devices:
             await film(device, [things], SCAN_S / len(names))
             assert is_reported(device, 1)
