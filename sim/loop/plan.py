@@ -267,4 +267,6 @@ def _draw_fault(
     lasts_s = random.choice(
         (0.3, 1.5) if kind in {"kill", "stop"} else (0.7, 2, 4, seconds, seconds)
     )
+    if kind == "stutter":  # five lapses take most of a run
+        from_s, lasts_s = 1.0, seconds
     return Fault(kind, random.choice(devices), from_s, from_s + lasts_s, random.random())
