@@ -41,8 +41,8 @@ from flockmq_agent.sensors.expected_readings import RegularReadings
 from flockmq_agent.sensors.mqtt.client_messages import ClientMessages, ClientSubscriber
 from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX
 from flockmq_agent.sensors.publisher import PublishingSensor
-from flockmq_broker.api.node import ReadingsLog
-from flockmq_broker.api.topics import contract, observer_of
+from flockmq_broker.api.node import ReadingsLog, wall_ms_of
+from flockmq_broker.api.topics import READING_MS, contract, observer_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -157,7 +157,10 @@ class SensorsPart(Part):
             if name not in self._sensors:
                 self._add_scan_sensor(name, is_expected=False)
             self._note_scan_topic(name, message.topic)
-            cast("ScanSensor", self._sensors[name].sensor).put(message.payload)
+            # A local message has no `made_ns`. The limit is for a step of the wall clock.
+            waited_ms = wall_ms_of(self._context.node.clock()) - wall_ms_of(message.clock)
+            sensor = cast("ScanSensor", self._sensors[name].sensor)
+            sensor.put(message.payload, min(max(waited_ms, 0), READING_MS))
             return
         self._refused_scan = why, self._refused_scan[1] + 1
 

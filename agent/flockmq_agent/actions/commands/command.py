@@ -146,6 +146,7 @@ class Command:
         if result.filled_ns >= self._released_ns:
             self._released_ns = -math.inf
         deadline = self._deadline_of(result, now_ns)
+        now_ns = time.monotonic_ns()  # judging the evidence takes long on a busy device
         is_proven = not _has_passed(deadline, now_ns)
         # Floor inputs keep lost objects, but an old pose puts them in the wrong place.
         is_informed = basis is not None and self._requirements.of_pose(basis).at_ns > now_ns

@@ -75,9 +75,9 @@ class ScanSensor:
         self.reject: Callable[[str, str], None] = lambda _what, _reason: None
         """Called with what was refused and why. The device sets it."""
 
-    def put(self, payload: bytes) -> None:
-        """Take one message."""
-        self._newest = payload, time.monotonic_ns()
+    def put(self, payload: bytes, waited_ms: int = 0) -> None:
+        """Take one message, which this device has read `waited_ms` ago."""
+        self._newest = payload, time.monotonic_ns() - waited_ms * 1_000_000
         self._arrived.set()
 
     async def observations(self) -> AsyncIterator[Observation]:

@@ -190,3 +190,19 @@ async def test_program_that_subscribes_gets_the_command_without_the_retain_flag(
         async with fleet.device("r1").messages(TOPIC) as stream:
             message = await anext(stream)
         assert (message.payload, message.retained) == (b"1.0", False)
+
+
+async def test_result_that_expires_while_its_evidence_is_judged_is_not_used(monkeypatch):
+    async with hall() as (_, command, motor):
+        judge, later_ns = command._deadline_of, time.monotonic_ns() + 200_000_000
+        with monkeypatch.context() as patch:
+
+            def slowly(*arguments):
+                patch.setattr(time, "monotonic_ns", lambda: later_ns)
+                return judge(*arguments)
+
+            patch.setattr(command, "_deadline_of", slowly)
+            command.on_result(result(age_s=0.4))
+        assert command.status.why
+        await asyncio.sleep(0.01)
+        assert 1.0 not in motor.got

@@ -315,3 +315,17 @@ async def test_observer_without_coverage_reports_its_kinds():
         device = await fleet.add_device(observer("post", {"kinds": ["Pallet"]}))
         await send(device, [])
         assert device.world.floor("hall").observers[0].report.kinds == ("pallet",)
+
+
+@pytest.mark.interpreted
+async def test_scan_ages_while_it_waits_for_the_end_of_a_long_turn(monkeypatch):
+    async with LocalFleet() as fleet:
+        device = await fleet.add_device(observer("a"))
+        reports = record(device, "/tracks/")
+        with monkeypatch.context() as patch:
+            patch.setattr(device.node._mesh, "finish_bundles", lambda *_: 0)
+            device.node.publish_nowait("local/flockmq/scan/lidar", [PERSON])
+            await asyncio.sleep(0.2)
+        device.node.request_flush()
+        await until(lambda: reports, "the report")
+        assert json.loads(reports[0])["delay_ms"] >= 199
