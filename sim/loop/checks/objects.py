@@ -43,7 +43,7 @@ class ObjectChecks:
         self._is_rule = robot.plan.control == "rule"
         self._remembers = self._is_rule or robot.plan.is_safe
         self._steady: dict[tuple[ScanLog, str], Detection] = {}
-        """By observer and thing: the last steady detection that has reached the robot."""
+        """By observer and thing: the last detection that has reached the robot, if one was steady."""
         self._due_s = math.inf
         """When a rule must have paused the robot."""
 
@@ -130,6 +130,9 @@ class ObjectChecks:
         since_s = max(at_s - robot.plan.age_max_s, self._site.started_s[robot.name] + TICK_S)
         for log in self._site.logs:
             scan = next(log.known(robot.name, at_s - 1e-6, since_s), None)
+            for seen in scan.detections if scan else ():
+                if seen.thing and (log, seen.thing.name) in self._steady:
+                    self._steady[log, seen.thing.name] = seen
             for name, seen in scan.steady.items() if scan else ():
                 period_s = log.observer.period_s if log.observer else 0
                 is_recent = at_s - seen.at_s <= max(MISSED_S, 2.5 * period_s)
