@@ -85,6 +85,8 @@ class Command:
         self._value = self.fallback.value
         self._why = NO_RESULT
         self.fallback_since_ns = time.monotonic_ns()
+        self._heard_all_ns = self.fallback_since_ns + self._age_max_ns
+        """By when every punctual observer has reported. An earlier input may lack what held the robot before."""
         self._fallbacks = 0
         self._published_ns = 0
         self._newest_until_ns = 0
@@ -190,6 +192,10 @@ class Command:
             return Deadline(until_ns, f"the model's result came after more than {age_ms} ms")
         if result.basis is not None:
             self._note_required(self._requirements.deadline(result.basis, now_ns), now_ns)
+            if self.config.safe and not self.lacking and result.filled_ns < self._heard_all_ns:
+                return Deadline(
+                    -math.inf, "the device has just started, and may not have heard all observers"
+                )
             return min(own, self._required)
         self._check_present(now_ns)
         if self.lacking:

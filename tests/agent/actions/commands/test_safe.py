@@ -1,5 +1,6 @@
 """Losing knowledge never releases a robot whose command names its safe direction."""
 
+import asyncio
 import math
 import time
 
@@ -120,7 +121,7 @@ async def test_ground_of_a_failed_camera_stays_unknown_without_watched(blind):
     drive = Drive(safe="low")
     drive.sees("behind", covers=area(-9, -9, 0, 9))
     drive.sees("camera")
-    assert await drive.speed() == FULL
+    assert await drive.speed(0.6) == FULL
     del drive.scans["camera"]
     if blind:
         drive.sees("camera", **blind)
@@ -231,6 +232,7 @@ async def test_directions(safe, safest, values):
 @pytest.mark.parametrize(("safe", "fallbacks"), [("low", 3), (None, 8)])
 async def test_chatter_is_described_and_a_safe_command_waits_for_steady_evidence(safe, fallbacks):
     drive = Drive(safe=safe)
+    await asyncio.sleep(0.5)
     for _ in range(8):
         drive.sees("camera", delay_ms=350)
         await drive.speed()
@@ -282,11 +284,18 @@ async def test_command_that_waits_for_steady_evidence_still_stops_and_notices_a_
     assert drive.why == "the model has given no result for 500 ms"
 
 
+async def test_robot_waits_after_a_start_until_every_observer_can_have_reported():
+    drive = Drive(safe="low")
+    drive.sees("other")
+    assert await drive.speeds(0.4) == {0}
+    assert await drive.speed(0.2) == FULL
+
+
 async def test_lost_person_beyond_the_braking_distance_gives_the_fallback():
     drive = Drive(safe="low")
     drive.sees("other")
     drive.sees("camera", thing(1, 4, 0))
-    assert await drive.speed(0.3) == FULL
+    assert await drive.speed(0.6) == FULL
     drive.sees("camera", covers=area(5, 5, 9, 9))
     assert (await drive.speed(), drive.why) == (CRAWL, "camera has lost sight of a person nearby")
 
@@ -296,7 +305,7 @@ async def test_observer_of_other_kinds_does_not_replace_a_failed_camera():
     drive.sees("behind", covers=area(-9, -9, 0, 9))
     drive.sees("stock", covers=area(-9, -9, 9, 9, kinds=("pallet",)))
     drive.sees("camera")
-    assert await drive.speed() == FULL
+    assert await drive.speed(0.6) == FULL
     drive.sees("camera", covers=None, is_partial=True)
     assert await drive.speed() == CRAWL
 
