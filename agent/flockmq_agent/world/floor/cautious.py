@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.observing import Observing
 
 __all__ = [
+    "MISSED_MS",
     "OWN_PLACE_M",
     "SAME_PLACE_M",
     "CautiousObject",
@@ -57,8 +58,8 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
     members: Sequence[Member] = ()
     is_lost: bool = False
     """Whether its observer has stopped looking, and nobody has seen it leave (`lost.py`)."""
-    is_glimpse: bool = False
-    """Whether a lost object was detected as briefly as a ghost is, on ground that another observer saw empty."""
+    is_in_view: bool = False
+    """Whether another observer that is believed still looks at a lost object's place, and will soon settle it."""
 
     def places(self, at_ns: int) -> list[Point]:
         """Return where the object may be at a time. The first place is the best estimate."""

@@ -191,17 +191,15 @@ class LostObjects:
         groups: dict[tuple[str, str], list[Member]] = {}
         for each in self._lost:
             groups.setdefault((each.stored.frame, each.last.track.object), []).append(each.last)
-        credible = {
-            each.last.track.object
-            for each in self._lost
-            if each.stored.reports >= SUSTAINED or not each.stored.missed_by
+        unseen = {
+            each.last.track.object for each in self._lost if not self._is_in_view(each.stored)
         }
         for (frame, object_id), members in groups.items():
             for fused in from_tracks(frame, members, is_id_taken=True):
                 x, y = detected_place(fused.members[0].track)
                 standing = replace(fused.object, x_m=x, y_m=y, vx_mps=0.0, vy_mps=0.0, observers=())
                 yield CautiousObject(
-                    standing, fused.members, is_lost=True, is_glimpse=object_id not in credible
+                    standing, fused.members, is_lost=True, is_in_view=object_id not in unseen
                 )
 
     def on_silence(self, observer: str) -> None:
@@ -306,6 +304,11 @@ class LostObjects:
             return True
         lost.empty[observer.name] = since_ns, reports + 1
         return reports + 1 < SUSTAINED or observer.scanned_ns - since_ns < EMPTY_NS
+
+    def _is_in_view(self, lost: LostTrack) -> bool:
+        """Return whether an observer that looked at a lost object's place still does, and is believed."""
+        names = (lost.seen_by | lost.missed_by) & self._scans.keys()
+        return any(self._is_believed(lost, self._scans[name].observer) for name in names)
 
     def _is_believed(self, lost: LostTrack, observer: Observing) -> bool:
         """Return whether an observer would have detected a lost object."""

@@ -90,7 +90,7 @@ def object_evidence(
     for each in moment.objects_on(where, kinds):
         if each.is_lost:
             kind, observer = each.object.kind, each.members[0].observer
-            if each.members[0].sensor != POSE_REPORT and not each.is_glimpse:
+            if each.members[0].sensor != POSE_REPORT and not each.is_in_view:
                 yield Evidence.missing(f"{observer} has lost sight of a {kind} nearby")
         elif each.members and all(
             member.sensor != POSE_REPORT and member not in moment.floor.untracked

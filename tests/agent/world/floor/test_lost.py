@@ -154,13 +154,13 @@ def test_lost_object_is_forgotten_once_the_robot_is_far_away():
 
 
 @pytest.mark.parametrize(
-    ("detections", "covers", "is_glimpse"),
+    ("detections", "covers", "is_in_view"),
     [(2, HALL, True), (3, HALL, False), (1, east_of(1), False)],
 )
-def test_brief_detection_that_another_observer_missed_is_a_glimpse(detections, covers, is_glimpse):
+def test_brief_detection_that_another_observer_missed_is_in_view(detections, covers, is_in_view):
     memory = Memory()
     memory.hear("b", covers=covers)
-    assert [each.is_glimpse for each in memory.lose(detections).objects()] == [is_glimpse]
+    assert [each.is_in_view for each in memory.lose(detections).objects()] == [is_in_view]
 
 
 @pytest.mark.parametrize(("name", "lost"), [("camera", 0), ("b", 1)])
@@ -184,3 +184,11 @@ def test_named_sensor_releases_what_it_has_lost():
     memory.hear("a/door", PERSON, covers=None)
     memory.on_silence("a/door")
     assert memory.hear("a/door", times=12, covers=None) == 0
+
+
+def test_lost_object_is_in_view_while_another_observer_that_had_it_lives():
+    memory = Memory()
+    memory.hear("b", PERSON)
+    assert [each.is_in_view for each in memory.lose().objects()] == [True]
+    memory.on_silence("b")
+    assert [each.is_in_view for each in memory.objects()] == [False]
