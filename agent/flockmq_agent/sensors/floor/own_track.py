@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.payloads.floor import SPEED_MPS_MAX, Track
 from flockmq_agent.sensors.tracking.kalman import mahalanobis
+from flockmq_agent.world.floor.cautious import MISSED_MS
 from flockmq_broker.api.topics import TTL_MS_MAX
 
 if TYPE_CHECKING:
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.sensor import FloorDetection
     from flockmq_agent.sensors.tracking.kalman import ConstantVelocityFilter
 
-__all__ = ["BIAS_M", "DETECTION_OFF_M", "KEEP_S", "MISSES_MAX", "OwnTrack"]
+__all__ = ["BIAS_M", "DETECTION_OFF_M", "KEEP_S", "MISSES_MAX", "VELOCITY_HITS", "OwnTrack"]
 
 BIAS_M: Final = 0.1
 """The error of an observer's calibration or pose. It does not average out over scans."""
@@ -61,11 +62,15 @@ class OwnTrack:
     """Whether the sensor has since given the id of the last detection to something else."""
 
     def is_over(self, at_ns: int) -> bool:
-        """Return whether the track is to be dropped. An unconfirmed one survives a miss for each detection."""
+        """Return whether the track is to be dropped.
+
+        An unconfirmed one survives a miss for each detection. From the second on, it lasts while decisions count it.
+        """
         if at_ns - self.seen_ns > TTL_MS_MAX * 1e6:  # no report can state such an age
             return True
         if not self.is_confirmed:
-            return self.misses > self.hits
+            is_counted = self.hits > 1 and at_ns - self.seen_ns <= MISSED_MS * 1e6
+            return self.misses > self.hits and not is_counted
         return self.misses > MISSES_MAX and at_ns - self.seen_ns > KEEP_S * 1e9
 
     def is_detected_beside(self, other: OwnTrack) -> bool:

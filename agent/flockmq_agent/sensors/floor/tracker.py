@@ -39,7 +39,13 @@ from flockmq_agent.sensors.floor.gating import (
     merge_candidates,
     trail_to,
 )
-from flockmq_agent.sensors.floor.own_track import BIAS_M, KEEP_S, MISSES_MAX, OwnTrack
+from flockmq_agent.sensors.floor.own_track import (
+    BIAS_M,
+    KEEP_S,
+    MISSES_MAX,
+    VELOCITY_HITS,
+    OwnTrack,
+)
 from flockmq_agent.sensors.tracking.assignment import assign
 from flockmq_agent.sensors.tracking.kalman import ConstantVelocityFilter
 from flockmq_agent.world.floor.fusion import Member, clusters
@@ -423,12 +429,25 @@ class FloorTracker:
         chosen, self.jumped = {}, []
         for index, detection in enumerate(detections):
             if track := by_id.pop((detection.id, detection.kind), None):
-                if track.can_reach(detection, self._at_ns):
-                    chosen[index] = track.object
-                else:
+                if not track.can_reach(detection, self._at_ns):
                     track.has_lost_id = True
                     self.jumped.append(detection)
+                elif self._fits_only_another(detection, track):
+                    track.has_lost_id = True
+                else:
+                    chosen[index] = track.object
         return chosen
+
+    def _fits_only_another(self, detection: FloorDetection, track: OwnTrack) -> bool:
+        """Return whether a detection is off the known course of the track with its id, and on that of another."""
+        return (
+            track.hits >= VELOCITY_HITS
+            and track.distance(detection) > GATE
+            and any(
+                each.kind == track.kind and each.distance(detection) <= GATE
+                for each in self.tracks.values()
+            )
+        )
 
     def _continue_own(
         self, detections: Sequence[FloorDetection], chosen: Mapping[int, str]

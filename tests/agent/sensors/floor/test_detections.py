@@ -160,6 +160,20 @@ async def test_id_that_passes_to_a_neighbour_leaves_the_missed_person_in_place()
         assert xs_of(device) == [1, 1.6]
 
 
+async def test_ids_that_shift_along_a_list_leave_the_missed_person_in_place():
+    device = observer()
+    for xs in [(1, 2.5, 4)] * 3 + [(2.5, 4)] * 2:
+        see(device, *(sighting(x, name=str(index)) for index, x in enumerate(xs)))
+        await asyncio.sleep(SCAN_S)
+        assert xs_of(device) == [1, 2.5, 4]
+
+
+async def test_person_whom_a_quick_camera_has_detected_twice_is_reported_for_a_second():
+    device = observer(is_camera=True)
+    await film(device, [[ANNA]] * 2 + [[]] * 9, 0.1)
+    assert is_reported(device, 1)
+
+
 async def test_id_of_a_car_on_a_motorway_is_believed():
     device = observer()
     for step in range(8):
