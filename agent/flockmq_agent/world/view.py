@@ -42,6 +42,9 @@ class _Travelled(Heard[ValueT]):
 
     travelled_ns = 0
 
+    def __repr__(self) -> str:
+        return repr(Heard(*self))
+
     @property
     def made_ns(self) -> int:
         return self.heard_ns - self.travelled_ns
