@@ -54,6 +54,7 @@ NAMES: Final = (
     "sites",
     "walkers",
     "loop",
+    "radio",
 )
 REPLAYS: Final = ("tracker", "floor", "frames")
 """The benchmarks that replay recordings, which are not part of the project."""

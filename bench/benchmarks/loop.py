@@ -26,13 +26,12 @@ The compiled message path does not help at this rate: it receives a single messa
 from __future__ import annotations
 
 import asyncio
-import sys
 from bisect import bisect
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from bench.common.figures import median, percentile, ratio
-from bench.common.processes import BenchFailed, Processes, free_port
+from bench.common.processes import BenchFailed, Processes, free_port, run_flockmq
 from bench.common.result import BenchResult
 from bench.loop.roles import COMMAND_TOPIC
 from bench.loop.scene import ACCELERATIONS, COLUMNS, NEAREST, STEP_M, model_file
@@ -150,7 +149,7 @@ async def _start_flockmq(processes: Processes, *, compiled: bool = False) -> _Ro
         role = ROLES + "FlockmqDevice"
         devices.append(await processes.start_role(name, role, compiled=compiled, config=config))
     port = devices[-1].opened
-    await _flockmq(
+    await run_flockmq(
         "model", "publish", str(folder / "speed-1"), "--port", str(port), "--wait-for", "1"
     )
     return _Row(devices, await processes.start_role("motor", ROLES + "Motor", at={"port": port}))
@@ -159,19 +158,9 @@ async def _start_flockmq(processes: Processes, *, compiled: bool = False) -> _Ro
 async def _pack(folder: Path) -> None:
     (folder / "speed.tflite").write_bytes(model_file())
     about = "--name", "speed", "--version", "1", "--task", "the distance of the nearest object"
-    await _flockmq(
+    await run_flockmq(
         "model", "pack", str(folder / "speed.tflite"), *about, "-o", str(folder / "speed-1")
     )
-
-
-async def _flockmq(*arguments: str) -> None:
-    pipe, merged = asyncio.subprocess.PIPE, asyncio.subprocess.STDOUT
-    command = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "flockmq", *arguments, stdout=pipe, stderr=merged
-    )
-    output, _ = await command.communicate()
-    if command.returncode:
-        raise BenchFailed(f"flockmq {' '.join(arguments[:2])}: {output.decode().strip()}")
 
 
 async def _start_zenoh(processes: Processes) -> _Row:

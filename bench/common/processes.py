@@ -29,7 +29,7 @@ from flockmq_agent.apps.demo.measure.procfs import cpu_s, family
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["BenchFailed", "Processes", "RoleProcess", "free_port", "program"]
+__all__ = ["BenchFailed", "Processes", "RoleProcess", "free_port", "program", "run_flockmq"]
 
 ANSWER_S: Final = 120.0
 """Time-out for a role's answer; every window is shorter."""
@@ -65,6 +65,17 @@ def free_port() -> int:
 def program(name: str) -> str | None:
     """Return where a program is installed; daemons may be outside of PATH."""
     return shutil.which(name) or shutil.which(name, path="/usr/sbin:/usr/local/sbin")
+
+
+async def run_flockmq(*arguments: str) -> None:
+    """Run the command `flockmq`, and raise BenchFailed with its output if it fails."""
+    pipe, merged = asyncio.subprocess.PIPE, asyncio.subprocess.STDOUT
+    command = await asyncio.create_subprocess_exec(
+        sys.executable, "-m", "flockmq", *arguments, stdout=pipe, stderr=merged
+    )
+    output, _ = await command.communicate()
+    if command.returncode:
+        raise BenchFailed(f"flockmq {' '.join(arguments[:2])}: {output.decode().strip()}")
 
 
 class RoleProcess:

@@ -30,6 +30,15 @@ class RatioTarget(NamedTuple):
 
 
 TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
+    "radio": {
+        "loss_age_p99_vs_best": RatioTarget(
+            "10 % loss: 99th percentile of the age over that of the best other system", 1
+        ),
+        "roam_recovery_ms": RatioTarget("the slowest recovery from ten roams of 0.9 s", 150),
+        "rollout_age_p99_ms": RatioTarget("10 MB at 2 Mbit/s: 99th percentile of the age", 200),
+        "rollout_fallback_ms": RatioTarget("time in the fallback meanwhile", 0),
+        "dead_spot_recovery_ms": RatioTarget("recovery from 6 s with a backlog of 3 MB", 300),
+    },
     "loop": {
         "p50_vs_hand_written": RatioTarget(
             "sighting to command: median over that of the faster hand-written program", 1.2

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 import paho.mqtt.client as paho
 from paho.mqtt.enums import CallbackAPIVersion
 
-from bench.systems.zenoh import open_session
+from bench.systems.zenoh import LOOPBACK, open_session
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -31,12 +31,12 @@ class Transport(Protocol):
 class MqttTransport:
     """paho at QoS 0, without Nagle's algorithm."""
 
-    def __init__(self, port: int, prefix: str, receive: Receive) -> None:
+    def __init__(self, port: int, prefix: str, receive: Receive, host: str = "127.0.0.1") -> None:
         self._client = client = paho.Client(CallbackAPIVersion.VERSION2)
         client.on_message = lambda _client, _data, message: receive(
             message.topic, bytes(message.payload)
         )
-        client.connect("127.0.0.1", port)
+        client.connect(host, port)
         connection = client.socket()
         assert isinstance(connection, socket.socket)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -57,9 +57,14 @@ class ZenohTransport:
     """A zenoh router inside the program, so that no further process is on the way."""
 
     def __init__(
-        self, listen: int | None, connect: int | None, prefix: str, receive: Receive
+        self,
+        listen: int | None,
+        connect: int | None,
+        prefix: str,
+        receive: Receive,
+        at: str = LOOPBACK,
     ) -> None:
-        self._session = open_session(listen, connect)
+        self._session = open_session(listen, connect, at)
         self._subscriber = self._session.declare_subscriber(
             f"{prefix}/**", lambda sample: receive(str(sample.key_expr), sample.payload.to_bytes())
         )

@@ -21,7 +21,7 @@ from bench.systems.row import Row
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["Zenoh", "open_session"]
+__all__ = ["LOOPBACK", "Zenoh", "open_session"]
 
 zenoh: Any
 try:
@@ -29,16 +29,17 @@ try:
 except ImportError:
     zenoh = None
 
+LOOPBACK = "tcp/127.0.0.1"
 _QUEUE = 65_536
 
 
-def open_session(listen: int | None, connect: int | None) -> Any:
-    """Open a router on loopback, which listens on one port and connects to another."""
+def open_session(listen: int | None, connect: int | None, at: str = LOOPBACK) -> Any:
+    """Open a router that listens on one port and connects to another, with the protocol and host of `at`."""
     settings: dict[str, Any] = {
         "mode": "router",
         "scouting": {"multicast": {"enabled": False}, "gossip": {"enabled": False}},
-        "listen": {"endpoints": [f"tcp/127.0.0.1:{listen}"] if listen else []},
-        "connect": {"endpoints": [f"tcp/127.0.0.1:{connect}"] if connect else []},
+        "listen": {"endpoints": [f"{at}:{listen}"] if listen else []},
+        "connect": {"endpoints": [f"{at}:{connect}"] if connect else []},
     }
     return zenoh.open(zenoh.Config.from_json5(json.dumps(settings)))
 
