@@ -152,15 +152,15 @@ async def replay(recording: Recording, detection_s: float, seed: int = 0) -> Rep
         ):
             for step_s in recording.steps_s:
                 await _sleep_until(start_ns + round((step_s + READ_S) * 1e9))
-                floor, at_ns = reader.world.snapshot().floor("map"), start_ns + round(step_s * 1e9)
-                places = {name: each.position_at(at_ns) for name, each in floor.objects.items()}
+                view, at_ns = reader.world.snapshot().floor("map"), start_ns + round(step_s * 1e9)
+                places = {name: each.position_at(at_ns) for name, each in view.objects.items()}
                 rows += [
                     (step_s, name, each)
                     for name, each in places.items()
                     if recording.is_scored(each)
                 ]
                 mapped[step_s] = [[each] for each in places.values()]
-                cautious[step_s] = [each.places(at_ns) for each in floor.cautious]
+                cautious[step_s] = [each.places(at_ns) for each in view.cautious]
         return Replayed(rows, mapped, cautious, detections)
 
 

@@ -68,9 +68,9 @@ OWN_GATE: Final = 2.0
 observers' objects compete for it."""
 NEW_OBJECT_COST: Final = GATE + 8
 """The cost of starting a new object, which is above that of almost every pair within the gate."""
-JOIN_COST: Final = 2.0
+JOIN_COST: Final = 4.0
 """The extra cost of joining an object that only others follow, rather than continuing an own track."""
-UNCONFIRMED_COST: Final = 5.0
+UNCONFIRMED_COST: Final = 8.0
 """The extra cost of an object that no observer has confirmed yet."""
 WITNESSES: Final = 2
 """A detection is doubted if this many other devices cover its place. With one, a single faulty device could veto."""
