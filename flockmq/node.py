@@ -177,6 +177,8 @@ class Node(_Base, Startable):
         except BaseException:
             store.close()  # the program may try again
             raise
+        if state is None:
+            node.forbid_lag()
         self._starting = asyncio.Lock()
         self._is_started = False
         self._renewal: asyncio.Task[None] | None = None

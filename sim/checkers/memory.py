@@ -62,8 +62,16 @@ def _sizes(mesh: Mesh) -> Iterator[tuple[str, int, int]]:
     yield "events", len(state.events), 0
     yield "former peers", len(state.former_peers), limits.FORMER_PEERS_MAX
     for peer in state.peers.values():
-        yield f"queue to {peer.name}", peer.outbox.count, limits.OUTBOX_BUNDLES_MAX
-        yield f"bytes to {peer.name}", peer.outbox.size_bytes, limits.OUTBOX_BYTES_MAX
+        yield (
+            f"queue to {peer.name}",
+            peer.outbox.count - peer.outbox.lag_count,
+            limits.OUTBOX_BUNDLES_MAX,
+        )
+        yield (
+            f"bytes to {peer.name}",
+            peer.outbox.size_bytes - peer.outbox.lag_bytes,
+            limits.OUTBOX_BYTES_MAX,
+        )
         yield f"control to {peer.name}", len(peer.frame_builder.control), limits.CONTROL_RECORDS_MAX
         yield f"resends to {peer.name}", len(peer.resends), limits.LOG_BUNDLES_MAX
         yield f"streams of {peer.name}", len(peer.progress.entries), limits.STREAMS_MAX

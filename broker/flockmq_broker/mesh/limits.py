@@ -223,6 +223,11 @@ CONGESTED_BYTES: Final = 2 * 1024 * 1024
 wait, and no credit is granted."""
 CONGESTED_BUNDLES: Final = 4_096
 """The congestion threshold as a number of bundles."""
+LAG_BYTES_MAX: Final = 24 * 1024 * 1024
+"""How far a neighbour on a slow link may lag before its queue counts as congestion. With OUTBOX_BYTES_MAX it fits into
+the log, which shares these bytes, and supplies them if the link breaks."""
+LAG_BUNDLES_MAX: Final = LOG_BUNDLES_MAX // 2
+"""The limit of LAG_BYTES_MAX as a number of bundles."""
 CLIENTS_BLOCKED_BYTES: Final = 2560 * 1024
 """Backlog beyond which MQTT clients are refused, to reserve capacity for this device's own messages. Lies between
 CONGESTED_BYTES and PUBLISH_REFUSED_BYTES."""
@@ -513,4 +518,5 @@ assert UNICAST_FLIGHTS_MAX < DUPLICATE_WINDOW
 assert UNICAST_ALL_FLIGHTS_MAX < UNICAST_DESTINATIONS_MAX
 assert REPAIR_DELAY_MS < REPAIR_RETRY_MS < GAP_TIMEOUT_MS < GAP_TIMEOUT_AWAY_MS
 assert CONGESTED_BYTES < CLIENTS_BLOCKED_BYTES < PUBLISH_REFUSED_BYTES < OUTBOX_BYTES_MAX
+assert LAG_BYTES_MAX + OUTBOX_BYTES_MAX < LOG_BYTES_MAX
 assert GRAFT_RETRY_MS < GRAFT_TIMEOUT_MS

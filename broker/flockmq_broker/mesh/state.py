@@ -173,6 +173,8 @@ class MeshState:
         self.refused_messages = RefusedMessages()
         self.waiting_bytes = 0
         """Bytes of the bundles that wait for an earlier one, over all streams."""
+        self.lets_neighbours_lag = True
+        """Whether a neighbour on a slow link may lag by LAG_BYTES_MAX before publishers wait."""
         self.backlog_bytes = 0
         """The longest queue of a neighbour that still reads."""
         self.timers_changed = True

@@ -676,6 +676,10 @@ class Mesh:
         self._state.tally_exchange.asks = False
         self._state.rebuild.lanes = frozenset({_URGENT << 1 | KEPT})
 
+    def forbid_lag(self) -> None:
+        """Make publishers wait early for neighbours on slow links, too."""
+        self._state.lets_neighbours_lag = False
+
     def push_to_all(self) -> None:
         """Push this device's next bundles directly to every neighbour, so none depends on a relay that may fail."""
         self._tree.push_to_all(self._state.device)

@@ -221,6 +221,9 @@ class MeshTimers:
     def _run_housekeeping(self, now_ns: int) -> None:
         state = self._state
         self._count_steady()
+        if state.lets_neighbours_lag:
+            for peer in state.peers.values():
+                peer.relieve_publishers(now_ns)
         state.log.expire(now_ns)
         state.wishes.expire(now_ns)
         state.hole_search.expire(now_ns)

@@ -267,6 +267,10 @@ class Node:
         """Fetch no history except obstacles. Meant for a node that joins the mesh only briefly, and relays nothing."""
         self._mesh.limit_history()
 
+    def forbid_lag(self) -> None:
+        """Keep queues to slow neighbours short. Meant for a node whose state ends with its process."""
+        self._mesh.forbid_lag()
+
     def judge_again(self) -> None:
         """Close connections and links whose certificates are no longer valid."""
         self._broker.judge_again()

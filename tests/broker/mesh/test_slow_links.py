@@ -2,7 +2,7 @@
 
 import pytest
 
-from flockmq_broker.mesh.limits import CONGESTED_BYTES, OUTBOX_BYTES_MAX
+from flockmq_broker.mesh.limits import CONGESTED_BYTES, LAG_BYTES_MAX, OUTBOX_BYTES_MAX
 from tests.broker.mesh.slow_links import SCAN_MS, Radio
 
 paths = pytest.mark.parametrize(
@@ -23,7 +23,7 @@ def saturate(radio, seconds):
 
     def fill():
         for _ in range(10):
-            if not radio.mesh("a").is_congested:
+            if radio.mesh("a").statistics().peers[0].queued_bytes < CONGESTED_BYTES:
                 radio.publish("log", 50_000, qos=1)
 
     before = len(radio.arrivals["b", "log"])
@@ -145,10 +145,48 @@ def test_pictures_are_dropped_for_the_weak_robot_alone(topics):
     assert max(each.queued_bytes for each in radio.mesh("a").statistics().peers) <= OUTBOX_BYTES_MAX
 
 
+def test_weak_robot_lags_in_a_reliable_stream_and_slows_its_publisher_only_to_lose_nothing():
+    radio, sent = Radio(ab=2, ac=100), []
+
+    def show():
+        if not radio.mesh("a").is_congested:
+            radio.publish("picture", 100_000, qos=1)
+            sent.append(radio.network.now_ns)
+        radio.publish("order", 100, by="c", qos=1)
+
+    radio.scan(25, show)
+    assert len(radio.arrivals["c", "picture"]) == 250
+    assert radio.delays_ms("b", "order")[200] < 1_000
+    radio.scan(25, show)
+    assert len(sent) < 450
+    assert radio.mesh("a").statistics().peers[0].queued_bytes < LAG_BYTES_MAX + OUTBOX_BYTES_MAX
+    for name in "bc":
+        assert_fresh(radio, name, 50)
+    radio.network.partition([("a", "b")])
+    radio.conditions["ab"].bytes_per_s = 0
+    radio.network.heal()
+    radio.network.run(3_000)
+    assert len(radio.arrivals["b", "picture"]) == len(sent)
+
+
+@pytest.mark.parametrize("why", ["forbidden", "catching up"])
+def test_publisher_waits_early_where_a_lag_could_lose_messages(why):
+    radio = Radio(ab=2)
+    if why == "forbidden":
+        radio.mesh("a").forbid_lag()
+    else:
+        radio.network.partition([("a", "b")])
+        for _ in range(20):
+            radio.publish("picture", 100_000, qos=1)
+        radio.network.heal()
+    radio.scan(3, lambda: radio.publish("picture", 100_000, qos=1))
+    assert radio.mesh("a").is_congested
+
+
 def test_relay_gets_reports_while_its_weak_neighbour_leaves_it_no_credit_to_grant():
     radio = Radio(ac=100, cb=0.5)
     for _ in range(CONGESTED_BYTES * 7 // 5 // 50_000):
-        radio.publish("log", 50_000, by="c", qos=1)
+        radio.publish("log", 50_000, by="c", qos=1, priority=1)
     radio.scan(5, lambda: radio.publish("log", 50_000, qos=1))
     assert radio.mesh("a").statistics().peers[0].suspended
     assert_fresh(radio, "c", 5)

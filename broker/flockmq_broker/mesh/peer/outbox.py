@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from flockmq_broker.mesh.limits import (
     CONGESTED_BUNDLES,
     CONGESTED_BYTES,
+    LAG_BUNDLES_MAX,
+    LAG_BYTES_MAX,
     OUTBOX_BUNDLES_MAX,
     OUTBOX_BYTES_MAX,
 )
@@ -16,6 +18,7 @@ from flockmq_broker.mesh.peer.traffic_classes import (
     CLASSES,
     CONTROL,
     DROPPABLE,
+    LAGGING,
     NORMAL,
     OVERTAKING,
     SURPLUS,
@@ -29,6 +32,8 @@ from flockmq_broker.mesh.peer.traffic_classes import (
 from flockmq_broker.mesh.wire.bundle import KEPT
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from flockmq_broker.mesh.spread.log import EncodedBundle
     from flockmq_broker.mesh.wire.bundle import Position, Stream
 
@@ -39,7 +44,17 @@ Slot: TypeAlias = "list[EncodedBundle]"
 BundleId: TypeAlias = "tuple[Stream, Position, str]"
 """Stream, position and destination of a bundle. The destination is empty unless the bundle is unicast."""
 
-_DROP_ORDER: Final = [SURPLUS, BULK, TELEMETRY, NORMAL, TIMELY_TELEMETRY, TIMELY, URGENT, CONTROL]
+_DROP_ORDER: Final = [
+    SURPLUS,
+    BULK,
+    TELEMETRY,
+    LAGGING,
+    NORMAL,
+    TIMELY_TELEMETRY,
+    TIMELY,
+    URGENT,
+    CONTROL,
+]
 _DROPPABLE_ORDER: Final = [each for each in _DROP_ORDER if each in DROPPABLE]
 _BYTES_PER_BUNDLE: Final = CONGESTED_BYTES // CONGESTED_BUNDLES
 """The least that a bundle adds to the backlog, so that many small bundles are congestion too."""
@@ -55,7 +70,8 @@ class Outbox:
 
     While the neighbour keeps up, reliable and best-effort bundles of one priority stay in order, except timely ones.
     While it is behind, best-effort bundles wait apart, where they hold back neither reliable bundles nor publishers.
-    Each then replaces an older one of its stream if it covers the same topics (conflation).
+    Each then replaces an older one of its stream if it covers the same topics (conflation). A reliable stream that
+    is too much for a slow link waits apart too, and holds back its publishers only when the log could not hold its lag.
 
     Expired best-effort bundles are dropped. When the outbox is full, the oldest of the least urgent bundles is dropped.
     That is safe: a best-effort bundle may be skipped, repair fetches a reliable bundle, and the origin of a unicast
@@ -67,11 +83,15 @@ class Outbox:
         "_droppable_count",
         "_fresh",
         "_is_behind",
+        "_lagging",
+        "_lagging_bytes",
         "_last_class",
         "_queues",
         "conflated",
         "count",
         "dropped",
+        "lag_bytes",
+        "lag_count",
         "reliable",
         "size_bytes",
     )
@@ -90,14 +110,18 @@ class Outbox:
         self._is_behind = False
         self._last_class = NORMAL
         """The class of the newest bundle, which is usually the only one in use."""
+        self._lagging: set[Stream] = set()
+        self._lagging_bytes = 0
+        self.lag_bytes = self.lag_count = 0
+        """How much of the lagging streams is within their own limits, and so counts towards no other limit."""
         self.conflated = 0
         self.dropped = 0
 
     @property
     def backlog_bytes(self) -> int:
         """The size of the bundles for which publishers have to wait."""
-        least_bytes = (self.count - self._droppable_count) * _BYTES_PER_BUNDLE
-        return max(self.size_bytes - self._droppable_bytes, least_bytes)
+        least_bytes = (self.count - self._droppable_count - self.lag_count) * _BYTES_PER_BUNDLE
+        return max(self.size_bytes - self._droppable_bytes - self.lag_bytes, least_bytes)
 
     def classes(self) -> list[int]:
         """Return the classes that have bundles."""
@@ -114,6 +138,8 @@ class Outbox:
             if bundle in self.reliable:
                 return
             self.reliable.add(bundle)
+            if self._lagging and self._lags(stored):
+                traffic_class = LAGGING
         else:
             if (self._is_behind or self._queues[SURPLUS]) and traffic_class not in OVERTAKING:
                 traffic_class = SURPLUS
@@ -148,13 +174,20 @@ class Outbox:
         """Set whether the neighbour is behind. When it falls behind, the best-effort bundles are set apart."""
         if is_behind and not self._is_behind:
             for each in (NORMAL, TELEMETRY, BULK):
-                slots, self._queues[each] = self._queues[each], deque()
-                for slot in slots:
-                    target = each if slot[0].header.lane & KEPT else SURPLUS
-                    self._queues[target].append(slot)
-                    self._account(each, -1, -slot[0].weight_bytes)
-                    self._account(target, 1, slot[0].weight_bytes)
+                self._move(each, SURPLUS, lambda stored: not stored.header.lane & KEPT)
         self._is_behind = is_behind
+
+    def let_streams_lag(self) -> None:
+        """Set the reliable streams apart that have at least an average share of the queue, until they catch up."""
+        sizes: dict[Stream, int] = {}
+        for each in (NORMAL, TELEMETRY, BULK):
+            for (stored,) in self._queues[each]:
+                if stored.header.lane & KEPT and not stored.header.to:
+                    sizes[stored.stream] = sizes.get(stored.stream, 0) + stored.weight_bytes
+        least_bytes = sum(sizes.values()) // max(len(sizes), 1)
+        self._lagging.update([stream for stream, size in sizes.items() if size >= least_bytes])
+        for each in (NORMAL, TELEMETRY, BULK):
+            self._move(each, LAGGING, self._lags)
 
     def clear(self) -> None:
         """Drop all queued bundles."""
@@ -162,7 +195,23 @@ class Outbox:
             queue.clear()
         self._fresh.clear()
         self.reliable.clear()
+        self._lagging.clear()
+        self._lagging_bytes = self.lag_bytes = self.lag_count = 0
         self.size_bytes = self.count = self._droppable_bytes = self._droppable_count = 0
+
+    def _lags(self, stored: EncodedBundle) -> bool:
+        return stored.stream in self._lagging and not stored.header.to
+
+    def _move(self, source: int, target: int, is_chosen: Callable[[EncodedBundle], bool]) -> None:
+        queue = self._queues[source]
+        for _ in range(len(queue)):
+            slot = queue.popleft()
+            if is_chosen(slot[0]):
+                self._queues[target].append(slot)
+                self._account(source, -1, -slot[0].weight_bytes)
+                self._account(target, 1, slot[0].weight_bytes)
+            else:
+                queue.append(slot)
 
     def _account(self, traffic_class: int, count: int, size_bytes: int) -> None:
         self.count += count
@@ -170,6 +219,12 @@ class Outbox:
         if traffic_class in DROPPABLE:
             self._droppable_count += count
             self._droppable_bytes += size_bytes
+        elif traffic_class == LAGGING:
+            self._lagging_bytes += size_bytes
+            self.lag_bytes = min(self._lagging_bytes, LAG_BYTES_MAX)
+            self.lag_count = min(len(self._queues[LAGGING]), LAG_BUNDLES_MAX)
+            if not self.lag_count:
+                self._lagging.clear()
 
     def _remove_first(self, traffic_class: int) -> EncodedBundle:
         slot = self._queues[traffic_class].popleft()
@@ -184,12 +239,12 @@ class Outbox:
         return stored
 
     def _drop_excess(self) -> None:
-        while self.size_bytes > OUTBOX_BYTES_MAX or self.count > OUTBOX_BUNDLES_MAX:
+        while True:
+            size_bytes, count = self.size_bytes - self.lag_bytes, self.count - self.lag_count
+            if size_bytes <= OUTBOX_BYTES_MAX and count <= OUTBOX_BUNDLES_MAX:
+                return
             # Timely bundles go before reliable ones only if they are the cause.
-            is_flood = (
-                4 * self._droppable_bytes > self.size_bytes
-                or 4 * self._droppable_count > self.count
-            )
+            is_flood = 4 * self._droppable_bytes > size_bytes or 4 * self._droppable_count > count
             order = _DROPPABLE_ORDER if is_flood else _DROP_ORDER
             self._remove_first(next(each for each in order if self._queues[each]))
             self.dropped += 1

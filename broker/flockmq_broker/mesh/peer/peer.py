@@ -392,6 +392,17 @@ class Peer:
         if not (is_burst and self.window.is_limiting and budget_bytes > 0):
             outbox.set_behind(is_behind=True)
 
+    def relieve_publishers(self, now_ns: int) -> None:
+        """Let a neighbour lag if a long queue has been waiting for its slow link, instead of making publishers wait."""
+        if (
+            self._long_queue_ns is not None
+            and now_ns - self._long_queue_ns >= BEHIND_MS * MS // 2
+            and self.outbox.backlog_bytes >= CONGESTED_BYTES // 4
+            and self.window.is_slow()
+            and not self.resends  # a further lag could push these bundles out of the log
+        ):
+            self.outbox.let_streams_lag()
+
     @property
     def suspend_at_ns(self) -> int | None:
         """Return when to suspend the neighbour if it stays stalled; None if it reads or is already suspended."""

@@ -34,6 +34,8 @@ WINDOW_BYTES_MAX: Final = 2 * CREDIT_BYTES
 """The largest window. On a fast link, credit is the tighter limit."""
 LIGHT_BYTES_PER_MS: Final = 32
 """The rate of light traffic: what a robot receives in a fleet of twelve (measured)."""
+SLOW_BYTES_PER_MS: Final = 2_000
+"""Below this rate, 16 Mbit/s, a congested queue would make publishers wait for more than a second."""
 ESTIMATE_MS: Final = 250
 """An estimate lasts for one to two times this, plus round trips. It bridges the pauses between a camera's pictures."""
 PERIOD_MS: Final = 5_000
@@ -102,6 +104,11 @@ class SendWindow:
             self.sent_bytes - delivered_bytes < self.size_bytes
             and delivered_bytes >= self._drain_bytes
         ) or not self.is_limiting
+
+    def is_slow(self) -> bool:
+        """Return whether the neighbour has answered lately, and its link carries less than SLOW_BYTES_PER_MS."""
+        is_measured = self.is_limiting and self._estimate_bytes + self._earlier_estimate_bytes > 0
+        return is_measured and 2 * self.step_bytes < SLOW_BYTES_PER_MS * QUEUE_MS
 
     def needs_ping(self) -> bool:
         """Return whether a ping must be sent before the next record."""

@@ -29,9 +29,11 @@ TIMELY_TELEMETRY: Final = 6
 """Timely bundles of a lower priority, such as readings and heartbeats."""
 SURPLUS: Final = 7
 """The other best-effort bundles, such as pictures, while the neighbour is behind."""
-TELEMETRY: Final = 8
-BULK: Final = 9
-CLASSES: Final = 10
+LAGGING: Final = 8
+"""The reliable streams that a slow link cannot keep up with."""
+TELEMETRY: Final = 9
+BULK: Final = 10
+CLASSES: Final = 11
 
 OVERTAKING: Final = frozenset((CONTROL, URGENT, TIMELY, TIMELY_TELEMETRY))
 """The classes that wait neither for the send window nor for the parts of a long record."""
@@ -41,7 +43,7 @@ WITHOUT_CREDIT: Final = frozenset((TIMELY, TIMELY_TELEMETRY))
 """The classes that are also sent to a neighbour which grants no credit, because one of its own neighbours is slow."""
 
 _BY_PRIORITY: Final = [CONTROL, URGENT, NORMAL, TELEMETRY, BULK]
-_SHARES_BYTES: Final = [1024 * kib for kib in (32, 32, 16, 16, 16, 4, 2, 2, 2, 1)]
+_SHARES_BYTES: Final = [1024 * kib for kib in (32, 32, 16, 16, 16, 4, 2, 2, 4, 2, 1)]
 """What each class may send in one round. The values are estimates, not measured."""
 
 
