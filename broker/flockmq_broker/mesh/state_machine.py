@@ -547,6 +547,10 @@ class Mesh:
         for name in self._state.peers:
             self.disable_window(name)
 
+    def is_sending(self) -> bool:
+        """Return whether a paced link has not yet carried all that is queued for it, apart from light traffic."""
+        return any(peer.window.is_busy() for peer in self._state.peers.values())
+
     def take_changes(self) -> MeshChanges | None:
         """Return the changes that must be committed before this turn's events are processed; None if there are none."""
         state, changes = self._state, self._state.changes

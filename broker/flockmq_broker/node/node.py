@@ -213,6 +213,7 @@ class Node:
     async def stop(self) -> None:
         """Store what was published, and close everything."""
         await self._commits.leave_thread()
+        await self._turn.drain()
         self._tasks += await self._moving.stop()
         for bridge in self._bridges:
             bridge.leave()

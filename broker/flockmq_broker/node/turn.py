@@ -78,6 +78,9 @@ TURNS_MIN: Final = 32
 TURNS_MAX: Final = 8_192
 """Maximum back-off, in turns, after pauses that did not pay off. One group per this many turns costs 2 % if a turn
 takes 0.1 ms."""
+DRAIN_S: Final = 1.0
+"""How long a node that stops waits for its links: enough for 1 MiB at 10 Mbit/s, or at a round trip of 100 ms."""
+DRAIN_POLL_S: Final = 0.01
 DEFECT_PAUSE_MS: Final = 100
 """How long the mesh's timers rest after a defect. The work that has failed may still be due, and would fill the CPU."""
 FALLBACK_PASSES: Final = 8
@@ -296,6 +299,19 @@ class Turn:
         self._publisher.leases.close()
         self._publisher.claims.close()
         self._congestion_ended.set()
+
+    async def drain(self) -> None:
+        """Give paced links a moment to carry their queues, before the node stops.
+
+        Handing the rest to the kernel is not enough: it discards that when a pong finds the socket closed.
+        """
+        for _ in range(round(DRAIN_S / DRAIN_POLL_S)):
+            if self.closed:
+                return
+            self.flush()
+            if not self._mesh.is_sending():
+                return
+            await asyncio.sleep(DRAIN_POLL_S)
 
     def finish(self) -> None:
         """Flush until all published messages, including large ones, are sent and stored. Used when the node stops."""

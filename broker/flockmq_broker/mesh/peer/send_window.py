@@ -105,6 +105,11 @@ class SendWindow:
             and delivered_bytes >= self._drain_bytes
         ) or not self.is_limiting
 
+    def is_busy(self) -> bool:
+        """Return whether the window is closed, or a ping is unanswered under more than light traffic."""
+        is_loaded = self.sent_bytes - self.delivered_bytes >= RATE_MIN_BYTES_PER_MS * QUEUE_MS
+        return self.is_limiting and ((is_loaded and bool(self._pings)) or not self.is_open())
+
     def is_slow(self) -> bool:
         """Return whether the neighbour has answered lately, and its link carries less than SLOW_BYTES_PER_MS."""
         is_measured = self.is_limiting and self._estimate_bytes + self._earlier_estimate_bytes > 0
