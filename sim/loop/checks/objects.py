@@ -129,7 +129,8 @@ class ObjectChecks:
         robot, current = self._robot, set()
         since_s = max(at_s - robot.plan.age_max_s, self._site.started_s[robot.name] + TICK_S)
         for log in self._site.logs:
-            scan = next(log.known(robot.name, at_s - 1e-6, since_s), None)
+            # A scan that triggers a decision arrives at the same moment, except for rounding.
+            scan = next(log.known(robot.name, at_s + 1e-8, since_s), None)
             for seen in scan.detections if scan else ():
                 if seen.thing and (log, seen.thing.name) in self._steady:
                     self._steady[log, seen.thing.name] = seen
