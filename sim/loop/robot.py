@@ -61,6 +61,8 @@ class Robot:
         self.order = Order(FULL_MPS if plan.control == "rule" else 0.0)
         self.published_mps = 0.0
         """The command at the robot's own device."""
+        self.fast_s = -math.inf
+        """When that command was last above the fallback, however briefly."""
         self.result: ModelResult | None = None
         self.results_mps: dict[float, float] = {}
         """By `decided_s`: the speed of each result."""

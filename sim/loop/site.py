@@ -17,7 +17,7 @@ from sim.loop.mesh import Links, StandInNode
 from sim.loop.plan import GATEWAY
 from sim.loop.robot import Order, Robot
 from sim.loop.sensors import Odometry, Sensor
-from sim.loop.settings import device_toml, drive_topic
+from sim.loop.settings import FALLBACK_MPS, device_toml, drive_topic
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -109,6 +109,8 @@ class Site:
             return
         if at == robot.name:
             robot.published_mps = float(payload)
+            if robot.published_mps > FALLBACK_MPS:
+                robot.fast_s = now_s()
         if at == (GATEWAY if robot.plan.control == "lease" else robot.name):
             robot.order = Order(float(payload), decided_s or robot.order.decided_s)
             self.on_order(robot)

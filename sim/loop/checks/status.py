@@ -48,7 +48,7 @@ class StatusChecks:
                 self._followed_s = at_s
         elif self._was_following:
             self._lapses, self._was_following = self._lapses + 1, False
-        if at_s - self._followed_s > LASTING_S:
+        if at_s - max(self._followed_s, robot.fast_s) > LASTING_S:
             check, text = "lasting-named", f"a fallback since {self._followed_s:.2f} s"
         elif self._lapses >= LAPSES:
             check, text = "chatter-named", f"{self._lapses} fallbacks"
