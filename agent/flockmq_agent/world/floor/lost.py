@@ -281,7 +281,12 @@ class LostObjects:
             for object_id in tracks if is_late else tracks.keys() & sustained.keys():
                 each = tracks[object_id]
                 each.is_taken_over = each.is_taken_over or is_continued(_frame_of(each), each.last)
-        self._lost = [each for each in self._lost if not is_continued(each.stored.frame, each.last)]
+        self._lost = [
+            each
+            for each in self._lost
+            if not is_continued(each.stored.frame, each.last)
+            or _is_passer_by(sustained.get(each.last.track.object), each.stored)
+        ]
 
     def _lose(self, followed: _Followed) -> None:
         has_room = len(self._lost) < LOST_MAX
@@ -326,6 +331,16 @@ class LostObjects:
                 observer.device == self._device and name not in lost.missed_by
             ) or lost.reports == 1
         return is_credible and covers_point(covers, *detected_place(lost.track), lost.track.kind)
+
+
+def _is_passer_by(followed: _Followed | None, lost: LostTrack) -> bool:
+    """Return whether a track with the id of a standing object came from elsewhere, and its observer had missed that."""
+    return (
+        followed is not None
+        and followed.last.observer in lost.missed_by
+        and math.hypot(*lost.track.velocity) < STANDING_MPS
+        and math.dist(detected_place(followed.first.track), detected_place(lost.track)) > SAME_ID_M
+    )
 
 
 def _frame_of(followed: _Followed) -> str:

@@ -192,3 +192,10 @@ def test_lost_object_is_in_view_while_another_observer_that_had_it_lives():
     assert [each.is_in_view for each in memory.lose().objects()] == [True]
     memory.on_silence("b")
     assert [each.is_in_view for each in memory.objects()] == [False]
+
+
+def test_passer_by_who_has_got_the_id_of_an_overlooked_person_takes_nothing_over():
+    memory = Memory()
+    memory.hear("b")
+    memory.lose()
+    assert [memory.hear("b", thing(1, X + 0.7, Y + dy)) for dy in (2, 1, 0, -1)] == [1] * 4
