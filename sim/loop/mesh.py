@@ -1,6 +1,6 @@
-"""A stand-in for brokers and mesh: links with delay, loss and partitions, and the product's own leases.
+"""A stand-in for brokers and mesh: links with delay, loss, queues, roams and partitions, and the product's own leases.
 
-Messages keep their order and carry their true age. Links have no bandwidth, and nothing is sent twice.
+Messages keep their order and carry their true age. Nothing is sent twice.
 """
 
 from __future__ import annotations
@@ -29,6 +29,9 @@ __all__ = ["Links", "StandInNode"]
 
 WILL_S: Final = 1.0
 """How long after a kill the gateway publishes a will."""
+HELD_S_MAX: Final = 1.7
+"""The length of a slow radio's queue. A message that would wait for longer is dropped."""
+ROAM_EVERY_S: Final = 3.0
 
 
 class Links:
@@ -37,6 +40,8 @@ class Links:
     def __init__(self, plan: Plan) -> None:
         self._plan, self._random = plan, stream(plan.seed, "links")
         self._arrives_s: dict[tuple[str, str], float] = {}
+        self._busy_s: dict[str, float] = {}
+        """By device with a slow radio: when its queue, which all its links share, will be empty."""
         self.nodes: dict[str, StandInNode] = {}
         """The nodes that run."""
 
@@ -54,6 +59,15 @@ class Links:
                 return None
             if delay := plan.fault("delay", end, at_s):
                 delay_s += 0.2 + 1.5 * delay.severity
+        for end in (origin, to):
+            if roam := plan.fault("roam", end, at_s):
+                away_s = 0.15 + 1.35 * roam.severity - (at_s - roam.from_s) % ROAM_EVERY_S
+                delay_s = max(delay_s, away_s)
+            if slow := plan.fault("slow", end, at_s):
+                sent_s = max(self._busy_s.get(end, at_s), at_s) + 0.02 + 0.2 * slow.severity
+                if sent_s - at_s > HELD_S_MAX:
+                    return None
+                self._busy_s[end], delay_s = sent_s, max(delay_s, sent_s - at_s)
         after_s = self._arrives_s.get((origin, to), at_s) + 1e-6
         self._arrives_s[origin, to] = max(at_s + delay_s, after_s)
         return self._arrives_s[origin, to]

@@ -22,7 +22,7 @@ GATEWAY: Final = "gateway"
 FLAWS: Final = "ghosts", "gap", "word", "overlook", "hidden"
 """Faults of the installation, which last for the whole run."""
 OF_OBSERVERS: Final = "death", "hang", "lag", "stutter", "refused", "partial"
-OF_LINKS: Final = "partition", "delay", "loss"
+OF_LINKS: Final = "partition", "delay", "loss", "slow", "roam"
 OF_ROBOTS: Final = "pose", "model-error", "model-hang", "kill", "stop"
 FAULTS: Final = *FLAWS, *OF_OBSERVERS, *OF_LINKS, *OF_ROBOTS
 

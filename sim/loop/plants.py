@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from flockmq_agent.actions.commands.fallback import Fallback
 from flockmq_agent.actions.commands.lapses import Lapses
 from flockmq_agent.actions.commands.part import CommandsPart
@@ -17,6 +19,7 @@ from flockmq_agent.world.floor.ground import Sector
 from flockmq_agent.world.floor.lost import LostObjects
 from flockmq_agent.world.floor.observing import Observing
 from flockmq_agent.world.floor.view import Floor
+from flockmq_agent.world.reducer import World
 from flockmq_broker.node.leases import Leases
 from sim.faults.plants import PlantedBug
 
@@ -38,6 +41,12 @@ def _all_scans(original: Any) -> Any:
             yield from (Evidence.of_scan(each.name, each.scanned_ns) for each in floor.observers)
 
     return bug
+
+
+def _on_arrival(original: Any) -> Any:
+    return lambda world, route, message, now_ns: original(
+        world, route, replace(message, made_ns=now_ns), now_ns
+    )
 
 
 PLANTS: Final = {
@@ -68,6 +77,10 @@ PLANTS: Final = {
     "age-from-report": PlantedBug(
         "a scan is as old as its report, however long the detector took",
         "lag", Observing, "scanned_ns", lambda _: property(lambda each: each.published_ns), seed=3,
+    ),
+    "age-from-arrival": PlantedBug(
+        "a report is new when it arrives, however long it has waited in a queue",
+        "slow,roam", World, "_apply_report", _on_arrival, seed=3,
     ),
     "ageless-pose": PlantedBug(
         "a command does not look at the age of the pose",

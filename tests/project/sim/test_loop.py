@@ -21,6 +21,7 @@ FOUND_BY = {
     "forgets-the-lost": "held",
     "plain-fallback": "safe",
     "age-from-report": "fresh",
+    "age-from-arrival": "fresh",
     "ageless-pose": "fresh",
     "endless-lease": "fresh",
     "requires-nothing": "required",
