@@ -94,6 +94,10 @@ groups:
       - alert: FlockmqModelCrashes
         expr: increase(flockmq_lost_workers_total[1d]) >= 1
         annotations: {summary: "the model's process on {{ $labels.instance }} has crashed or hung"}
+      - alert: FlockmqCommandFallsBack
+        expr: flockmq_command_fallback_active == 1 or increase(flockmq_command_fallbacks_total[5m]) >= 25
+        for: 2m
+        annotations: {summary: "{{ $labels.topic }} of {{ $labels.instance }} has its fallback, or keeps getting it"}
       - alert: FlockmqNoDecision
         expr: increase(flockmq_skipped_readings_total{reason=~"late|stale|failed"}[10m]) > 0
         for: 10m

@@ -130,7 +130,11 @@ class OwnModel:
         """Scores the forecasts, if the features provide ground truth."""
         if isinstance(features, MeasuresOutcome):
             self._scorer = ForecastScorer(
-                here.device, features.horizon_s, self.follower, emit, by_name=self.inputs.by_name
+                here.device,
+                self._features.horizon_s,
+                self.follower,
+                emit,
+                by_name=self.inputs.by_name,
             )
         self.learner: Learner | None = None
         """The label learner, if `[learn]` is configured."""
