@@ -12,7 +12,7 @@ from flockmq_agent.world.floor.cautious import MISSED_MS
 from flockmq_broker.api.topics import TTL_MS_MAX
 
 if TYPE_CHECKING:
-    from flockmq_agent.contract.payloads.floor import TrackState
+    from flockmq_agent.contract.payloads.floor import Point, TrackState
     from flockmq_agent.core.interfaces.sensor import FloorDetection
     from flockmq_agent.sensors.tracking.kalman import ConstantVelocityFilter
 
@@ -27,6 +27,8 @@ MISSES_MAX: Final = 2
 scans of ten misses three in a row once in a thousand."""
 DETECTION_OFF_M: Final = 0.15
 """A track states its last detection if the filter is further from it than this, which is less than a body's radius."""
+SURPRISE_M: Final = 0.3
+"""A detection this far from the course of the one before may be of a neighbour, while the object itself was missed."""
 BESIDE_M: Final = 0.5
 """Two detections that are further apart than this may be two people."""
 SPRINT_MPS: Final = 10.0
@@ -60,6 +62,16 @@ class OwnTrack:
     """For how many scans the track has been far from all other tracks of its object."""
     has_lost_id: bool = False
     """Whether the sensor has since given the id of the last detection to something else."""
+    expected_at: Point | None = None
+    """See `Track.expected_at`."""
+
+    def note_surprise(self, detection: FloorDetection, at_ns: int) -> None:
+        """Keep the expected place if a new detection is far from it. Call this before the filter is updated."""
+        last, seconds = self.detection, (at_ns - self.seen_ns) / 1e9
+        x, y = last.x_m + self.filter.vx * seconds, last.y_m + self.filter.vy * seconds
+        is_far = math.hypot(detection.x_m - x, detection.y_m - y) > SURPRISE_M
+        is_steady = self.hits > 1 and self.misses == 1
+        self.expected_at = (round(x, 2), round(y, 2)) if is_far and is_steady else None
 
     def is_over(self, at_ns: int) -> bool:
         """Return whether the track is to be dropped.
@@ -132,6 +144,7 @@ class OwnTrack:
             age_ms,
             None if self.has_lost_id else obstacle,
             (round(x * 100) / 100, round(y * 100) / 100) if off_m > DETECTION_OFF_M else None,
+            None if self.misses else self.expected_at,
         )  # fmt: skip
 
 

@@ -32,9 +32,9 @@ def tracks_that_fit(tracks: tuple[Track, ...], scan: PlacedScan) -> tuple[Track,
 
 
 def _at_detection(track: Track) -> Track:
-    """Return a track that is moved onto its last detection, and so need not state it."""
+    """Return a track that is moved onto its last detection, and states no other place."""
     if track.detected_at is None:
-        return track
+        return replace(track, expected_at=None)
     (x, y), (vx, vy), age_s = track.detected_at, track.velocity, track.age_ms / 1e3
     position = round(x + vx * age_s, 2), round(y + vy * age_s, 2)
-    return replace(track, position=position, detected_at=None)
+    return replace(track, position=position, detected_at=None, expected_at=None)

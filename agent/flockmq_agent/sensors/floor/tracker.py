@@ -496,6 +496,8 @@ class FloorTracker:
         """Update this observer's track of an object, or start one. `known` is None for a new object."""
         x, y, covariance, kind = detection.x_m, detection.y_m, detection.covariance, detection.kind
         track = self.tracks.get(object_id)
+        if track is not None:
+            track.note_surprise(detection, self._at_ns)
         if track is not None and track.distance(detection) <= GATE:
             track.filter.update(x, y, covariance)
         else:  # a new track, or one that had followed something else

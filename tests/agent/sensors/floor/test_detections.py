@@ -174,6 +174,14 @@ async def test_person_whom_a_quick_camera_has_detected_twice_is_reported_for_a_s
     assert is_reported(device, 1)
 
 
+async def test_person_counts_for_one_more_scan_when_a_newcomer_beside_them_takes_their_track():
+    device = observer()
+    for x, nearest in [(1, 1)] * 3 + [(1.5, 1)]:
+        see(device, sighting(x, name="0"))
+        assert device.floor.nearest(0, 0)[0].x_m == nearest
+        await asyncio.sleep(SCAN_S)
+
+
 async def test_id_of_a_car_on_a_motorway_is_believed():
     device = observer()
     for step in range(8):
