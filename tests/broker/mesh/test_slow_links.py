@@ -68,6 +68,15 @@ def test_reading_does_not_wait_for_a_picture_of_the_same_turn():
     assert radio.arrivals["b", "picture"]
 
 
+def test_report_overtakes_a_backlog_despite_a_long_lived_message_of_the_same_turn():
+    radio = Radio(ab=2)
+    for _ in range(16):
+        radio.publish("log", 50_000, qos=1)
+    mesh, network = radio.mesh("a"), radio.network
+    radio.scan(4, lambda: mesh.publish("state", bytes(8), network.now_ns, lifetime_ms=60_000))
+    assert_fresh(radio, "b", 4)
+
+
 def test_link_that_became_slow_while_it_was_idle_is_not_flooded():
     radio = Radio(ab=100)
     saturate(radio, 0.5)
