@@ -216,9 +216,11 @@ class Leases:
                 self._report(f"{topic} by the command of {origin}: {remedy}")
             return False
         sent_ms = event.made_ns // MS
+        there_ms, wall_ms = lease.until_ms - lease.left_ms, wall_ms_of(message.clock)
         if event.is_untimed:
-            there_ms, wall_ms = lease.until_ms - lease.left_ms, wall_ms_of(message.clock)
             sent_ms = held.quickest.made_ms((origin, event.incarnation), there_ms, wall_ms, sent_ms)
+        else:
+            held.quickest.reset((origin, event.incarnation), there_ms, wall_ms, sent_ms)
         ends_ms = sent_ms + lease.left_ms
         if ownership.claimants:
             ends_ms = min(ends_ms, sent_ms + SILENT_MS)

@@ -25,6 +25,11 @@ class QuickestDelivery:
         self._offset_ms = 0.0
         self._sent_ms = self._wall_ms = 0
 
+    def reset(self, publisher: tuple[str, int], sent_ms: int, wall_ms: int, seen_ms: int) -> None:
+        """Compare later messages with this one, whose age the mesh knows. They may take an untimed path."""
+        self._publisher, self._offset_ms = publisher, float(seen_ms - sent_ms)
+        self._sent_ms, self._wall_ms = sent_ms, wall_ms
+
     def made_ms(self, publisher: tuple[str, int], sent_ms: int, wall_ms: int, seen_ms: int) -> int:
         """Return when a message was published, on this device's clock.
 
