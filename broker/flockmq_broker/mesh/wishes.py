@@ -30,6 +30,11 @@ class Wishes:
         topics[key] = until_ns
         return True
 
+    def renew_all(self, until_ns: int) -> None:
+        """Renew every wish."""
+        for topics in self._until_ns.values():
+            topics.update(dict.fromkeys(topics, until_ns))
+
     def expire(self, now_ns: int) -> None:
         """Remove the wishes that have ended."""
         for origin, topics in list(self._until_ns.items()):

@@ -22,7 +22,8 @@ __all__ = ["InterestPart"]
 RENEW_S: Final = 1.0
 """How often the wishes are derived again."""
 WISH_NS: Final = 60_000_000_000
-"""How long a wish outlasts its reason. In a dead spot all observers vanish, and are needed at once afterwards."""
+"""How long a wish outlasts its reason, or a time without links. In a dead spot all observers vanish, and are needed at
+once afterwards."""
 
 
 class InterestPart(Part):
@@ -58,6 +59,8 @@ class InterestPart(Part):
         while True:
             self._server.judge_again()
             now_ns, self._without_room = time.monotonic_ns(), {}
+            if not node.links.reachable():
+                node.wishes.renew_all(now_ns + WISH_NS)
             for origin, topic in (
                 *wanted_topics(world, config.command, now_ns),
                 *node.subscribed_leases(),
