@@ -49,7 +49,7 @@ class LatencyHistograms:
         """Return the histograms."""
         for name, about, histogram in (
             ("decision_seconds", "From a reading's capture to the result", self._decisions),
-            ("message_wait_seconds", "How long others' messages waited on devices", self._waits),
+            ("message_wait_seconds", "How long others' messages took to arrive", self._waits),
             ("store_sync_seconds", "How long the disk took to sync", self._syncs),
         ):
             yield histograms(name, about, "", {"": histogram})
