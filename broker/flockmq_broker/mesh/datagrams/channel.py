@@ -46,13 +46,6 @@ class Cipher(Protocol):
         """Return the plaintext; None if the other end has not made this."""
 
 
-class Datagram(NamedTuple):
-    """A datagram that the driver is to send."""
-
-    channel: Channel
-    data: bytes
-
-
 class Channel:
     """One end of the channel between a receiver and an origin.
 
@@ -90,6 +83,14 @@ class Channel:
             raise InvalidFrameError("datagram not authentic")
         self._received, self.address = number, address
         return plain
+
+
+# Defined after Channel: compiled by mypyc, a field of a later class crashes the import.
+class Datagram(NamedTuple):
+    """A datagram that the driver is to send."""
+
+    channel: Channel
+    data: bytes
 
 
 def channel_of(data: bytes) -> int:
