@@ -3,7 +3,7 @@
 A device that is killed during a stall forgets the turns since it began. So the barrier holds back whatever would then
 be repeated, or would have been a false promise:
 
-- Subscribers wait for reliable messages, and for later ones on the same topics.
+- Subscribers wait for reliable messages, and for later ones on the same topics. The topics of commands are exempt.
 - Neighbours wait for this device's bundles with messages at QoS 2, for later ones of their streams, and for digests.
   They get nothing while a new incarnation is not stored.
 
@@ -16,6 +16,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 if TYPE_CHECKING:
+    from collections.abc import Container
+
     from flockmq_broker.mesh.wire.bundle import Header, Position, Stream
 
 __all__ = ["HeldMessages", "WriteBarrier"]
@@ -39,6 +41,8 @@ class WriteBarrier:
         """The last turn whose write has ended. It is only updated during a stall, and at its end."""
         self.topics: dict[str, int] = {}
         """By topic: the last unwritten turn with a reliable message."""
+        self.commands: Container[str] = ()
+        """The topics of commands. A message that waited there would hold up the fallback behind it."""
         self.bundles: dict[tuple[int, Stream], Position] = {}
         """By turn and own stream: the first bundle that must be stored before it is sent."""
         self.incarnation_turn = 0

@@ -126,6 +126,8 @@ class Leases:
         """Hold a message that this device publishes."""
         held = self._held_of(topic)
         held.ownership.on_lease(self._device, _now_ms())
+        if held.ownership.claimants.get(self._device) == b"":  # the first fallback is the safest
+            held.ownership.on_claim(self._device, lease.fallback)
         self._renew(topic, held, payload, lease, lease.until_ms)
 
     def check_own(
@@ -195,8 +197,7 @@ class Leases:
         """End all leases as if their owners were gone, since the device is about to stop running its timers."""
         for topic, held in list(self.held.items()):
             if held.timer is not None:
-                if held.ownership.safest is not None:
-                    held.fallback = held.ownership.safest
+                held.fallback = held.ownership.claimants.get(held.ownership.owner, held.fallback)
                 self._end(topic, held)
 
     def close(self) -> None:

@@ -237,6 +237,7 @@ class Turn:
         commits.on_durable = broker.on_synced
         commits.is_turn_due = schedule.ends_at_once
         self._barrier = mesh.barrier
+        mesh.barrier.commands = publisher.leases.held
         self._subscribers = Subscribers(device, mesh.barrier)
         self._deliveries: list[DeliveryEvent] = []
         """The deliveries since the last attempt to store."""
@@ -476,7 +477,7 @@ class Turn:
             is_reliable = event.header is not None and event.header.lane & KEPT != 0
             for message in event.messages:
                 topic = message.topic
-                if (is_reliable or message.qos > 1) and topic not in self._publisher.leases.held:
+                if (is_reliable or message.qos > 1) and topic not in barrier.commands:
                     barrier.topics[topic] = turn
                 if topic in barrier.topics:
                     barrier.count(len(topic) + len(message.payload) + len(message.properties))

@@ -73,6 +73,25 @@ async def test_command_and_fallback_pass_while_reliable_messages_wait(row, publi
         assert row.at_b.payloads("data") == [b"1", b"2"]
 
 
+@pytest.mark.parametrize("button", ["a", "b"])
+@pytest.mark.parametrize("clean", [True, False])
+async def test_stop_button_at_qos_1_passes_and_holds_up_no_command(row, button, clean):
+    async with client_of(row.b, clean=clean) as drive:
+        await drive.subscribe("speed", 1)
+        await drive.subscribe("data", 1)
+        row.b.publish_leased("speed", b"go", HOUR_MS, b"stop")
+        assert await drive.take(1) == [b"go"]
+        await stall(row)
+        getattr(row, button).publish_nowait("speed", b"button", qos=1)
+        await until(lambda: b"button" in row.at_b.payloads("speed"), "the button")
+        row.b.publish_leased("speed", b"stop", HOUR_MS, b"stop")
+        assert await drive.take(2) == [b"button", b"stop"]
+        row.disk.resume()
+        assert await drive.take(1) == [b"1"]
+        await until(lambda: not row.b._commits.is_stalled, "the end of the stall")
+        await drive.quiet()
+
+
 async def test_the_world_does_not_wait(row):
     got = []
     row.b.subscribe(got.extend, prefixes=("data",), waits_for_disk=False)
@@ -173,7 +192,11 @@ async def test_lasting_stall_is_a_problem(row, monkeypatch):
 
 
 @pytest.mark.interpreted
-async def test_full_barrier_ends_all_leases_and_then_blocks(row, monkeypatch):
+@pytest.mark.parametrize("owner", ["a", "b"])
+@pytest.mark.parametrize(("is_exclusive", "last"), [(False, b"crawl"), (True, b"stop")])
+async def test_full_barrier_ends_all_leases_and_then_blocks(
+    row, monkeypatch, owner, is_exclusive, last
+):
     monkeypatch.setattr(write_barrier, "HELD_BYTES_MAX", 10_000)
     thread, before_block = row.b._commits._writer, []
     wait = thread.wait
@@ -185,8 +208,12 @@ async def test_full_barrier_ends_all_leases_and_then_blocks(row, monkeypatch):
         return wait(timeout_s)
 
     monkeypatch.setattr(thread, "wait", resume_if_blocking)
-    row.b.publish_leased("speed", b"go", HOUR_MS, b"stop")
+    node = getattr(row, owner)
+    node.own_topic("speed", is_exclusive=is_exclusive)
+    node.publish_leased("speed", b"stop", HOUR_MS, b"stop")
+    node.publish_leased("speed", b"go", HOUR_MS, b"crawl")
+    await until(lambda: b"go" in row.at_b.payloads("speed"), "the command")
     await stall(row)
     await row.a.publish("data", bytes(10_000), qos=1)
     await until(lambda: len(row.at_b.payloads("data")) == 2, "both messages")
-    assert before_block == [b"go", b"stop"]
+    assert before_block[-2:] == [b"go", last]

@@ -407,10 +407,12 @@ class Session:
         """Leave only those packets for the next write that need not wait for the disk, or need not any longer."""
         frames, self._ready, self._ready_bytes = self._ready, held.release(), 0
         for frame in frames:
-            has_id = frame[0] & 0x06
+            has_id, topic = frame[0] & 0x06, split_publish(frame)[1][2:].decode()
             # A persistent session stores its packet ids first, and no reliable message overtakes another.
             turn = held.barrier.turn if has_id and (held.messages or not self.clean) else 0
-            if not held.hold(split_publish(frame)[1][2:].decode(), frame, turn):
+            if has_id == 0x02 and topic in held.barrier.commands:  # QoS 1 allows a repeat
+                turn = 0
+            if not held.hold(topic, frame, turn):
                 self._ready.append(frame)
             elif not has_id:  # the window limits the others
                 held.barrier.count(len(frame))
