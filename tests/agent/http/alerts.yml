@@ -35,6 +35,7 @@ tests:
       - {series: 'flockmq_sensor_events_total{event="failures"}', values: 0+1x60}
       - {series: 'flockmq_model_info{model="m", version="1", state="failed"}', values: 1x60}
       - {series: flockmq_lost_workers_total, values: 0+1x60}
+      - {series: flockmq_command_fallback_active, values: 1x60}
       - {series: 'flockmq_skipped_readings_total{reason="late"}', values: 0+1x60}
       - {series: 'flockmq_world_messages_total{class="status", outcome="invalid"}', values: 0+1x60}
       - {series: flockmq_event_loop_lag_seconds, values: 0.2x60}
@@ -42,7 +43,7 @@ tests:
     promql_expr_test:
       - eval_time: 1h
         expr: count(group by (alertname) (ALERTS{alertstate="firing"}))
-        exp_samples: [{value: 28}]
+        exp_samples: [{value: 29}]
 
   - name: a healthy device
     interval: 1m
