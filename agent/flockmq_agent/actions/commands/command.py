@@ -47,6 +47,8 @@ REPEAT_NS: Final = 1_000_000_000
 """Longest time between two messages, and so how long a device that has just joined knows no command."""
 FALLBACK_NS: Final = 2 * REPEAT_NS
 """The lease of a fallback, which outlasts its repetition."""
+START_NS_MAX: Final = 5_000_000_000
+"""Longest wait for observers after a start, however large `age_max_ms` is: twice the usual lifetime of a report."""
 NO_RESULT: Final = "the model has given no result yet"
 UNSTEADY: Final = "its evidence has lapsed repeatedly, and is not steady yet"
 _MS: Final = 1_000_000
@@ -85,7 +87,7 @@ class Command:
         self._value = self.fallback.value
         self._why = NO_RESULT
         self.fallback_since_ns = time.monotonic_ns()
-        self._heard_all_ns = self.fallback_since_ns + self._age_max_ns
+        self._heard_all_ns = self.fallback_since_ns + min(self._age_max_ns, START_NS_MAX)
         """By when every punctual observer has reported. An earlier input may lack what held the robot before."""
         self._fallbacks = 0
         self._published_ns = 0
