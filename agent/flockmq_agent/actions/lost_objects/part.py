@@ -1,7 +1,8 @@
 """The part that lets a deciding device remember lost objects: stores them, names them, and releases them on request.
 
 They are stored in `lost-objects.json` in the state folder, since a restart must not release a robot either. The
-objects that stand nearby are stored with them, in case their observers do not return with this device.
+objects that stand nearby are stored with them, and at a stop the moving ones too, in case their observers do not return
+with this device.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
@@ -11,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -41,8 +41,8 @@ FILE: Final = "lost-objects.json"
 SAVE_S: Final = 1.0
 """Time between two looks for a change. An object is stored once two looks have found it, which spares the SD card those
 that are found again at once."""
-STANDING_LOOKS: Final = 5
-"""Standing objects are stored at every fifth look, and only if they have changed: at most 17,000 small writes a day."""
+STANDING_S: Final = 5.0
+"""Least time between two writes for a change of the standing objects: at most 17,000 small writes a day."""
 LASTS_S: Final = 10.0
 """A lost object is a problem once it has lasted this long. A robot that merely drives past has left it by then."""
 
@@ -64,7 +64,7 @@ class LostObjectsPart(Part):
         return {"lost objects": self._keep_saving}
 
     async def stop(self) -> None:
-        await self._save(self._lost.tracks + self._lost.standing())
+        await self._save(self._lost.tracks + self._lost.followed())
 
     def problems(self) -> Iterator[ProblemFinding]:
         for each in self._lost.tracks:
@@ -93,12 +93,14 @@ class LostObjectsPart(Part):
 
     async def _keep_saving(self) -> None:
         standing: list[LostTrack] = []
-        for look in count(1):
+        due_s = 0.0
+        while True:
             before = set(self._lost.tracks)
             await asyncio.sleep(SAVE_S)
-            if look % STANDING_LOOKS == 0:
-                found = self._lost.standing()
-                standing = standing if _are_alike(standing, found) else found
+            if time.monotonic() >= due_s:
+                found = [each for each in self._lost.followed() if each.is_standing]
+                if not _are_alike(standing, found):
+                    standing, due_s = found, time.monotonic() + STANDING_S
             await self._save([each for each in self._lost.tracks if each in before] + standing)
 
     async def _save(self, tracks: list[LostTrack]) -> None:

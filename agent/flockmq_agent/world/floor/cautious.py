@@ -41,6 +41,7 @@ MISSED_MS: Final = 1_000
 misses them for longer less than 0.1 % of the time."""
 MISSED_PERIODS: Final = 2.5
 """The same limit for a slow observer, in its periods: a track outlasts two misses."""
+ONE_MISS_PERIODS: Final = 1.5
 OWN_PLACE_M: Final = 0.25
 """A detection that is further than this from the fused position is a place of its own: half the width of a person."""
 SAME_PLACE_M: Final = 0.5
@@ -161,16 +162,15 @@ def _predicted(member: Member, at_ns: int) -> Point:
 
 
 def _counts(member: Member, group: Sequence[Member], period_ms: float) -> bool:
-    """Return whether a track counts. A hidden one does not if another observer has followed the object from there."""
-    return member.track.state != "hidden" or (
-        is_recent(member.track, period_ms)
-        and not any(
-            detected_ns(other) > detected_ns(member)
-            and other.track.state != "hidden"
-            and other.track.kind == member.track.kind
-            and gap_m(member, other) <= SAME_PLACE_M
-            for other in group
-        )
+    """Return whether a track counts. After a second miss it does not if another observer has followed the object."""
+    if member.track.state != "hidden" or member.track.age_ms <= ONE_MISS_PERIODS * period_ms:
+        return True
+    return is_recent(member.track, period_ms) and not any(
+        detected_ns(other) > detected_ns(member)
+        and other.track.state != "hidden"
+        and other.track.kind == member.track.kind
+        and gap_m(member, other) <= SAME_PLACE_M
+        for other in group
     )
 
 

@@ -86,6 +86,11 @@ class LostTrack(msgspec.Struct, frozen=True):
     """The observers that covered its place, and did not have it."""
 
     @property
+    def is_standing(self) -> bool:
+        """Whether the object stood still."""
+        return math.hypot(*self.track.velocity) < STANDING_MPS
+
+    @property
     def observer(self) -> str:
         """The observer's name: `device` or `device/sensor`."""
         return f"{self.device}/{self.sensor}" if self.sensor else self.device
@@ -164,15 +169,13 @@ class LostObjects:
         """The lost tracks, the oldest first."""
         return [each.stored for each in self._lost]
 
-    def standing(self) -> list[LostTrack]:
-        """Return the followed tracks that stand still, as they would be lost if this device ended now."""
+    def followed(self) -> list[LostTrack]:
+        """Return the tracks that were detected repeatedly, as they would be lost if this device ended now."""
         return [
             _stored(each)
             for tracks in self._followed.values()
             for each in tracks.values()
-            if each.reports >= SUSTAINED
-            and math.hypot(*each.last.track.velocity) < STANDING_MPS
-            and self._decider.reaches(_frame_of(each), each.last.track)
+            if each.reports > 1 and self._decider.reaches(_frame_of(each), each.last.track)
         ][:LOST_MAX]
 
     def restore(self, tracks: Iterable[LostTrack], now_ns: int) -> None:
@@ -338,7 +341,7 @@ def _is_passer_by(followed: _Followed | None, lost: LostTrack) -> bool:
     return (
         followed is not None
         and followed.last.observer in lost.missed_by
-        and math.hypot(*lost.track.velocity) < STANDING_MPS
+        and lost.is_standing
         and math.dist(detected_place(followed.first.track), detected_place(lost.track)) > SAME_ID_M
     )
 

@@ -240,8 +240,21 @@ def test_track_that_the_map_leaves_out_reaches_the_inputs(state, age_ms, count):
         ([scan(replace(thing(1, 3, 0), detected_at=(2, 0)))], 0),
         ([scan(replace(thing(1, 2.5, 0, vx=1), age_ms=500))], 0),
         ([scan(thing(1, 2, 0, vx=1))], 0.4),
+        (
+            [
+                scan(replace(thing(1, 2, 0), state="hidden", age_ms=100)),
+                scan(thing(1, 2.4, 0), device="b"),
+            ],
+            0,
+        ),
     ],
-    ids=["fused with another", "filtered", "missed", "overdue"],
+    ids=[
+        "fused with another",
+        "filtered",
+        "missed",
+        "overdue",
+        "missed once beside another observer",
+    ],
 )
 def test_object_counts_once_and_where_it_was_seen(scans, after_s):
     assert values({"nearest": 2, "of": ["x", "vx"]}, world_of(pose(0, 0), *scans), after_s) == [

@@ -140,7 +140,7 @@ def test_track_keeps_its_history_under_a_new_id_but_gives_none_to_a_companion(nu
 def test_standing_object_is_restored_until_the_release():
     before, after = Memory(), Memory()
     before.hear("camera", PERSON, thing(2, 0, 0, vx=1), times=3)
-    after.restore(before.standing(), after.now_ns)
+    after.restore([each for each in before.followed() if each.is_standing], after.now_ns)
     (each,) = after.objects()
     assert (each.is_lost, set(each.places(2 * after.now_ns))) == (True, {(X, Y)})
     after.release()
