@@ -163,15 +163,16 @@ def test_weak_robot_lags_in_a_reliable_stream_and_slows_its_publisher_only_to_lo
             sent.append(radio.network.now_ns)
         radio.publish("order", 100, by="c", qos=1)
 
-    radio.scan(25, show)
-    assert len(radio.arrivals["c", "picture"]) == 250
-    assert radio.delays_ms("b", "order")[200] < 1_000
-    radio.scan(25, show)
+    radio.scan(6, show)
+    assert len(radio.arrivals["c", "picture"]) == 60
+    assert radio.delays_ms("b", "order")[50] < 1_000
+    radio.scan(39, show)
     assert len(sent) < 450
     assert radio.mesh("a").statistics().peers[0].queued_bytes < LAG_BYTES_MAX + OUTBOX_BYTES_MAX
     for name in "bc":
-        assert_fresh(radio, name, 50)
+        assert_fresh(radio, name, 45)
     radio.network.partition([("a", "b")])
+    radio.scan(25, show)  # the lag has left most of the log for a dead spot
     radio.conditions["ab"].bytes_per_s = 0
     radio.network.heal()
     radio.network.run(3_000)

@@ -71,7 +71,7 @@ class Outbox:
     While the neighbour keeps up, reliable and best-effort bundles of one priority stay in order, except timely ones.
     While it is behind, best-effort bundles wait apart, where they hold back neither reliable bundles nor publishers.
     Each then replaces an older one of its stream if it covers the same topics (conflation). A reliable stream that
-    is too much for a slow link waits apart too, and holds back its publishers only when the log could not hold its lag.
+    is too much for a slow link waits apart too, and holds back its publishers only when its lag exceeds LAG_BYTES_MAX.
 
     Expired best-effort bundles are dropped. When the outbox is full, the oldest of the least urgent bundles is dropped.
     That is safe: a best-effort bundle may be skipped, repair fetches a reliable bundle, and the origin of a unicast
