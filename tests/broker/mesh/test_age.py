@@ -29,6 +29,11 @@ def test_age_is_never_too_low_under_stalls_loss_and_new_links(seed, qos):
             network.clog(*path, network.now_ns + random.randrange(900) * MS)
         send(network, qos=qos)
         network.run(50)
+    network.run(2_000)
+    for _ in range(10):  # random stalls may all be too short, or outlast the messages
+        network.clog("b", "c", network.now_ns + 250 * MS)
+        send(network, qos=qos)
+        network.run(500)
     assert any(true_ms > 200 for true_ms, _ in ages.got)
     assert all(true_ms <= told_ms < 500 for true_ms, told_ms in ages.got)
 
