@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.hashes import text_hash
 
 __all__ = ["ORIGINS_MAX", "TOPICS_MAX", "Wishes"]
@@ -12,6 +13,8 @@ ORIGINS_MAX: Final = 64
 """Each origin costs a socket and two small datagrams a second. A robot in a warehouse has about 15 around it."""
 TOPICS_MAX: Final = 64
 """The topics of one origin, which then take 512 bytes of a datagram."""
+STALE_MS: Final = 3_000
+"""A wish gives way to one that ends this much later: three renewals, so that current wishes never displace each other."""
 
 
 class Wishes:
@@ -21,12 +24,19 @@ class Wishes:
         self._until_ns: dict[str, dict[int, int]] = {}
 
     def add(self, origin: str, topic: str, until_ns: int) -> bool:
-        """Make or renew a wish. Return False if there is no room for it."""
-        if origin not in self._until_ns and len(self._until_ns) >= ORIGINS_MAX:
-            return False
-        topics, key = self._until_ns.setdefault(origin, {}), text_hash(topic)
+        """Make or renew a wish. Return False if there is no room for it, and no stale wish gives way."""
+        origins = self._until_ns
+        if origin not in origins and len(origins) >= ORIGINS_MAX:
+            ends_ns, stalest = min([(max(each.values()), name) for name, each in origins.items()])
+            if until_ns - ends_ns < STALE_MS * MS:
+                return False
+            del origins[stalest]
+        topics, key = origins.setdefault(origin, {}), text_hash(topic)
         if key not in topics and len(topics) >= TOPICS_MAX:
-            return False
+            ends_ns, stalest_key = min([(end_ns, each) for each, end_ns in topics.items()])
+            if until_ns - ends_ns < STALE_MS * MS:
+                return False
+            del topics[stalest_key]
         topics[key] = until_ns
         return True
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from flockmq_broker.mesh.datagrams.channel import Wish, encode_wish
 from flockmq_broker.mesh.datagrams.sender import CHANNELS_MAX, WISH_MS, DatagramSender
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.wishes import ORIGINS_MAX, TOPICS_MAX, Wishes
+from flockmq_broker.mesh.wishes import ORIGINS_MAX, STALE_MS, TOPICS_MAX, Wishes
 from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.services.datagrams.keys import SECRET_BYTES, make_channel
 from sim.datagrams import DatagramNetwork
@@ -218,6 +218,18 @@ def test_channels_and_wishes_are_limited():
     assert sum(wishes.add("d0", str(number), 2) for number in range(99)) == TOPICS_MAX
     wishes.expire(1)
     assert wishes.origins() == ["d0"]
+
+
+def test_stalest_wish_gives_way_to_a_new_one():
+    wishes, later_ns = Wishes(), 2 * STALE_MS * MS
+    for number in range(ORIGINS_MAX):
+        wishes.add(f"d{number}", "0", number)
+    for number in range(1, TOPICS_MAX):
+        wishes.add("d0", str(number), later_ns)
+    before = set(wishes.origins())
+    assert wishes.add("new", "0", later_ns)
+    assert before ^ set(wishes.origins()) == {"d1", "new"}
+    assert [wishes.add("d0", topic, later_ns) for topic in "xy"] == [True, False]
 
 
 @given(st.binary(max_size=80), st.sampled_from(["t", "flock/v1/town/tracks/a/eye"]))
