@@ -224,8 +224,8 @@ wait, and no credit is granted."""
 CONGESTED_BUNDLES: Final = 4_096
 """The congestion threshold as a number of bundles."""
 LAG_BYTES_MAX: Final = LOG_BYTES_MAX // 8
-"""How far a neighbour on a slow link may lag before its queue counts as congestion. If the link breaks, the log must hold
-the lag and all that is published during the outage, so the lag gets only a small part of it."""
+"""How far a neighbour on a slow link may lag before its queue counts as congestion. If the link breaks, the log must
+hold the lag and all that is published during the outage, so the lag gets only a small part of it."""
 LAG_BUNDLES_MAX: Final = LOG_BUNDLES_MAX // 8
 """The limit of LAG_BYTES_MAX as a number of bundles."""
 CLIENTS_BLOCKED_BYTES: Final = 2560 * 1024

@@ -219,7 +219,7 @@ class Mesh:
             qos: 0 is best-effort, 1 and 2 are reliable. Unicast uses at least 1.
             retained: Whether the message becomes the topic's retained value.
             priority: 0 control, 1 urgent, 2 normal, 3 telemetry, 4 bulk.
-            lifetime_ms: 0 if the message does not expire.
+            lifetime_ms: 0 if the message does not expire. It also decides on overtaking: see `is_timely_lifetime`.
             rank: Compared before the clock when retained values are ordered. A deletion inherits the old rank.
             local: Whether the message stays on this device.
             to: The destination of a unicast message, which needs a lifetime and may end as `UndeliveredMessage`.

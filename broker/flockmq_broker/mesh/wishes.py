@@ -14,7 +14,7 @@ ORIGINS_MAX: Final = 64
 TOPICS_MAX: Final = 64
 """The topics of one origin, which then take 512 bytes of a datagram."""
 STALE_MS: Final = 3_000
-"""A wish gives way to one that ends this much later: three renewals, so that current wishes never displace each other."""
+"""A wish gives way to one that ends this much later: three renewals, so that no current wish is displaced."""
 
 
 class Wishes:

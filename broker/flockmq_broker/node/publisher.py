@@ -25,6 +25,7 @@ from flockmq_broker.base.errors import NotBelieved, Refused, TooLong
 from flockmq_broker.mesh.clock import wall_ms_of
 from flockmq_broker.mesh.events import MeshFullError, MessageTooLongError
 from flockmq_broker.mesh.limits import LIFETIME_MS_MAX, MS
+from flockmq_broker.mesh.peer.traffic_classes import timely_lifetime_ms
 from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT, VIA_SHIFT
 from flockmq_broker.mesh.wire.expiry import (
     Lease,
@@ -163,7 +164,9 @@ class Publisher:
             self._check_signed(topic, payload, rank)
         if qos and self._shares.has_new_division and not topic.startswith(_CONTRACT):
             self._shares.announce_division()
-        if properties and not lifetime_ms:
+        if lifetime_ms and not qos and priority is Priority.NORMAL:
+            lifetime_ms = timely_lifetime_ms(lifetime_ms)
+        elif properties and not lifetime_ms:
             lifetime_ms = min(expiry_ms(properties), LIFETIME_MS_MAX)
         elif properties and is_kept and is_kept_reading(topic, expiry_ms(properties)):
             qos, lifetime_ms = 1, min(expiry_ms(properties), LIFETIME_MS_MAX)
@@ -269,8 +272,8 @@ class Publisher:
     def publish_leased(self, topic: str, payload: bytes, left_ms: int, fallback: bytes) -> None:
         """Publish a leased message: see `Node.publish_leased`."""
         lease = Lease(left_ms, time.monotonic_ns() // MS + left_ms, fallback)
-        is_local = topic.startswith("local/")
-        self._publish_at_once(topic, payload, with_lease(lease), left_ms, local=is_local)
+        is_local, lifetime_ms = topic.startswith("local/"), timely_lifetime_ms(left_ms)
+        self._publish_at_once(topic, payload, with_lease(lease), lifetime_ms, local=is_local)
         self.leases.hold_own(topic, payload, lease)
         self.claims.on_own_lease(topic, fallback)
 

@@ -4,6 +4,7 @@ from collections import defaultdict
 from random import Random
 
 from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.peer.traffic_classes import timely_lifetime_ms
 from sim.network import Network
 from sim.path import PathConditions
 from sim.watcher import Watcher
@@ -48,7 +49,7 @@ class Radio(Watcher):
         """Let the camera report ten times a second."""
         for _ in range(round(seconds * 1_000 / SCAN_MS)):
             before_each()
-            self.publish("report", 400, lifetime_ms=1_000)
+            self.publish("report", 400, lifetime_ms=timely_lifetime_ms(1_000))
             self.network.run(SCAN_MS)
 
     def delays_ms(self, name, topic):

@@ -209,6 +209,13 @@ def test_new_keys_replace_the_old_ones_with_their_first_use():
     assert [works(1), works(2), works(0)] == [False, True, False]
 
 
+def test_expiring_message_of_a_user_keeps_no_report_of_its_turn_off_datagrams():
+    network = row(is_cut=True)
+    mesh(network, "a").publish("u", Random(0).randbytes(9_000), network.now_ns, lifetime_ms=1_000)
+    scan(network, 1)
+    assert len(network.payloads("c")) == 1
+
+
 def test_channels_and_wishes_are_limited():
     sender, wishes = DatagramSender(), Wishes()
     for number in range(CHANNELS_MAX + 5):

@@ -61,7 +61,7 @@ def test_reports_overtake_chunks_which_are_sent_once(links):
 def test_reading_does_not_wait_for_a_picture_of_the_same_turn():
     radio = Radio(ab=1)
     radio.mesh("a").publish(
-        "picture", radio.payload(50_000), radio.network.now_ns, lifetime_ms=9_000
+        "picture", radio.payload(50_000), radio.network.now_ns, lifetime_ms=8_999
     )
     radio.scan(1)
     assert_fresh(radio, "b", 1)
@@ -75,6 +75,24 @@ def test_report_overtakes_a_backlog_despite_a_long_lived_message_of_the_same_tur
     mesh, network = radio.mesh("a"), radio.network
     radio.scan(4, lambda: mesh.publish("state", bytes(8), network.now_ns, lifetime_ms=60_000))
     assert_fresh(radio, "b", 4)
+
+
+@paths
+@pytest.mark.parametrize("lifetimes_ms", [(0, 5_000), (60_000, 1_000)])
+def test_messages_of_users_keep_their_order_whatever_their_expiry(links, lifetimes_ms):
+    radio = Radio(**links)
+    sent = [radio.payload(50) for _ in lifetimes_ms]
+    for payload, lifetime_ms in zip(sent, lifetimes_ms, strict=True):
+        radio.mesh("a").publish("t", payload, radio.network.now_ns, lifetime_ms=lifetime_ms)
+    radio.scan(1)
+    assert len(radio.arrivals["b", "t"]) == len(sent)  # an overtaken one would be dropped
+
+
+@paths
+def test_reports_overtake_small_pictures_that_expire(links):
+    radio = Radio(**links)
+    radio.scan(10, lambda: [radio.publish(topic, 12_000, lifetime_ms=5_000) for topic in "wxyz"])
+    assert_fresh(radio, "b", 10)
 
 
 def test_link_that_became_slow_while_it_was_idle_is_not_flooded():

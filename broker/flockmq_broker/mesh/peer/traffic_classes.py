@@ -14,7 +14,7 @@ from flockmq_broker.mesh.wire.bundle import KEPT
 if TYPE_CHECKING:
     from flockmq_broker.mesh.wire.bundle import Header
 
-__all__ = ["Scheduler", "class_of", "is_timely"]
+__all__ = ["Scheduler", "class_of", "is_timely", "is_timely_lifetime", "timely_lifetime_ms"]
 
 CONTROL: Final = 0
 URGENT: Final = 1
@@ -47,10 +47,26 @@ _SHARES_BYTES: Final = [1024 * kib for kib in (32, 32, 16, 16, 16, 4, 2, 2, 4, 2
 """What each class may send in one round. The values are estimates, not measured."""
 
 
+def is_timely_lifetime(lane: int, lifetime_ms: int) -> bool:
+    """Return whether a lifetime on a best-effort lane is that of a latest value, and not of a user's message.
+
+    A header has no spare field to tell them apart. But in every release, users' messages have normal priority and an
+    MQTT expiry, which is in whole seconds, or 1 ms for an expiry of 0.
+    """
+    return 1 < lifetime_ms <= TIMELY_LIFETIME_MS_MAX and (
+        lifetime_ms % 1_000 != 0 or _BY_PRIORITY[lane >> 1] != NORMAL
+    )
+
+
+def timely_lifetime_ms(lifetime_ms: int) -> int:
+    """Return the lifetime for a latest value of normal priority: 1 ms less if it would look like an MQTT expiry."""
+    return lifetime_ms - 1 if lifetime_ms and lifetime_ms % 1_000 == 0 else lifetime_ms
+
+
 def is_timely(header: Header) -> bool:
-    """Return whether a bundle holds short, short-lived messages at QoS 0, which are useful only while they are new."""
+    """Return whether a bundle holds flockmq's own short latest values, which are useful only while they are new."""
     return (
-        0 < header.lifetime_ms <= TIMELY_LIFETIME_MS_MAX
+        is_timely_lifetime(header.lane, header.lifetime_ms)
         and not header.lane & KEPT
         and header.body_bytes <= header.messages * TIMELY_MESSAGE_BYTES_MAX
     )

@@ -26,9 +26,9 @@ from flockmq_broker.mesh.limits import (
     PIECES_FRESH_MS,
     PIECES_PAUSE_MS,
     PIECES_TURN_MAX,
-    TIMELY_LIFETIME_MS_MAX,
     TIMELY_MESSAGE_BYTES_MAX,
 )
+from flockmq_broker.mesh.peer.traffic_classes import is_timely_lifetime
 from flockmq_broker.mesh.spread.log import EncodedBundle
 from flockmq_broker.mesh.wire.bundle import (
     FLAG_RETAINED,
@@ -127,11 +127,10 @@ class _LargeMessage:
         """The turn in which the message was published, while it is unfinished."""
 
 
-def _may_join(bundle: _OpenBundle, lifetime_ms: int, now_ns: int) -> bool:
+def _may_join(bundle: _OpenBundle, lane: int, lifetime_ms: int, now_ns: int) -> bool:
     """Return whether an expiring best-effort message can share a bundle's age and its class of traffic."""
-    is_timely = lifetime_ms <= TIMELY_LIFETIME_MS_MAX
     return (
-        is_timely is (bundle.lifetime_ms <= TIMELY_LIFETIME_MS_MAX)
+        is_timely_lifetime(lane, lifetime_ms) is is_timely_lifetime(lane, bundle.lifetime_ms)
         and now_ns - bundle.opened_ns <= BUNDLE_OPEN_MS * MS
     )
 
@@ -216,7 +215,7 @@ class BundleBuilder:
             or len(bundle.messages) >= BUNDLE_MESSAGES_MAX
             or (lifetime_ms > 0) is not (bundle.lifetime_ms > 0)
             or is_counted is not bundle.is_counted
-            or (bundle.opened_ns and not _may_join(bundle, lifetime_ms, now_ns))
+            or (bundle.opened_ns and not _may_join(bundle, lane, lifetime_ms, now_ns))
         ):
             if bundle is not None:
                 self.full.append((lane, bundle))
