@@ -547,6 +547,10 @@ class Mesh:
         for name in self._state.peers:
             self.disable_window(name)
 
+    def outruns_fast_link(self, now_ns: int) -> bool:
+        """Return whether a program should pause its messages at QoS 0, which a fast link would otherwise drop."""
+        return any(peer.is_outrun(now_ns) for peer in self._state.peers.values())
+
     def is_sending(self) -> bool:
         """Return whether a paced link has not yet carried all that is queued for it, apart from light traffic."""
         return any(peer.window.is_busy() for peer in self._state.peers.values())

@@ -389,7 +389,7 @@ class Node:
         The message then survives a power cut, unless `durability` is weaker. This method applies back pressure to
         reliable messages: it waits while a responsive neighbour is far behind, and for a limited time if a delivery-log
         reader of this topic is far behind. On a node that carries commands or their inputs, a message that is never
-        stored waits for no disk.
+        stored waits for no disk. A user's message at QoS 0 waits only for neighbours on fast links.
 
         Raises:
             StoreFailed: The disk could not be written.
@@ -410,6 +410,8 @@ class Node:
             await self._turn.wait_while_congested()
         if qos:
             await self._broker.log.pace.wait(topic)
+        elif not topic.startswith(("flock/", "local/")):
+            await self._turn.wait_for_fast_links()
         return clock
 
     def own_topic(self, topic: str, *, is_exclusive: bool) -> None:

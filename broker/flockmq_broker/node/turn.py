@@ -287,6 +287,11 @@ class Turn:
         while self._mesh.is_congested and not self.closed:
             await self._congestion_ended.wait()
 
+    async def wait_for_fast_links(self) -> None:
+        """Return when all fast links have room for messages at QoS 0, or the node stops."""
+        while self._mesh.outruns_fast_link(time.monotonic_ns()) and not self.closed:  # noqa: ASYNC110 - time ends it too
+            await asyncio.sleep(DRAIN_POLL_S)
+
     async def ended(self) -> None:
         """Return after the next flush, whatever the disk does."""
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()

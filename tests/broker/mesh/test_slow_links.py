@@ -163,6 +163,7 @@ def test_pictures_are_dropped_for_the_weak_robot_alone(topics):
         radio.publish(f"picture/{next(numbers) % topics}", 100_000)
         radio.publish("order", 100, qos=1)
         assert not radio.mesh("a").is_congested
+        assert not radio.mesh("a").outruns_fast_link(radio.network.now_ns)
 
     radio.scan(8, show)
     for name in "bc":
@@ -170,6 +171,16 @@ def test_pictures_are_dropped_for_the_weak_robot_alone(topics):
         assert len(radio.arrivals[name, "order"]) > 70
     assert sum(len(radio.arrivals["c", f"picture/{each}"]) for each in range(topics)) == 80
     assert max(each.queued_bytes for each in radio.mesh("a").statistics().peers) <= OUTBOX_BYTES_MAX
+
+
+def test_tight_loop_at_qos_0_is_slowed_to_the_fast_link_and_not_to_the_weak_one():
+    radio, sent = Radio(ab=2, ac=40), 0
+    for _ in range(300):
+        while sent < 400 and not radio.mesh("a").outruns_fast_link(radio.network.now_ns):
+            radio.publish(f"tile/{sent}", 30_000)
+            sent += 1
+        radio.network.run(10)
+    assert all(radio.arrivals["c", f"tile/{each}"] for each in range(400))
 
 
 def test_weak_robot_lags_in_a_reliable_stream_and_slows_its_publisher_only_to_lose_nothing():

@@ -1,5 +1,10 @@
 """Messages at QoS 0 between real nodes: which ones overtake, and when their publisher waits."""
 
+import asyncio
+
+import pytest
+
+from flockmq_broker.mesh.state_machine import Mesh
 from tests.broker.node.fleet import Listener, chain
 from tests.support.waiting import until
 
@@ -18,3 +23,15 @@ async def test_only_reports_and_commands_overtake(tmp_path):
         await until(lambda: got.payloads("t") == [b"1", b"2"], "both messages")
         topics = [each.topic for each in got.received if each.topic in {TRACKS, "speed", "t"}]
         assert topics == [TRACKS, "speed", "t", "t"]
+
+
+@pytest.mark.interpreted
+async def test_only_messages_of_users_wait_for_a_fast_link(tmp_path, monkeypatch):
+    async with chain(tmp_path, "a") as (node,):
+        monkeypatch.setattr(Mesh, "outruns_fast_link", lambda *_: True)
+        publishing = asyncio.create_task(node.publish("t", b"1"))
+        for topic in (TRACKS, "local/t") * 3:
+            await node.publish(topic, b"{}")
+        assert not publishing.done()
+        monkeypatch.undo()
+        await publishing

@@ -123,6 +123,12 @@ class Outbox:
         least_bytes = (self.count - self._droppable_count - self.lag_count) * _BYTES_PER_BUNDLE
         return max(self.size_bytes - self._droppable_bytes - self.lag_bytes, least_bytes)
 
+    def is_flooded(self) -> bool:
+        """Return whether droppable bundles fill half of the outbox."""
+        return (
+            self._droppable_bytes >= CONGESTED_BYTES or self._droppable_count >= CONGESTED_BUNDLES
+        )
+
     def classes(self) -> list[int]:
         """Return the classes that have bundles."""
         if self.count and len(self._queues[self._last_class]) == self.count:

@@ -392,6 +392,14 @@ class Peer:
         if not (is_burst and self.window.is_limiting and budget_bytes > 0):
             outbox.set_behind(is_behind=True)
 
+    def is_outrun(self, now_ns: int) -> bool:
+        """Return whether best-effort bundles pile up for a link that is fast, or has had no time to prove that."""
+        return (
+            self._long_queue_ns is not None
+            and self.outbox.is_flooded()
+            and now_ns - max(self._long_queue_ns, self.window.fast_ns) < BEHIND_MS * MS // 2
+        )
+
     def relieve_publishers(self, now_ns: int) -> None:
         """Let a neighbour lag if a long queue has been waiting for its slow link, instead of making publishers wait."""
         if (

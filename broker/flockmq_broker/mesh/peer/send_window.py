@@ -91,6 +91,8 @@ class SendWindow:
         """The window stays closed until this much is delivered."""
         self._is_ping_due = False
         self._lossy_until_ns = 0
+        self.fast_ns = 0
+        """When an answer last showed that the link is not slow."""
         self._resize()
 
     def disable(self) -> None:
@@ -175,6 +177,8 @@ class SendWindow:
             estimate_bytes = max(estimate_bytes, 2 * carried_bytes)
         self._estimate_bytes = max(self._estimate_bytes, estimate_bytes)
         self._resize()
+        if 2 * self.step_bytes >= SLOW_BYTES_PER_MS * QUEUE_MS:
+            self.fast_ns = now_ns
 
     def _update_least_rtt(self, rtt_ns: int, now_ns: int, *, is_busy: bool) -> None:
         rtts_ns = self._least_rtts_ns
