@@ -61,12 +61,20 @@ class _Held:
         self.ends_ms = _now_ms()
         self.timer: asyncio.TimerHandle | None = None
         self.timer_ms = 0
+        self.claims_timer: asyncio.TimerHandle | None = None
+        """Applies a change of claims once it is clear that the holder was already gone."""
 
     def cancel_timer(self) -> None:
         """Stop waiting for the lease's end."""
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
+
+    def close(self) -> None:
+        """Cancel both timers."""
+        self.cancel_timer()
+        if self.claims_timer is not None:
+            self.claims_timer.cancel()
 
 
 class Leases:
@@ -108,12 +116,27 @@ class Leases:
             self.exclusive.add(topic)
         else:
             self.exclusive.discard(topic)
-        if not ownership.is_live(_now_ms()):
-            if held.timer is not None:
-                self._end(topic, held)
-            held.fallback = ownership.safest
-            if not ownership.claimants:
-                del self.held[topic]
+        if held.claims_timer is not None:
+            held.claims_timer.cancel()
+        now_ms, silent_from_ms = _now_ms(), ownership.silent_from_ms
+        if not ownership.is_live(now_ms):
+            self._follow_claims(topic, held, silent_from_ms)
+        elif ownership.holder not in ownership.claimants:
+            held.claims_timer = asyncio.get_running_loop().call_later(
+                (silent_from_ms - now_ms) / 1000, self._follow_claims, topic, held, silent_from_ms
+            )
+
+    def _follow_claims(self, topic: str, held: _Held, silent_from_ms: int) -> None:
+        """Leave a topic to its claimants, or free it, unless its holder has been heard again."""
+        ownership = held.ownership
+        if ownership.is_own or ownership.silent_from_ms != silent_from_ms:
+            return
+        ownership.forget_silent_holder()
+        if held.timer is not None:
+            self._end(topic, held)
+        held.fallback = ownership.safest
+        if not ownership.claimants:
+            del self.held[topic]
 
     def other_writers(self, topic: str) -> list[str]:
         """See `Node.other_writers`."""
@@ -203,7 +226,7 @@ class Leases:
     def close(self) -> None:
         """Deliver no more fallbacks."""
         for held in self.held.values():
-            held.cancel_timer()
+            held.close()
 
     def _admit_lease(self, message: Message, lease: Lease, event: DeliveryEvent) -> bool:
         """Hold a leased message. Return False if it is not the owner's, or has come too late."""
@@ -249,7 +272,7 @@ class Leases:
         if held is None and len(self.held) >= LEASES_MAX:
             for oldest, each in self.held.items():
                 if not (each.ownership.is_own or each.ownership.claimants):
-                    self.held.pop(oldest).cancel_timer()
+                    self.held.pop(oldest).close()
                     break
         held = self.held[topic] = held or _Held()
         return held

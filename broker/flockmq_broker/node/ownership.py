@@ -2,9 +2,9 @@
 
 A device always follows its own command. Any other device follows the first publisher that it hears, the *holder*, until
 that has been silent for SILENT_MS. A topic is *exclusive* while a device claims it (`claims.py`), and then only a
-claimant can hold it. A claimant that has published beside the living holder is a *rival*: probably another robot with a
-copied configuration, whose speeds must not move this one when its device dies. It takes over only after its restart, or
-once the holder's claim has ended.
+claimant can become its holder. No change of claims takes a topic from a living holder. A claimant that has published
+beside the living holder is a *rival*: probably another robot with a copied configuration, whose speeds must not move
+this one when its device dies. It takes over only after its restart, or if the holder has no claim.
 
 This module does no I/O. Times are milliseconds on this device's monotonic clock.
 """
@@ -64,7 +64,7 @@ class Ownership:
         if self.is_own or (self.claimants and device not in self.claimants):
             return False
         if not self.is_live(now_ms):
-            return self._rivals.get(device) != incarnation
+            return self.holder not in self.claimants or self._rivals.get(device) != incarnation
         if self.claimants:
             self._challengers[device] = incarnation
         return False
@@ -77,13 +77,16 @@ class Ownership:
         self.holder, self.silent_from_ms = device, sent_ms + SILENT_MS
 
     def on_claim(self, device: str, safest: bytes | None) -> None:
-        """Note another device's claim, or its end. The holder may lose the topic by either."""
+        """Note another device's claim, or its end."""
         if safest is not None:
             self.claimants[device] = safest
         else:
             self.claimants.pop(device, None)
             self._rivals.pop(device, None)
-        if not self.is_own and self.holder not in self.claimants:
+
+    def forget_silent_holder(self) -> None:
+        """Forget a holder that is gone, unless it has a claim."""
+        if self.holder not in self.claimants:
             self.holder, self.silent_from_ms = "", 0
             self._rivals.clear()
 
@@ -95,7 +98,7 @@ class Ownership:
             del self._others[next(iter(self._others))]
 
     def other_writers(self, now_ms: int) -> list[str]:
-        """Return the recent other writers, and a claimant that keeps this device's command from other devices."""
+        """Return the recent other writers, and a claimant that may keep this device's command from other devices."""
         writers = {each for each, at_ms in self._others.items() if now_ms - at_ms < NAMED_MS}
         if self.claimants and self.holder not in self.claimants:
             writers.add(f"the command of {min(self.claimants)}")

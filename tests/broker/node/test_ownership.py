@@ -205,6 +205,43 @@ async def test_each_device_follows_one_of_two_commands(is_exclusive):
 
 
 @on_virtual_time
+async def test_claim_takes_no_topic_from_a_live_command():
+    async with LocalFleet("r1", "r2", "b") as fleet:
+        await command(fleet, "r1", is_exclusive=False)
+        got = heard(fleet["b"])
+        await command(fleet, "r2", b"fast")
+        await asyncio.sleep(5)
+        await fleet.kill("r2")
+        await asyncio.sleep(12)
+        assert changes(got) == [b"go"]
+
+
+@on_virtual_time
+@of_both_kinds
+async def test_live_owner_keeps_its_topic_when_its_claim_is_deleted(is_exclusive):
+    async with LocalFleet("r1", "r2", "b") as fleet:
+        await command(fleet, "r1")
+        got = heard(fleet["b"])
+        await command(fleet, "r2", b"fast", is_exclusive=is_exclusive)
+        await fleet["b"].publish(CLAIM, b"")
+        await asyncio.sleep(5)
+        assert changes(got) == [b"go"]
+        await fleet.kill("r1")
+        await asyncio.sleep(10)
+        assert changes(got) == [b"go", b"crawl", b"stop"]
+
+
+@on_virtual_time
+async def test_claim_that_is_deleted_just_after_its_owner_died_frees_the_topic():
+    async with LocalFleet("r1", "b") as fleet:
+        await command(fleet, "r1")
+        await fleet.kill("r1")
+        await fleet["b"].publish(CLAIM, b"")
+        await asyncio.sleep(3.1)
+        assert not fleet["b"]._node._publisher.leases.matching(TOPIC)
+
+
+@on_virtual_time
 @of_both_kinds
 async def test_replacement_takes_over(is_exclusive):
     async with LocalFleet("r1", "r2", "b") as fleet:
