@@ -1,14 +1,15 @@
 """The write barrier: says which output must wait while the commit of a turn is stalled on the disk.
 
-A device that is killed during a stall forgets the turns since it began. So the barrier holds back whatever would then
-be repeated, or would have been a false promise:
+A device that is killed during a stall forgets the turns since it began. So the barrier holds back what must not be
+repeated then, or would have been a false promise:
 
-- Subscribers wait for reliable messages, and for later ones on the same topics. The topics of commands are exempt.
+- Subscribers wait for messages at QoS 2, and for later ones on the same topics. The topics of commands are exempt.
+- Persistent sessions also wait for what they get at QoS 1, except on the topics of commands and of rules' messages.
 - Neighbours wait for this device's bundles with messages at QoS 2, for later ones of their streams, and for digests.
   They get nothing while a new incarnation is not stored.
 
-Everything else passes, such as poses, reports of tracks, and commands. Output waits only for its own turn, so it also
-flows on a disk where every write stalls. `node/turn.py` moves the barrier.
+Everything else passes, such as poses, commands, and a stop at QoS 1, which a kill may repeat. Output waits only for its
+own turn, so it also flows on a disk where every write stalls. `node/turn.py` moves the barrier.
 """
 
 from __future__ import annotations
@@ -40,7 +41,9 @@ class WriteBarrier:
         self.written = 0
         """The last turn whose write has ended. It is only updated during a stall, and at its end."""
         self.topics: dict[str, int] = {}
-        """By topic: the last unwritten turn with a reliable message."""
+        """By topic: the last unwritten turn with a message at QoS 2."""
+        self.rule_topics: dict[str, int] = {}
+        """By topic: the last unwritten turn with a rule's message, which may be a stop."""
         self.commands: Container[str] = ()
         """The topics of commands. A message that waited there would hold up the fallback behind it."""
         self.bundles: dict[tuple[int, Stream], Position] = {}
@@ -56,8 +59,13 @@ class WriteBarrier:
             return False
         self.written, self._held_bytes = written, 0
         self.topics = {topic: at for topic, at in self.topics.items() if at > written}
+        self.rule_topics = {topic: at for topic, at in self.rule_topics.items() if at > written}
         self.bundles = {key: first for key, first in self.bundles.items() if key[0] > written}
         return True
+
+    def is_urgent(self, topic: str) -> bool:
+        """Return whether even a persistent session gets a message at QoS 1 before its packet id is stored."""
+        return topic in self.commands or topic in self.rule_topics
 
     def count(self, size_bytes: int) -> None:
         """Count a message that takes memory until the stall ends."""

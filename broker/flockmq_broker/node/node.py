@@ -289,7 +289,7 @@ class Node:
         """Call back with every message that the mesh delivers, own ones included, in batches and in order.
 
         With `prefixes`, only messages whose topics begin with one of them are passed. The rest cost next to nothing.
-        Without `waits_for_disk`, reliable messages are also passed while a write is stalled. They come again if the
+        Without `waits_for_disk`, messages at QoS 2 are also passed while a write is stalled. They come again if the
         process is killed during the stall.
         """
         self._turn.subscribe(callback, prefixes, waits_for_disk=waits_for_disk)

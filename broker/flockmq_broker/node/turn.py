@@ -12,7 +12,7 @@ or the event in which it occurs, and never reaches the caller that has ended the
 
 A node that carries commands or their inputs does not wait for a write that stalls. Its flushes then go on without
 storing, and output that depends on the disk waits at the write barrier (`mesh/write_barrier.py`). If that is full, the
-node delivers the fallbacks of all commands, and blocks until the write ends. So nothing is lost or repeated.
+node delivers the fallbacks of all commands, and blocks until the write ends. So nothing is lost.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ from flockmq_broker.mesh.events import (
 )
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.bundle import KEPT
+from flockmq_broker.mqtt.user_properties.alert import read_mark
 from flockmq_broker.node.subscribers import Subscribers
 from flockmq_broker.server.ingress import TurnResult
 from flockmq_broker.topics.contract import classify
@@ -482,9 +483,11 @@ class Turn:
             is_reliable = event.header is not None and event.header.lane & KEPT != 0
             for message in event.messages:
                 topic = message.topic
-                if (is_reliable or message.qos > 1) and topic not in barrier.commands:
+                if message.qos > 1 and topic not in barrier.commands:
                     barrier.topics[topic] = turn
-                if topic in barrier.topics:
+                elif message.qos and read_mark(message.properties) is not None:
+                    barrier.rule_topics[topic] = turn
+                if is_reliable or topic in barrier.topics:
                     barrier.count(len(topic) + len(message.payload) + len(message.properties))
                 elif message.qos:  # only its acknowledgement waits
                     barrier.count(0)

@@ -1,4 +1,4 @@
-"""A write that stalls delays neither commands nor fallbacks, and lets nothing out that a kill would repeat."""
+"""A write that stalls delays no command, fallback or stop, and lets nothing out that a kill must not repeat."""
 
 import asyncio
 import shutil
@@ -8,6 +8,7 @@ import pytest
 
 from flockmq_broker.mesh import write_barrier
 from flockmq_broker.mqtt import packets
+from flockmq_broker.mqtt.user_properties.alert import AlertMark
 from flockmq_broker.storage.store import commits
 from flockmq_broker.storage.store.commits import Durability
 from tests.broker.node.fleet import Listener, chain, start
@@ -40,10 +41,10 @@ async def pass_pose(row):
 
 
 async def stall(row):
-    """Stall the write of a message from a."""
+    """Stall the write of a message at QoS 2 from a."""
     await row.b.committed()
     row.disk.stall()
-    await row.a.publish("data", b"1", qos=1)
+    await row.a.publish("data", b"1", qos=2)
     await pass_pose(row)
     assert row.b._commits.is_stalled
 
@@ -54,7 +55,7 @@ def client_of(node, **options):
 
 @pytest.mark.parametrize("publisher", ["a", "b"])
 @pytest.mark.parametrize(("clean", "qos"), [(True, 0), (True, 1), (False, 0), (False, 1)])
-async def test_command_and_fallback_pass_while_reliable_messages_wait(row, publisher, clean, qos):
+async def test_command_and_fallback_pass_while_qos_2_waits(row, publisher, clean, qos):
     async with client_of(row.b, clean=clean) as drive:
         await drive.subscribe("speed", qos)
         await drive.subscribe("data", qos)
@@ -92,6 +93,47 @@ async def test_stop_button_at_qos_1_passes_and_holds_up_no_command(row, button, 
         await drive.quiet()
 
 
+@pytest.mark.parametrize("publisher", ["a", "b"])
+@pytest.mark.parametrize("is_first", [True, False])
+@pytest.mark.parametrize(
+    ("is_rule", "clean", "qos"), [(False, True, 1), (False, False, 0), (True, False, 1)]
+)
+async def test_stop_at_qos_1_passes_on_its_own_topic(row, publisher, is_first, is_rule, clean, qos):
+    mark = AlertMark("near-1", publisher, "a", "floor", "on", 0).encoded() if is_rule else b""
+    async with client_of(row.b, clean=clean) as drive:
+        await drive.subscribe("pause", qos)
+        await drive.subscribe("data", qos)
+        if is_first:
+            await row.b.committed()
+            row.disk.stall()
+        else:
+            await stall(row)
+        getattr(row, publisher).publish_nowait("pause", b"stop", qos=1, properties=mark)
+        assert await drive.take(1) == [b"stop"]
+        await until(lambda: row.at_b.payloads("pause"), "the program's stop")
+        assert row.b._commits.is_stalled
+        row.disk.resume()
+        assert is_first or await drive.take(1) == [b"1"]
+        await until(lambda: not row.b._commits.is_stalled, "the end of the stall")
+        await drive.quiet()
+        assert row.at_b.payloads("pause") == [b"stop"]
+
+
+@pytest.mark.parametrize(("clean", "qos"), [(True, 2), (False, 1)])
+async def test_rule_overtakes_nothing_on_its_topic(row, clean, qos):
+    mark = AlertMark("near-1", "a", "a", "floor", "on", 0).encoded()
+    async with client_of(row.b, clean=clean) as drive:
+        await drive.subscribe("pause", 1)
+        await stall(row)
+        row.a.publish_nowait("pause", b"go", qos=qos)
+        await pass_pose(row)
+        row.a.publish_nowait("pause", b"stop", qos=1, properties=mark)
+        await pass_pose(row)
+        await drive.quiet()
+        row.disk.resume()
+        assert await drive.take(2) == [b"go", b"stop"]
+
+
 async def test_the_world_does_not_wait(row):
     got = []
     row.b.subscribe(got.extend, prefixes=("data",), waits_for_disk=False)
@@ -104,7 +146,7 @@ async def test_the_world_does_not_wait(row):
 
 async def test_each_message_waits_only_for_its_own_write(row):
     await stall(row)
-    await row.a.publish("data", b"2", qos=1)
+    await row.a.publish("data", b"2", qos=2)
     await pass_pose(row)
     for count in (1, 2):
         turn = row.b._commits.turn
@@ -174,7 +216,7 @@ async def test_stop_waits_for_the_write_and_delivers_what_was_held(tmp_path, mon
     node.publish_leased("speed", b"go", HOUR_MS, b"stop")
     disk.stall()
     for payload in (b"1", b"2"):
-        node.publish_nowait("data", payload, qos=1)
+        node.publish_nowait("data", payload, qos=2)
         await node.publish(POSE, b"{}")
     asyncio.get_running_loop().call_soon(disk.resume)
     await node.stop()

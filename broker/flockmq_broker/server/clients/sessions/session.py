@@ -408,10 +408,10 @@ class Session:
         frames, self._ready, self._ready_bytes = self._ready, held.release(), 0
         for frame in frames:
             has_id, topic = frame[0] & 0x06, split_publish(frame)[1][2:].decode()
-            # A persistent session stores its packet ids first, and no reliable message overtakes another.
+            # A persistent session stores its packet ids first, and a message at QoS 2 overtakes no other.
             turn = held.barrier.turn if has_id and (held.messages or not self.clean) else 0
-            if has_id == 0x02 and topic in held.barrier.commands:  # QoS 1 allows a repeat
-                turn = 0
+            if has_id == 0x02 and (self.clean or held.barrier.is_urgent(topic)):
+                turn = 0  # QoS 1 allows a repeat
             if not held.hold(topic, frame, turn):
                 self._ready.append(frame)
             elif not has_id:  # the window limits the others
