@@ -168,9 +168,10 @@ class Leases:
         writer = describe_writer(self._device, properties, via, is_will=is_will)
         ownership.on_other_writer(writer, _now_ms())
         if ownership.claimants or read_lease(properties) is not None:
-            raise NotBelieved(
-                f"{topic} belongs to a command of {ownership.owner}; use another topic"
-            )
+            owner = ownership.owner
+            if owner not in ownership.claimants:  # name the device whose claim causes the refusal
+                owner = min(ownership.claimants, default=owner)
+            raise NotBelieved(f"{topic} belongs to a command of {owner}; use another topic")
         return True
 
     def admit(self, message: Message, event: DeliveryEvent) -> bool:

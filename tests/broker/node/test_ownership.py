@@ -214,6 +214,8 @@ async def test_claim_takes_no_topic_from_a_live_command():
         await fleet.kill("r2")
         await asyncio.sleep(12)
         assert changes(got) == [b"go"]
+        with pytest.raises(NotBelieved, match="belongs to a command of r2"):
+            await fleet["b"].publish(TOPIC, "0")
 
 
 @on_virtual_time
