@@ -70,8 +70,10 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
                 places.append(detected_place(member.track))
             if math.dist(predicted := _predicted(member, at_ns), best) > OWN_PLACE_M:
                 places.append(predicted)
-            if member.track.expected_at is not None:
-                places.append(member.track.expected_at)
+            if (
+                member.track.expected_at is not None
+            ):  # the track's identity or its velocity is wrong
+                places += member.track.expected_at, detected_place(member.track)
         return places
 
     def velocity_at(self, place: Point, at_ns: int) -> Point:

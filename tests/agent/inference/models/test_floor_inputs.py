@@ -240,6 +240,7 @@ def test_track_that_the_map_leaves_out_reaches_the_inputs(state, age_ms, count):
         ([scan(replace(thing(1, 3, 0), detected_at=(2, 0)))], 0),
         ([scan(replace(thing(1, 2.5, 0, vx=1), age_ms=500))], 0),
         ([scan(thing(1, 2, 0, vx=1))], 0.4),
+        ([scan(replace(thing(1, 2, 0, vx=1), expected_at=(3, 0)))], 0.1),
         (
             [
                 scan(replace(thing(1, 2, 0), state="hidden", age_ms=100)),
@@ -253,6 +254,7 @@ def test_track_that_the_map_leaves_out_reaches_the_inputs(state, age_ms, count):
         "filtered",
         "missed",
         "overdue",
+        "off its course",
         "missed once beside another observer",
     ],
 )
