@@ -35,6 +35,8 @@ SPRINT_MPS: Final = 10.0
 """The top speed of a person, and the most by which any object's velocity changes between two scans (an estimate)."""
 BURST_S: Final = 0.1
 """The least time that is assumed between two detections. Scans that waited in a queue arrive closer together."""
+RETURN_S: Final = 10.0
+"""How long a detector may overlook an object that stays in its place (an estimate)."""
 VELOCITY_HITS: Final = 3
 """The detections after which the filter knows the velocity of even a fast object."""
 
@@ -64,6 +66,22 @@ class OwnTrack:
     """Whether the sensor has since given the id of the last detection to something else."""
     expected_at: Point | None = None
     """See `Track.expected_at`."""
+    has_returned: bool = False
+    """Whether the track began where a repeated one had just ended."""
+
+    @property
+    def is_repeated(self) -> bool:
+        """Whether the object was detected more than once, unlike most ghosts."""
+        return self.hits > 1 or self.has_returned
+
+    def is_return_of(self, ended: OwnTrack) -> bool:
+        """Return whether this new track may be the object of an ended one, which was only overlooked."""
+        mine, its = self.detection, ended.detection
+        return (
+            self.started_ns - ended.seen_ns <= RETURN_S * 1e9
+            and self.kind == ended.kind
+            and math.hypot(mine.x_m - its.x_m, mine.y_m - its.y_m) <= BESIDE_M
+        )
 
     def note_surprise(self, detection: FloorDetection, at_ns: int) -> None:
         """Keep the expected place if a new detection is far from it. Call this before the filter is updated."""
@@ -81,7 +99,7 @@ class OwnTrack:
         if at_ns - self.seen_ns > TTL_MS_MAX * 1e6:  # no report can state such an age
             return True
         if not self.is_confirmed:
-            is_counted = self.hits > 1 and at_ns - self.seen_ns <= MISSED_MS * 1e6
+            is_counted = self.is_repeated and at_ns - self.seen_ns <= MISSED_MS * 1e6
             return self.misses > self.hits and not is_counted
         return self.misses > MISSES_MAX and at_ns - self.seen_ns > KEEP_S * 1e9
 

@@ -22,6 +22,7 @@ I/O. Sources: Blackman and Popoli 1999, chapter 6, for gating and assignment; By
 from __future__ import annotations
 
 import math
+from collections import deque
 from itertools import count
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -86,6 +87,8 @@ ASIDE_M: Final = 0.4
 """A detection that is further than this from a track may be that of a neighbour."""
 SINGLES_MAX: Final = 16
 """Maximum tracks of one detection among which trails are sought, at a quadratic cost: eight new vehicles."""
+ENDED_MAX: Final = 64
+"""Maximum ended tracks that each new one is compared with: those of ten seconds at a busy gate."""
 GAP_S_MAX: Final = 1.0
 """The longest time for which the uncertainty of an object in sight is assumed to have grown."""
 NUMBER_MAX: Final = 10**12 - 1
@@ -130,6 +133,7 @@ class FloorTracker:
         """How many detections of the last scan got no track, because there are `TRACKS_MAX` already."""
         self.jumped: list[FloorDetection] = []
         """The detections of the last scan that are too far from the last one with their id."""
+        self._ended: deque[OwnTrack] = deque(maxlen=ENDED_MAX)
         self._views = Views({})
         self._numbers = count(1)
         self._highest = 0
@@ -169,6 +173,8 @@ class FloorTracker:
         left = self._follow_trails(left)
         for track in [each for each in self.tracks.values() if each.misses and each.is_over(at_ns)]:
             del self.tracks[track.object]
+            if track.is_repeated:
+                self._ended.append(track)
         for detection in left:
             self._follow(detection, self._new_id(), None)
 
@@ -518,6 +524,7 @@ class FloorTracker:
                 track = OwnTrack(
                     object_id, kind, started, number, self._at_ns, self._at_ns, detection
                 )
+                track.has_returned = any(map(track.is_return_of, self._ended))
                 self.tracks[object_id] = track
             else:
                 self.skipped += 1

@@ -97,6 +97,13 @@ async def test_ghost_of_one_frame_leaves_at_its_second_miss():
     assert await film(observer(is_camera=True), [[ANNA], [], []]) == ["new", "new", ""]
 
 
+@pytest.mark.parametrize(("missed", "state"), [(5, "new"), (30, "")])
+async def test_somebody_who_was_overlooked_for_seconds_is_no_ghost(missed, state):
+    scans = [[ANNA]] * 3 + [[]] * missed + [[ANNA], [], []]
+    states = await film(observer(is_camera=True), scans, 0.45)
+    assert states[-4:] == ["", "new", "new", state]
+
+
 async def test_slow_camera_hides_somebody_only_at_the_third_miss():
     states = await film(observer(is_camera=True), [[ANNA]] * 3 + [[]] * 4, 0.6)
     assert states[2:] == ["seen", "seen", "seen", "hidden", ""]
