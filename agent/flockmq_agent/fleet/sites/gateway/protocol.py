@@ -399,10 +399,11 @@ class Gateway:
         if not self.is_exchanging:
             return
         changes = self.importer.update(self._view.wanted(), now_ns)
-        if changes.subscribe:
-            self._commands.append(Subscribe(changes.subscribe))
+        # Unsubscribe first: while an old and a new filter overlap, a reading may come twice.
         if changes.unsubscribe:
             self._commands.append(Unsubscribe(changes.unsubscribe))
+        if changes.subscribe:
+            self._commands.append(Subscribe(changes.subscribe))
         self._commands += [Publish(message, retained=True) for message in changes.publish]
 
     def _withdraw(self) -> list[Command]:
