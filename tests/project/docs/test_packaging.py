@@ -40,6 +40,7 @@ FROM_ELSEWHERE = {
     "picamera2": "is a package of Raspberry Pi OS",
     "pip": "is in each virtual environment",
     "setuptools": "is needed with mypyc",
+    **dict.fromkeys(("libcst", "mutmut"), "is installed for tools/mutate.py; see tests/README.md"),
     "tritonclient": "is installed by tools/check_tritonclient.sh",
     **dict.fromkeys(("pandas", "skl2onnx", "sklearn"), "is installed by tools/check_sklearn.sh"),
 }

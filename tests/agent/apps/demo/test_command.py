@@ -134,7 +134,7 @@ def test_headless_run_with_all_faults_passes_and_cleans_up(start, port, tmp_path
     assert "cut: healed in" in before + output
     result = json.loads(output.splitlines()[-1])
     obstacles = result["obstacles"]
-    assert result["converged"], result
+    assert result["converged"], output
     assert (obstacles["missing"], obstacles["duplicated"], obstacles["expired"]) == (0, 0, 0)
     assert obstacles["published"] > 50
     assert obstacles["delivered"] >= 3 * obstacles["published"]
