@@ -58,9 +58,9 @@ from flockmq_broker.bridge.retained.sync import RetainedSync
 from flockmq_broker.bridge.state_files import pending_retained, responsibility, sent_ranges
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mqtt import packets
-from flockmq_broker.mqtt.broker_packets import read_puback, read_suback
-from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
+from flockmq_broker.mqtt.broker_packets import read_puback
 from flockmq_broker.security.acl.permissions import client_may_publish
+from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 from flockmq_broker.storage.delivery_log.continuity import RunTracker
 from flockmq_broker.storage.delivery_log.readings_call import SERVICE
 
@@ -106,6 +106,7 @@ class BridgeAt(NamedTuple):
     limits: RateLimits = NO_LIMITS
     prefixes: TopicPrefixes = NO_PREFIXES
     """The filters are written without these prefixes."""
+    client_id: str = "flockmq-{device}-{name}"
 
 
 class BridgeStatistics(NamedTuple):
@@ -179,6 +180,12 @@ class Bridge:
         inward, outward = (_in_mesh(each, at.prefixes) for each in (at.inward, at.outward))
         filters = BridgeFilters(inward, outward, self._claim_topics.include, at.prefixes)
         self._filters = filters
+        for each in inward:
+            if matched_filter(each.topic_filter).startswith("$"):
+                text = (
+                    "%s: bridge %s: nothing enters for %s; move its first level into remote_prefix"
+                )
+                logger.warning(text, device, at.name, each.topic_filter)
         self._pending, self._sent = pending_retained(at.memory), sent_ranges(at.memory)
         self._progress = GatewayProgress(self._sent.value)
         self._log = log = owner.clients.log
@@ -210,9 +217,9 @@ class Bridge:
         )
         self._responsibility = responsibility(at.memory)
         self._handover = SessionHandover(device, self._responsibility, self._inward)
-        self._dialler = BridgeDialler(f"flockmq-{device}-{at.name}", self._lookup, at.address)
-        query_packet = partial(self._dialler.connect_packet, "-ask")
-        query = RetainedQuery(self._lookup, at.address.tls, query_packet, at.prefixes)
+        client_id = at.client_id.replace("{device}", device).replace("{name}", at.name)
+        self._dialler = BridgeDialler(client_id, self._lookup, at.address)
+        query = RetainedQuery(self._dialler.connect_query, at.prefixes)
         self._sync = RetainedSync(filters, owner, self._inward, self._outward, query)
         self._syncing: asyncio.Task[None] | None = None
         """Runs while this device is active and connected."""
@@ -281,6 +288,7 @@ class Bridge:
             out_dropped=sum(backlog.dropped for backlog in self._backlogs),
             out_expired=queue.expired,
             out_refused=queue.rejected,
+            in_filters_refused=len(self._inward.subscriptions.refused),
             claims_invalid=self._claims.invalid,
         )
         counters.update({f"out_by_{name}": n for name, n in self._progress.left_to.items()})
@@ -290,6 +298,7 @@ class Bridge:
             state=state if self._client is not None else "away",
             last_failure=self._last_failure
             or self._possible_loss
+            or self._refusal
             or self._warning
             or self._outward.held_up_by
             or self._outward.last_rejected
@@ -371,16 +380,18 @@ class Bridge:
             if self._inward.is_full and self._client is not None:
                 self._client.pause(paused=True)
         elif kind == packets.SUBACK:
-            codes = read_suback(body, mqtt5=self._mqtt5)
-            failures = [code for code in codes if code >= FAILURE]
-            if not failures:
-                self._inward.on_subscribed()
+            before = self._refusal
+            self._inward.on_suback(body, mqtt5=self._mqtt5)
             is_complete = self._inward.is_subscribed and self._inward.role is InwardRole.ACTIVE
-            self._subscribed = self._dialler.version if is_complete else None
-            if failures and self._client is not None:
-                reason = f": {reason_text(failures[0])}" if self._mqtt5 else ""
-                text = f"the broker rejects a subscription{reason}; see its access rules"
-                self._client.close(text)
+            self._subscribed = self._dialler.version if is_complete and not self._refusal else None
+            if self._refusal not in {"", before}:
+                logger.warning("%s: bridge %s: %s", self._device, self._at.name, self._refusal)
+
+    @property
+    def _refusal(self) -> str:
+        """A warning if the broker refuses filters of `in`."""
+        refused = "; ".join(self._inward.subscriptions.refused.values())
+        return refused and f"the broker rejects a subscription to {refused}; see its access rules"
 
     @property
     def _mqtt5(self) -> bool:
@@ -427,6 +438,10 @@ class Bridge:
             now_ns = time.monotonic_ns()
             self._inward.expire_copies(now_ns)
             self._handover.update(now_ns)
+            if self._client is not None:
+                # Another gateway could take over, so it waits to learn of a lost connection.
+                self._client.is_idle = not self._terms and not self._outward.queue
+                self._inward.subscriptions.retry(self._client, now_ns)
             asks = self._is_stuck(now_ns) or len(self._outward.queue) > 0 or self._warning != ""
             if self._claims.is_due(now_ns, asks=asks or self._is_awaited(now_ns)):
                 self._claim()

@@ -1,9 +1,9 @@
 """Connects a bridge to its broker with the newest version of MQTT that the broker supports.
 
 MQTT 5 is tried first, then MQTT 3.1.1 with the bridge bit (protocol level 0x84), then plain MQTT 3.1.1. A broker
-rejects a version with a code in CONNACK, or by closing the connection without a CONNACK. A broker that is still
-starting, or a proxy in front of it, may also close the connection. So in that case the newer versions are tried once
-more after an older version was accepted.
+rejects a version with a code in CONNACK, or by closing the connection without a CONNACK. amqtt misreads the CONNECT of
+MQTT 5, and stays silent. A broker that is still starting, or a proxy in front of it, may do either, too. So in those
+cases the newer versions are tried once more after an older version was accepted.
 
 The negotiated version is remembered until a connection attempt fails, since the broker may have been upgraded.
 """
@@ -14,10 +14,14 @@ import asyncio
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.bridge.client.mqtt_client import BrokerRefusedError, Client, connect
+from flockmq_broker.bridge.client.mqtt_client import (
+    BrokerRefusedError,
+    Client,
+    NoConnackError,
+    connect,
+)
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.client_packets import NEVER_S
-from flockmq_broker.mqtt.packet_connection import KEEP_ALIVE_S
 
 if TYPE_CHECKING:
     from flockmq_broker.base.runtime.host_lookup import HostLookup
@@ -74,8 +78,8 @@ class BridgeDialler:
         Raises:
             OSError: The broker cannot be reached, or rejects the connection.
         """
-        client, closed = await self._connect(handler, clean=clean)
-        if closed and self.version is not MqttVersion.MQTT5:
+        client, is_unsure = await self._connect(handler, clean=clean)
+        if is_unsure and self.version is not MqttVersion.MQTT5:
             self._has_made_session |= not client.session_present
             await end_session(client)
             self.version = MqttVersion.MQTT5
@@ -86,8 +90,15 @@ class BridgeDialler:
         return client
 
     def on_failure(self, error: Exception) -> None:
-        """Prepare for the next attempt, switching to another password if the current password was refused."""
+        """Prepare for the next attempt, which may get more time or another password."""
         self._address = self._address.after(error)
+
+    async def connect_query(self, handler: Handler) -> Client:
+        """Return a second connection, for a `RetainedQuery`. Raises OSError."""
+        return await self._dial(self.connect_packet("-ask"), handler)
+
+    async def _dial(self, packet: bytes, handler: Handler) -> Client:
+        return await connect(self._lookup, self._address.tls, packet, handler, self._address.timers)
 
     def connect_packet(self, suffix: str = "", *, clean: bool = True) -> bytes:
         """Encode a CONNECT.
@@ -104,7 +115,7 @@ class BridgeDialler:
             clean, expiry_s = False, QUERY_SESSION_S
         return packets.encode_connect(
             client_id,
-            KEEP_ALIVE_S,
+            address.timers.keep_alive_s,
             mqtt5=mqtt5,
             clean_session=clean,
             session_expiry_s=expiry_s,
@@ -114,19 +125,20 @@ class BridgeDialler:
         )
 
     async def _connect(self, handler: Handler, *, clean: bool) -> tuple[Client, bool]:
-        """Try the versions in order. Return the client, and whether the broker closed an attempt without CONNACK."""
-        closed = False
+        """Try the versions in order. Return the client, and whether an attempt has got no CONNACK."""
+        is_unsure = False
         while True:
             try:
-                packet = self.connect_packet(clean=clean)
-                return await connect(self._lookup, self._address.tls, packet, handler), closed
-            except ConnectionError as error:
-                has_closed = type(error) is ConnectionError
+                return await self._dial(self.connect_packet(clean=clean), handler), is_unsure
+            except (ConnectionError, NoConnackError) as error:
+                is_unanswered = type(error) is ConnectionError or (
+                    isinstance(error, NoConnackError) and self.version is MqttVersion.MQTT5
+                )
                 is_rejected = isinstance(error, BrokerRefusedError) and error.is_for_version
-                if self.version not in _OLDER or not (has_closed or is_rejected):
+                if self.version not in _OLDER or not (is_unanswered or is_rejected):
                     self.version = MqttVersion.MQTT5
                     raise
-                closed = closed or has_closed
+                is_unsure = is_unsure or is_unanswered
                 self.version = _OLDER[self.version]
 
 

@@ -57,6 +57,8 @@ class Connack(NamedTuple):
     """The broker's reason string, if any."""
     has_identifiers: bool = True
     """Whether the broker supports subscription identifiers."""
+    keep_alive_s: int = 0
+    """The keep-alive that the broker demands; 0 if it accepts the client's."""
 
 
 class Disconnect(NamedTuple):
@@ -81,6 +83,7 @@ def read_connack(body: bytes) -> Connack:
         properties.number_of(values, properties.MAXIMUM_QOS, 2),
         str(values.get(properties.REASON_STRING, "")),
         properties.number_of(values, properties.SUBSCRIPTION_ID_AVAILABLE, 1) == 1,
+        properties.number_of(values, properties.SERVER_KEEP_ALIVE, 0),
     )
 
 

@@ -309,6 +309,13 @@ class Habits:
     keeps_sessions: bool = False
     queue_max: int = 0
     """How many QoS 1 messages a session queues, of which 20 may be in flight; 0: the broker forwards at QoS 0."""
+    ignores_mqtt5: bool = False
+    """Whether a CONNECT of MQTT 5 gets no answer, as at amqtt."""
+    connack_after_s: float = 0.0
+    keep_alive_s: int = 0
+    """The keep-alive that it demands."""
+    forbidden: tuple = ()
+    """The filters that it refuses."""
 
 
 AWS = Habits(
@@ -360,7 +367,8 @@ class HostedBroker:
         self.accepted = []
         """Topic, payload and time of each message that it has accepted."""
         self.retained = {}
-        self.refusals = 0
+        self.refusals = self.pings = 0
+        self.connects = []
         self.answer = lambda topic, payload: None
         """Returns an answer that overrides the habits, or None."""
         self.busy_for = set()
@@ -426,6 +434,8 @@ class HostedBroker:
     async def _serve(self, reader, writer):
         self._connections[writer] = {}
         parser = packets.PacketParser(1 << 20)
+        if self.habits.connack_after_s:
+            await asyncio.sleep(self.habits.connack_after_s)
         with contextlib.suppress(ConnectionError):
             while data := await reader.read(65536):
                 for kind, flags, body in parser.packets(data):
@@ -448,6 +458,7 @@ class HostedBroker:
             if len(names) > self.habits.filters_max:
                 writer.close()
         elif kind == packets.PINGREQ:
+            self.pings += 1
             writer.write(packets.PINGRESP_PACKET)
         elif kind == packets.PUBACK:
             for queue in self.queues.values():
@@ -459,6 +470,9 @@ class HostedBroker:
 
     def _on_connect(self, writer, connect):
         mqtt5 = self.habits.mqtt5
+        self.connects.append(connect)
+        if connect.options and self.habits.ignores_mqtt5:
+            return
         if not mqtt5 and (connect.options or connect.bridge):
             writer.write(packets.encode_connack(1))
             writer.close()
@@ -474,6 +488,8 @@ class HostedBroker:
             self.sessions[connect.client_id], self.queues[connect.client_id] = {}, SessionQueue()
         self._connections[writer] = self.sessions[connect.client_id]
         values = [(properties.MAXIMUM_QOS, 1)] if mqtt5 else None
+        if self.habits.keep_alive_s:
+            values.append((properties.SERVER_KEEP_ALIVE, self.habits.keep_alive_s))
         writer.write(packets.encode_connack(0, values, session_present=is_present))
         self.queues[connect.client_id].writer = writer
         self.queues[connect.client_id].send(again=True)
@@ -487,6 +503,9 @@ class HostedBroker:
         for name, options in wanted.items():
             if name not in subscribed and len(subscribed) >= habits.subscriptions_max:
                 codes.append(reason_codes.QUOTA_EXCEEDED)
+                continue
+            if name in habits.forbidden:
+                codes.append(reason_codes.NOT_AUTHORIZED if habits.mqtt5 else 0x80)
                 continue
             subscribed[name] = options
             codes.append(0)

@@ -274,7 +274,7 @@ async def test_message_that_the_broker_does_not_allow_is_reported_in_words(tmp_p
     [
         (
             {packets.SUBSCRIBE: packets.encode_suback(1, b"\1\x87", mqtt5=True)},
-            "the broker rejects a subscription: not authorized (0x87); see its access rules",
+            "the broker rejects a subscription to both/#: not authorized (0x87); see its access rules",
         ),
         (
             {packets.SUBSCRIBE: packets.encode_disconnect(0x97, "too many clients")},
@@ -327,7 +327,7 @@ async def test_subscription_that_failed_is_tried_again_after_a_reconnect(tmp_pat
                     fails = not is_query and not subscribed
                     subscribed.extend([] if is_query else [body])
                     writer.write(answer if fails else packets.encode_suback(1, b"\1\1", mqtt5=True))
-                    if fails and not answer:
+                    if fails:
                         writer.close()
         writer.close()
 

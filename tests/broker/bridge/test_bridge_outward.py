@@ -230,6 +230,7 @@ async def test_mesh_wins_a_conflict_if_the_broker_cannot_be_queried(monkeypatch)
     both = (Filter("both/#", 1),)
     outward, connection = outward_of({"both/x": b"mesh"}, both), Connection()
     inward = SimpleNamespace(received=0, to_query={}, remember_received=lambda **_: None)
+    inward.granted_filters = lambda: both
     sync = RetainedSync(BridgeFilters(both, both), Retained({}), inward, outward, Query())
     outward.conflicts["both/x"] = None
     task = asyncio.create_task(sync.run(connection))

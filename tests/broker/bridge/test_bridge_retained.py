@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 import time
+from functools import partial
 
 import aiomqtt
 import pytest
@@ -66,7 +67,9 @@ async def bridged(directory, port):
 
 def query_of(broker):
     packet = packets.encode_connect("query", 30)
-    return RetainedQuery(HostLookup("127.0.0.1", broker.port), None, lambda: packet)
+    return RetainedQuery(
+        partial(mqtt_client.connect, HostLookup("127.0.0.1", broker.port), None, packet)
+    )
 
 
 async def values_at_broker(broker):
@@ -191,7 +194,8 @@ async def test_both_sides_agree_after_connections_that_were_lost_silently(
 ):
     """The broker sends its value into the lost connection, and nats-server repeats it during a later round."""
     monkeypatch.setattr(mqtt_client, "PING_S", 0.2)
-    monkeypatch.setattr(mqtt_client, "SILENCE_S", 0.5)
+    monkeypatch.setattr(mqtt_client.Timers, "timeout_s", 0.6)
+    monkeypatch.setattr(mqtt_client.Timers, "connect_s", 5)
 
     async with (
         foreign(kind, tmp_path, ack_wait_s=2) as broker,

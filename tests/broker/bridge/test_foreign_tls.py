@@ -1,6 +1,7 @@
 """Tests TLS to foreign brokers, with one Mosquitto that has a listener for each case."""
 
 import asyncio
+import ssl
 import subprocess
 import time
 
@@ -10,6 +11,7 @@ from cryptography import x509
 from flockmq_agent.cli.commands.doctor.checks import findings
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
+from flockmq_agent.core.config.tables.brokers import BridgeConfig
 from flockmq_agent.device import Device
 from flockmq_broker.base.errors import SecretUnusable
 from flockmq_broker.base.runtime.host_lookup import HostLookup
@@ -247,3 +249,23 @@ in = [{{ filter = "machines/#" }}]
     )
     for device in devices:
         await device.stop()
+
+
+async def test_bridge_offers_its_alpn_name(tmp_path):
+    authority, chosen = Authority(tmp_path), []
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*authority.issue("cloud", "127.0.0.1"))
+    context.set_alpn_protocols(["http/1.1", "x-amzn-mqtt-ca"])
+
+    def serve(_, writer):
+        chosen.append(writer.get_extra_info("ssl_object").selected_alpn_protocol())
+        writer.transport.abort()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context) as server:
+        lookup = HostLookup(*server.sockets[0].getsockname())
+        bridge = BridgeConfig(
+            "cloud", "127.0.0.1", ca_file=str(authority.path), alpn="x-amzn-mqtt-ca"
+        )
+        with pytest.raises(ConnectionError):
+            await connect(lookup, bridge.at("home").address.tls, b"", PacketIgnorer())
+    assert chosen == ["x-amzn-mqtt-ca"]

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from flockmq_broker.base.errors import MalformedPacket
-from flockmq_broker.bridge.client.mqtt_client import PING_S, SILENCE_S, BrokerRefusedError, Client
+from flockmq_broker.bridge.client.mqtt_client import PING_S, TIMEOUT_S, BrokerRefusedError, Client
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt import properties as p
 from flockmq_broker.mqtt.broker_packets import read_connack, read_disconnect, read_puback
@@ -40,7 +40,8 @@ async def test_silent_broker_counts_as_lost_unless_this_device_was_suspended(was
     client = Client(b"", handler=None)
     transport = client._transport = Transport()
     now_s = asyncio.get_running_loop().time()
-    client._last_received_s = now_s - SILENCE_S - PING_S
+    client._send_ping(None)
+    client._last_received_s = client._pinged_s = now_s - TIMEOUT_S - PING_S
     client._ping_due_s = now_s - 17 if was_suspended else now_s
     client._keep_alive()
     if client._ping is not None:
@@ -84,7 +85,7 @@ async def test_connack_has_the_brokers_limits():
     client = await answered(packets.encode_connack(0, LIMITS, session_present=True))
     assert client.mqtt5
     assert client.session_present
-    assert client.connack[2:] == (3, 500, True, 2, "fine", True)
+    assert client.connack[2:] == (3, 500, True, 2, "fine", True, 0)
     others = b"\x24\1\x25\0\x28\1\x29\1\x2a\0\x12\0\1x\x26\0\1a\0\1b\x1c\0\1y"
     assert read_connack(b"\0\0" + p.with_length(others))[2:] == (
         0xFFFF,
@@ -93,6 +94,7 @@ async def test_connack_has_the_brokers_limits():
         1,
         "",
         True,
+        0,
     )
     for invalid in (b"", b"\x21\0\0", b"\x27\0", b"\x7f\0", b"\x1f\0\5x"):
         with pytest.raises(MalformedPacket):

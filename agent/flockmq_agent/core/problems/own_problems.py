@@ -167,6 +167,12 @@ def _links(
                 "start that gateway before the broker ends its session", NOTE,
                 about=bridge.name, after_s=ALONE_S,
             )  # fmt: skip
+        elif bridge.counters.get("in_filters_refused"):
+            yield ProblemFinding(
+                "bridge", f"the bridge {bridge.name} lacks a subscription", bridge.last_failure,
+                f"allow the filter at the broker on {bridge.address}, or remove it from `in`",
+                about=bridge.name,
+            )  # fmt: skip
         elif bridge.waiting and bridge.last_failure:
             yield ProblemFinding(
                 "bridge_backlog", f"messages wait for the bridge {bridge.name}", bridge.last_failure,

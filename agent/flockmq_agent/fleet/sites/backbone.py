@@ -239,7 +239,7 @@ class BackboneConnection:
             username=address.username,
             password=address.password,
         )
-        client = await connect(self._lookup, address.tls, packet, self)
+        client = await connect(self._lookup, address.tls, packet, self, address.timers)
         if not client.closed.done():
             self._client, self._last_failure = client, ""
             fields = client.certificate()
@@ -338,7 +338,7 @@ class BackboneConnection:
         capacity_bytes = 0 if client is None else UNSENT_BYTES_MAX - client.unsent_bytes
         self._execute(self._gateway.take(time.monotonic_ns(), capacity_bytes))
         if client is not None:
-            client.ping_rarely(rarely=self._gateway.is_idle)
+            client.is_idle = self._gateway.is_idle
 
     def _execute(self, commands: list[Command]) -> None:
         data = []

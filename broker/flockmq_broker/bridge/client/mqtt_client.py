@@ -5,7 +5,7 @@ and resend messages themselves, since a bridge may acknowledge only what is stor
 process. Clients that do this for their callers, such as aiomqtt and the commands' `DeviceClient`, therefore do not fit.
 The framing is shared with `DeviceClient` and the links (`mqtt/packet_connection.py`).
 
-Assumes: a broker answers CONNECT within CONNECT_TIMEOUT_S, and pings within SILENCE_S, unless it is still receiving
+Assumes: a broker answers CONNECT and pings within the time of its `Timers`, unless it is still receiving
 what was sent before them. On failure: a broker that does not, or that sends anything but MQTT, is disconnected.
 """
 
@@ -26,7 +26,7 @@ from flockmq_broker.bridge.client.tls import explain
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.broker_packets import Connack, read_connack, read_disconnect
 from flockmq_broker.mqtt.limits import PACKET_BYTES_MAX, PROPERTIES_BYTES_MAX
-from flockmq_broker.mqtt.packet_connection import PacketConnection
+from flockmq_broker.mqtt.packet_connection import KEEP_ALIVE_S, PacketConnection
 from flockmq_broker.mqtt.reason_codes import (
     ADMINISTRATIVE_ACTION,
     CONNECTION_RATE_EXCEEDED,
@@ -57,20 +57,20 @@ __all__ = [
     "BrokerRefusedError",
     "Client",
     "Handler",
+    "NoConnackError",
+    "Timers",
     "connect",
     "reconnect_forever",
 ]
 
-CONNECT_TIMEOUT_S: Final = 5.0
-"""Timeout from dialling to CONNACK. Third-party brokers are often far away, behind a mobile network. The value is an
-estimate."""
+TIMEOUT_S: Final = 5.0
+"""The default time for an answer. Third-party brokers are often far away, behind a mobile network (an estimate)."""
+GROWN_TIMEOUT_S_MAX: Final = 20.0
+"""Up to this, the time for connecting doubles after each timeout. Later, Linux repeats a SYN only after 16 s."""
 PING_S: Final = 2.0
-"""Interval of PINGREQ, which detects a broker that vanished without a FIN."""
-SILENCE_S: Final = 5.0
-"""A broker is considered lost this long after an unanswered ping. At the usual interval, it has then missed three."""
-RARE_PING_S: Final = 25.0
-"""Interval of PINGREQ on a connection that nobody is waiting on. It is within the keep-alive, and costs 0.1 MB a month.
-"""
+"""Interval of PINGREQ while somebody waits on the connection. It detects a broker that vanished without a FIN."""
+IDLE_PING_SHARE: Final = 0.8
+"""The share of the keep-alive after which an idle connection pings."""
 SUSPENDED_S: Final = 1.0
 """A ping that is late by this much shows that this device was suspended, like a paused container or a sleeping
 laptop."""
@@ -104,6 +104,23 @@ NOT_FOR_A_MESSAGE: Final = frozenset(
 """Reason codes in DISCONNECT that are not caused by a message that the broker was sent."""
 
 
+class Timers(NamedTuple):
+    """The timers of a connection."""
+
+    keep_alive_s: int = KEEP_ALIVE_S
+    timeout_s: float = TIMEOUT_S
+    """The time for the answer to a ping, and at first from dialling to CONNACK."""
+    grown_timeout_s: float = 0.0
+
+    @property
+    def connect_s(self) -> float:
+        """The time from dialling to CONNACK."""
+        return max(self.timeout_s, self.grown_timeout_s)
+
+
+DEFAULT_TIMERS: Final = Timers()
+
+
 class BrokerAddress(NamedTuple):
     """Where a broker listens, and the login for it."""
 
@@ -115,14 +132,22 @@ class BrokerAddress(NamedTuple):
     """None for plain MQTT."""
     other_passwords: tuple[bytes | None, ...] = ()
     """Alternatives to try if the password is refused."""
+    timers: Timers = DEFAULT_TIMERS
 
     def after(self, error: Exception) -> BrokerAddress:
-        """Return the address for the next attempt: with another password if this one was refused."""
+        """Return the address for the next attempt: with more time, or another password if this one was refused."""
+        if isinstance(error, TimeoutError):
+            grown_s = min(2 * self.timers.connect_s, GROWN_TIMEOUT_S_MAX)
+            return self._replace(timers=self.timers._replace(grown_timeout_s=grown_s))
         refused = isinstance(error, BrokerRefusedError) and error.code in LOGIN_REFUSED
         if not refused or not self.other_passwords:
             return self
         password, *others = self.other_passwords
         return self._replace(password=password, other_passwords=(*others, self.password))
+
+
+class NoConnackError(TimeoutError):
+    """The broker accepted the TCP connection, but did not answer CONNECT."""
 
 
 class BrokerRefusedError(ConnectionError):
@@ -165,8 +190,13 @@ class Handler(Protocol):
 class Client(PacketConnection):
     """One connection to a broker. Use `connect` to make it."""
 
-    def __init__(self, connect_packet: bytes, handler: Handler) -> None:
+    def __init__(
+        self, connect_packet: bytes, handler: Handler, timers: Timers = DEFAULT_TIMERS
+    ) -> None:
         super().__init__()
+        self.is_idle = False
+        """Whether nobody waits on the connection. It then pings only as often as the keep-alive demands."""
+        self._timers = timers
         self.mqtt5 = MQTT5_START in connect_packet[2:12]
         """Whether the connection uses MQTT 5."""
         self._parser.allow(PACKET_BYTES_MAX + (PROPERTIES_BYTES_MAX if self.mqtt5 else 0))
@@ -177,8 +207,7 @@ class Client(PacketConnection):
         self._loop = asyncio.get_running_loop()
         self._last_received_s = self._loop.time()
         self._ping: asyncio.TimerHandle | None = None
-        self._ping_s = PING_S
-        self._ping_due_s = self._last_received_s
+        self._pinged_s = self._ping_due_s = self._last_received_s
         self._pings: deque[tuple[float, asyncio.Future[None] | None]] = deque()
         """For each unanswered PINGREQ: when it was sent, and a future if `wait_for_replies` sent it."""
         self.read_until_s = 0.0
@@ -233,17 +262,6 @@ class Client(PacketConnection):
         await asyncio.wait([answer, self.closed], return_when=asyncio.FIRST_COMPLETED)
         if not answer.done():
             raise ConnectionError(self.failure)
-
-    def ping_rarely(self, *, rarely: bool) -> None:
-        """Switch between rare pings, which save traffic, and frequent pings, which detect a lost connection early."""
-        ping_s = RARE_PING_S if rarely else PING_S
-        if ping_s == self._ping_s:
-            return
-        self._ping_s = ping_s
-        if not rarely and self._ping is not None:
-            self._ping.cancel()
-            self._last_received_s = self._ping_due_s = self._loop.time()
-            self._keep_alive()
 
     def pause(self, *, paused: bool) -> None:
         """Stop or resume reading. The broker's silence does not count meanwhile."""
@@ -325,15 +343,19 @@ class Client(PacketConnection):
             # suspended, and the answer waits in the socket.
             self._last_received_s = now_s
         self._unsent_bytes = unsent_bytes
-        silent_s = now_s - self._last_received_s
-        if silent_s > self._ping_s + SILENCE_S:
+        silent_s = now_s - max(self._last_received_s, self._pinged_s)
+        if self._pings and silent_s > self._timers.timeout_s:
             self.close(f"the broker has been silent for {silent_s:.0f} s")
             return
-        self._send_ping(None)
-        self._ping_due_s = now_s + self._ping_s
-        self._ping = self._loop.call_later(self._ping_s, self._keep_alive)
+        idle_s = IDLE_PING_SHARE * (self.connack.keep_alive_s or self._timers.keep_alive_s)
+        if not self.is_idle or self._pings or now_s - self._pinged_s >= idle_s:
+            self._send_ping(None)
+        self._ping_due_s = now_s + PING_S
+        self._ping = self._loop.call_later(PING_S, self._keep_alive)
 
     def _send_ping(self, answer: asyncio.Future[None] | None) -> None:
+        if not self._pings:
+            self._pinged_s = self._loop.time()
         self._pings.append((time.monotonic(), answer))
         self.write(packets.PINGREQ_PACKET)
 
@@ -374,33 +396,41 @@ class Client(PacketConnection):
 
 
 async def connect(
-    lookup: HostLookup, tls: SSLContext | None, connect_packet: bytes, handler: Handler
+    lookup: HostLookup,
+    tls: SSLContext | None,
+    connect_packet: bytes,
+    handler: Handler,
+    timers: Timers = DEFAULT_TIMERS,
 ) -> Client:
     """Return a connection that the broker has accepted.
 
     Args:
         lookup: Where it listens.
         tls: What its certificate must satisfy; None for plain MQTT.
-        connect_packet: CONNECT of MQTT 3.1.1 or 5, with a keep-alive of KEEP_ALIVE_S.
+        connect_packet: CONNECT of MQTT 3.1.1 or 5, with the keep-alive of `timers`.
         handler: Handles the packets.
+        timers: When to ping, and when to give up.
 
     Raises:
         BrokerRefusedError: It answered with a return code other than 0.
         OSError: It cannot be reached, or closes the connection.
-        TimeoutError: It did not answer within CONNECT_TIMEOUT_S.
+        TimeoutError: It did not answer in time; a `NoConnackError` if it was reached.
     """
-    client = Client(connect_packet, handler)
+    client, is_reached = Client(connect_packet, handler, timers), False
     try:
-        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+        async with asyncio.timeout(timers.connect_s):
             try:
                 await lookup.connect(lambda: client, tls, named=True)
             except OSError as error:
                 if tls is None:
                     raise
                 raise OSError(explain(error, handshake=True)) from None
+            is_reached = True
             await client.ready
-    except BaseException:
+    except BaseException as failure:
         client.abandon()
+        if is_reached and isinstance(failure, TimeoutError):
+            raise NoConnackError from None
         raise
     return client
 

@@ -186,7 +186,9 @@ class Hub:
             password=self._address.password,
         )
         try:
-            client = await connect(self._lookup, self._at.address.tls, connect_packet, self)
+            client = await connect(
+                self._lookup, self._at.address.tls, connect_packet, self, self._address.timers
+            )
             self._on_connected(client)
             await self._announce_until_closed(client)
             self._log_failure(client.failure)

@@ -28,12 +28,11 @@ import asyncio
 import time
 from collections import Counter, deque
 from enum import Enum, auto
-from itertools import count
 from typing import TYPE_CHECKING, Final, Protocol
 
 from flockmq_broker.base.errors import MalformedPacket, NotBelieved, Refused, StoreFailed, TooLong
 from flockmq_broker.base.runtime.tasks import start_task
-from flockmq_broker.bridge.client.subscriptions import in_packets
+from flockmq_broker.bridge.client.subscriptions import Subscriptions
 from flockmq_broker.bridge.echo import EchoFilter, standby_mark
 from flockmq_broker.bridge.filters import without_covered
 from flockmq_broker.bridge.inbound.duplicates import (
@@ -143,7 +142,7 @@ class InwardForwarder:
     ) -> None:
         self.counters: Counter[str] = Counter()
         self.is_subscribed = False
-        """Whether the broker has accepted the subscriptions, or there are none."""
+        """Whether the broker has answered the subscriptions, or there are none."""
         self.received = 0
         """Number of messages so far."""
         self.to_query: dict[str, None] = {}
@@ -171,13 +170,11 @@ class InwardForwarder:
         self._echoes = EchoFilter()
         self._standby_mark = standby_mark(via)
         self._overlaps = OverlapDeduplicator()
-        self._subscribing = 0
-        """Number of SUBSCRIBE packets that the broker has not accepted yet."""
+        self.subscriptions = Subscriptions()
         self._last_hashes: dict[str, int] = {}
         """Hash of the last retained value from the broker, by inbound-only topic."""
         self._client: Client | None = None
         """None while the role is undecided."""
-        self._packet_ids = count(1)
         self._received_topics: set[str] | None = None
         """Topics of messages since `remember_received`; None: disabled."""
         self._incoming: deque[IncomingMessage] = deque()
@@ -245,18 +242,7 @@ class InwardForwarder:
             if self.role is InwardRole.ACTIVE or (qos and not _is_shared(entry)):
                 by_identifier.setdefault(identifier, {})[at_broker(name)] = qos
         for identifier, filters in by_identifier.items():
-            for batch in in_packets(filters, connack.packet_bytes_max):
-                self._subscribing += 1
-                client.write(
-                    packets.encode_subscribe(
-                        next(self._packet_ids),
-                        [(name, filters[name]) for name in batch],
-                        mqtt5=client.mqtt5,
-                        no_local=True,
-                        retain_as_published=True,
-                        identifier=identifier,
-                    )
-                )
+            self.subscriptions.subscribe(client, filters, identifier)
         if connack.session_present:  # earlier releases subscribed to covered filters too
             names = {entry.topic_filter for entry in widest}
             covered = [each for each in self._filters.inward if each.topic_filter not in names]
@@ -264,18 +250,27 @@ class InwardForwarder:
 
     def _unsubscribe(self, client: Client, filters: list[Filter]) -> None:
         names = (self._filters.prefixes.filter_at_broker(each.topic_filter) for each in filters)
-        for batch in in_packets(names, client.connack.packet_bytes_max):
-            packet_id = next(self._packet_ids)
-            client.write(packets.encode_unsubscribe(packet_id, batch, mqtt5=client.mqtt5))
+        self.subscriptions.unsubscribe(client, names)
 
-    def on_subscribed(self) -> None:
-        """Note that the broker has accepted all filters of a SUBSCRIBE."""
-        self._subscribing -= 1
-        self._note_if_subscribed()
+    def on_suback(self, body: bytes, *, mqtt5: bool) -> None:
+        """Note the broker's answer to a SUBSCRIBE."""
+        was_refused = bool(self.subscriptions.refused)
+        self.subscriptions.on_suback(body, time.monotonic_ns(), mqtt5=mqtt5)
+        if not was_refused or self.subscriptions.is_answered:
+            self._note_if_subscribed()
+
+    def granted_filters(self) -> list[Filter]:
+        """Return the filters of `in` that the broker has not refused."""
+        at_broker, refused = self._filters.prefixes.filter_at_broker, self.subscriptions.refused
+        return [
+            each for each in self._filters.inward if at_broker(each.topic_filter) not in refused
+        ]
 
     def _note_if_subscribed(self) -> None:
-        self.is_subscribed = self._subscribing <= 0
-        gets_all = not any(each.qos and _is_shared(each) for each in self._filters.inward)
+        self.is_subscribed = self.subscriptions.is_answered
+        gets_all = not self.subscriptions.refused and not any(
+            each.qos and _is_shared(each) for each in self._filters.inward
+        )
         if self.is_subscribed and self.role is InwardRole.STANDBY and gets_all:
             self.copies.on_subscribed(time.monotonic_ns())
 
@@ -287,7 +282,7 @@ class InwardForwarder:
         if self.role is InwardRole.STANDBY:
             self.copies.release()
         self._client, self.role = None, InwardRole.UNDECIDED
-        self._subscribing, self._packet_ids = 0, count(1)
+        self.subscriptions = Subscriptions()
         for message in self._incoming:
             if message.retained:
                 self._last_hashes.pop(message.topic, None)  # the mesh does not have this value

@@ -21,8 +21,7 @@ import asyncio
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
-from flockmq_broker.bridge.client.mqtt_client import connect
-from flockmq_broker.bridge.client.subscriptions import in_packets
+from flockmq_broker.bridge.client.subscriptions import PACKET_IDS, in_packets
 from flockmq_broker.bridge.prefixes import NO_PREFIXES
 from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.broker_packets import read_suback
@@ -31,11 +30,9 @@ from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
 from flockmq_broker.mqtt.topic_aliases import NO_ALIASES
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from ssl import SSLContext
+    from collections.abc import Awaitable, Callable, Sequence
 
-    from flockmq_broker.base.runtime.host_lookup import HostLookup
-    from flockmq_broker.bridge.client.mqtt_client import Client
+    from flockmq_broker.bridge.client.mqtt_client import Client, Handler
     from flockmq_broker.bridge.prefixes import TopicPrefixes
 
 __all__ = ["RetainedQuery"]
@@ -50,7 +47,6 @@ FILTERS_MAX: Final = 200
 """Topic filters in one round, so that the values fit in Mosquitto's queue of 1,000 messages per client."""
 FEW_FILTERS: Final = 40
 """Topic filters in one round if the broker limits subscriptions. AWS IoT Core allows 50 on a connection."""
-PACKET_IDS: Final = 65_535
 BYTES_MAX: Final = 32 * 1024 * 1024
 """Maximum size of the topics and payloads in one result: as much as the mesh retains."""
 
@@ -59,23 +55,16 @@ class RetainedQuery:
     """Queries the retained values of one broker, one query at a time.
 
     Args:
-        lookup: Where the broker listens.
-        tls: What its certificate must satisfy; None for plain MQTT.
-        connect_packet: Returns the CONNECT packet of MQTT 3.1.1 or 5. It must not set the bridge bit, so that live
-            messages arrive without RETAIN.
+        connect: Makes a connection without the bridge bit, so that live messages arrive without RETAIN.
         prefixes: Translates topics. Filters and results are in terms of the mesh.
     """
 
     def __init__(
         self,
-        lookup: HostLookup,
-        tls: SSLContext | None,
-        connect_packet: Callable[[], bytes],
+        connect: Callable[[Handler], Awaitable[Client]],
         prefixes: TopicPrefixes = NO_PREFIXES,
     ) -> None:
-        self._lookup = lookup
-        self._tls = tls
-        self._connect_packet = connect_packet
+        self._connect = connect
         self._prefixes = prefixes
         self._packet_ids = count()
         self._limits_subscriptions = False
@@ -102,7 +91,7 @@ class RetainedQuery:
         """
         self._values, self._bytes, self._failure = {}, 0, None
         self.properties, self.too_long = {}, set()
-        client = await connect(self._lookup, self._tls, self._connect_packet(), self)
+        client = await self._connect(self)
         self._mqtt5 = client.mqtt5
         try:
             if client.session_present:

@@ -28,6 +28,7 @@ from flockmq_broker.base.logs import get_logger
 from flockmq_broker.bridge.client.mqtt_client import LOGIN_REFUSED, BrokerRefusedError
 from flockmq_broker.bridge.retained.properties import are_equal
 from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
+from flockmq_broker.topics.topic_names import topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Sequence
@@ -186,7 +187,7 @@ class RetainedSync:
         """
         doubts, filters = self._doubts, self._filters
         # As a member of a shared subscription, the query would take messages from the others.
-        entering = [matched_filter(entry.topic_filter) for entry in filters.inward]
+        entering = [matched_filter(entry.topic_filter) for entry in self._inward.granted_filters()]
         found = await self._adopt_newer(entering) or {}
         unseen = [t async for t in self._topics(entering) if t not in found and filters.enters(t)]
         found_exactly = await self._adopt_newer(unseen)
@@ -203,7 +204,12 @@ class RetainedSync:
         if may_restore:
             await self._send_differing(client, missing, {})
         # These topics have a query of their own, since access rules often forbid reading them.
-        outward_only = [topic for topic in leaving if not filters.enters(topic)]
+        is_read = [topic_matcher(each) for each in entering]
+        outward_only = [
+            t
+            async for t in _in_slices(leaving)
+            if not (filters.enters(t) and any(matches(t) for matches in is_read))
+        ]
         answers = await self._run_query(outward_only)
         if answers is not None or in_doubt:
             await self._send_differing(client, outward_only, answers or {})

@@ -83,6 +83,10 @@ def test_hub_without_a_key_needs_explicit_consent(tmp_path):
         ('in = [{ filter = "a" }]\nremote_prefix = "+/"', "invalid remote_prefix"),
         ('in = [{ filter = "a" }]\nlocal_prefix = "local/"', "never cross"),
         ('sites = true\nremote_prefix = "a/"', "only for in and out"),
+        ('sites = true\nclient_id = "a"', "only for in and out"),
+        ('in = [{ filter = "a" }]\nalpn = "mqtt"', "add tls = true"),
+        ('in = [{ filter = "a" }]\nclient_id = "{host}"', "use printable text"),
+        ('in = [{ filter = "a" }]\nkeep_alive_s = 0', "keep_alive_s"),
         ('out = [{ filter = "a" }]\npassword_file = "p"', "no username"),
         (
             'out = [{ filter = "a" }]\n[[bridge]]\nname = "x"\nhost = "h"\nin=[{filter="a"}]',

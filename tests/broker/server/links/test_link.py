@@ -16,7 +16,7 @@ import uvloop
 
 from flockmq_broker.base.runtime import host_lookup
 from flockmq_broker.base.runtime.host_lookup import HostLookup
-from flockmq_broker.bridge.client.mqtt_client import connect
+from flockmq_broker.bridge.client.mqtt_client import Timers, connect
 from flockmq_broker.mesh.peer.name_search import boot_frame
 from flockmq_broker.mqtt import packets
 from flockmq_broker.server.links.dialler import ATTEMPT_S, Dialler, LinkPresence
@@ -327,13 +327,15 @@ async def test_silent_neighbour_is_dialled_again(monkeypatch):
         await stopped(task)
 
 
-async def test_connecting_to_a_silent_hub_or_foreign_broker_times_out(monkeypatch):
-    monkeypatch.setattr("flockmq_broker.bridge.client.mqtt_client.CONNECT_TIMEOUT_S", 0.05)
-
+async def test_connecting_to_a_silent_hub_or_foreign_broker_times_out():
     async with silence() as port:
         with pytest.raises(TimeoutError):
             await connect(
-                HostLookup("127.0.0.1", port), None, packets.encode_connect("a", 1), Owner()
+                HostLookup("127.0.0.1", port),
+                None,
+                packets.encode_connect("a", 1),
+                Owner(),
+                Timers(1, 0.05),
             )
 
 

@@ -161,6 +161,14 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
     """Precedes the topics of `in` and `out` in the mesh, such as "plant/"."""
     remote_prefix: str = ""
     """Precedes the topics of `in` and `out` at the broker, such as "shops/north/"."""
+    client_id: Annotated[str, Meta(min_length=1, max_length=256)] | None = None
+    """The client id at the broker, which must differ between gateways; by default "flockmq-{device}-{name}"."""
+    alpn: Annotated[str, Meta(pattern=r"^[!-~]{1,255}\Z")] | None = None
+    """The protocol name for the TLS handshake, such as "x-amzn-mqtt-ca" on port 443 of AWS IoT Core."""
+    keep_alive_s: Annotated[int, Meta(ge=5, le=65_535)] | None = None
+    """The MQTT keep-alive, by default 30. An idle bridge without a standby pings about once in this time."""
+    timeout_s: Annotated[float, Meta(ge=1, le=600)] | None = None
+    """The time for connecting and for the answer to a ping, by default 5."""
 
     def __post_init__(self) -> None:
         """Set the default port, except for a backbone, whose port also depends on the device's identity."""
@@ -196,7 +204,24 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
         memory = None if state is None else state / f"bridge-{self.name}.json"
         limits = RateLimits((self.mbit_s or math.inf) * BYTES_PER_MBIT, self.messages_s or math.inf)
         prefixes = TopicPrefixes(self.local_prefix, self.remote_prefix)
-        return BridgeAt(self.name, site, _address(self), inward, outward, memory, limits, prefixes)
+        address = _address(self)
+        if self.alpn and address.tls is not None:
+            address.tls.set_alpn_protocols([self.alpn])
+        timers = address.timers._replace(
+            keep_alive_s=self.keep_alive_s or address.timers.keep_alive_s,
+            timeout_s=self.timeout_s or address.timers.timeout_s,
+        )
+        at = BridgeAt(
+            self.name,
+            site,
+            address._replace(timers=timers),
+            inward,
+            outward,
+            memory,
+            limits,
+            prefixes,
+        )
+        return at._replace(client_id=self.client_id or at.client_id)
 
     def backbone(self, trust: Trust | None) -> BackboneSettings:
         """Return the settings for a backbone, with the secrets read from their files.
@@ -284,13 +309,34 @@ def _bridge_problem(bridges: tuple[BridgeConfig, ...]) -> str:
                     return f"{where}, filter {entry.filter!r}: keep needs QoS 1; remove qos = 0"
             except ValueError as error:
                 return f"{where}, filter {entry.filter!r}: {error}"
-        if problem := _prefix_problem(bridge) or _broker_problem(bridge):
+        if (
+            problem := _prefix_problem(bridge)
+            or _connection_problem(bridge)
+            or _broker_problem(bridge)
+        ):
             return f"{where} {problem}"
     if sum(bridge.sites for bridge in bridges) > 1:
         return "several [[bridge]] have sites = true; keep one"
     names = [bridge.name for bridge in bridges]
     twice = [name for name in names if names.count(name) > 1]
     return f"[[bridge]] {twice[0]} is configured twice; remove one" if twice else ""
+
+
+def _connection_problem(bridge: BridgeConfig) -> str:
+    if bridge.sites and (
+        bridge.client_id or bridge.alpn or bridge.keep_alive_s or bridge.timeout_s
+    ):
+        return (
+            "has sites = true; client_id, alpn, keep_alive_s and timeout_s are only for in and out"
+        )
+    if bridge.alpn and not bridge.encrypted:
+        return "has alpn, which is part of TLS; add tls = true"
+    literal = (bridge.client_id or "").replace("{device}", "").replace("{name}", "")
+    if "{" in literal or not literal.isprintable():
+        return (
+            f"has the client_id {bridge.client_id!r}; use printable text, {{device}} and {{name}}"
+        )
+    return ""
 
 
 def _prefix_problem(bridge: BridgeConfig) -> str:
