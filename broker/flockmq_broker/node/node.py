@@ -76,6 +76,7 @@ class Node:
         users: The accounts that may connect with name and password; None: user names are ignored.
         plugins: amqtt's authentication and topic-access plugins for plain clients, as options by class path.
         proxies: The addresses and networks that may name their clients by the PROXY protocol.
+        proxy_header_required: Whether they must.
         neighbours: Devices to dial.
         hubs: Third-party brokers through which to link with other devices.
         bridges: Foreign brokers whose own clients are joined to the mesh.
@@ -95,6 +96,7 @@ class Node:
         users: UsersAt | None = None,
         plugins: Mapping[str, Mapping[str, object]] | None = None,
         proxies: Sequence[str] = (),
+        proxy_header_required: bool = False,
         neighbours: Sequence[Neighbour] = (),
         hubs: Sequence[HubAt] = (),
         bridges: Sequence[BridgeAt] = (),
@@ -142,6 +144,7 @@ class Node:
             users=users,
             plugins=plugins,
             proxies=proxies,
+            proxy_header_required=proxy_header_required,
             sessions=(postpone_expiries(each, step_ms) for each in store.sessions),
             log=store.log,
         )

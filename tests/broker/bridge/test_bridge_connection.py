@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from flockmq import Device
+from flockmq_broker.bridge.client.mqtt_client import Client
 from tests.broker.bridge.brokers import Cable, Habits, HostedBroker
 from tests.broker.bridge.hosted_site import add_standby, bridged, status, values
 from tests.support.waiting import until
@@ -49,7 +50,9 @@ async def test_bridge_with_a_standby_pings_often(tmp_path):
         assert await pings_in_a_minute(broker) >= 58
 
 
-async def test_unacknowledged_message_reveals_a_dead_connection_before_the_keep_alive():
+async def test_unacknowledged_message_reveals_a_dead_connection_before_the_keep_alive(monkeypatch):
+    # The kernel acknowledges on real time, which would look like a slow link.
+    monkeypatch.setattr(Client, "_all_unsent_bytes", lambda _: 0)
     async with (
         HostedBroker(Habits()) as broker,
         Cable(broker) as cable,
@@ -57,7 +60,7 @@ async def test_unacknowledged_message_reveals_a_dead_connection_before_the_keep_
     ):
         cable.fall_silent()
         await device.publish("out/x", b"1", qos=1)
-        await until(lambda: status(device.node).state == "away", "the loss", 20)
+        await until(lambda: status(device.node).state == "away", "the loss", 10)
         cable.mend()
         await until(lambda: broker.payloads("out/x"), "the message")
 

@@ -114,9 +114,13 @@ class BrokerConfig(ConfigTable, frozen=True):
     """amqtt plugins that authenticate plain clients or check their topics, as a map from class path to options."""
     proxies: tuple[str, ...] = ()
     """Addresses or networks of load balancers that name their clients by the PROXY protocol; default: none."""
+    proxy_header_required: bool = False
+    """Whether a connection from one of `proxies` is refused without a PROXY header."""
 
     def __post_init__(self) -> None:
         """Check that each proxy is an address or a network."""
+        if self.proxy_header_required and not self.proxies:
+            raise ValueError("proxy_header_required needs the load balancer's address in proxies")
         for proxy in self.proxies:
             try:
                 ip_network(proxy, strict=False)

@@ -205,7 +205,7 @@ def _unreachable(name: str, reason: str, state: str | None) -> Iterator[ProblemF
 def _identity(report: DeviceReport) -> Iterator[ProblemFinding]:
     if report.users_problem:
         yield ProblemFinding(
-            "users", "all passwords are refused", report.users_problem,
+            "users", "changes of the users file are not applied", report.users_problem,
             "correct the file, or write it again with `flockmq user add`",
         )  # fmt: skip
     identity = report.identity

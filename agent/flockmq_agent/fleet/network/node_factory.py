@@ -30,6 +30,7 @@ def make_node(config: Config, store: Store, tls: TlsAt | None, users: UsersAt | 
         users=users,
         plugins=config.broker.plugins,
         proxies=config.broker.proxies,
+        proxy_header_required=config.broker.proxy_header_required,
         hubs=[hub.at() for hub in config.hub],
         bridges=[bridge.at(config.site, Path(config.state)) for bridge in bridges],
         durability=Durability(config.store.durability),

@@ -6,10 +6,11 @@ program of this device and may publish in the device's name, as every local prog
 line `[acl]`, the rest of the file limits the users' topics (`acl/topic_rules.py`). Releases that do not know these
 rules refuse such a file, so they never grant more than it allows.
 
-Only the owner can read the file. While the file cannot be used, no user can log in, and the reason is reported, never
-with a hash.
+Only the owner can read the file. While it cannot be used, a running device keeps its last valid content, and reports
+the reason, never with a hash.
 
-`flockmq user` replaces the file as a whole, so that a running device never reads half of it.
+`flockmq user` replaces the file as a whole. Other tools do not, so a missing user may only be unwritten yet.
+`flockmq user remove` therefore leaves a comment that names the user.
 """
 
 from __future__ import annotations
@@ -58,6 +59,9 @@ NAME_CHARACTERS_MAX: Final = 64
 _HEADING: Final = (
     "# Name, role and salted hash of this device's users. `flockmq user` changes it.\n"
 )
+_REMOVED: Final = "# `flockmq user remove` has removed "
+_REMOVED_MAX: Final = 64
+"""How many removals the file records. The sessions of earlier ones end after their grace period at the latest."""
 _ACL_HEADING: Final = "[acl]"
 
 
@@ -94,6 +98,8 @@ class UsersFile:
     """The users, by name."""
     acl: Acl | None = None
     """The rules for topics; None if only roles limit the users."""
+    removed: list[str] = field(default_factory=list)
+    """The names that were removed on purpose, the newest last."""
 
 
 def read_users(path: Path) -> UsersFile:
@@ -129,6 +135,8 @@ def parse_users(text: str, where: str) -> UsersFile:
         if line == _ACL_HEADING:
             content.acl = Acl("\n".join(lines[number:]), where, number + 1)
             break
+        if line.startswith(_REMOVED):
+            content.removed.append(line.removeprefix(_REMOVED))
         if not line or line.startswith("#"):
             continue
         user = _read_user(line, f"line {number} of {where}")
@@ -172,6 +180,8 @@ def _format(content: UsersFile) -> str:
         else f"{name} {role} {stored}\n"
         for name, role, stored in content.users.values()
     ]
+    removed = [name for name in content.removed if name not in content.users]
+    lines += [f"{_REMOVED}{name}\n" for name in removed[-_REMOVED_MAX:]]
     if content.acl is not None:
         lines.append(f"\n{_ACL_HEADING}\n{content.acl.text.rstrip()}\n")
     return _HEADING + "".join(lines)
@@ -242,33 +252,36 @@ class Users:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._file_version = self._read_file_version()
-        content = read_users(path)
-        self._users, self._acl = content.users, content.acl
+        self._content = read_users(path)
         self.problem = ""
-        """Why the file cannot be used at present, in which case there are no users; empty if it is usable."""
+        """Why the file cannot be used at present, so that its last valid content applies; empty if it is usable."""
         self.version = 0
         """Number of changes of the file since the start."""
 
     def __len__(self) -> int:
-        return len(self._users)
+        return len(self._content.users)
 
     def get(self, name: str) -> User | None:
         """Return the user with this name; None if there is none."""
-        return self._users.get(name)
+        return self._content.users.get(name)
+
+    def was_removed(self, name: str) -> bool:
+        """Return whether a missing user was removed on purpose."""
+        return name in self._content.removed
 
     def rules_for(self, user: User | None, client_id: str) -> TopicRules | None:
         """Return the topic rules for a user, or for a client without a name. None means that no rules apply.
 
         Operators are exempt, since flockmq's commands need topics that an ACL file of Mosquitto does not name.
         """
-        if self._acl is None or (user is not None and user.role is Role.OPERATOR):
+        if self._content.acl is None or (user is not None and user.role is Role.OPERATOR):
             return None
-        return self._acl.rules_for((user or ANYBODY).name or None, client_id)
+        return self._content.acl.rules_for((user or ANYBODY).name or None, client_id)
 
     def split_login(self, login: str) -> tuple[str, str]:
         """Split an HTTP login, `name:password`, into name and password. A known user's name may contain colons."""
         for end in range(min(len(login) - 1, NAME_CHARACTERS_MAX), 0, -1):
-            if login[end] == ":" and login[:end] in self._users:
+            if login[end] == ":" and login[:end] in self._content.users:
                 return login[:end], login[end + 1 :]
         name, _, password = login.partition(":")
         return name, password
@@ -281,12 +294,9 @@ class Users:
         self._file_version = file_version
         self.version += 1
         try:
-            content = read_users(self._path)
+            self._content, self.problem = read_users(self._path), ""
         except UsersUnusable as error:
-            # The rules stay, so that clients without a name gain no rights.
-            self._users, self.problem = {}, str(error)
-        else:
-            self._users, self._acl, self.problem = content.users, content.acl, ""
+            self.problem = str(error)
 
     def _read_file_version(self) -> tuple[int, ...]:
         """Return numbers that change whenever the file is replaced or written; empty if it does not exist."""

@@ -95,6 +95,7 @@ class EmbeddedBroker:
         users: The users who may log in by name and password; with None, names are ignored.
         plugins: amqtt's plugins for plain clients: options by the dotted path of the class.
         proxies: The addresses and networks that may name their clients by the PROXY protocol.
+        proxy_header_required: Whether they must.
         limits: The broker's limits.
         sessions: The stored persistent sessions.
         log: The stored delivery log; with None, the log is only in memory.
@@ -116,6 +117,7 @@ class EmbeddedBroker:
         users: UsersAt | None = None,
         plugins: Mapping[str, Mapping[str, object]] | None = None,
         proxies: Sequence[str] = (),
+        proxy_header_required: bool = False,
         limits: Limits | None = None,
         sessions: Iterable[StoredSession] = (),
         log: StoredLog | None = None,
@@ -146,7 +148,7 @@ class EmbeddedBroker:
         self.counters: Counters = self._router.counters
         counters = self.counters
         self._connections = ConnectionTable(limits, counters, self._router.slices)
-        self._proxies = Proxies(proxies, self._connections)
+        self._proxies = Proxies(proxies, self._connections, is_required=proxy_header_required)
         self._trust = tls.trust if tls is not None else None
         self._seals = tls.seals if tls is not None else None
         self._users = users.users if users is not None else None
@@ -260,6 +262,7 @@ class EmbeddedBroker:
         """Write the buffer of every session that has something to send, at the end of a turn."""
         if not result.unfinished:
             self._router.publisher.own.clear()
+            self._router.publisher.unrouted.clear()
         self._router.writes.flush(result)
         if self._will_copies.due:
             self._will_copies.send()
@@ -289,8 +292,7 @@ class EmbeddedBroker:
     def _apply_users(self, users: Users) -> None:
         self._users_version = users.version
         if users.problem:
-            logger.error("no user can log in by password: %s", users.problem)
-            return
+            logger.error("the last valid users file still applies: %s", users.problem)
         logger.info("%d users may log in by password", len(users))
         self.recheck_rights()
         for session in list(self.sessions.values()):

@@ -20,7 +20,7 @@ import secrets
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.errors import MalformedPacket, Refused, TooLong
 from flockmq_broker.base.logs import get_logger
@@ -85,6 +85,9 @@ if TYPE_CHECKING:
     from flockmq_broker.server.links.padding import ConstantRatePacer
 
 logger = get_logger(__name__)
+
+_ROUTED_POLL_S: Final = 0.001
+"""Interval at which a change of subscriptions checks whether its client's earlier messages are routed."""
 
 
 class Connection(ByteStream):
@@ -616,7 +619,7 @@ class Connection(ByteStream):
 
     def _on_subscribe(self, session: Session, body: bytes) -> None:
         if session.access is None:
-            self._run_steps(session, self._subscribe(session, body, set()))
+            self._run_in_order(session, self._subscribe(session, body, set()))
         else:
             self._wait_for_plugins(self._decide_filters(session, session.access, body))
 
@@ -632,11 +635,34 @@ class Connection(ByteStream):
         except PluginFailedError:
             self.drop("a plugin failed")
         else:
-            self._retry = None
-            self._continue_steps(session, self._subscribe(session, body, denied))
+            self._continue_when_routed(session, self._subscribe(session, body, denied), 0.0)
 
     def _on_unsubscribe(self, session: Session, body: bytes) -> None:
-        self._run_steps(session, self._unsubscribe(session, body))
+        self._run_in_order(session, self._unsubscribe(session, body))
+
+    def _run_in_order(self, session: Session, steps: Iterator[None]) -> None:
+        """Change subscriptions only after the client's earlier messages are routed, at the end of their turn."""
+        if session in self._router.publisher.unrouted:
+            self._pause_reading()
+            self._continue_when_routed(session, steps, 0.0)
+        else:
+            self._run_steps(session, steps)
+
+    def _continue_when_routed(
+        self, session: Session, steps: Iterator[None], waited_s: float
+    ) -> None:
+        # The limit matters only if large messages follow each other without a pause.
+        if session in self._router.publisher.unrouted and waited_s < self._limits.refused_stall_s:
+            self._retry = self._loop.call_later(
+                _ROUTED_POLL_S,
+                self._continue_when_routed,
+                session,
+                steps,
+                waited_s + _ROUTED_POLL_S,
+            )
+        else:
+            self._retry = None
+            self._continue_steps(session, steps)
 
     def _run_steps(self, session: Session, steps: Iterator[None]) -> bool:
         """Run the steps of a packet, deferring the rest when the time slice ends. Return whether all have run.

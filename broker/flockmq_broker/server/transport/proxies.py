@@ -1,9 +1,9 @@
 """Gives connections from configured proxies the address of their client, as the PROXY protocol names it.
 
-Decides: only the configured addresses may send a header. They may also omit it, since programs and neighbours on a
-proxy's machine have the same address. A header can make a client remote, but never local: if it names an address of
-this machine, the proxy's own address counts. The header is read before anything else happens to the connection, so
-rate limits, logs and plugins all see the named address.
+Decides: only the configured addresses may send a header. Unless it is required, they may omit it, since programs and
+neighbours on a proxy's machine have the same address. A header can make a client remote, but never local: if it names
+an address of this machine, the proxy's own address counts. The header is read before anything else happens to the
+connection, so rate limits, logs and plugins all see the named address.
 
 Assumes: one event loop. On failure: a connection with an invalid or late header is closed and counted.
 """
@@ -63,9 +63,13 @@ class Proxies:
     Args:
         networks: The proxies' addresses, or networks in CIDR notation.
         connections: Has the limits and the counters.
+        is_required: Whether a proxy must send a header.
     """
 
-    def __init__(self, networks: Sequence[str], connections: ConnectionTable) -> None:
+    def __init__(
+        self, networks: Sequence[str], connections: ConnectionTable, *, is_required: bool
+    ) -> None:
+        self.is_required = is_required
         self._networks = [ip_network(network, strict=False) for network in networks]
         self.connections = connections
         self.pending: dict[_PendingHeader, None] = {}  # the oldest first
@@ -140,7 +144,7 @@ class _PendingHeader:
         """Add received bytes, and return the header once it is complete. An invalid one closes the connection."""
         self.received += data
         try:
-            header = parse_header(self.received)
+            header = parse_header(self.received, is_required=self._proxies.is_required)
         except MalformedPacket as error:
             self._proxies.connections.counters.malformed += 1
             logger.warning("%s sent %s", self._address, error)

@@ -25,6 +25,9 @@ _V2_START: Final = struct.Struct(
 )  # version and command, address family, length of the rest
 _V2_LOCAL: Final = 0x20
 _V2_PROXY: Final = 0x21
+_V2_UNIX: Final = 3
+_V2_DATAGRAM: Final = 2
+"""The highest address family and transport protocol that are defined."""
 _V2_ADDRESSES: Final = {0x11: struct.Struct("!4s4sH2x"), 0x21: struct.Struct("!16s16sH2x")}
 """Source, destination and source port, by address family: TCP over IPv4, and over IPv6."""
 
@@ -48,13 +51,13 @@ def parse_address(address: str | bytes) -> IPv4Address | IPv6Address:
     return (parsed.ipv4_mapped if isinstance(parsed, IPv6Address) else None) or parsed
 
 
-def parse_header(data: bytes) -> ProxyHeader | None:
+def parse_header(data: bytes, *, is_required: bool = False) -> ProxyHeader | None:
     """Parse the first bytes of a connection. Return None if more bytes are needed.
 
     MQTT, TLS and HTTP's GET each begin with another byte than the two signatures, so the header may be absent.
 
     Raises:
-        MalformedPacket: The bytes begin with a signature, but are no valid header.
+        MalformedPacket: The bytes begin with a signature, but are no valid header; or a required header is absent.
     """
     try:
         if data.startswith(_V1_SIGNATURE):
@@ -65,6 +68,8 @@ def parse_header(data: bytes) -> ProxyHeader | None:
         raise MalformedPacket("an invalid PROXY header") from None
     if _V1_SIGNATURE.startswith(data) or _V2_SIGNATURE.startswith(data):
         return None
+    if is_required:
+        raise MalformedPacket("no PROXY header, although [broker] has proxy_header_required")
     return ProxyHeader(0)
 
 
@@ -75,9 +80,11 @@ def _parse_v1(data: bytes) -> ProxyHeader | None:
     _, family, *fields = data[:end].decode("ascii").split(" ")
     if family == "UNKNOWN":
         return ProxyHeader(end + 2)
-    source, destination, port, _ = fields
+    source, destination, port, own_port = fields
     # After a percent sign, Python would accept any text as the zone of an IPv6 address.
-    if family not in {"TCP4", "TCP6"} or "%" in source or not 0 <= int(port) <= 0xFFFF:
+    if family not in {"TCP4", "TCP6"} or "%" in source:
+        raise ValueError
+    if not all(each.isdigit() and int(each) <= 0xFFFF for each in (port, own_port)):
         raise ValueError
     return ProxyHeader(end + 2, _client(source, destination, int(port)))
 
@@ -91,6 +98,8 @@ def _parse_v2(data: bytes) -> ProxyHeader | None:
         raise ValueError
     if len(data) < size:
         return None
+    if command == _V2_PROXY and (family >> 4 > _V2_UNIX or family & 0xF > _V2_DATAGRAM):
+        raise ValueError
     if command == _V2_LOCAL or family not in _V2_ADDRESSES:
         return ProxyHeader(size)
     addresses = _V2_ADDRESSES[family].unpack_from(data[_V2_START.size : size])

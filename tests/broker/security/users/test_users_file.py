@@ -171,7 +171,7 @@ def test_number_of_users_is_limited(tmp_path, monkeypatch):
     assert len(read_users(path).users) == 2
 
 
-def test_changes_are_read_and_a_damaged_file_has_no_users(tmp_path):
+def test_changes_are_read_and_a_damaged_file_changes_nothing(tmp_path):
     path = written(tmp_path / "users", f"anna viewer {STORED}")
     found = Users(path)
     assert len(found) == 1
@@ -184,6 +184,7 @@ def test_changes_are_read_and_a_damaged_file_has_no_users(tmp_path):
     assert found.version == 1
     for spoil in (
         lambda: written(path, "damaged"),
+        lambda: written(path, f"anna viewer {STORED}", "[acl]", "topc a/#"),
         lambda: path.chmod(0o644),
         path.unlink,
         path.mkdir,
@@ -192,8 +193,8 @@ def test_changes_are_read_and_a_damaged_file_has_no_users(tmp_path):
         before = found.version
         found.refresh()
         assert found.version == before + 1
-        assert len(found) == 0
-        assert found.get("bob") is None
+        assert len(found) == 2
+        assert found.get("bob")
         assert found.problem
     path.rmdir()
     written(path, f"bob device {OTHER}")

@@ -181,7 +181,7 @@ async def running(
     tls: TlsAt | None = None,
     users: UsersAt | None = None,
     plugins: dict[str, dict[str, object]] | None = None,
-    proxies: tuple[str, ...] = (),
+    **options: object,
 ) -> AsyncIterator[FakeNode]:
     node = FakeNode()
     port = 0 if websocket else None
@@ -194,8 +194,8 @@ async def running(
         tls=tls,
         users=users,
         plugins=plugins,
-        proxies=proxies,
         limits=limits,
+        **options,
     )
     await node.broker.start()
     try:

@@ -122,16 +122,6 @@ async def test_user_removed_during_the_check_cannot_log_in(trials, path) -> None
     assert await trying == 4
 
 
-async def test_nobody_can_log_in_while_the_users_file_is_damaged(trials, path) -> None:
-    made, _ = at(path)
-    assert await code(made, "anna", b"right") == 0
-    whole = path.read_text()
-    written(path, "damaged")
-    assert await code(made, "anna", b"right") == 4
-    path.write_text(whole)
-    assert await code(made, "anna", b"right") == 0
-
-
 async def test_passwords_are_checked_one_at_a_time_and_waiting_ones_are_limited(
     trials, path
 ) -> None:

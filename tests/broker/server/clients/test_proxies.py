@@ -79,6 +79,8 @@ def test_header_is_parsed_once_it_is_complete(header, address):
         v1("fe80::1%\x1b[2J", "::1"),
         v1().replace(b"40000", b"70000"),
         v1().replace(b" 1883", b""),
+        v1().replace(b"1883", b"+1"),
+        v2().replace(b"\x21\x11", b"\x21\x41"),
         b"PROXY " + b"x" * 200,
         v2(command=0x31),
         v2(extensions=bytes(5000))[:16],
@@ -161,6 +163,25 @@ async def test_every_listener_takes_the_address_from_a_proxy(tmp_path, listener,
         connected(node, listener, fleet, port_of(node, listener), *pieces),
     ):
         assert peer_of(node) == (address, False)
+
+
+@pytest.mark.parametrize("listener", ["plain", "websocket", "tls"])
+async def test_every_listener_can_require_the_header_of_a_proxy(tmp_path, listener, caplog):
+    fleet = FleetIdentities(tmp_path)
+    options = {"proxies": ("127.0.0.9",), "proxy_header_required": True}
+    async with running(websocket=True, tls=fleet.tls("self"), **options) as node:
+        _, writer = await asyncio.open_connection(
+            "127.0.0.1", port_of(node, listener), local_addr=("127.0.0.9", 0)
+        )
+        writer.write(connect_packet("one"))
+        await until(lambda: "127.0.0.9 sent no PROXY header" in caplog.text, "the refusal")
+        assert not node.broker.sessions
+        writer.close()
+        async with (
+            connected(node, listener, fleet, port_of(node, listener), v2()),
+            client(node, "two"),
+        ):
+            assert (peer_of(node), peer_of(node, "two")) == ((BOARD, False), ("127.0.0.1", True))
 
 
 @pytest.mark.parametrize("proxies", [HERE, ("192.0.2.1",)])

@@ -4,11 +4,13 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from flockmq_agent.cli.commands.user.users import remove
 from flockmq_broker.mqtt import packets
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.passwords import hash_password
 from flockmq_broker.security.users.users_file import User, Users, UsersAt, change_users
 from flockmq_broker.server.admission.admitted_client import AdmittedClient, user_of_session
+from flockmq_broker.server.clients.sessions import rights
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.storage.delivery_log.losses import LossCause
 from tests.broker.security.identity.fleet import FleetIdentities
@@ -136,8 +138,7 @@ async def test_session_and_will_end_with_their_user(path, when):
                 bob.send(packets.DISCONNECT_PACKET)
                 await until_all_left(node)
             send(node, "t")
-            with change_users(path) as changed:
-                del changed.users["bob"]
+            remove(path, "bob")
             users.refresh()
             if when == "off":
                 async with restart(node, users=UsersAt(users)) as checked:
@@ -154,6 +155,30 @@ async def test_session_and_will_end_with_their_user(path, when):
                 1,
                 LossCause.NO_RIGHTS,
             )
+
+
+@pytest.mark.parametrize("returns", [True, False])
+async def test_missing_user_is_locked_out_and_keeps_the_backlog_for_a_while(
+    path, monkeypatch, returns
+):
+    users, whole = Users(path), path.read_text()
+    if not returns:
+        monkeypatch.setattr(rights, "MISSING_USER_S", 0.01)
+    async with running(users=UsersAt(users)) as node:
+        async with client(node, "one", clean=False, **BOB) as bob:
+            await bob.subscribe("t", 1)
+            path.write_text("")
+            node.broker.reload_users()
+            await bob.closed()
+        send(node, "t")
+        if not returns:
+            await until(lambda: not node.broker.sessions, "the end of the grace period")
+            return
+        async with restart(node, users=UsersAt(users)) as again:
+            path.write_text(whole)
+            again.broker.reload_users()
+            async with client(again, "one", clean=False, **BOB) as bob:
+                assert await bob.take(1) == [b"t"]
 
 
 async def test_sessions_survive_a_damaged_users_file(path):

@@ -214,9 +214,7 @@ async def test_removed_or_changed_user_is_disconnected(path, monkeypatch, change
         looking.cancel()
 
 
-async def test_damaged_users_file_blocks_logins_and_keeps_connections(
-    path, monkeypatch, caplog
-) -> None:
+async def test_damaged_users_file_keeps_logins_and_connections(path, monkeypatch, caplog) -> None:
     monkeypatch.setattr(embedded_broker, "_USERS_CHECK_S", 0.01)
     async with (
         running(users=at(path)) as node,
@@ -224,13 +222,13 @@ async def test_damaged_users_file_blocks_logins_and_keeps_connections(
     ):
         looking = asyncio.create_task(node.broker.watch_users())
         written(path, "anna viewer secret-in-clear")
-        await until(lambda: "no user can log in" in caplog.text, "a look at the file")
-        assert await connack(node, username="bob", password=SECRET) == 4
-        assert await connack(node) == 5
+        await until(lambda: "still applies" in caplog.text, "a look at the file")
         await bob.quiet()
+        assert await connack(node, username="bob", password=SECRET) == 0
+        assert await connack(node) == 5
         assert "line 1 of the users file" in node.broker.statistics().users_problem
         looking.cancel()
-    assert "no user can log in by password: line 1" in caplog.text
+    assert "the last valid users file still applies: line 1" in caplog.text
     assert "secret-in-clear" not in caplog.text
 
 

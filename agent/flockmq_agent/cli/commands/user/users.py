@@ -76,7 +76,8 @@ def import_mosquitto(file: Path, passwords: Path | None, acl_file: Path | None) 
         print_line(f"imported the ACL from {acl_file} into {file}")
         if unknown := [name for name in acl.users if name and name not in content.users]:
             print_line(
-                f"the ACL names users without a password, who cannot log in: {', '.join(unknown)}"
+                f"the ACL names users without a password, who cannot log in: {', '.join(unknown)}; "
+                "the ACL does not limit a fleet certificate of such a name"
             )
         if None in acl.users:
             print_line('its rules for clients without a name need anonymous = "device" in [users]')
@@ -108,6 +109,7 @@ def remove(file: Path, name: str) -> None:
             names = ", ".join(users) or "none"
             raise UsersUnusable(f"there is no user {name} in {file}; existing users: {names}")
         del users[name]
+        content.removed.append(name)
     print_line(f"removed user {name} from {file}")
 
 

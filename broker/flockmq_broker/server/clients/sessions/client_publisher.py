@@ -57,6 +57,8 @@ class ClientPublisher:
         # By clock: the publishers, among such sessions, of messages that the mesh has not routed back yet. The node
         # clears this at the end of each turn, unless a large message is unfinished.
         self.own: dict[int, str] = {}
+        # The sessions with messages that the mesh may not have routed back yet. It is cleared together with `own`.
+        self.unrouted: set[Session | None] = set()
 
     def publish(
         self,
@@ -91,8 +93,10 @@ class ClientPublisher:
             clock = self._ingress.client_publish(
                 topic, payload, qos, retained=retained, properties=properties
             )
-            if self._publishing is not None and clock:
-                self.own[clock] = self._publishing.client_id
+            if clock:
+                self.unrouted.add(session)
+                if self._publishing is not None:
+                    self.own[clock] = self._publishing.client_id
         except NotBelieved as error:
             self._count_forbidden(session, topic, f": {error}")
             return NOT_AUTHORIZED

@@ -1,8 +1,11 @@
 """Keeps sessions within the current rights of their users.
 
-A session ends when its user is removed or its certificate is revoked, whether or not its client is connected. Rights to
-topics can only be checked while the client is there, since a plugin may decide by its password or address. So they are
-checked before a client resumes its session, wherever that was stored, and for connected clients after each change.
+A session ends when its user is removed or its certificate is revoked, whether or not its client is connected. A user
+who is merely missing from the file is locked out at once, but keeps its sessions for `MISSING_USER_S`.
+
+Rights to topics can only be checked while the client is there, since a plugin may decide by its password or address. So
+they are checked before a client resumes its session, wherever that was stored, and for connected clients after each
+change.
 
 A session loses the subscriptions that its client could not make any more, and with them the waiting messages that no
 remaining subscription matches. `backlogs.py` applies the latter rule to the messages in the delivery log.
@@ -12,6 +15,7 @@ On failure: a client is refused or disconnected if a plugin fails, and its sessi
 
 from __future__ import annotations
 
+import asyncio
 from functools import cache
 from typing import TYPE_CHECKING
 
@@ -30,8 +34,6 @@ from flockmq_broker.server.clients.shared_subscriptions.filters import matched_f
 from flockmq_broker.storage.delivery_log.losses import LossCause
 
 if TYPE_CHECKING:
-    import asyncio
-
     from flockmq_broker.security.trust import Trust
     from flockmq_broker.security.users.users_file import Users
     from flockmq_broker.server.admission.topic_access import TopicAccess
@@ -41,6 +43,9 @@ if TYPE_CHECKING:
 __all__ = ["SessionRights", "narrow_session"]
 
 logger = get_logger(__name__)
+
+MISSING_USER_S = 3 * 86_400.0
+"""How long the sessions of a missing user are kept. A provisioning run that fails on Friday is mended on Monday."""
 
 
 class SessionRights:
@@ -58,18 +63,22 @@ class SessionRights:
         self._trust = trust
         self._checks: dict[Session, asyncio.Task[None]] = {}
         """The running checks of topic rights, at most one for each connected client."""
+        self._grace: dict[str, asyncio.TimerHandle] = {}
+        """By session of a missing user: the timer that ends it."""
 
     def check_identities(self) -> None:
         """End the sessions and wills of removed users and revoked members, and disconnect outdated logins."""
         router = self._router
         for held in router.wills.known():
-            if self._is_user_removed(held.session):
+            if self._is_user_missing(held.session):
                 router.wills.revoke(held.session)
+        for name in [each for each in self._grace if not self._is_user_missing(each)]:
+            self._grace.pop(name).cancel()
         for name, session in list(router.sessions.items()):
-            if self._is_user_removed(name):
-                self._end(session, "the user was removed")
-            elif self._is_revoked(session):
+            if self._is_revoked(session):
                 self._end(session, "its certificate is revoked")
+            elif self._is_user_missing(name):
+                self._lock_out(session)
             else:
                 self._check_login(session)
 
@@ -86,13 +95,32 @@ class SessionRights:
                 self._checks[session] = start_task(check, "checking a client's rights")
 
     def close(self) -> None:
-        """Cancel the running checks."""
+        """Cancel the running checks and timers."""
         for check in self._checks.values():
             check.cancel()
+        for timer in self._grace.values():
+            timer.cancel()
 
-    def _is_user_removed(self, session_name: str) -> bool:
+    def _is_user_missing(self, session_name: str) -> bool:
         users, name = self._users, user_of_session(session_name)
-        return users is not None and not users.problem and bool(name) and users.get(name) is None
+        return users is not None and bool(name) and users.get(name) is None
+
+    def _lock_out(self, session: Session) -> None:
+        """Disconnect the client of a missing user, and end its session now or after the grace period."""
+        name = session.client_id
+        if self._users is not None and self._users.was_removed(user_of_session(name)):
+            self._end(session, "the user was removed")
+            return
+        if session.output is not None:
+            session.output.drop("the user is not in the users file", ADMINISTRATIVE_ACTION)
+        if name not in self._grace and not session.clean:
+            loop = asyncio.get_running_loop()
+            self._grace[name] = loop.call_later(MISSING_USER_S, self._end_grace, name)
+
+    def _end_grace(self, name: str) -> None:
+        del self._grace[name]
+        if (session := self._router.sessions.get(name)) is not None and self._is_user_missing(name):
+            self._end(session, "the user has not returned to the users file")
 
     def _is_revoked(self, session: Session) -> bool:
         serial = session.record.certificate_serial
@@ -115,8 +143,9 @@ class SessionRights:
             standing = self._trust.standing(holder.certificate)
             problem = "" if standing.is_accepted else f"its certificate is {standing.value}"
         if users is not None and user is not None and user != ANYBODY:
-            current = users.get(user.name) or user  # an unusable file has no users
-            if current.role is not user.role:  # the will was permitted for the earlier role
+            current = users.get(user.name)
+            # The will was permitted for the earlier role.
+            if current is None or current.role is not user.role:
                 self._router.wills.revoke(session.client_id)
             if current != user:
                 problem = "the user was changed"
