@@ -25,6 +25,7 @@ from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.core.parts.supervisor import PartSupervisor
 from flockmq_agent.core.program_api.arguments import check_text
 from flockmq_agent.fleet.network.node_factory import (
+    amqtt_from,
     identity_from,
     make_node,
     users_from,
@@ -180,7 +181,8 @@ class Device(Startable):
     ) -> None:
         """Create everything that uses the store."""
         config, tls = self._config, identity_from(self._config)
-        self.node = node = make_node(config, store, tls, users_from(config))
+        self._amqtt = amqtt_from(config)
+        self.node = node = make_node(config, store, tls, users_from(config), self._amqtt)
         self._close_on_stop: list[Callable[[], None]] = []
         self._parts = parts = PartSupervisor(self.world)
         here, calls = LocalDevice(node, config.site), Calls(node, config.site)
@@ -208,6 +210,8 @@ class Device(Startable):
             raise ConfigError(f"{self._name} was stopped; create a new device to start it again")
         async with self._starting:
             if not self._is_started:
+                if self._amqtt is not None:  # first, so that its bridge meets no other broker
+                    await self._amqtt.start()
                 await self.node.start()
                 await self._parts.start()
                 self._is_started = True
@@ -234,6 +238,8 @@ class Device(Startable):
             logger.error("%s: the status `down` could not be stored: %s", self._name, error)
         finally:
             await self.node.stop()
+            if self._amqtt is not None:
+                await self._amqtt.stop()
 
     def reload(self) -> None:
         """Read the users file and the device's certificate again, as SIGHUP does. Problems are logged."""

@@ -342,6 +342,7 @@ def _local(config: Config, state: Path) -> Config:
         neighbour=(),
         hub=(),
         bridge=(),
+        amqtt=None,
     )
 
 

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from flockmq_broker.base.runtime.event_loop import loop_factory
     from flockmq_broker.base.runtime.garbage_collector import tune_gc
     from flockmq_broker.base.runtime.host_lookup import HostLookup
+    from flockmq_broker.base.runtime.loop_thread import LoopThread
     from flockmq_broker.base.runtime.machine_code import is_compiled
     from flockmq_broker.base.runtime.startable import Startable, warn_not_started
     from flockmq_broker.base.runtime.tasks import log_failure, start_task
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from flockmq_broker.base.values.redaction import (
         hide_secrets,
         reason_of,
+        root_reason,
         traceback_of,
         without_secrets,
     )

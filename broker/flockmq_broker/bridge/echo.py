@@ -32,9 +32,10 @@ ECHOES_MAX: Final = 10_000
 
 
 class EchoFilter:
-    """Tracks the bridge's own messages that have not come back yet."""
+    """Tracks the bridge's own messages that have not come back yet. A broker's `timeout_s` may extend ECHO_MS."""
 
-    def __init__(self) -> None:
+    def __init__(self, timeout_s: float = 0.0) -> None:
+        self._lifetime_ns = max(ECHO_MS, round(timeout_s * 1000)) * MS
         self._counts: dict[tuple[str, bytes], int] = {}
         """How often each message is still expected."""
         self._order: deque[tuple[int, tuple[str, bytes]]] = deque()
@@ -62,7 +63,7 @@ class EchoFilter:
         return True
 
     def _expire(self, now_ns: int) -> None:
-        while self._order and now_ns - self._order[0][0] >= ECHO_MS * MS:
+        while self._order and now_ns - self._order[0][0] >= self._lifetime_ns:
             self._remove_oldest()
 
     def _remove_oldest(self) -> None:

@@ -24,6 +24,7 @@ from flockmq_agent.core.config.addresses import is_loopback, parse_address
 from flockmq_agent.core.config.file import read_table
 from flockmq_agent.core.config.normalisation import normalize_values
 from flockmq_agent.core.config.short_forms import SHORT_FORMS
+from flockmq_agent.core.config.tables.amqtt import AmqttConfig  # noqa: TC001 - msgspec reads the annotation
 from flockmq_agent.core.config.tables.brokers import (
     BridgeConfig,
     CrossingConfig,
@@ -275,6 +276,8 @@ class Config(ConfigTable, frozen=True):
     """If absent, the device has no pose and defines no zones. It still fuses sightings that name a frame."""
     command: Annotated[tuple[ModelCommandConfig, ...], Meta(max_length=COMMANDS_MAX)] = ()
     """Outputs of the model that are published for actuators, each with a fallback."""
+    amqtt: AmqttConfig | None = None
+    """If absent, only flockmq's own broker runs."""
 
     @property
     def sensors(self) -> tuple[SensorConfig, ...]:
@@ -381,6 +384,7 @@ def load(path: Path | str | Mapping[str, Any]) -> Config:
         users=users,
         hub=hubs,
         bridge=bridges,
+        amqtt=config.amqtt and config.amqtt.beside(path.parent),
         http=http,
         rule=rules,
     )
@@ -427,6 +431,7 @@ def _problem(config: Config) -> str:
         or _listening_problem(config)
         or _http_problem(config)
         or foreign_problem(config.hub, config.bridge, config.site)
+        or (config.amqtt.problem() if config.amqtt else "")
         or _prefix_problem(config.home_assistant)
         or rules_problem(config.rule)
         or commands_problem(

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from typing import Final
 from urllib.parse import parse_qsl, unquote
 
-__all__ = ["hide_secrets", "reason_of", "traceback_of", "without_secrets"]
+__all__ = ["hide_secrets", "reason_of", "root_reason", "traceback_of", "without_secrets"]
 
 HIDDEN: Final = "***"
 _REASON_CHARACTERS_MAX: Final = 200
@@ -77,6 +77,13 @@ def without_secrets(text: str) -> str:
 def reason_of(error: BaseException) -> str:
     """Return a redacted summary of an exception from users' own code, such as `ValueError: no such port`."""
     return without_secrets(f"{type(error).__name__}: {error}")[:_REASON_CHARACTERS_MAX]
+
+
+def root_reason(error: BaseException) -> str:
+    """Return the root cause of a wrapped exception in one line, without secrets."""
+    while isinstance(error.__cause__, Exception):
+        error = error.__cause__
+    return " ".join(reason_of(error).split()).removesuffix(":")
 
 
 def traceback_of(error: BaseException) -> str:

@@ -129,6 +129,7 @@ class InwardForwarder:
         via: The bridge's mark in messages of the mesh.
         may_publish: Returns whether a program on this device may publish on a topic.
         note_old: Called with the clock of each retained value that the broker already had, and that may be old.
+        timeout_s: How long the broker may take to answer, and so to return an echo.
     """
 
     def __init__(
@@ -139,6 +140,7 @@ class InwardForwarder:
         via: int,
         may_publish: Callable[[str], bool],
         note_old: Callable[[int], None] = lambda _: None,
+        timeout_s: float = 0.0,
     ) -> None:
         self.counters: Counter[str] = Counter()
         self.is_subscribed = False
@@ -167,7 +169,7 @@ class InwardForwarder:
         self._via = via
         self._may_publish = may_publish
         self._note_old = note_old
-        self._echoes = EchoFilter()
+        self._echoes = EchoFilter(timeout_s)
         self._standby_mark = standby_mark(via)
         self._overlaps = OverlapDeduplicator()
         self.subscriptions = Subscriptions()
@@ -527,16 +529,16 @@ class InwardForwarder:
         if not topic or not self._filters.enters(topic):
             self.counters["in_ignored"] += 1
             return
+        is_unmarked = not self.omits_own and not retained
+        if self._standby_mark in properties or (
+            is_unmarked and self._echoes.is_echo(topic, payload, time.monotonic_ns())
+        ):
+            self.counters["echoes"] += 1
+            return
         if not self._may_publish(topic):
             self.counters["in_forbidden"] += 1
             return
-        if self._standby_mark in properties:
-            self.counters["echoes"] += 1
-            return
-        if not self.omits_own and not retained:
-            if self._echoes.is_echo(topic, payload, time.monotonic_ns()):
-                self.counters["echoes"] += 1
-                return
+        if is_unmarked:
             retained = bool(self._owner.retained_value(topic))
             if not retained and payload and len(self.to_query) < QUERIES_MAX:
                 self.to_query[topic] = None

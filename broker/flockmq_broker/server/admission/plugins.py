@@ -1,6 +1,6 @@
 """Runs amqtt's authentication and topic-access plugins.
 
-This is amqtt's only role: its plugin manager loads the configured plugins with their options, and starts, queries and
+amqtt's plugin manager loads the configured plugins with their options, and starts, queries and
 stops them. flockmq handles listeners, sessions and messages itself.
 
 Decides: which plugins are accepted, how their answers are combined (as in amqtt's broker), and how long a plugin may
@@ -13,11 +13,9 @@ answer in time causes `PluginFailedError` for the client in question.
 """
 
 import asyncio
-import threading
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
-from concurrent.futures import Future
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from types import SimpleNamespace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from amqtt.broker import BrokerContext
 from amqtt.contexts import Action
@@ -28,13 +26,13 @@ from amqtt.utils import import_string
 
 from flockmq_broker.base.errors import PluginError
 from flockmq_broker.base.logs import get_logger
-from flockmq_broker.base.values.redaction import hide_secrets, reason_of
+from flockmq_broker.base.runtime.loop_thread import LoopThread
+from flockmq_broker.base.values.redaction import hide_secrets, root_reason
 from flockmq_broker.mqtt.client_packets import Connect
 from flockmq_broker.server.admission.topic_access import PluginFailedError
 
 logger = get_logger(__name__)
 
-T = TypeVar("T")
 Publish = Callable[[str, bytes, int, bool], None]
 """Callback with the arguments topic, payload, QoS and retain flag."""
 
@@ -102,8 +100,7 @@ class Plugins:
         self._plugins = plugins
         self._publish = publish
         self._answer_s = answer_s
-        self._loop: asyncio.AbstractEventLoop | None = None  # the plugins' event loop
-        self._stopping = asyncio.Event()  # used in the plugins' loop
+        self._thread = LoopThread("amqtt-plugins")
         self._manager: PluginManager | None = None
         self._last_failure = ""
         classes = check_plugins(plugins)
@@ -119,17 +116,7 @@ class Plugins:
             PluginError: A plugin does not start, or its options are wrong.
         """
         main_loop = asyncio.get_running_loop()
-        running: Future[asyncio.AbstractEventLoop] = Future()
-
-        async def run() -> None:
-            running.set_result(asyncio.get_running_loop())
-            await self._stopping.wait()
-
-        # A daemon thread, so that a plugin that blocks for ever does not keep the process alive.
-        threading.Thread(
-            target=lambda: asyncio.run(run()), name="amqtt-plugins", daemon=True
-        ).start()
-        self._loop = await asyncio.wrap_future(running)
+        await self._thread.start()
 
         def publish(topic: str, payload: bytes, qos: int, retained: bool) -> None:  # noqa: FBT001 - the callback is called by position
             main_loop.call_soon_threadsafe(self._publish, topic, payload, qos, retained)
@@ -141,11 +128,11 @@ class Plugins:
             return manager
 
         try:
-            self._manager = await self._call(start())
+            self._manager = await self._thread.call(start())
         except Exception as error:  # noqa: BLE001 - a plugin may raise anything
-            self._stop_loop()
+            self._thread.stop()
             names = ", ".join(self._plugins)
-            raise PluginError(f"{names}: amqtt cannot start it: {_reason(error)}") from None
+            raise PluginError(f"{names}: amqtt cannot start it: {root_reason(error)}") from None
 
     async def close(self) -> None:
         """Stop the plugins. A plugin that does not respond is abandoned."""
@@ -160,11 +147,11 @@ class Plugins:
 
         try:
             async with asyncio.timeout(self._answer_s):
-                await self._call(stop())
+                await self._thread.call(stop())
         except Exception as error:  # noqa: BLE001 - a plugin may raise anything
-            logger.warning("amqtt's plugins did not stop cleanly: %s", _reason(error))
+            logger.warning("amqtt's plugins did not stop cleanly: %s", root_reason(error))
         self._manager = None
-        self._stop_loop()
+        self._thread.stop()
 
     @staticmethod
     def describe(connect: Connect, transport: asyncio.Transport) -> PluginClient:
@@ -200,23 +187,15 @@ class Plugins:
         """Return the plugins' answers: true, false, or None where a plugin does not decide."""
         try:
             async with asyncio.timeout(self._answer_s):
-                return list((await self._call(request)).values())
+                return list((await self._thread.call(request)).values())
         except TimeoutError:
             failure = f"no answer within {self._answer_s:g} s"
         except Exception as error:  # noqa: BLE001 - a plugin may raise anything
-            failure = _reason(error)
+            failure = root_reason(error)
         if failure != self._last_failure:  # skip repeats, or clients could fill the log
             self._last_failure = failure
             logger.error("an amqtt plugin failed for client %s: %s", client.client_id, failure)
         raise PluginFailedError(failure)
-
-    def _call(self, work: Coroutine[Any, Any, T]) -> Awaitable[T]:
-        assert self._loop is not None, "started"
-        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
-
-    def _stop_loop(self) -> None:
-        assert self._loop is not None, "started"
-        self._loop.call_soon_threadsafe(self._stopping.set)
 
 
 def check_plugins(paths: Iterable[str]) -> list[type]:
@@ -237,24 +216,17 @@ def _plugin_class(path: str) -> type:
     try:
         imported: Any = import_string(path)
     except Exception as error:  # noqa: BLE001 - a module may raise anything
-        raise PluginError(f"{path}: it cannot be imported: {_reason(error)}") from None
+        raise PluginError(f"{path}: it cannot be imported: {root_reason(error)}") from None
     if not isinstance(imported, type) or not issubclass(imported, BaseAuthPlugin | BaseTopicPlugin):
         raise PluginError(
             f"{path}: it is no authentication or topic-access plugin (BaseAuthPlugin, BaseTopicPlugin), and no other "
-            "kind can work, since messages do not pass through amqtt; remove it"
+            "kind can work, since messages do not pass through amqtt; move it to [amqtt]"
         )
     for event in (*BrokerEvents, *MQTTEvents):
         if event not in (*_START_EVENTS, *_STOP_EVENTS) and hasattr(imported, f"on_{event}"):
             raise PluginError(
                 f"{path}: it waits for the event {event}, which never comes, since messages do not pass through amqtt; "
-                "remove it"
+                "move it to [amqtt]"
             )
     plugin_class: type = imported
     return plugin_class
-
-
-def _reason(error: BaseException) -> str:
-    """Return the root cause of an exception in one line. amqtt wraps the exceptions of plugins."""
-    while error.__cause__ is not None:
-        error = error.__cause__
-    return " ".join(reason_of(error).split()).removesuffix(":")

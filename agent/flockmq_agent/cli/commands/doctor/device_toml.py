@@ -32,6 +32,7 @@ from flockmq_agent.inference.engine.runtimes.edgetpu import LIBRARY_REMEDY
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
 from flockmq_broker.api.errors import (
+    FlockmqError,
     IdentityUnusable,
     PluginError,
     SecretUnusable,
@@ -82,6 +83,8 @@ def check_device_toml(path: Path) -> Iterator[Finding]:
         yield from _check_users(config)
     if config.broker.plugins:
         yield _check_plugins(config.broker.plugins)
+    if config.amqtt is not None:
+        yield _check_amqtt(config)
     for sensor in config.sensors:
         what = f"sensor {sensor.name}".rstrip()
         try:
@@ -220,6 +223,16 @@ def _check_users(config: Config) -> Iterator[Finding]:
             f"passwords travel unencrypted to {config.broker.host}",
             "anyone on that network can read them: listen on 127.0.0.1, and let remote clients connect with [tls]",
         )
+
+
+def _check_amqtt(config: Config) -> Finding:
+    from flockmq_agent.fleet.network.node_factory import amqtt_from  # noqa: PLC0415 - it loads the node
+
+    try:
+        amqtt_from(config)
+    except FlockmqError as error:
+        return Finding("missing", str(error))
+    return Finding("ok", "amqtt's configuration")
 
 
 def _check_plugins(plugins: dict[str, dict[str, Any]]) -> Finding:

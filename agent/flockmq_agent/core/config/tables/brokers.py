@@ -30,7 +30,15 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import BridgeAt, HubAt
     from flockmq_broker.api.security import Trust
 
-__all__ = ["BackboneSettings", "BridgeConfig", "CrossingConfig", "HubConfig", "foreign_problem"]
+__all__ = [
+    "BackboneSettings",
+    "BridgeConfig",
+    "CrossingConfig",
+    "Crossings",
+    "HubConfig",
+    "bridge_problem",
+    "foreign_problem",
+]
 
 KEY_BYTES_MIN: Final = 16
 """Minimum size of a hub's key: 128 bits, if the bytes are random."""
@@ -273,7 +281,7 @@ def foreign_problem(
     """Check the rules for hubs and bridges that types cannot express. Return the first error, or an empty string."""
     if site in RESERVED_SITE_NAMES and any(bridge.sites for bridge in bridges):
         return f"site {site} cannot be joined with others, where that name means something else; choose another name"
-    return _hub_problem(hubs) or _bridge_problem(bridges)
+    return _hub_problem(hubs) or _bridges_problem(bridges)
 
 
 def _broker_problem(broker: HubConfig | BridgeConfig) -> str:
@@ -289,32 +297,36 @@ def _broker_problem(broker: HubConfig | BridgeConfig) -> str:
     return ""
 
 
-def _bridge_problem(bridges: tuple[BridgeConfig, ...]) -> str:
+def bridge_problem(bridge: BridgeConfig, where: str) -> str:
+    """Return the first error of one bridge, whose table `where` names, or an empty string."""
+    if bridge.sites and (bridge.inward or bridge.outward):
+        return f"{where} has sites = true, and in or out; use another [[bridge]] for those"
+    if bridge.sites and (bridge.local_prefix or bridge.remote_prefix or bridge.messages_s):
+        return f"{where} has sites = true; local_prefix, remote_prefix and messages_s are only for in and out"
+    if not (bridge.sites or bridge.inward or bridge.outward):
+        return (
+            f'{where} has neither in nor out; add one, such as in = [{{ filter = "machines/#" }}]'
+        )
+    if any(entry.retain for entry in bridge.inward):
+        return f"{where}: retain is only for out; remove it from in"
+    if any(entry.keep is not None for entry in bridge.inward):
+        return f"{where}: keep is only for out; the broker decides how long messages wait for this device"
+    for entry in (*bridge.inward, *bridge.outward):
+        try:
+            check_topic_filter(entry.filter)
+            if entry.keep_s and not entry.qos:
+                return f"{where}, filter {entry.filter!r}: keep needs QoS 1; remove qos = 0"
+        except ValueError as error:
+            return f"{where}, filter {entry.filter!r}: {error}"
+    if problem := _prefix_problem(bridge) or _connection_problem(bridge) or _broker_problem(bridge):
+        return f"{where} {problem}"
+    return ""
+
+
+def _bridges_problem(bridges: tuple[BridgeConfig, ...]) -> str:
     for bridge in bridges:
-        where = f"[[bridge]] {bridge.name}"
-        if bridge.sites and (bridge.inward or bridge.outward):
-            return f"{where} has sites = true, and in or out; use another [[bridge]] for those"
-        if bridge.sites and (bridge.local_prefix or bridge.remote_prefix or bridge.messages_s):
-            return f"{where} has sites = true; local_prefix, remote_prefix and messages_s are only for in and out"
-        if not (bridge.sites or bridge.inward or bridge.outward):
-            return f'{where} has neither in nor out; add one, such as in = [{{ filter = "machines/#" }}]'
-        if any(entry.retain for entry in bridge.inward):
-            return f"{where}: retain is only for out; remove it from in"
-        if any(entry.keep is not None for entry in bridge.inward):
-            return f"{where}: keep is only for out; the broker decides how long messages wait for this device"
-        for entry in (*bridge.inward, *bridge.outward):
-            try:
-                check_topic_filter(entry.filter)
-                if entry.keep_s and not entry.qos:
-                    return f"{where}, filter {entry.filter!r}: keep needs QoS 1; remove qos = 0"
-            except ValueError as error:
-                return f"{where}, filter {entry.filter!r}: {error}"
-        if (
-            problem := _prefix_problem(bridge)
-            or _connection_problem(bridge)
-            or _broker_problem(bridge)
-        ):
-            return f"{where} {problem}"
+        if problem := bridge_problem(bridge, f"[[bridge]] {bridge.name}"):
+            return problem
     if sum(bridge.sites for bridge in bridges) > 1:
         return "several [[bridge]] have sites = true; keep one"
     names = [bridge.name for bridge in bridges]
