@@ -23,7 +23,9 @@ _COMMANDS: Final = {
 }  # fmt: skip
 """The top-level commands that `--help` shows, and the folder that defines each."""
 _GROUPS: Final = {
-    "messages": ("Record messages, and publish them again.", {"record": "messages", "replay": "messages"}),
+    "messages": ("Record messages, publish them again, and try mappings on them.", {
+        "record": "messages", "replay": "messages", "map": "messages",
+    }),
     "fleet": ("Manage the fleet's members and their certificates.", {
         "init": "ca", "invite": "ca", "enroll": "device", "issue": "ca", "list": "ca", "renew": "ca", "revoke": "ca",
         "remove": "device", "keep": "ca",

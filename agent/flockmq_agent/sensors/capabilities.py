@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.offload.fleet_models import SharedModels
 
-__all__ = ["AsksOthers", "CountsObjects", "DynamicFieldSensor", "FindsProblems"]
+__all__ = ["AsksOthers", "CountsObjects", "DynamicFieldSensor", "FindsProblems", "KnowsFrame"]
 
 
 @runtime_checkable
@@ -35,6 +35,14 @@ class FindsProblems(Protocol):
 
     def find_problems(self) -> Iterable[ProblemFinding]:
         """Return the present problems. Called about once a second."""
+
+
+@runtime_checkable
+class KnowsFrame(Protocol):
+    """A sensor that converts positions to the floor's frame. Optional."""
+
+    def take_frame(self, frame: str) -> None:
+        """Receive the frame's name. Called once before `observations`, if device.toml has [floor]."""
 
 
 @runtime_checkable

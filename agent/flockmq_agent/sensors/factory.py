@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq_agent.contract.errors import AgentError, ConfigError
 from flockmq_agent.core.config.factories import call_factory
 from flockmq_agent.core.interfaces.sensor import KnowsName, Sensor
+from flockmq_agent.sensors.capabilities import KnowsFrame
 
 if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
@@ -32,6 +33,8 @@ def make_sensors(config: Config, sensor: Sensor | None) -> dict[str, Sensor]:
             raise type(error)(f"sensor {each.name}: {error}") from error
         if isinstance(created, KnowsName):
             created.take_name(each.name)
+        if config.floor and isinstance(created, KnowsFrame):
+            created.take_frame(config.floor.frame)
         sensors[each.name] = created
     if sensor is not None:
         if isinstance(sensor, type) or not all(

@@ -38,11 +38,16 @@ from flockmq_agent.sensors.capabilities import (
     FindsProblems,
 )
 from flockmq_agent.sensors.expected_readings import RegularReadings
-from flockmq_agent.sensors.mqtt.client_messages import ClientMessages, ClientSubscriber
+from flockmq_agent.sensors.mqtt.client_messages import (
+    ClientMessages,
+    ClientSubscriber,
+    DatedSubscriber,
+    waited_ms,
+)
 from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX
 from flockmq_agent.sensors.publisher import PublishingSensor
-from flockmq_broker.api.node import ReadingsLog, wall_ms_of
-from flockmq_broker.api.topics import READING_MS, contract, observer_of
+from flockmq_broker.api.node import ReadingsLog
+from flockmq_broker.api.topics import contract, observer_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -95,7 +100,7 @@ class SensorsPart(Part):
         subscribers = [
             (each.sensor, each.runner.reject)
             for each in self._sensors.values()
-            if isinstance(each.sensor, ClientSubscriber)
+            if isinstance(each.sensor, ClientSubscriber | DatedSubscriber)
         ]
         self._messages = ClientMessages(context.node, subscribers) if subscribers else None
         if keep_s := max((each.keep_s for each in context.config.sensors), default=0):
@@ -157,10 +162,8 @@ class SensorsPart(Part):
             if name not in self._sensors:
                 self._add_scan_sensor(name, is_expected=False)
             self._note_scan_topic(name, message.topic)
-            # A local message has no `made_ns`. The limit is for a step of the wall clock.
-            waited_ms = wall_ms_of(self._context.node.clock()) - wall_ms_of(message.clock)
             sensor = cast("ScanSensor", self._sensors[name].sensor)
-            sensor.put(message.payload, min(max(waited_ms, 0), READING_MS))
+            sensor.put(message.payload, waited_ms(self._context.node, message))
             return
         self._refused_scan = why, self._refused_scan[1] + 1
 

@@ -18,7 +18,7 @@ from tests.support.users import written
 
 SHOWN = """
 run broker doctor demo sub pub trace status messages fleet model setting user
-messages: record replay
+messages: record replay map
 fleet: init invite enroll issue list renew revoke remove keep
 model: pack publish status rollback history detect teach labels
 setting: set show history

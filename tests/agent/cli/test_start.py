@@ -59,6 +59,10 @@ def test_unknown_command_is_compared_with_all(call):
         ),  # 0.3 MB
         ("flockmq_agent.cli.commands.status.report", "rich"),  # for `status --json`
         ("flockmq_agent.cli.commands.messages.sub", "aiomqtt paho"),
+        (
+            "flockmq_agent.sensors.part, flockmq_agent.sensors.mqtt.sensor",
+            "jq flockmq_agent.sensors.mqtt.positions",
+        ),
         ("flockmq_agent.cli.commands.ca.authority", "zeroconf"),
         ("flockmq_agent.cli.commands.setting.settings", "cryptography"),
         (

@@ -17,12 +17,15 @@ from flockmq.earlier_names import current_name
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.tables.sensors import SensorConfig
 
-__all__ = ["SHORT_FORMS", "expand_short_form"]
+__all__ = ["MQTT_FACTORY", "SHORT_FORMS", "expand_short_form"]
 
+MQTT_FACTORY: Final = "flockmq_agent.sensors.mqtt.sensor:make"
 SHORT_FORMS: Final = {
     "sensor": {
         "source": "flockmq_agent.sensors.camera.sensor:make",
-        "readings": "flockmq_agent.sensors.mqtt.sensor:make",
+        "readings": MQTT_FACTORY,
+        "scan": MQTT_FACTORY,
+        "pose": MQTT_FACTORY,
     },
     "model": {"inputs": "flockmq_agent.inference.local.field_inputs:make"},
 }

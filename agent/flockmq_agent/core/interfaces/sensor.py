@@ -109,6 +109,9 @@ class FloorScan(NamedTuple):
     """A camera's raw detections, which the floor tracks in place of its sightings."""
     is_whole: bool = True
     """False if something was detected and left out, so that the scan does not show its view to be empty."""
+    held_ms: float = 0.0
+    """For a scan that repeats earlier measurements: how long before `captured_ns` the oldest was made. Its objects stay
+    on the floor, but it is evidence of that age."""
 
 
 class Observation(NamedTuple):

@@ -11,7 +11,9 @@ import re
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from flockmq_agent.contract.limits import REASON_CHARACTERS_MAX
 from flockmq_agent.contract.payloads.floor import OWN_FRAME
+from flockmq_agent.contract.text.printable import one_line
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -125,7 +127,8 @@ def check_pose_keys(fields: Mapping[str, Any]) -> None:
     for key, value in fields.items():
         plain = _plain(name := key[:KEY_CHARACTERS_MAX])
         if plain in _VALID_KEYS and _is_false(value):
-            raise PlacementError(f"{name} is {value!r:.40}; localise the vehicle")
+            reason = fields.get("reason") or f"{name} is {value!r:.40}; localise the vehicle"
+            raise PlacementError(one_line(reason)[:REASON_CHARACTERS_MAX])
         if plain in _AGE_WORDS and value:
             raise PlacementError(f"{name} of the pose has no unit; give age_ms")
 

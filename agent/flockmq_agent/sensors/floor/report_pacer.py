@@ -10,7 +10,9 @@ from msgspec.structs import replace
 
 from flockmq_agent.contract.payloads.floor import TrackReport
 from flockmq_agent.sensors.floor.own_track import DETECTION_OFF_M
+from flockmq_agent.world.floor.cautious import detected_place
 from flockmq_agent.world.floor.geometry import sides_of
+from flockmq_broker.api.topics import TTL_MS_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -34,6 +36,10 @@ TTL_PERIODS: Final = 3
 """The lifetime of a slow observer's report, in periods: two reports in a row may be lost."""
 TTL_STEP_MS: Final = 500
 """Lifetimes are multiples of this, since the broker caches a placement for each lifetime."""
+HELD_MOVING_MS: Final = 250
+"""Up to this age, held values come often enough to give velocities."""
+HELD_VARIANCE: Final = 0.5
+"""The least variance of older values, in m² and m²/s², so that current tracks outweigh them (an estimate)."""
 PERIODS: Final = 8
 """Recent times between reports, of which the longest is the observer's period."""
 
@@ -50,6 +56,8 @@ class ReportPacer:
         self._last: TrackReport | None = None
         self._last_ns = 0
         """The time of the last report's scan."""
+        self._held_ms = 0.0
+        """For how long the values of that scan had been held."""
         self._blind_ns: int | None = None
         """When the observer last said that it is blind; None if it has seen since."""
         self._periods_ms: deque[float] = deque(maxlen=PERIODS)
@@ -85,7 +93,8 @@ class ReportPacer:
             kinds=() if scan.covers else scan.kinds,
             is_partial=scan.is_partial,
         )
-        return self._last
+        self._held_ms = scan.held_ms
+        return _backdated(self._last, self._held_ms)
 
     def blind_report(self, frame: str, now_ns: int) -> TrackReport | None:
         """Return the report of an unusable scan; None if one was just sent.
@@ -99,11 +108,33 @@ class ReportPacer:
         last, age_ms = self._last, max(now_ns - self._last_ns, 0) // 1_000_000
         if last is not None and (left_ms := last.ttl_ms + last.delay_ms - age_ms) > 0:
             ttl_ms = math.ceil(left_ms / TTL_STEP_MS) * TTL_STEP_MS
-            return replace(last, covers=None, is_partial=True, delay_ms=age_ms, ttl_ms=ttl_ms)
+            blind = replace(last, covers=None, is_partial=True, delay_ms=age_ms, ttl_ms=ttl_ms)
+            return _backdated(blind, self._held_ms)
         ttl_ms = last.ttl_ms if last else self._ttl_ms
         return TrackReport(
             frame, ttl_ms, ttl_ms // TTL_PERIODS, delay_ms=self._ttl_ms, is_partial=True
         )
+
+
+def _backdated(report: TrackReport, held_ms: float) -> TrackReport:
+    """Return a report with the age of the values that its scan has repeated."""
+    if held_ms <= 0:
+        return report
+    tracks = report.tracks
+    if held_ms > HELD_MOVING_MS:
+        tracks = tuple(map(_standing, tracks))
+    delay_ms = min(round(report.delay_ms + held_ms, 1), TTL_MS_MAX)
+    return replace(report, tracks=tracks, delay_ms=delay_ms)
+
+
+def _standing(track: Track) -> Track:
+    """Return a held track at its last detection. Readers would otherwise move it on for all of the report's age."""
+    (x, y), (xx, xy, yy, vv) = detected_place(track), track.variance
+    variance = max(xx, HELD_VARIANCE), xy, max(yy, HELD_VARIANCE), max(vv, HELD_VARIANCE)
+    position = round(x, 2), round(y, 2)
+    return replace(
+        track, position=position, velocity=(0.0, 0.0), variance=variance, detected_at=None
+    )
 
 
 def _is_other_coverage(sent: Coverage | None, covers: Coverage | None) -> bool:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.sensor import FloorDetection, Sighting
     from flockmq_agent.sensors.floor.poses import PoseHistory
 
-__all__ = ["PlacedScan", "ScanPlacer"]
+__all__ = ["EXTENT_M_MAX", "PlacedScan", "ScanPlacer"]
 
 FRAME_CHARACTERS_MAX: Final = 32
 """The limit of `Frame`."""
@@ -57,6 +57,8 @@ class PlacedScan(NamedTuple):
     """Whether a part of the scan was left out, or it is unknown where the observer has looked."""
     kinds: tuple[str, ...] = ()
     """The kinds that the observer detects; empty: all."""
+    held_ms: float = 0.0
+    """See `FloorScan.held_ms`."""
 
     @property
     def is_blind(self) -> bool:
@@ -133,6 +135,7 @@ class ScanPlacer:
             is_camera,
             not is_whole,
             scan.kinds,
+            scan.held_ms,
         )
 
     def _in_fleet_words(

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Polygon, Pose
     from flockmq_agent.core.config.tables.floor import FloorConfig
 
-__all__ = ["ScanSensor", "read_scan"]
+__all__ = ["FROZEN", "RepeatedScanError", "ScanSensor", "read_scan", "scan_of"]
 
 FORGET_S: Final = 3_600.0
 """How long a program that has fallen silent is a problem. After that its observer ends, unless `[floor]` names it."""
@@ -47,11 +47,12 @@ AGE_SPREAD_MS: Final = 200
 """By how much the ages within one scan may differ: a turn of a slow LiDAR, in which a walker moves 0.3 m."""
 SAME_M: Final = 0.06
 """By how much `x` and `x_m` may differ, if one is rounded to one decimal."""
+FROZEN: Final = "it is repeated with the same time stamp; check the sensor and its driver"
 _EXAMPLE: Final = '[{"kind": "person", "x": 1.5, "y": 2}]'
 _SCAN_KEYS: Final = frozenset({"objects", "frame", "pose", "covers", "age_ms"})
 
 
-class _RepeatedScanError(Exception):
+class RepeatedScanError(Exception):
     """A scan is the same measurement as the one before, and so renews nothing."""
 
 
@@ -100,12 +101,9 @@ class ScanSensor:
                 yield read_scan(
                     payload, arrived_ns, self._config, self.reject, self._poses, self._repetitions
                 )
-            except _RepeatedScanError:
+            except RepeatedScanError:
                 if self._repetitions.is_frozen:
-                    self.reject(
-                        "scan",
-                        "it is repeated with the same time stamp; check the sensor and its driver",
-                    )
+                    self.reject("scan", FROZEN)
             except PlacementError as error:
                 self.reject("scan", str(error))
                 yield Observation(arrived_ns, None, floor=FloorScan(is_whole=False))
@@ -119,14 +117,26 @@ def read_scan(
     poses: PoseReader | None = None,
     repetitions: Repetitions | None = None,
 ) -> Observation:
+    """Return a published scan as an observation; see `scan_of`."""
+    return scan_of(_decoded(payload), arrived_ns, config, reject, poses, repetitions)
+
+
+def scan_of(
+    scan: Mapping[str, Any],
+    arrived_ns: int,
+    config: FloorConfig,
+    reject: Callable[[str, str], None],
+    poses: PoseReader | None,
+    repetitions: Repetitions | None,
+) -> Observation:
     """Return a scan as an observation, without the entries that are passed to `reject`.
 
     The scan is as old as its oldest sighting. `poses` and `repetitions` know the observer's earlier scans.
 
     Raises:
         PlacementError: The scan as a whole cannot be read.
+        RepeatedScanError: It is the same measurement as the one before.
     """
-    scan = _decoded(payload)
     entries = scan.get("objects")
     if not isinstance(entries, list):
         raise PlacementError(f"it has no list of objects; send {_EXAMPLE}, or [] for an empty view")
@@ -156,7 +166,7 @@ def read_scan(
     sightings, age_ms = _of_one_moment(aged, reject) if aged else ([], age_ms)
     places = [(each.kind, each.x_m, each.y_m) for each in sightings]
     if repetitions and repetitions.is_repeated((len(entries), places), stamps, arrived_ns):
-        raise _RepeatedScanError
+        raise RepeatedScanError
     covers = _covers(scan.get("covers"), frame, pose, config.extent_m)
     floor = FloorScan(
         frame=frame, pose=pose, covers=covers, is_whole=len(sightings) == len(entries)

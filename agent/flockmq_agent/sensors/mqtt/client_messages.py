@@ -2,15 +2,17 @@
 
 Messages of other devices are skipped, or each device would publish the same readings. Old values are skipped too, both
 from before a restart and the retained values that a bridge finds at its broker: their age is unknown, and a reading
-must be as old as its message.
+must be as old as its message. Only a `DatedSubscriber` gets them, marked as such.
 """
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
-from flockmq_broker.api.node import Trie
+from flockmq_broker.api.node import Trie, wall_ms_of
 from flockmq_broker.api.runtime import reason_of
+from flockmq_broker.api.topics import READING_MS, TopicError, check_topic_filter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -18,10 +20,28 @@ if TYPE_CHECKING:
     from flockmq_broker.api.node import Node
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["ClientMessages", "ClientSubscriber"]
+__all__ = ["ClientMessages", "ClientSubscriber", "DatedSubscriber", "filter_problem", "waited_ms"]
 
 OWN_PREFIXES: Final = ("flock/", "local/flockmq/")
 """Prefixes of the topics on which the device itself publishes."""
+OWN_TOPICS: Final = ("flock", "mesh")
+"""First levels of flockmq's own topics, whose values are readings already."""
+
+
+def filter_problem(topic: str) -> str:
+    """Return why a sensor cannot subscribe to a topic filter; empty if it can."""
+    try:
+        check_topic_filter(topic)
+    except TopicError as error:
+        return f"topic {topic}: {error}"
+    if topic.partition("/")[0] in OWN_TOPICS or topic.startswith("$"):
+        return f"topic {topic} is flockmq's own; name one that a board or program publishes on"
+    return ""
+
+
+def waited_ms(node: Node, message: Delivered) -> int:
+    """Return how long ago this device has read a client's message. The limit is for a step of the wall clock."""
+    return min(max(wall_ms_of(node.clock()) - wall_ms_of(message.clock), 0), READING_MS)
 
 
 @runtime_checkable
@@ -35,6 +55,18 @@ class ClientSubscriber(Protocol):
         """Process a message that matches the filter with index `number`. Called once for each matching filter."""
 
 
+@runtime_checkable
+class DatedSubscriber(Protocol):
+    """Like `ClientSubscriber`, for a sensor that needs the time of each message, and old retained values."""
+
+    client_filters: Sequence[str]
+
+    def on_dated_message(
+        self, number: int, topic: str, payload: bytes, at_ns: int | None, *, retained: bool
+    ) -> None:
+        """Process a message that the device has read at a monotonic time; None if its age is unknown."""
+
+
 class ClientMessages:
     """Passes messages to the sensors of one device.
 
@@ -44,7 +76,9 @@ class ClientMessages:
     """
 
     def __init__(
-        self, node: Node, sensors: Iterable[tuple[ClientSubscriber, Callable[[str, str], None]]]
+        self,
+        node: Node,
+        sensors: Iterable[tuple[ClientSubscriber | DatedSubscriber, Callable[[str, str], None]]],
     ) -> None:
         self._node = node
         self._sensors = list(sensors)
@@ -67,23 +101,34 @@ class ClientMessages:
 
     def _on_delivered(self, batch: list[Delivered]) -> None:
         first = batch[0]  # a batch has one origin and one rebuild flag
-        if first.origin != self._node.device or first.rebuild:
+        if first.origin != self._node.device:
             return
         match, first_levels = self._filters.match, self._first_levels
         for message in batch:
             if first_levels is not None and message.topic.partition("/")[0] not in first_levels:
                 continue
             matches, _ = match(message.topic)
-            if (
-                matches
-                and not message.topic.startswith(OWN_PREFIXES)
-                and message.clock not in self._old
-            ):
+            if matches and not message.topic.startswith(OWN_PREFIXES):
                 for (sensor_index, number), *_ in matches:
                     sensor, reject = self._sensors[sensor_index]
                     try:
-                        sensor.on_client_message(number, message.topic, message.payload)
+                        self._pass(message, sensor, number)
                     except Exception as error:  # noqa: BLE001 - a user's sensor may raise anything
                         reject("message", f"{message.topic}: {reason_of(error)}")
         if self._old:
             self._old.difference_update(message.clock for message in batch)
+
+    def _pass(
+        self, message: Delivered, sensor: ClientSubscriber | DatedSubscriber, number: int
+    ) -> None:
+        is_old = message.rebuild or message.clock in self._old
+        if not hasattr(sensor, "on_dated_message"):  # `isinstance` is slow for a protocol
+            if not is_old:
+                sensor.on_client_message(number, message.topic, message.payload)
+        elif not is_old:
+            at_ns = time.monotonic_ns() - waited_ms(self._node, message) * 1_000_000
+            sensor.on_dated_message(
+                number, message.topic, message.payload, at_ns, retained=message.retained
+            )
+        elif message.payload == (self._node.retained_value(message.topic) or b""):
+            sensor.on_dated_message(number, message.topic, message.payload, None, retained=True)

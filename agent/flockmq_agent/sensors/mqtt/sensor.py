@@ -29,6 +29,7 @@ from flockmq_agent.contract.limits import REASON_CHARACTERS_MAX
 from flockmq_agent.contract.text.names import ID_CHARACTERS_MAX, as_id
 from flockmq_agent.core.config.sensor_options import read_options
 from flockmq_agent.core.interfaces.sensor import Observation, SensorReport
+from flockmq_agent.sensors.mqtt.client_messages import filter_problem
 from flockmq_agent.sensors.mqtt.payloads import (
     FieldNotations,
     ForeignPayloadError,
@@ -37,10 +38,11 @@ from flockmq_agent.sensors.mqtt.payloads import (
 )
 from flockmq_agent.world.values.paths import fields_in, value_at
 from flockmq_broker.api.runtime import EvictionPolicy, get_logger
-from flockmq_broker.api.topics import TopicError, check_topic_filter
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping, Sequence
+
+    from flockmq_agent.sensors.mqtt.positions.sensor import PositionSensor
 
 __all__ = ["MqttSensor", "Options", "ReadingMapping", "make"]
 
@@ -59,8 +61,6 @@ SLICE: Final = 16
 """Readings yielded per turn of the event loop, which take about a millisecond."""
 LOGGED_MAX: Final = 256
 """Maximum topics for which a problem is logged, once each; equal to the limit on readings."""
-OWN_TOPICS: Final = ("flock", "mesh")
-"""First levels of flockmq's own topics, whose values are readings already."""
 
 IDS: Final = ("id", "mac", "address", "device_id")
 """Payload fields that identify the sender when several devices share a topic, as with rtl_433."""
@@ -94,13 +94,17 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """The mappings from topics to readings."""
 
 
-def make(device: str, options: Mapping[str, Any]) -> MqttSensor:
-    """Create the sensor.
+def make(device: str, options: Mapping[str, Any]) -> MqttSensor | PositionSensor:
+    """Create the sensor. With `scan` or `pose`, it gives positions instead of readings.
 
     Raises:
         SensorError: An option is invalid.
     """
     del device
+    if "scan" in options or "pose" in options:
+        from flockmq_agent.sensors.mqtt.positions import sensor  # noqa: PLC0415 - few devices map positions
+
+        return sensor.PositionSensor(options)
     chosen = read_options(options, Options, "docs/sensors.md", {"readings": ReadingMapping})
     for number, mapped in enumerate(chosen.readings, 1):
         problem = _problem(mapped)
@@ -111,18 +115,11 @@ def make(device: str, options: Mapping[str, Any]) -> MqttSensor:
 
 def _problem(mapped: ReadingMapping) -> str:
     """Return what is wrong with a mapping; empty if nothing is."""
-    try:
-        check_topic_filter(mapped.topic)
-    except TopicError as error:
-        return f"topic {mapped.topic}: {error}"
-    first, *_ = levels = mapped.topic.split("/")
-    if first in OWN_TOPICS or first.startswith("$"):
-        return (
-            f"topic {mapped.topic} is flockmq's own; name one that a board or program publishes on"
-        )
+    if problem := filter_problem(mapped.topic):
+        return problem
     if mapped.field and mapped.fields:
         return "it has field and fields; remove one"
-    wildcards = sum(level in {"+", "#"} for level in levels)
+    wildcards = sum(level in {"+", "#"} for level in mapped.topic.split("/"))
     for placeholder in _PLACEHOLDER.findall(mapped.name):
         is_field = placeholder and not placeholder.isdecimal()
         if not is_field and not 1 <= int(placeholder or 0) <= wildcards:

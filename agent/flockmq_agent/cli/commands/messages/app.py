@@ -350,3 +350,24 @@ def replay(
 
     if not run_async(do_replay(connection.target(), file, speed, prefix)):
         raise typer.Exit(1)
+
+
+@messages_app.command("map", context_settings={"ignore_unknown_options": True})  # such as -500
+def map_messages(
+    messages: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[TOPIC PAYLOAD]...",
+            help="Sample messages; by default, lines of `mosquitto_sub -v` on standard input.",
+        ),
+    ] = None,
+    config: Annotated[Path, path_option(help="Configuration of the device.")] = Path("device.toml"),
+) -> None:
+    """Show what a sensor's jq makes of sample messages.
+
+    Nothing is published. The exit status is 1 if anything was refused.
+    """
+    from flockmq_agent.cli.commands.messages.mapping import try_mappings
+
+    if not try_mappings(config, messages or []):
+        raise typer.Exit(1)

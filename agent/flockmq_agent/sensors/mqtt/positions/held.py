@@ -1,0 +1,233 @@
+"""The mappers for sources that report changes: they hold the last values, and repeat them as a scan.
+
+A repetition keeps the objects on the floor, and renews no evidence: `FloorScan.held_ms` is the oldest value's age.
+All else follows from the promise in `hold_s`, that a working source sends a message, repeats each id, and reports each
+change within that time:
+
+- A source that is silent for longer has failed.
+- What has not changed was still true `hold_s` before the newest message.
+- An id has ended if the source has gone on for that long without it. Silence alone ends nothing.
+- After a start or a failure, all ids are known only once the source has gone on for that long.
+"""
+
+from __future__ import annotations
+
+import math
+from abc import abstractmethod
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from flockmq_agent.contract.payloads.floor import TRACKS_MAX
+from flockmq_agent.core.interfaces.sensor import FloorScan, Observation
+from flockmq_agent.sensors.floor.position_keys import PlacementError, read_meaning, read_text
+from flockmq_agent.sensors.floor.repetitions import Repetitions
+from flockmq_agent.sensors.floor.scans import FROZEN, RepeatedScanError
+from flockmq_agent.sensors.mqtt.positions.expression import decoded
+from flockmq_agent.sensors.mqtt.positions.mappers import Mapper, blind_scan, with_message
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.interfaces.sensor import Sighting
+    from flockmq_agent.sensors.mqtt.positions.expression import Expression
+    from flockmq_agent.sensors.mqtt.positions.results import ResultReader
+
+__all__ = ["SILENT", "VALUES_MAX", "HeldById", "HeldByTopic", "HoldingMapper"]
+
+SILENT: Final = "the source has sent nothing new within hold_s"
+STAMPS_MAX: Final = 4 * TRACKS_MAX
+"""The ids whose last time stamp is remembered, so that repeating an ended one does not bring it back. An estimate."""
+VALUES_MAX: Final = 256
+"""Maximum topics that are held. A radar with all its sensors has about forty."""
+VALUE_BYTES_MAX: Final = 1_024
+"""Maximum payload that is held by topic. The expression reads all of them after each change."""
+
+
+class HoldingMapper(Mapper):
+    """Repeats a scan for as long as its source lives."""
+
+    def __init__(self, expression: Expression, reader: ResultReader, hold_s: float) -> None:
+        super().__init__(expression, reader)
+        self.period_ns = int(hold_s * 1e9)
+        self._heard_ns: int | None = None
+        """The time of the last sign of life; None before the first, and after the source has failed."""
+
+    def end(self, problem: str, at_ns: int) -> None:  # noqa: ARG002 - each observation is blind from now on
+        """Stop repeating until the source speaks again."""
+        self._heard_ns, self.problem = None, problem
+
+    def observation(self, now_ns: int) -> Observation | None:
+        """Return the held values as a scan; None before the source's first message."""
+        self._check_silence(now_ns)
+        scan = None if self._heard_ns is None else self._scan(self._heard_ns)
+        if scan is None:
+            return blind_scan(now_ns) if self.problem else None
+        floor = (scan.floor or FloorScan())._replace(held_ms=(now_ns - scan.captured_ns) / 1e6)
+        return scan._replace(captured_ns=now_ns, floor=floor)
+
+    def _check_silence(self, now_ns: int) -> None:
+        if self._heard_ns is not None and now_ns - self._heard_ns > self.period_ns:
+            self.end(SILENT, now_ns)
+
+    @abstractmethod
+    def _scan(self, heard_ns: int) -> Observation | None:
+        """Return the held values as a scan with the time of the oldest; None if they make none."""
+
+
+class _Entry(NamedTuple):
+    sighting: Sighting
+    measured_ns: int
+    heard_ns: int
+
+
+class HeldById(HoldingMapper):
+    """Holds the last sighting of each id."""
+
+    def __init__(self, expression: Expression, reader: ResultReader, hold_s: float) -> None:
+        super().__init__(expression, reader, hold_s)
+        self._entries: dict[str, _Entry] = {}
+        self._repetitions: dict[str, Repetitions] = {}
+        """By id, the least recently heard first."""
+        self._whole_ns = math.inf
+        """From when on the entries are complete."""
+        self._changed_ns = -math.inf
+        """When the newest change was measured."""
+
+    def take(self, topic: str, payload: bytes, at_ns: int) -> None:
+        """Take the sightings of a message. An empty list is a sign of life."""
+        self._read(topic, payload, at_ns, is_old=False)
+
+    def take_old(self, topic: str, payload: bytes, now_ns: int) -> None:
+        """Hold retained sightings, which count only while the source lives, and have the greatest age."""
+        if payload and self._heard_ns is not None:
+            self._read(topic, payload, now_ns, is_old=True)
+
+    def _read(self, topic: str, payload: bytes, at_ns: int, *, is_old: bool) -> None:
+        self._check_silence(at_ns)
+        results, problems = [], []
+        try:
+            results = self._expression.all(topic, decoded(payload))
+        except PlacementError as error:
+            problems.append(error)
+        is_alive = [] in results
+        for result in results:
+            for entry in result if isinstance(result, list) else [result]:
+                try:
+                    is_alive |= self._update(entry, at_ns, self.period_ns if is_old else 0)
+                except PlacementError as error:
+                    problems.append(error)
+        if is_alive and not is_old:
+            self._hear(at_ns)
+        if problems:
+            self._whole_ns, self.problem = math.inf, with_message(problems[0], topic, payload)
+
+    def end(self, problem: str, at_ns: int) -> None:
+        """Forget all entries, since the source may return with other ids."""
+        super().end(problem, at_ns)
+        self._entries.clear()
+        self._whole_ns = math.inf
+
+    def _hear(self, at_ns: int) -> None:
+        if self._heard_ns is None or at_ns >= self._whole_ns:
+            self.problem = ""
+        self._heard_ns, self._whole_ns = at_ns, min(self._whole_ns, at_ns + self.period_ns)
+
+    def _update(self, entry: Any, at_ns: int, age_ns: int) -> bool:
+        """Hold or end an entry, and return whether it is a new measurement."""
+        if not isinstance(entry, dict) or not (name := read_text(entry, "id")):
+            raise PlacementError(f"jq gives {entry!r:.40}; give sightings that have an id")
+        if not isinstance(gone := entry.get("gone"), bool | None):
+            raise PlacementError(f"gone is {gone!r:.40}; give true or false")
+        meaning = read_meaning(entry, may_count_images=True)
+        scan, problem = self._reader.scan([] if gone else [entry], at_ns)
+        if problem:
+            raise PlacementError(problem)
+        known = self._repetitions[name] = self._repetitions.pop(name, None) or Repetitions()
+        if len(self._repetitions) > STAMPS_MAX:
+            del self._repetitions[next(iter(self._repetitions))]
+        if known.is_repeated(scan.sightings, meaning.stamps, at_ns):
+            return False
+        self._entries.pop(name, None)
+        self._changed_ns = measured_ns = at_ns - age_ns - int(meaning.age_ms * 1e6)
+        if scan.sightings:
+            if len(self._entries) >= TRACKS_MAX:
+                raise PlacementError(f"over {TRACKS_MAX} ids are held; select fewer, or end them")
+            self._entries[name] = _Entry(scan.sightings[0], measured_ns, at_ns)
+        return True
+
+    def _scan(self, heard_ns: int) -> Observation:
+        since_ns = heard_ns - self.period_ns
+        self._entries = {n: each for n, each in self._entries.items() if each.heard_ns >= since_ns}
+        entries = self._entries.values()
+        empty_ns = int(max(self._changed_ns, since_ns))
+        return Observation(
+            min((each.measured_ns for each in entries), default=empty_ns),
+            None,
+            tuple(each.sighting for each in entries),
+            floor=self._reader.view._replace(is_whole=heard_ns >= self._whole_ns),
+        )
+
+
+class _Value(NamedTuple):
+    content: Any
+    at_ns: float
+    """Minus infinity if the age is unknown."""
+    problem: str = ""
+
+
+class HeldByTopic(HoldingMapper):
+    """Holds the last payload of each topic. The expression makes a scan of all of them."""
+
+    def __init__(self, expression: Expression, reader: ResultReader, hold_s: float) -> None:
+        super().__init__(expression, reader, hold_s)
+        self._values: dict[str, _Value] = {}
+        """By topic. They outlast a failure, since a bridge that reconnects brings only those that have changed."""
+        self._repetitions = Repetitions()
+        self._unread: tuple[str, bytes] | None = None
+        """The newest message, until the expression has run."""
+
+    def take(self, topic: str, payload: bytes, at_ns: int) -> None:
+        """Hold a value. Any message is a sign of life."""
+        self._hold(topic, payload, at_ns)
+        self._heard_ns = at_ns
+
+    def take_old(self, topic: str, payload: bytes, now_ns: int) -> None:  # noqa: ARG002 - values do not expire
+        """Hold a retained value, which counts only while the source lives, and has the greatest age."""
+        self._hold(topic, payload, -math.inf)
+
+    def _hold(self, topic: str, payload: bytes, at_ns: float) -> None:
+        self._unread = topic, payload
+        self._values.pop(topic, None)
+        if not payload or len(self._values) > VALUES_MAX:
+            return
+        content, problem = None, ""
+        if len(self._values) == VALUES_MAX or len(payload) > VALUE_BYTES_MAX:
+            problem = f"at most {VALUES_MAX} topics of {VALUE_BYTES_MAX} bytes are held; name fewer"
+        else:
+            try:
+                content = decoded(payload)
+            except PlacementError as error:
+                problem = str(error)
+        problem = problem and with_message(problem, topic, payload)
+        self._values[topic] = _Value(content, at_ns, problem)
+
+    def _scan(self, heard_ns: int) -> Observation | None:
+        if self._unread is not None:
+            (topic, payload), self._unread = self._unread, None
+            try:
+                self._newest, problem = self._read(topic, heard_ns)
+            except RepeatedScanError:
+                if not self._repetitions.is_frozen:
+                    return self._newest
+                self._newest, problem = None, FROZEN
+            except PlacementError as error:
+                self._newest, problem = None, str(error)
+            self.problem = problem and with_message(problem, topic, payload)
+        if unreadable := next((each for each in self._values.values() if each.problem), None):
+            self._newest, self.problem = None, unreadable.problem
+        return self._newest
+
+    def _read(self, topic: str, heard_ns: int) -> tuple[Observation, str]:
+        result = self._expression.one(topic, {t: each.content for t, each in self._values.items()})
+        if result is None:
+            raise PlacementError("jq gives nothing; give [] for an empty view")
+        oldest_ns = min((each.at_ns for each in self._values.values()), default=-math.inf)
+        at_ns = int(max(oldest_ns, heard_ns - self.period_ns))
+        return self._reader.scan(result, at_ns, self._repetitions)

@@ -1,0 +1,96 @@
+"""`[sensor.scan]` and `[sensor.pose]` of device.toml."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
+
+import msgspec
+from msgspec import Meta
+
+from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.contract.payloads.floor import OWN_FRAME, Pose
+from flockmq_agent.core.config.sensor_options import read_options
+from flockmq_agent.core.config.tables.types import ConfigTable
+from flockmq_agent.sensors.mqtt.client_messages import filter_problem
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+__all__ = ["PAGE", "PositionOptions", "ScanOptions", "read_position_options"]
+
+PAGE: Final = "docs/mappings.md"
+TOPICS_MAX: Final = 16
+"""Maximum filters of one mapping. An estimate."""
+HOLD_S_MAX: Final = 600
+"""The longest `hold_s`. A held scan gets twice as old, which a track report must be able to state."""
+
+
+class Availability(ConfigTable, frozen=True):
+    """`available`: where a source says whether it works."""
+
+    topic: str
+    jq: str = '. == "online"'
+    """Gives true for a message that says so."""
+
+
+class PositionOptions(ConfigTable, frozen=True):
+    """`[sensor.pose]`, whose keys `[sensor.scan]` has too."""
+
+    topics: Annotated[tuple[str, ...], Meta(min_length=1, max_length=TOPICS_MAX)]
+    jq: str
+    available: Availability | None = None
+    frames: dict[str, Pose] = msgspec.field(default_factory=dict)
+    """By frame of the source: the x, y and heading of its origin on the floor."""
+
+
+class ScanOptions(PositionOptions, frozen=True):
+    """`[sensor.scan]`."""
+
+    hold: Literal["id", "topic"] | None = None
+    """By what the last values are held; None if each message is a whole scan."""
+    hold_s: Annotated[float, Meta(ge=0.1, le=HOLD_S_MAX)] | None = None
+    """The time within which a working source sends a message, repeats each id, and reports each change."""
+    camera: dict[str, Any] | None = None
+    """The calibration that places boxes; see `boxes.py`."""
+
+
+class _Options(ConfigTable, frozen=True):
+    scan: ScanOptions | None = None
+    pose: PositionOptions | None = None
+
+
+def read_position_options(options: Mapping[str, Any]) -> PositionOptions:
+    """Return a sensor's `scan` or `pose`. Raises SensorError."""
+    tables: dict[str, type[msgspec.Struct]] = {"scan": ScanOptions, "pose": PositionOptions}
+    tables |= {f"{name}.available": Availability for name in tables}
+    given = read_options(options, _Options, PAGE, tables)
+    chosen = given.scan or given.pose
+    if chosen is None or (given.scan and given.pose):
+        raise SensorError(f"[sensor] needs either scan or pose; see {PAGE}")
+    if problem := next(filter(None, _problems(chosen)), ""):
+        raise SensorError(f"[sensor.{'scan' if given.scan else 'pose'}]: {problem}; see {PAGE}")
+    return chosen
+
+
+def _problems(options: PositionOptions) -> Iterator[str]:
+    yield from map(filter_problem, options.topics)
+    if available := options.available:
+        yield filter_problem(available.topic)
+        if _has_wildcard(available.topic):
+            yield "the topic of available has a wildcard; name the topic of this one source"
+    if OWN_FRAME in options.frames:
+        yield f'frames has "{OWN_FRAME}"; place the observer with mount in [floor.observers] instead'
+    has_wildcard = any(map(_has_wildcard, options.topics))
+    if not isinstance(options, ScanOptions):
+        if has_wildcard:
+            yield "topics has a wildcard, which would mix vehicles; name the topics of this one"
+    elif (options.hold is None) != (options.hold_s is None):
+        yield "hold and hold_s belong together; give both"
+    elif options.hold is None and (has_wildcard or len(options.topics) > 1):
+        yield "the scans of several topics would replace each other; name one topic, or add hold"
+    elif options.camera is not None and options.frames:
+        yield "it has camera and frames; remove frames, and calibrate the camera on the floor"
+
+
+def _has_wildcard(topic: str) -> bool:
+    return "+" in topic or "#" in topic

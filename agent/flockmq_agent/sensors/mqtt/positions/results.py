@@ -1,0 +1,126 @@
+"""Reads the results of an expression as scans and poses, and converts them to the floor's coordinates."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from flockmq_agent.core.config.tables.floor import FloorConfig
+from flockmq_agent.core.interfaces.sensor import FloorScan
+from flockmq_agent.sensors.floor.placement import mounted
+from flockmq_agent.sensors.floor.poses import PoseReader
+from flockmq_agent.sensors.floor.position_keys import PlacementError, read_meaning
+from flockmq_agent.sensors.floor.scan_placer import EXTENT_M_MAX
+from flockmq_agent.sensors.floor.scans import scan_of
+from flockmq_agent.sensors.mqtt.positions.options import ScanOptions
+from flockmq_agent.world.floor.geometry import from_pose
+
+if TYPE_CHECKING:
+    from flockmq_agent.contract.payloads.floor import Pose
+    from flockmq_agent.core.interfaces.sensor import Observation, Sighting
+    from flockmq_agent.sensors.floor.repetitions import Repetitions
+    from flockmq_agent.sensors.mqtt.positions.options import PositionOptions
+
+__all__ = ["ResultReader"]
+
+EXACT_MAX: Final = 2**53
+"""jq rounds numbers from this on, so two such ids could become one."""
+
+
+class ResultReader:
+    """Reads the results of one mapping. The floor's extent is checked later, as for any sensor.
+
+    Attributes:
+        frame: The floor's frame.
+        view: What a camera covers; nothing for any other source.
+    """
+
+    def __init__(self, options: PositionOptions) -> None:
+        self.frame = FloorConfig().frame
+        self.view = FloorScan()
+        self._frames = options.frames
+        self._poses = PoseReader(EXTENT_M_MAX)
+        self._boxes = None
+        if isinstance(options, ScanOptions) and options.camera is not None:
+            from flockmq_agent.sensors.mqtt.positions.boxes import BoxPlacer  # noqa: PLC0415 - it loads numpy
+
+            self._boxes = BoxPlacer(options.camera)
+            self.view = self._boxes.view._replace(detections=None)
+
+    def pose(self, result: object, at_ns: int) -> dict[str, Any]:
+        """Return the fields of a pose's reading. Raises PlacementError."""
+        if not isinstance(result, dict):
+            raise PlacementError(f"jq gives {result!r:.40}; give {{x_m, y_m, heading_rad}}")
+        frame = read_meaning(result).frame if self._frames else self.frame
+        pose, meaning = self._poses.read(result, frame, at_ns)
+        if self._frames:
+            pose = mounted(self._origin(frame), pose) or pose
+        fields: dict[str, Any] = dict(zip(("x_m", "y_m", "heading_rad"), pose, strict=True))
+        if meaning.age_ms:
+            fields["age_ms"] = meaning.age_ms
+        if meaning.stamps:
+            fields["timestamp"] = meaning.stamps[0]
+        return fields
+
+    def scan(
+        self, result: object, at_ns: int, repetitions: Repetitions | None = None
+    ) -> tuple[Observation, str]:
+        """Return a scan, and why a sighting is left out of it, if one is.
+
+        Raises:
+            PlacementError: The scan as a whole cannot be read.
+            RepeatedScanError: It is the same measurement as the one before.
+        """
+        scan: dict[str, Any] = result if isinstance(result, dict) else {"objects": result}
+        if not isinstance(scan.get("objects"), list):
+            raise PlacementError(f"jq gives {result!r:.40}; give a list of sightings")
+        entries, sightings, problems = [], [], []
+        for entry in scan["objects"]:
+            try:
+                entries += self._prepared(entry)
+            except PlacementError as error:
+                problems.append(str(error))
+        # With `frames`, a result that names no frame must not pass as one in the floor's.
+        config = FloorConfig(frame="" if self._frames else self.frame, extent_m=EXTENT_M_MAX)
+        observation = scan_of(
+            scan | {"objects": entries}, at_ns, config, lambda _, why: problems.append(why), self._poses, repetitions
+        )  # fmt: skip
+        for sighting in observation.sightings or ():
+            try:
+                sightings.append(self._moved(sighting))
+            except PlacementError as error:
+                problems.append(str(error))
+        floor = self._view_of(observation.floor or FloorScan())._replace(is_whole=not problems)
+        return observation._replace(sightings=tuple(sightings), floor=floor), "".join(problems[:1])
+
+    def _prepared(self, entry: object) -> list[object]:
+        """Return an entry with the position of its box, or nothing if the box is not on the floor."""
+        if not isinstance(entry, dict):
+            return [entry]
+        if isinstance(entry.get("id"), int | float) and abs(entry["id"]) >= EXACT_MAX:
+            raise PlacementError("jq has rounded a long id; convert it with tostring")
+        placed = self._boxes.placed(entry) if self._boxes else entry
+        return [] if placed is None else [placed]
+
+    def _moved(self, sighting: Sighting) -> Sighting:
+        if not self._frames or sighting.x_m is None or sighting.y_m is None:
+            return sighting
+        x, y = from_pose(self._origin(sighting.frame), sighting.x_m, sighting.y_m)
+        return sighting._replace(x_m=x, y_m=y, frame=self.frame)
+
+    def _view_of(self, scan: FloorScan) -> FloorScan:
+        if self._boxes:
+            return self.view._replace(covers=scan.covers or self.view.covers)
+        if not (self._frames and (scan.frame or scan.pose or scan.covers)):
+            return scan
+        origin = self._origin(scan.frame)
+        covers = scan.covers and tuple(from_pose(origin, *each) for each in scan.covers)
+        return FloorScan(scan.pose and mounted(origin, scan.pose), covers)
+
+    def _origin(self, frame: str) -> Pose:
+        if frame not in self._frames:
+            raise PlacementError(
+                f"the frame {frame!r:.40} is not in frames; add it if it is on this floor"
+                if frame
+                else "jq gives no frame; name one of frames"
+            )
+        return self._frames[frame]

@@ -1,0 +1,177 @@
+"""The MQTT sensor with `scan` or `pose`: follows a source's availability, and publishes what its mapper makes.
+
+A message that cannot be mapped ends the pose, or leaves the observer's ground unwatched. The status quotes it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from flockmq_agent.contract.limits import REASON_CHARACTERS_MAX
+from flockmq_agent.contract.text.printable import one_line
+from flockmq_agent.core.interfaces.sensor import BLIND, SensorReport
+from flockmq_agent.sensors.floor.position_keys import PlacementError
+from flockmq_agent.sensors.mqtt.positions.expression import Expression, decoded
+from flockmq_agent.sensors.mqtt.positions.held import (
+    SILENT,
+    VALUES_MAX,
+    HeldById,
+    HeldByTopic,
+    HoldingMapper,
+)
+from flockmq_agent.sensors.mqtt.positions.mappers import (
+    Mapper,
+    PoseMapper,
+    ScanMapper,
+    with_message,
+)
+from flockmq_agent.sensors.mqtt.positions.options import ScanOptions, read_position_options
+from flockmq_agent.sensors.mqtt.positions.results import ResultReader
+from flockmq_broker.api.runtime import get_logger, without_secrets
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Mapping, Sequence
+
+    from flockmq_agent.core.interfaces.sensor import Observation
+    from flockmq_agent.sensors.mqtt.positions.options import PositionOptions
+
+__all__ = ["PositionSensor"]
+
+logger = get_logger(__name__)
+
+GATHER_S: Final = 0.05
+"""How long a held scan waits for the rest of a burst, such as the y that follows an x (an estimate)."""
+REPEAT_S: Final = 0.2
+"""Time between repetitions of a held scan, which is the pace of track reports."""
+LOG_NS: Final = 60_000_000_000
+"""Minimum time between two warnings, since each message of a stream may fail."""
+_RETURNED: Final = "the source is online again, and has sent nothing yet"
+
+
+class PositionSensor:
+    """The scans or the poses of one foreign source. Raises SensorError if an option is invalid."""
+
+    ttl_ms = 10_000
+
+    def __init__(self, options: Mapping[str, Any]) -> None:
+        chosen = read_position_options(options)
+        self._topics, available = chosen.topics, chosen.available
+        self.client_filters: Sequence[str] = (
+            (*chosen.topics, available.topic) if available else chosen.topics
+        )
+        self._availability = (
+            {available.topic: Expression(available.jq, "jq of available")} if available else {}
+        )
+        self._reader = ResultReader(chosen)
+        self._mapper = _mapper_of(chosen, self._reader)
+        self._is_offline = False
+        self._retained_ns: dict[str, int] = {}
+        """By topic: when its last retained message came, the oldest first."""
+        self._last: Observation | None = None
+        self._arrived = asyncio.Event()
+        self._counters: Counter[str] = Counter()
+        self._logged = "", -LOG_NS
+        """The last warning, and its time."""
+
+    @property
+    def problem(self) -> str:
+        """Why the newest observation is incomplete; empty if nothing has failed."""
+        return without_secrets(one_line(self._mapper.problem))
+
+    def take_frame(self, frame: str) -> None:
+        """See `KnowsFrame`."""
+        self._reader.frame = frame
+
+    def on_dated_message(
+        self, number: int, topic: str, payload: bytes, at_ns: int | None, *, retained: bool
+    ) -> None:
+        """See `DatedSubscriber`."""
+        if retained and at_ns is not None and not self._continues_stream(topic, at_ns):
+            at_ns = None
+        if number == len(self._topics):
+            self._follow_availability(topic, payload)
+        elif at_ns is None or not payload or self._is_offline:
+            self._counters["of unknown age"] += 1
+            self._mapper.take_old(topic, payload, time.monotonic_ns())
+        else:
+            self._counters["messages"] += 1
+            self._mapper.take(topic, payload, at_ns)
+        self._arrived.set()
+
+    def observation(self) -> Observation | None:
+        """Return what is to be published now, if anything."""
+        observation = self._mapper.observation(time.monotonic_ns())
+        self._last = observation or self._last
+        return observation
+
+    async def observations(self) -> AsyncIterator[Observation]:
+        """Yield each scan or pose, without end."""
+        holds = isinstance(self._mapper, HoldingMapper)
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(REPEAT_S if holds else None):
+                    await self._arrived.wait()
+            if holds and self._arrived.is_set():
+                await asyncio.sleep(GATHER_S)
+            self._arrived.clear()
+            if observation := self.observation():
+                self._log_problem()
+                yield observation
+
+    def report(self) -> SensorReport:
+        """Return the state and the present problem."""
+        state, problem = "delivering", self.problem
+        if problem:
+            state = "away" if self._is_offline or problem in {SILENT, _RETURNED} else BLIND
+        elif self._last is None:
+            state, problem = "starting", "jq has skipped every message; try `flockmq messages map`"
+            if not self._counters["messages"]:
+                problem = "no client or bridge of this device has published anything new there"
+        elif self._last.floor and not self._last.floor.is_whole:
+            state, problem = "starting", "it covers nothing until its source has worked for hold_s"
+        counters = dict(self._counters)
+        return SensorReport(self._topics[0], state, problem[:REASON_CHARACTERS_MAX], counters)
+
+    def _continues_stream(self, topic: str, at_ns: int) -> bool:
+        """Note a retained message, and return whether it closely follows another on its topic.
+
+        A single one may have any age: Mosquitto's bridge and many boards send their stored values when they connect.
+        """
+        before_ns = self._retained_ns.pop(topic, None)
+        self._retained_ns[topic] = at_ns
+        if len(self._retained_ns) > VALUES_MAX:
+            del self._retained_ns[next(iter(self._retained_ns))]
+        return before_ns is not None and at_ns - before_ns <= self._mapper.period_ns
+
+    def _follow_availability(self, topic: str, payload: bytes) -> None:
+        """Note whether the source is offline. That it is online is no evidence, so its age does not matter."""
+        problem = ""
+        try:
+            if payload and self._availability[topic].one(topic, decoded(payload)) is not True:
+                problem = "the source is offline"
+        except PlacementError as error:
+            problem = f"available: {error}"
+        if problem:
+            self._mapper.end(with_message(problem, topic, payload), time.monotonic_ns())
+        elif self._is_offline:
+            self._mapper.problem = _RETURNED
+        self._is_offline = bool(problem)
+
+    def _log_problem(self) -> None:
+        problem, now_ns = self._mapper.problem, time.monotonic_ns()
+        if problem not in {"", self._logged[0]} and now_ns - self._logged[1] >= LOG_NS:
+            self._logged = problem, now_ns
+            logger.warning("problem with the mapping of %s: %s", self._topics[0], self.problem)
+
+
+def _mapper_of(options: PositionOptions, reader: ResultReader) -> Mapper:
+    if not isinstance(options, ScanOptions):
+        return PoseMapper(Expression(options.jq, "jq in [sensor.pose]"), reader)
+    expression = Expression(options.jq, "jq in [sensor.scan]")
+    if options.hold_s is None:
+        return ScanMapper(expression, reader)
+    return (HeldById if options.hold == "id" else HeldByTopic)(expression, reader, options.hold_s)

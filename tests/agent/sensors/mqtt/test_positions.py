@@ -1,0 +1,252 @@
+"""Mappings from foreign messages to scans and poses."""
+
+import asyncio
+import contextlib
+import json
+import math
+import sys
+import time
+
+import pytest
+
+from flockmq.testing import LocalFleet
+from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.sensors.mqtt.sensor import make
+from tests.agent.sensors.floor.devices import places, thing
+
+pytestmark = pytest.mark.virtual_time
+
+SQUARE = [[0, 0], [9, 0], [9, 9], [0, 9]]
+BY_ID = {"hold": "id", "hold_s": 4}
+BY_TOPIC = {"hold": "topic", "hold_s": 4, "topics": ["in", "beat"], "jq": 'held("in")'}
+TURNED = {"frames": {"own": [10, 0, math.pi / 2]}}
+PAIRS = [[0.191, 0.752, 3, 4], [0.809, 0.752, 3, 0], [0.653, 0.259, 8, 0], [0.347, 0.259, 8, 4]]
+CAMERA = {"camera": {"pixels": [1280, 720], "floor": PAIRS}}
+ANNA, BERT = thing("person", 1, 2, id="anna"), thing("person", 5, 5, id="bert")
+POSE = {"x_m": 1, "y_m": 2, "heading_rad": 0}
+
+
+def table(keys):
+    return {"topics": ["in"], "jq": ".", **keys}
+
+
+def mapped(keys, key="scan"):
+    return make("gate", {key: table(keys)})
+
+
+def give(sensor, content, topic="in", *, retained=False):
+    """Pass a message to a sensor, and return what it would publish."""
+    payload = content if isinstance(content, bytes) else json.dumps(content).encode()
+    number = sensor.client_filters.index(topic)
+    sensor.on_dated_message(number, topic, payload, time.monotonic_ns(), retained=retained)
+    return sensor.observation()
+
+
+async def keep_giving(sensor, content, seconds, topic="in"):
+    for _ in range(seconds):
+        await asyncio.sleep(1.001)
+        seen = give(sensor, content, topic)
+    return seen
+
+
+def ids(seen):
+    return [each.id for each in seen.sightings]
+
+
+@contextlib.asynccontextmanager
+async def running(keys):
+    floor = {"zones": {"all": SQUARE}, "observers": {"eye": {"covers": SQUARE}}}
+    async with LocalFleet() as fleet:
+        sensor = {"name": "eye", "scan": table(keys)}
+        await fleet.add_device({"device": "gate", "sensor": [sensor], "floor": floor})
+        yield fleet
+
+
+def age_s(device):
+    (observer,) = device.world.floor("map").observers
+    return (time.monotonic_ns() - observer.scanned_ns) / 1e9
+
+
+@pytest.mark.parametrize(
+    ("keys", "text"),
+    [
+        ({"jq": ".a |\n{x"}, r"jq in \[sensor.scan\] is invalid: syntax error.* line 2"),
+        ({"jq": ""}, "is invalid"),
+        ({"topics": "in"}, "topics"),
+        ({"topics": ["flock/#"]}, "flockmq's own"),
+        ({"topics": ["in/+"]}, "would replace each other"),
+        ({"hold": "id"}, "give both"),
+        ({"hold_ms": 4}, "hold_s"),
+        ({"available": {"topic": "+/status"}}, "wildcard"),
+        ({"available": {"topic": "status", "jq": "online"}}, "jq of available"),
+        ({"frames": {"own": [1, 2, 90]}}, "frames"),
+        ({"frames": {"self": [1, 2, 0]}}, "mount"),
+        ({"camera": {"floor": PAIRS}}, "pixels"),
+        ({"camera": {"pixels": [640, 480]}}, "no calibration"),
+        ({"camera": {"zones": {}}}, "unknown key"),
+        (CAMERA | TURNED, "remove frames"),
+    ],
+)
+async def test_mistake_in_the_settings_is_named(keys, text):
+    with pytest.raises(SensorError, match=text):
+        mapped(keys)
+
+
+async def test_missing_package_is_named(monkeypatch):
+    monkeypatch.setitem(sys.modules, "jq", None)
+    with pytest.raises(SensorError, match="pip install jq"):
+        mapped({})
+
+
+@pytest.mark.parametrize(
+    ("keys", "content", "text"),
+    [
+        ({"jq": ".x / 100"}, {}, "jq fails: null"),
+        ({"jq": ".people"}, {}, "jq gives null"),
+        ({"jq": ".[]"}, [ANNA, BERT], "2 results"),
+        ({"jq": "repeat(.)"}, [], "over 256 results"),
+        ({}, b"\xff", "not UTF-8"),
+        ({}, b"[{", "not valid JSON"),
+        ({}, ANNA, "give a list"),
+        ({}, [ANNA | {"x": math.nan}], "no position"),
+        ({}, [ANNA | {"id": 2**60}], "tostring"),
+        (TURNED, [ANNA], "no frame"),
+        (TURNED, {"objects": [], "frame": "cellar"}, "not in frames"),
+        (CAMERA, [{"kind": "person", "box": [0.1, 0.1, 0.3, 0.9]}], "in pixels"),
+        (CAMERA, [{"kind": "person", "box": [1500, 100, 1600, 900]}], "exceeds the image"),
+        (BY_ID, thing("person", 1, 2), "have an id"),
+        (BY_ID, ANNA | {"gone": "false"}, "true or false"),
+        (BY_ID, [ANNA | {"id": each} for each in range(257)], "over 256 ids"),
+        (BY_TOPIC | {"jq": 'held("typo")'}, [], "no message has come on typo"),
+        (BY_TOPIC | {"jq": "empty"}, [], "gives nothing"),
+        (BY_TOPIC | {"jq": "[]"}, b"\xff", "not UTF-8"),
+        (BY_TOPIC, [ANNA] * 30, "1024 bytes"),
+    ],
+)
+async def test_message_that_cannot_be_mapped_is_named_and_covers_nothing(keys, content, text):
+    sensor = mapped(keys)
+    assert not give(sensor, content).floor.is_whole
+    _, state, problem, *_ = sensor.report()
+    assert (state, text in problem, "(message on in: " in problem) == ("blind", True, True), problem
+
+
+async def test_scan_and_pose_in_another_map_are_turned_and_moved():
+    scan = {"objects": [ANNA], "frame": "own", "pose": [1, 0, 0], "covers": SQUARE}
+    seen = give(mapped(TURNED), scan)
+    assert (seen.sightings[0].x_m, seen.sightings[0].y_m) == pytest.approx((8, 1))
+    assert (*seen.floor.pose, *seen.floor.covers[2]) == pytest.approx((10, 1, math.pi / 2, 1, 9))
+    kept = {"age_ms": 40, "timestamp": 7.5}
+    pose = give(mapped(TURNED, "pose"), POSE | kept | {"mapId": "own"}).reading
+    assert pose == pytest.approx({"x_m": 8, "y_m": 1, "heading_rad": math.pi / 2} | kept)
+
+
+@pytest.mark.parametrize(
+    "content", [b"{", [], POSE | {"frame": "cellar"}, POSE | {"localized": False}]
+)
+async def test_message_that_is_no_pose_ends_the_pose_at_once(content):
+    sensor, floor = {"pose": table({})}, {"pose": "pose", "frame": "hall"}
+    async with LocalFleet() as fleet:
+        robot = await fleet.add_device({"device": "robot", "sensor": sensor, "floor": floor})
+        await robot.publish("in", json.dumps(POSE | {"frame": "hall"}))
+        await asyncio.sleep(0.1)
+        assert not robot.world.own_pose.problem
+        await robot.publish("in", content if isinstance(content, bytes) else json.dumps(content))
+        await asyncio.sleep(0.1)
+        assert robot.world.own_pose.problem
+        assert robot.report()["sensor"]["last_problem"].startswith(robot.world.own_pose.problem)
+
+
+async def test_held_person_stays_in_place_and_ages_at_another_device_also_when_blind():
+    async with running(BY_ID | {"hold_s": 15}) as fleet:
+        other = await fleet.add_device({"device": "other"})
+        for step in range(11):
+            await asyncio.sleep(0.1)
+            await fleet.device("gate").publish("in", json.dumps(ANNA | {"x": 1 + step / 10}))
+        for second in range(1, 17):
+            await asyncio.sleep(1)
+            assert places(other) == [("person", pytest.approx(2, abs=0.15), 2)]
+            assert age_s(other) == pytest.approx(second, abs=0.1)
+
+
+async def test_id_ends_when_its_source_says_so_or_goes_on_without_it():
+    sensor = mapped(BY_ID)
+    give(sensor, ANNA)
+    seen = await keep_giving(sensor, BERT, 3)
+    assert (ids(seen), round(seen.floor.held_ms, -2)) == (["anna", "bert"], 3000)
+    assert ids(await keep_giving(sensor, BERT, 1)) == ["bert"]
+    assert ids(give(sensor, {"id": "bert", "gone": True})) == []
+    assert round((await keep_giving(sensor, [], 2)).floor.held_ms, -2) == 2000
+
+
+async def test_dying_source_never_shows_an_empty_view():
+    sensor = mapped(BY_ID)
+    await keep_giving(sensor, ANNA, 5)
+    await keep_giving(sensor, [], 3)
+    await asyncio.sleep(3.9)
+    assert ids(sensor.observation()) == ["anna"]
+    await asyncio.sleep(0.2)
+    assert (sensor.observation().floor.is_whole, sensor.report().state) == (False, "away")
+
+
+async def test_ids_are_complete_only_a_while_after_a_start_or_a_lost_message():
+    sensor = mapped(BY_ID)
+    for _ in range(2):
+        assert not (await keep_giving(sensor, ANNA, 4)).floor.is_whole
+        assert (await keep_giving(sensor, ANNA, 1)).floor.is_whole
+        assert sensor.report().state == "delivering"
+        assert ids(give(sensor, b"{")) == ["anna"]
+
+
+@pytest.mark.parametrize("keys", [{}, BY_ID, BY_TOPIC])
+async def test_source_that_repeats_its_time_stamp_has_failed(keys):
+    content = (ANNA if keys is BY_ID else {"objects": [ANNA]}) | {"timestamp": 7.5}
+    seen = await keep_giving(mapped(keys), content, 7)
+    assert (seen.sightings, seen.floor.is_whole) == (None, False)
+
+
+@pytest.mark.parametrize("keys", [{}, BY_ID, BY_TOPIC])
+async def test_source_counts_for_nothing_while_it_is_offline(keys):
+    sensor = mapped(keys | {"available": {"topic": "status"}})
+    assert (await keep_giving(sensor, [], 5)).floor.is_whole
+    assert not give(sensor, b"offline", "status").floor.is_whole
+    for seen in await keep_giving(sensor, [], 5), give(sensor, b"online", "status"):
+        assert seen is None or not seen.floor.is_whole
+    assert (await keep_giving(sensor, [], 5)).floor.is_whole
+
+
+@pytest.mark.parametrize("keys", [{}, BY_ID, BY_TOPIC])
+async def test_retained_message_is_new_only_within_a_stream(keys):
+    sensor = mapped(keys)
+    for _ in range(2):
+        await asyncio.sleep(5)
+        assert give(sensor, [ANNA], retained=True) is None
+    assert ids(give(sensor, [ANNA], retained=True)) == ["anna"]
+
+
+async def test_retained_sighting_of_a_living_source_counts_but_is_old():
+    sensor = mapped(BY_ID)
+    give(sensor, [])
+    seen = give(sensor, ANNA, retained=True)
+    assert (ids(seen), round(seen.floor.held_ms, -2)) == (["anna"], 4000)
+
+
+async def test_value_from_before_a_restart_needs_a_living_source_and_is_old():
+    async with running(BY_TOPIC) as fleet:
+        await fleet.device("gate").publish("in", json.dumps([ANNA]), retain=True, qos=1)
+        await fleet.restart("gate")
+        gate = fleet.device("gate")
+        await asyncio.sleep(1)
+        assert not gate.world.floor("map").observers
+        await gate.publish("beat", "1")
+        await asyncio.sleep(1)
+        assert (places(gate), round(age_s(gate))) == ([("person", 1, 2)], 5)
+
+
+async def test_failing_expression_leaves_the_ground_unwatched_until_the_next_scan(caplog):
+    async with running({"jq": "[.people[]]"}) as fleet:
+        gate = fleet.device("gate")
+        for key, count in ("people", 0), ("persons", None), ("folk", None), ("people", 0):
+            await gate.publish("in", json.dumps({key: []}))
+            await asyncio.sleep(0.1)
+            assert gate.world.floor("map").zones["all"].count() == count
+    assert ('{"persons": []}' in caplog.text, "folk" in caplog.text) == (True, False)

@@ -1,0 +1,122 @@
+"""docs/recipes.md and docs/mappings.md: their sensors work as they are written."""
+
+import asyncio
+import math
+import re
+import shlex
+import time
+import tomllib
+
+import pytest
+
+from flockmq.testing import LocalFleet
+from flockmq_agent.sensors.mqtt.positions.options import ScanOptions
+from tests.agent.sensors.floor.devices import places, problems
+from tests.project.docs.pages import blocks, section
+from tests.project.docs.products import FRIGATE, PAGE, RADAR, TAGS, frigate, radar, recipe, tag
+from tests.support.program import output_of
+
+GATE = 'device = "gate"\n[floor]\nzones = { press = [[4, 1], [6, 1], [6, 3], [4, 3]] }\n'
+
+
+def settings(*headings):
+    return tomllib.loads(GATE + "".join(map(recipe, headings)))
+
+
+def people(device):
+    return device.world.floor("map").zones["press"].count("person")
+
+
+def age_s(device):
+    (observer,) = device.world.floor("map").observers
+    return (time.monotonic_ns() - observer.scanned_ns) / 1e9
+
+
+@pytest.mark.parametrize(
+    ("page", "heading"),
+    [("docs/mappings.md", "Write and try a mapping"), (PAGE, FRIGATE), (PAGE, RADAR), (PAGE, TAGS)],
+)
+def test_sample_message_gives_what_the_page_shows(tmp_path, page, heading):
+    toml, command, shown = (each.text for each in blocks(page, heading))
+    (path := tmp_path / "device.toml").write_text(toml if "device =" in toml else GATE + toml)
+    _, *words = shlex.split(command.replace("\\\n", ""))
+    assert output_of(*words, "--config", path) == shown
+
+
+def test_page_shows_every_key():
+    shown = re.findall(r"(?m)^\| `(\w+)` \|", section("docs/mappings.md", "Keys"))
+    assert shown == list(ScanOptions.__struct_fields__)
+
+
+@pytest.mark.slow
+@pytest.mark.virtual_time
+async def test_person_whom_frigate_a_radar_and_a_tag_see_is_one_object():
+    async with LocalFleet() as fleet:
+        gate = await fleet.add_device(settings(FRIGATE, RADAR, TAGS))
+        start_s = time.monotonic() + 95
+
+        def where(error_m=0.0):
+            return 3.5 + min(max(time.monotonic() - start_s, 0), 3) * 1.2, 2 + error_m
+
+        fleet.run("gate", frigate(lambda: where(0.2)))
+        await asyncio.sleep(91)  # until Frigate has named everybody
+        fleet.run("gate", radar(lambda: where(-0.2)))
+        fleet.run("gate", tag(where))
+        await asyncio.sleep(3)
+        for _ in range(40):  # the person stands, walks, and stands again
+            (person,) = gate.world.snapshot().objects.values()
+            assert person.observers == ("gate/door", "gate/radar", "gate/tags")
+            assert math.dist((person.x_m, person.y_m), where()) < 0.75
+            await asyncio.sleep(0.2)
+
+
+@pytest.mark.slow
+@pytest.mark.virtual_time
+async def test_frigate_counts_a_standing_person_until_they_leave_or_its_camera_dies():
+    place, fps = (5, 2), 5.0
+    async with LocalFleet() as fleet:
+        gate = await fleet.add_device(settings(FRIGATE))
+        fleet.run("gate", frigate(lambda: place, lambda: fps))
+        await asyncio.sleep(50)
+        assert (places(gate), people(gate)) == ([("person", 5, 2)], None)
+        assert age_s(gate) == pytest.approx(51, abs=0.5)
+        await asyncio.sleep(42)
+        assert people(gate) == 1
+        place = None
+        await asyncio.sleep(3)
+        assert people(gate) == 0
+        fps = 0.0
+        await asyncio.sleep(20)
+        assert people(gate) is None
+        assert "door detects nothing (message on frigate/stats" in problems(gate)
+
+
+@pytest.mark.virtual_time
+async def test_radar_counts_a_standing_person_until_they_leave_or_it_is_offline():
+    place = 5, 2
+    async with LocalFleet() as fleet:
+        gate = await fleet.add_device(settings(RADAR))
+        fleet.run("gate", radar(lambda: place))
+        await asyncio.sleep(12)
+        assert (places(gate), people(gate)) == ([("person", 5, 2)], 1)
+        assert age_s(gate) > 5
+        place = None
+        await asyncio.sleep(3)
+        assert people(gate) == 0
+        await gate.publish("radar/status", "offline", retain=True)
+        await asyncio.sleep(0.3)
+        assert people(gate) is None
+
+
+@pytest.mark.virtual_time
+async def test_twenty_tags_side_by_side_are_twenty_fresh_people():
+    truth = [("person", 2 + number / 2, 2) for number in range(20)]
+    async with LocalFleet() as fleet:
+        gate = await fleet.add_device(settings(TAGS))
+        for _, *place in truth:
+            fleet.run("gate", tag(place.copy, str(place[0])))
+            await asyncio.sleep(0.01)
+        await asyncio.sleep(1)
+        for _ in range(40):
+            assert (places(gate), age_s(gate) < 0.5) == (truth, True)
+            await asyncio.sleep(0.03)
