@@ -139,7 +139,7 @@ class HeldById(HoldingMapper):
         scan, problem = self._reader.scan([] if gone else [entry], at_ns)
         if problem:
             raise PlacementError(problem)
-        known = self._repetitions[name] = self._repetitions.pop(name, None) or Repetitions()
+        known = self._repetitions[name] = self._repetitions.pop(name, Repetitions())
         if len(self._repetitions) > STAMPS_MAX:
             del self._repetitions[next(iter(self._repetitions))]
         if known.is_repeated(scan.sightings, meaning.stamps, at_ns):
