@@ -39,6 +39,7 @@ from flockmq_broker.mesh.wire.control import (
     GraftPrune,
     Hello,
     IHave,
+    Mutes,
     NoRoute,
     Ping,
     Proofs,
@@ -191,6 +192,7 @@ def controls() -> dict[str, tuple[str, list[bytes]]]:
         "digest": ("of all streams", Digest(True, True, False, 2**64 - 1, 5, CLOCK, rows)),
         "bundle-request": ("searches (6, 3) to (7, 41)", BundleRequest([("j-1-1", 5, 6, 3, 7, 41)], 16)),
         "tally-request": ("requests the total of a stream", TallyRequest([("j-1-1", 5)])),
+        "mutes": ("two topics are muted, and one no longer", Mutes(is_whole=False, muted=[5, 2**62], unmuted=[7])),
         "totals": ("300 messages from the beginning to (7, 41)", Totals([("j-1-1", 5, 6, 0, 7, 41, 300)])),
         "ranges": ("one range as fingerprints, one as a list", Ranges(
             CLOCK, [(0, 0, sums)], [(1, 15, [(0xF << 60, 9, CLOCK, "j-1-1")])])),

@@ -109,7 +109,6 @@ PARTS: Final = (
         lambda context: context.config.keeps_lost_objects,
     ),
     _PartSpec("commands", "actions.commands:CommandsPart", lambda context: context.config.command),
-    _PartSpec("interest", "fleet.interest:InterestPart", lambda context: context.tls),
     _PartSpec("learning", "inference.learning:LearningPart"),
     _PartSpec("sites", "fleet.sites:SitesPart"),
     _PartSpec("rules", "actions.rules:RulesPart", lambda context: context.config.rule),
@@ -124,6 +123,7 @@ PARTS: Final = (
         lambda context: context.config.http and _uses_offloading(context),
     ),
     _PartSpec("floor", "sensors.floor:FloorPart"),
+    _PartSpec("interest", "fleet.interest:InterestPart"),
     _PartSpec("sensors", "sensors:SensorsPart"),
 )
 """All parts in start order. A part may use the parts above it."""
@@ -141,7 +141,6 @@ class Device(Startable):
 
     Attributes:
         node: The device's broker and links. Meant for flockmq itself and for programs written for earlier releases.
-        world: The device's view of the fleet. `world.snapshot()` returns a `Snapshot`.
 
     Raises:
         AgentError: The configured sensor, features or models cannot be used.
@@ -164,7 +163,7 @@ class Device(Startable):
         self._stopping: asyncio.Task[None] | None = None
         """The task that stops the device; None until `stop` is called."""
         sensors = make_sensors(config, sensor)
-        self.world = World(config.site, config.device)
+        self._world = World(config.site, config.device)
         store = Store(
             Path(config.state),
             relay_log_on_disk=config.store.relay_log == "disk",
@@ -184,10 +183,10 @@ class Device(Startable):
         self._amqtt = amqtt_from(config)
         self.node = node = make_node(config, store, tls, users_from(config), self._amqtt)
         self._close_on_stop: list[Callable[[], None]] = []
-        self._parts = parts = PartSupervisor(self.world)
+        self._parts = parts = PartSupervisor(self._world)
         here, calls = LocalDevice(node, config.site), Calls(node, config.site)
         self._context = PartContext(
-            config, node, self.world, here, calls, tls, sensors, observer, parts
+            config, node, self._world, here, calls, tls, sensors, observer, parts
         )
         for name, import_path, is_needed in PARTS:
             if is_needed(self._context):
@@ -195,8 +194,9 @@ class Device(Startable):
                 part = getattr(import_module(f"flockmq_agent.{folder}.part"), kind)
                 parts.add(name, part(self._context))
         # Commands go on during a stalled write, so the world must not lack an obstacle meanwhile.
-        node.subscribe(parts.deliver, waits_for_disk=False)
-        node.show_current(self._current_values, self.world.newest_clock)
+        node.subscribe(parts.deliver, waits_for_disk=False, takes_samples=True)
+        node.add_reader(parts.reads)
+        node.show_current(self._current_values, self._world.newest_clock)
 
     async def start(self) -> None:
         """Open the broker, dial the neighbours, and start the sensors and the model. Idempotent.
@@ -258,7 +258,7 @@ class Device(Startable):
 
     def digest(self, clock: int) -> str:
         """Return a digest that is equal on two devices if their worlds agree at `clock`."""
-        return self.world.digest(clock)
+        return self._world.digest(clock)
 
     def report(self) -> dict[str, Any]:
         """Return the report that `flockmq status` shows."""
@@ -288,6 +288,15 @@ class Device(Startable):
     def port(self) -> int:
         """The port for plain MQTT."""
         return self.node.port
+
+    @cached_property
+    def world(self) -> World:
+        """The device's view of the fleet. `world.snapshot()` returns a `Snapshot`.
+
+        From the first use on, the device gets every report of a large hall, not only samples of the distant ones.
+        """
+        self.node.add_reader(lambda topic: topic.startswith("flock/"))
+        return self._world
 
     @property
     def readings(self) -> NewestReadings:
@@ -360,7 +369,7 @@ class Device(Startable):
             name: The setting's name.
             default: The value to return if the setting is not set.
         """
-        return self.world.settings.frozen().get(name, default)
+        return self._world.settings.frozen().get(name, default)
 
     async def publish_model(self, payload: bytes) -> None:
         """Publish a signed manifest, which makes its model version the fleet's current version.
@@ -390,7 +399,7 @@ class Device(Startable):
     def _changes(self) -> WorldChanges:
         from flockmq_agent.world.changes import WorldChanges  # noqa: PLC0415 - only Python programs need it
 
-        return self._close_with_device(WorldChanges(self.world, self.node.subscribe))
+        return self._close_with_device(WorldChanges(self._world, self.node.subscribe))
 
     def _close_with_device(self, resource: ForPrograms) -> ForPrograms:
         if self._stopping is None:
@@ -411,10 +420,10 @@ class Device(Startable):
 
     def _current_values(self, topic_filter: str) -> list[tuple[str, bytes, int]]:
         """Return the messages that a new subscriber receives in addition to retained values."""
-        self.world.expire_until(now_ns := time.monotonic_ns())
+        self._world.expire_until(now_ns := time.monotonic_ns())
         return [
             # Lets Home Assistant learn, for example, a door's state after it restarts.
-            *self.world.newest(topic_filter, now_ns),
-            *current_values(self.world.snapshot(), topic_filter, now_ns),
+            *self._world.newest(topic_filter, now_ns),
+            *current_values(self._world.snapshot(), topic_filter, now_ns),
             *self._parts.current(topic_filter),
         ]

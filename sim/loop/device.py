@@ -20,6 +20,7 @@ from flockmq_agent.core.parts.events import BatchEvent, NoResultEvent, ResultEve
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.core.parts.supervisor import PartSupervisor
 from flockmq_agent.device import PARTS
+from flockmq_agent.fleet.interest.part import InterestPart
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.local import field_inputs
 from flockmq_agent.inference.local.built_in_inputs import FLOOR_PERIOD_NS
@@ -40,7 +41,8 @@ if TYPE_CHECKING:
 __all__ = ["LoopDevice"]
 
 REAL_PARTS: Final = {
-    part.__name__: part for part in (CommandsPart, LostObjectsPart, RulesPart, FloorPart)
+    part.__name__: part
+    for part in (CommandsPart, LostObjectsPart, RulesPart, FloorPart, InterestPart)
 }
 OUTPUTS: Final = (TensorInfo((1, 1), "float32", name="speed"),)
 
@@ -62,7 +64,7 @@ class LoopDevice:
                 parts.add(name, part(context))
         poses = parts.get("floor").poses
         self.observer = FloorObserver(context, SENSOR, ScanSensor.ttl_ms, poses, lambda *_: None)
-        node.deliver = parts.deliver
+        node.deliver, node.reads = parts.deliver, parts.reads
 
     def kill(self) -> None:
         """End the device without a last message."""

@@ -1,6 +1,7 @@
 """A stand-in for brokers and mesh: links with delay, loss, queues, roams and partitions, and the product's own leases.
 
-Messages keep their order and carry their true age. Nothing is sent twice.
+Messages keep their order and carry their true age. Nothing is sent twice. A device gets only the samples of the reports
+that it does not read. The checks still count the others as arrived, so too narrow an interest is a violation.
 """
 
 from __future__ import annotations
@@ -13,9 +14,13 @@ from typing import TYPE_CHECKING, Any, Final
 from flockmq_broker.api.node import LOGICAL_BITS
 from flockmq_broker.api.topics import Delivered, classify
 from flockmq_broker.mesh.events import DeliveryEvent
+from flockmq_broker.mesh.interest.sampler import Sampler
+from flockmq_broker.mesh.interest.wishes import Wishes
 from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.wire.bundle import Message
 from flockmq_broker.mesh.wire.expiry import Lease, with_lease
 from flockmq_broker.node.leases import Leases
+from flockmq_broker.topics.contract import place
 from sim.loop.clock import call_at, now_s
 from sim.loop.plan import GATEWAY
 from sim.randomness import stream
@@ -44,6 +49,8 @@ class Links:
         """By device with a slow radio: when its queue, which all its links share, will be empty."""
         self.nodes: dict[str, StandInNode] = {}
         """The nodes that run."""
+        self.withheld = 0
+        """How often a report was kept from a device that did not read it."""
 
     def arrival_s(self, origin: str, to: str) -> float | None:
         """Return when a message that is sent now arrives; None if it is lost."""
@@ -103,6 +110,10 @@ class StandInNode:
             )
         )
         self.deliver: Callable[[Sequence[Delivered]], None] = lambda _: None
+        self.reads: Callable[[str], bool] = lambda _: True
+        self.wishes, self._sampler, self.muted_topics = Wishes(), Sampler(), 0
+        self._withheld: dict[str, list[tuple[float, StandInNode, Delivered]]] = {}
+        """By topic: where the last message was not sent, and when it would have arrived."""
         self.retained: dict[str, Delivered] = {}
         self.sent: dict[str, tuple[float, dict[str, float]]] = {}
         """By topic: when the last message was sent, and when it arrives at each device."""
@@ -129,6 +140,37 @@ class StandInNode:
         """Return False, since nobody asks for the map."""
         return False
 
+    def has_neighbours(self) -> bool:
+        """Return True, since partitions only drop messages."""
+        return True
+
+    def subscribed_leases(self) -> list[tuple[str, str]]:
+        """Return nothing, since only the gateway follows the commands of others."""
+        return []
+
+    def review_interest(self) -> None:
+        """Do nothing, since `reads` is asked for each report."""
+
+    def sample(self, topic: str, interval_ms: int, *, is_news: bool = False) -> None:
+        """See `Node.sample`."""
+        self._sampler.set_interval(topic, interval_ms)
+        if is_news:
+            self._sampler.hurry(topic)
+            self._repeat_samples()
+
+    def _may_skip(self, topic: str, payload: bytes) -> bool:
+        message = Message(
+            1, 0, place(topic, payload, 0, retained=False).lifetime_ms, 0, topic, payload
+        )
+        return self._sampler.may_skip(0, message, time.monotonic_ns())
+
+    def _repeat_samples(self) -> None:
+        for each in self._sampler.take_due(time.monotonic_ns()) if self.is_running else ():
+            for at_s, node, message in self._withheld.pop(each.message.topic):
+                call_at(
+                    at_s + (time.monotonic_ns() - each.published_ns) / 1e9, node._receive, message
+                )
+
     def retained_value(self, topic: str) -> bytes | None:
         """Return a retained value of this device."""
         return self.retained[topic].payload if topic in self.retained else None
@@ -152,12 +194,23 @@ class StandInNode:
         self._to_subscribers(topic, payload)
         asyncio.get_running_loop().call_soon(self._receive, message)
         arrivals_s = {self.device: now_s()}
+        may_skip, self._withheld[topic] = (
+            row.name == "tracks" and self._may_skip(topic, payload),
+            [],
+        )
         for name, node in self._links.nodes.items() if row.name in {"tracks", "floor"} else ():
             if name not in {self.device, GATEWAY} and (
                 at_s := self._links.arrival_s(self.device, name)
             ):
                 arrivals_s[name] = at_s
-                call_at(at_s, node._receive, message)
+                if may_skip and not node.reads(topic):
+                    self._withheld[topic].append((at_s, node, message))
+                    self._links.withheld += 1
+                else:
+                    call_at(at_s, node._receive, message)
+        if self._withheld[topic]:
+            wait_ns = self._sampler.skipped[topic].due_ns - time.monotonic_ns() + MS
+            call_at(now_s() + wait_ns / 1e9, self._repeat_samples)
         self.sent[topic] = now_s(), arrivals_s
         return message.clock
 

@@ -11,6 +11,7 @@ from flockmq_agent.actions.commands.lapses import Lapses
 from flockmq_agent.actions.commands.part import CommandsPart
 from flockmq_agent.actions.commands.requirements import NEVER, Requirements
 from flockmq_agent.actions.commands.watched_ground import WatchedGround
+from flockmq_agent.fleet.interest.floor_interest import FloorInterest
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
 from flockmq_agent.sensors.floor.unused_kinds import UnusedKinds
 from flockmq_agent.world.floor.cautious import CautiousObject
@@ -101,6 +102,10 @@ PLANTS: Final = {
     "far-scans-count": PlantedBug(
         "a result is as old as the oldest scan of any ground",
         "lag", Requirements, "_on_the_ground", _all_scans, seed=11,
+    ),
+    "only-samples": PlantedBug(
+        "a robot takes every observer for a distant one",
+        "hidden", FloorInterest, "reads", _returns(value=False), seed=2,
     ),
     "silent-fallback": PlantedBug(
         "a fallback is never a problem",

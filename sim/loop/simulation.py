@@ -7,8 +7,10 @@ import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
+from unittest.mock import patch
 
 from flockmq.testing.virtual_time import virtual_clocks
+from flockmq_agent.fleet.interest import floor_interest
 from sim.faults.plants import planted
 from sim.loop.checks.evidence import EvidenceChecks
 from sim.loop.checks.liveness import LivenessChecks
@@ -77,6 +79,10 @@ def simulate(options: Options) -> Result:
     with (
         tempfile.TemporaryDirectory() as folder,
         planted(PLANTS.get(options.plant)),
+        # These halls are too small to be sampled, so every second one is made to.
+        patch.object(
+            floor_interest, "SMALL_SITE_MAX", floor_interest.SMALL_SITE_MAX * (options.seed % 2)
+        ),
         virtual_clocks(loop),
         asyncio.Runner(loop_factory=lambda: loop) as runner,
     ):
@@ -120,6 +126,7 @@ async def _run(options: Options, plan: Plan, folder: Path) -> Result:
     )
     site.counts[f"driven_mm: {case}"] = round(sum(each.driven_m for each in robots) * 1_000)
     site.counts[f"ideal_mm: {case}"] = round(sum(each.driven_m for each in twins) * 1_000)
+    site.counts["reports withheld"] = site.links.withheld
     site.counts.update(f"fault: {kind}" for kind in plan.fault_kinds)
     return Result(
         options, plan, site.violations, dict(site.counts), moments, [*site.scans.values()]

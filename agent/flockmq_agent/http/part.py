@@ -42,6 +42,7 @@ class HttpPart(Part):
         history: HistoryPart = context.parts.get("history")
         sites: SitesPart = context.parts.get("sites")
         health = HealthCheck(config.device, lambda: reports.known.now)
+        self._has_commands = bool(config.command)
         floor = config.floor
         self._plan = FloorPlan(floor.frame, floor.plan) if floor and floor.plan else None
         self.page = LivePage(
@@ -76,6 +77,10 @@ class HttpPart(Part):
     def port(self) -> int:
         """The HTTP port; 0 if it could not be opened."""
         return self._server.port
+
+    def reads(self, topic: str) -> bool:
+        # A robot's page shows the distant ground from samples, so that opening it cannot overload the robot.
+        return self.page.is_open and not self._has_commands and "/tracks/" in topic
 
     async def start(self) -> None:
         if self._plan is not None:

@@ -117,6 +117,9 @@ class InferencePart(Part):
             ),
         }
 
+    def reads(self, topic: str) -> bool:
+        return self._own_model is not None and self._own_model.inputs.reads(topic)
+
     async def start(self) -> None:
         self.conflicts.start()
 

@@ -2,7 +2,7 @@
 
 An obstacle in sight is republished when its zones or its kind change, and at half its lifetime, so that it expires only
 if the device has died. On a floor, its movement travels in track reports, which need no disk. Any other obstacle is
-also republished when it has moved much.
+also republished when it has moved much. Tracked obstacles are renewed together, since one bundle compresses well.
 
 The versions of an id increase for as long as an event with that id may exist anywhere. They start at `incarnation <<
 BOOT_BITS`, so a restarted device never reuses one, even before it has its old events back. The old events are passed to
@@ -122,12 +122,20 @@ class ObstacleTracker:
         events: list[tuple[str, Obstacle]] = []
         seen: set[str] = set()
         capacity = OBSTACLES_MAX - self._others()
+        renews = any(
+            each.present and each.sighting.tracked and now_ns >= each.due_ns
+            for each in self._reported.values()
+        )
         for sighting in sightings:
             if len(seen) >= capacity:
                 break
             seen.add(sighting.id)
             known = self._reported.get(sighting.id)
-            if known is None or self._is_news(known, sighting, now_ns):
+            if (
+                known is None
+                or (renews and sighting.tracked)
+                or self._is_news(known, sighting, now_ns)
+            ):
                 events.append((sighting.id, self._event(sighting, "present", at_ms)))
         self.in_sight = len(seen)
         for obstacle, known in list(self._reported.items()):

@@ -146,9 +146,16 @@ class BridgeOwner(InwardOwner, OutwardOwner, Protocol):
         """A number that is higher after each boot."""
 
     def subscribe(
-        self, callback: Callable[[list[Delivered]], None], *, prefixes: tuple[str, ...] = ()
+        self,
+        callback: Callable[[list[Delivered]], None],
+        *,
+        prefixes: tuple[str, ...] = (),
+        takes_samples: bool = False,
     ) -> None:
         """See `Node.subscribe`."""
+
+    def add_reader(self, reads: Callable[[str], bool]) -> None:
+        """See `Node.add_reader`."""
 
     def watch_events(self, callback: Callable[[Event], None]) -> None:
         """Call back with each event of the mesh before it is routed."""
@@ -243,7 +250,8 @@ class Bridge:
         """The state and the term in the last claim of each other gateway."""
         self._last_failure = "not tried yet"
         owner.subscribe(self._on_claims, prefixes=(self._claim_topics.prefix,))
-        owner.subscribe(self._on_delivered)
+        owner.subscribe(self._on_delivered, takes_samples=True)
+        owner.add_reader(lambda topic: self._filters.outward_qos(topic) is not None)
 
     async def run(self) -> None:
         """Stay attached until cancelled."""

@@ -285,6 +285,9 @@ REQUESTS_UNANSWERED_MAX: Final = 6
 measured."""
 IHAVE_ENTRIES_MAX: Final = 1_024
 """Announcements in one IHAVE record, of about 20 bytes each."""
+MUTES_MAX: Final = 4_096
+"""Topics that a device mutes: five for each of 800 robots. Their list fits into a frame. Others arrive in full."""
+
 GRAFT_PRUNE_ORIGINS_MAX: Final = 1_024
 """Origins in one GRAFT_PRUNE record."""
 WORK_MAX: Final = 4_000_000

@@ -22,6 +22,7 @@ from flockmq_broker.mesh.events import (
     RelayedBundle,
     RestoredState,
 )
+from flockmq_broker.mesh.interest.wishes import Wishes
 from flockmq_broker.mesh.limits import (
     CONGESTED_BYTES,
     INCARNATION_KNOWN_MAX,
@@ -49,7 +50,6 @@ from flockmq_broker.mesh.trust.certificate_requests import CertificateRequests
 from flockmq_broker.mesh.trust.refused_messages import RefusedMessages
 from flockmq_broker.mesh.wire.bundle import PRIORITIES, START
 from flockmq_broker.mesh.wire.expiry import expiry_ms
-from flockmq_broker.mesh.wishes import Wishes
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

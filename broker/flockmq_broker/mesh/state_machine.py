@@ -27,6 +27,7 @@ from flockmq_broker.mesh.clock_steps import follow_step
 from flockmq_broker.mesh.datagrams.receiver import DatagramReceiver
 from flockmq_broker.mesh.datagrams.sender import DatagramSender
 from flockmq_broker.mesh.events import MeshChanges, MeshFullError, RestoredState
+from flockmq_broker.mesh.interest.muting import Muting
 from flockmq_broker.mesh.limits import (
     CLIENTS_BLOCKED_BYTES,
     CLOCK_STEP_MS,
@@ -41,6 +42,7 @@ from flockmq_broker.mesh.limits import (
 from flockmq_broker.mesh.peer.control_handler import ControlHandler
 from flockmq_broker.mesh.peer.name_search import NameSearch
 from flockmq_broker.mesh.peer.peer import Peer
+from flockmq_broker.mesh.peer.traffic_classes import is_timely_lifetime
 from flockmq_broker.mesh.repair.restore import HistoryLoader, restore
 from flockmq_broker.mesh.retained.missing_values import MissingValues
 from flockmq_broker.mesh.retained.reconcile import Reconciler
@@ -117,7 +119,8 @@ class Mesh:
         self._name_search = NameSearch(self._state, boot)
         self._tree = BroadcastTrees(self._state)
         guard = BundleGuard(self._state)
-        self._intake = BundleIntake(self._state, self._tree, guard)
+        self.muting = Muting(self._state, self._tree)
+        self._intake = BundleIntake(self._state, self._tree, guard, self.muting)
         self.wills = self._intake.wills
         self.wishes = self._state.wishes
         self.datagram_sender = DatagramSender()
@@ -126,7 +129,7 @@ class Mesh:
         """The events that the driver has to process, in order."""
         self._reconciler = Reconciler(self._state, self._intake, guard)
         self._control_handler = ControlHandler(
-            self._state, self._intake, self._tree, guard, self._reconciler
+            self._state, self._intake, self._tree, guard, self._reconciler, self.muting
         )
         self._missing_values = MissingValues(self._state, self._intake, guard)
         self._unicast = Unicast(self._state, guard, self._name_search, self._missing_values)
@@ -151,6 +154,7 @@ class Mesh:
             self._unicast,
             self._tree,
             self._missing_values,
+            self.muting,
             now_ns,
         )
         self._state.clock.set_wall_clock(wall_ms, now_ns, synchronised=False)
@@ -209,6 +213,7 @@ class Mesh:
         via: int = 0,
         properties: bytes = b"",
         will: int = 0,
+        floods: bool = True,
     ) -> int:
         """Publish a message, and return its hybrid clock. It is sent and delivered after the next `finish_bundles`.
 
@@ -226,6 +231,7 @@ class Mesh:
             via: The mark of the bridge that the message came through, below 2**28; 0 for none.
             properties: The MQTT 5 properties, at most PROPERTIES_BYTES_MAX.
             will: The number of a client's will, below 2**63; 0 if the message is not a will.
+            floods: Whether an urgent message that expires takes every link, rather than the tree.
 
         Raises:
             MeshFullError: A limit is reached, and the message was not accepted.
@@ -264,8 +270,26 @@ class Mesh:
         elif will:
             self._intake.publish_will(lane, message, will, now_ns)
         elif not retained or self._intake.retain_own(message, now_ns):
-            state.origin.add(lane, message, size, now_ns)
+            is_narrow = lifetime_ms > 0 and self._is_narrow(lane, message, now_ns, floods=floods)
+            state.origin.add(lane, message, size, now_ns, is_narrow=is_narrow)
         return clock
+
+    def _is_narrow(self, lane: int, message: Message, now_ns: int, *, floods: bool) -> bool:
+        if lane & KEPT:
+            return not floods and lane >> 1 == _URGENT
+        is_latest_value = is_timely_lifetime(lane, message.lifetime_ms) and not message.retained
+        if is_latest_value and self._state.origin.sampler.may_skip(lane, message, now_ns):
+            self._state.timers_changed = True
+            return True
+        return False
+
+    def sample(self, topic: str, interval_ms: int, *, is_news: bool = False) -> None:
+        """See `Node.sample`."""
+        sampler = self._state.origin.sampler
+        sampler.set_interval(topic, interval_ms)
+        if is_news:
+            sampler.hurry(topic)
+        self._state.timers_changed = True
 
     def _add_local(self, message: Message, now_ns: int) -> None:
         """Add a message that stays on this device."""
@@ -392,6 +416,10 @@ class Mesh:
         state = self._state
         if state.suspects_duplicate_name:
             self._name_search.search_own_name(now_ns)
+        if self._tree.grown:
+            self.muting.follow_trees()
+        if self.muting.needs_review:
+            self.muting.review(now_ns)
         self._open_bytes = unfinished_turn = 0
         if self._local_open:
             state.deliver(state.device, state.origin.incarnation, self._local_open)
@@ -447,6 +475,7 @@ class Mesh:
         peer = state.peers[name] = Peer(name, now_ns, steady_bytes)
         self._control_handler.send_hello(peer, now_ns)
         self._name_search.send_boot_id(peer)
+        self.muting.introduce(peer)
         self._missing_values.on_link_up()
         if state.joining and state.join_until_ns is None:
             state.join_until_ns = now_ns + JOIN_WAIT_MS * MS

@@ -27,6 +27,7 @@ from flockmq_broker.mesh.limits import (
 from flockmq_broker.mesh.wire import frame
 
 if TYPE_CHECKING:
+    from flockmq_broker.mesh.interest.muting import Muting
     from flockmq_broker.mesh.peer.control_handler import ControlHandler
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.retained.missing_values import MissingValues
@@ -82,6 +83,7 @@ class MeshTimers:
         "_digest_interval",
         "_intake",
         "_missing_values",
+        "_muting",
         "_next_forgetting_ns",
         "_next_housekeeping_ns",
         "_reconciler",
@@ -100,8 +102,10 @@ class MeshTimers:
         unicast: Unicast,
         tree: BroadcastTrees,
         missing_values: MissingValues,
+        muting: Muting,
         now_ns: int,
     ) -> None:
+        self._muting = muting
         self._state = state
         self._intake = intake
         self._control_handler = control_handler
@@ -123,7 +127,12 @@ class MeshTimers:
             next_ns = peer.next_due_ns(free_bytes, next_ns)
         if state.origin.full:  # there are large messages
             next_ns = min(next_ns, state.origin.piece_due_ns)
-        for at_ns in (state.repair.next_ns(), self._tree.next_ns(), state.flights.next_ns()):
+        for at_ns in (
+            state.repair.next_ns(),
+            self._tree.next_ns(),
+            state.flights.next_ns(),
+            state.origin.sampler.next_ns(),
+        ):
             if at_ns is not None and at_ns < next_ns:
                 next_ns = at_ns
         return next_ns
@@ -154,6 +163,7 @@ class MeshTimers:
             self._grant(peer)
         if now_ns >= self.next_digest_ns:
             self._schedule_digests(now_ns)
+        state.origin.repeat_samples(now_ns)
         self._tree.handle_timer(now_ns)
         self._repair(now_ns)
         self._reconciler.on_timer(now_ns)
@@ -226,6 +236,7 @@ class MeshTimers:
                 peer.relieve_publishers(now_ns)
         state.log.expire(now_ns)
         state.wishes.expire(now_ns)
+        self._muting.on_timer(now_ns)
         state.hole_search.expire(now_ns)
         if state.hole_search.is_due(now_ns):
             self._search_holes(now_ns)

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.errors import NotBelieved
 from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.interest.sampler import PAUSE_MS
 from flockmq_broker.mesh.limits import MS
 from flockmq_broker.mesh.wire.bundle import VIA_SHIFT
 from flockmq_broker.mesh.wire.expiry import Lease, read_lease, with_expiry, with_lease
@@ -195,14 +196,26 @@ class Leases:
             held.ownership.on_other_writer(writer, _now_ms())
         return lease is None and topic not in self.exclusive
 
-    def matching(self, topic_filter: str) -> list[tuple[str, bytes, int]]:
-        """Return topic, payload and QoS of what holds now on the leased topics that match a filter."""
-        matches, now_ms = topic_matcher(topic_filter), _now_ms()
-        return [
-            (topic, held.payload if held.ends_ms > now_ms else held.fallback, 0)
-            for topic, held in self.held.items()
-            if held.fallback is not None and matches(topic)
-        ]
+    def matching(
+        self, topic_filter: str, is_muted: Callable[[str, str], bool]
+    ) -> list[tuple[str, bytes, int]]:
+        """Return topic, payload and QoS of what holds now on the leased topics that match a new subscription.
+
+        Of a muted topic only samples have come, so a lease that has ended here may well have been renewed. The
+        subscriber then gets the next message instead, or the fallback if none comes.
+        """
+        matches, now_ms, found = topic_matcher(topic_filter), _now_ms(), []
+        for topic, held in self.held.items():
+            if held.fallback is None or not matches(topic):
+                continue
+            ownership = held.ownership
+            if held.ends_ms > now_ms:
+                found.append((topic, held.payload, 0))
+            elif ownership.is_live(now_ms) and is_muted(ownership.holder, topic):
+                self._set_timer(topic, held, min(now_ms + PAUSE_MS, ownership.silent_from_ms))
+            else:
+                found.append((topic, held.fallback, 0))
+        return found
 
     def end_ns(self, topic: str) -> int:
         """Return when the newest lease of a topic ends or has ended, on the monotonic clock; 0 if there is none."""

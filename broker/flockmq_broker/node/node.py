@@ -163,6 +163,8 @@ class Node:
             self._commits,
             self._problems,
         )
+        self._mesh.muting.readers.append(self.has_subscribers)
+        self._broker.filters.on_added = self.review_interest
         self._gaps = GapSubscribers(self._mesh, self._broker.router, store.log.values)
         self._moving = self._set_up_migration(store.log.values)
         self._turn.on_gap, self._turn.on_loss = self._on_gap, self._on_loss
@@ -288,13 +290,16 @@ class Node:
         *,
         prefixes: tuple[str, ...] = (),
         waits_for_disk: bool = True,
+        takes_samples: bool = False,
     ) -> None:
         """Call back with every message that the mesh delivers, own ones included, in batches and in order.
 
         With `prefixes`, only messages whose topics begin with one of them are passed. The rest cost next to nothing.
         Without `waits_for_disk`, messages at QoS 2 are also passed while a write is stalled. They come again if the
-        process is killed during the stall.
+        process is killed during the stall. With `takes_samples`, the callback is no reader (`add_reader`).
         """
+        if not takes_samples:
+            self.add_reader(lambda topic: topic.startswith(prefixes or ""))
         self._turn.subscribe(callback, prefixes, waits_for_disk=waits_for_disk)
 
     def watch_links(self, callback: Callable[[str, bool], None]) -> None:
@@ -540,6 +545,33 @@ class Node:
     def writers_of(self, topic: str) -> list[str]:
         """Return this device's clients that have recently published on a topic."""
         return writers_of(self._broker.sessions.values(), topic)
+
+    # For sending by interest (`mesh/interest/`).
+
+    def sample(self, topic: str, interval_ms: int, *, is_news: bool = False) -> None:
+        """Let devices that do not read an own latest-value topic get only one message in each interval, and the last.
+
+        With an interval of 0 they get all messages. With `is_news` they get the newest one now.
+        """
+        self._mesh.sample(topic, interval_ms, is_news=is_news)
+        if is_news:
+            self.request_flush()
+
+    def add_reader(self, reads: Callable[[str], bool]) -> None:
+        """Fetch every message of the topics for which `reads` is true. It is asked once a second."""
+        self._mesh.muting.readers.append(reads)
+        self.review_interest()
+
+    def review_interest(self) -> None:
+        """Let a new wish, or a reader's new topic, take effect in this turn."""
+        if self._mesh.muting.muted:
+            self._mesh.muting.needs_review = True
+            self.request_flush()
+
+    @property
+    def muted_topics(self) -> int:
+        """The number of topics of which this device gets only samples."""
+        return len(self._mesh.muting.muted)
 
     # For datagrams (`services/datagrams/`).
 

@@ -70,9 +70,10 @@ FindCurrent: TypeAlias = "Callable[[str], Iterable[tuple[str, bytes, int]]]"
 """Returns topic, payload and QoS of the values that match a filter."""
 
 _LOCAL: Final = Route.LOCAL
+_FLOOD: Final = Route.FLOOD
 _UNICAST: Final = Route.UNICAST
 _CONTROL: Final = Priority.CONTROL
-"""Cached because looking up an enum member takes 70 ns, and each publish needs these three."""
+"""Cached because looking up an enum member takes 70 ns, and each publish needs these four."""
 _CONTRACT: Final = ("flock/", "mesh/")
 """For these topics the topic contract decides QoS and route, not the client."""
 
@@ -188,6 +189,7 @@ class Publisher:
                 via=via,
                 properties=properties,
                 will=will,
+                floods=route is _FLOOD,
             )
         except MeshFullError as error:
             refusal = TooLong if isinstance(error, MessageTooLongError) else Refused
@@ -327,7 +329,7 @@ class Publisher:
         values = [v for each in maps for v in retained_values(each, topic_filter, site=site)]
         if self._leased:
             values = [each for each in values if each[0] not in self._leased]
-            values += self.leases.matching(topic_filter)
+            values += self.leases.matching(topic_filter, self._mesh.muting.is_muted)
         return [*values, *self.find_current(topic_filter)]
 
     def retained_properties(self, topic: str) -> bytes:

@@ -292,6 +292,7 @@ def parse(topic: str) -> dict[str, str]:
 
 class _Ttl(msgspec.Struct):
     ttl_ms: Annotated[int, msgspec.Meta(ge=1, le=TTL_MS_MAX)]
+    tracked: object = False
 
 
 class _Manifest(msgspec.Struct):
@@ -396,15 +397,17 @@ def _counter(row: TopicClass, topic: str, payload: bytes) -> int:
 def _place_by_ttl(row: TopicClass, payload: bytes) -> Placement:
     """Return the placement of a message with a `ttl_ms`. A fleet uses few lifetimes, so placements are cached."""
     try:
-        ttl_ms = _read_ttl(payload).ttl_ms
+        read = _read_ttl(payload)
     except (ValueError, RecursionError):
-        ttl_ms = UNREADABLE_TTL_MS
-    by_ttl = _by_ttl[row.name]
+        read = _Ttl(UNREADABLE_TTL_MS)
+    # Decisions rest on the track report that precedes a tracked obstacle's event, so the event needs no flood.
+    ttl_ms, route = read.ttl_ms, _TREE if read.tracked is True else row.route
+    by_ttl = _by_ttl[row.name, route]
     placed = by_ttl.get(ttl_ms)
     if placed is None:
         assert row.qos is not None
         assert row.retained is not None
-        placed = Placement(row.qos, row.retained, row.route, row.priority, ttl_ms, 0)
+        placed = Placement(row.qos, row.retained, route, row.priority, ttl_ms, 0)
         if len(by_ttl) >= _TTLS_MAX:
             by_ttl.clear()
         by_ttl[ttl_ms] = placed
@@ -413,8 +416,11 @@ def _place_by_ttl(row: TopicClass, payload: bytes) -> Placement:
 
 _TTLS_MAX: Final = 256
 """About 40 KB. The cache is cleared when full: creating a placement again costs 0.3 us."""
-_by_ttl: Final[dict[str, dict[int, Placement]]] = {
-    row.name: {} for row in TABLE if row.lifetime_ms is _PAYLOAD
+_by_ttl: Final[dict[tuple[str, Route], dict[int, Placement]]] = {
+    (row.name, route): {}
+    for row in TABLE
+    if row.lifetime_ms is _PAYLOAD
+    for route in (_TREE, _FLOOD)
 }
 
 _PLACED: Final = {

@@ -10,7 +10,9 @@ from tests.agent.world.world_inputs import delivered
 def test_invalid_inference_of_a_program_is_not_counted():
     subscribers = []
     node = SimpleNamespace(
-        device="a", subscribe=subscribers.append, watch_syncs=lambda callback: None
+        device="a",
+        subscribe=lambda each, **_: subscribers.append(each),
+        watch_syncs=lambda callback: None,
     )
     latencies = LatencyHistograms(node, "s")
     topic = topic_names.inference_topic(site="s", device="a", name="m")

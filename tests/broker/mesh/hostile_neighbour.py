@@ -27,6 +27,7 @@ from flockmq_broker.mesh.wire.control import (
     GraftPrune,
     Hello,
     IHave,
+    Mutes,
     NoRoute,
     Ping,
     Proofs,
@@ -110,6 +111,7 @@ class HostileNeighbour:
             ),
             BundleRequest: lambda: BundleRequest(self.rows(4)),
             TallyRequest: lambda: TallyRequest([row[:2] for row in self.rows(4)]),
+            Mutes: lambda: Mutes(flag, *([abs(number()) % 2**63 for _ in range(3)] for _ in "ab")),
             Totals: lambda: Totals(
                 [
                     (*row[:2], *(abs(each) % 2**62 for each in (*row[2:], number())))

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from flockmq_broker.mesh.datagrams.channel import Wish, encode_wish
 from flockmq_broker.mesh.datagrams.sender import CHANNELS_MAX, WISH_MS, DatagramSender
+from flockmq_broker.mesh.interest.wishes import ORIGINS_MAX, STALE_MS, TOPICS_MAX, Wishes
 from flockmq_broker.mesh.limits import MS
-from flockmq_broker.mesh.wishes import ORIGINS_MAX, STALE_MS, TOPICS_MAX, Wishes
 from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.services.datagrams.keys import SECRET_BYTES, make_channel
 from sim.datagrams import DatagramNetwork

@@ -40,6 +40,7 @@ FIELDS = {
     21: ("values",),
     27: ("streams",),
     28: ("entries",),
+    30: ("is_whole", "muted", "unmuted"),
 }
 """By kind of record: its fields in order, with the names in docs/developers/protocol.md."""
 

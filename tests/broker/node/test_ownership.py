@@ -240,7 +240,7 @@ async def test_claim_that_is_deleted_just_after_its_owner_died_frees_the_topic()
         await fleet.kill("r1")
         await fleet["b"].publish(CLAIM, b"")
         await asyncio.sleep(3.1)
-        assert not fleet["b"]._node._publisher.leases.matching(TOPIC)
+        assert not fleet["b"]._node.retained_matching(TOPIC)
 
 
 @on_virtual_time

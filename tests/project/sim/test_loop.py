@@ -27,6 +27,7 @@ FOUND_BY = {
     "requires-nothing": "required",
     "all-is-watched": "watched",
     "far-scans-count": "steady",
+    "only-samples": "steady",
     "silent-fallback": "lasting-named",
     "silent-chatter": "chatter-named",
     "silent-word": "word-named",

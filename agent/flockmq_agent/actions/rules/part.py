@@ -86,6 +86,11 @@ class RulesPart(Part):
         self._kinds = {rule.path.kind for rule in self._rules.values()} - {"floor"}
         """The topic classes whose messages carry the values of rules."""
         self._prefixes = tuple(f"flock/v1/{here.site}/{kind}/" for kind in self._kinds)
+        self._matchers = [
+            topic_names.topic_matcher(rule.path.topic_filter(here.site))
+            for rule in self._rules.values()
+            if rule.need is None
+        ]
         self._watches_floor = any(rule.floor_field for rule in self._rules.values())
         self._floors: object = None
         """The floors that were last checked. The world hands out the same object until they change."""
@@ -99,6 +104,9 @@ class RulesPart(Part):
         # A status can hand a rule over to this device, and a setting can change its limits.
         others = dict.fromkeys(("status", "setting", "device-setting"), self._wake)
         return {BatchEvent: self._on_batch, **others}
+
+    def reads(self, topic: str) -> bool:
+        return any(matches(topic) for matches in self._matchers)
 
     async def start(self) -> None:
         known, off_ns = self._state_file.recall(self._here.node.clock())

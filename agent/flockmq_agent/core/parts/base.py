@@ -36,6 +36,13 @@ class Part:
         """
         return {}
 
+    def reads(self, topic: str) -> bool:  # noqa: ARG002 - subclasses use the argument
+        """Return whether the part needs every report, pose, result or command on another device's topic.
+
+        In a large hall it otherwise gets only samples. Ground is declared in the world's `floor_state.needs` instead.
+        """
+        return False
+
     async def start(self) -> None:
         """Do the work that must finish before the device counts as started. The node is already running."""
 

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import BatchEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_broker.api.runtime import get_logger, reason_of, traceback_of
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
-    from flockmq_agent.core.parts.base import Drills, Part
+    from flockmq_agent.core.parts.base import Drills
     from flockmq_agent.world.reducer import World
     from flockmq_broker.api.topics import Delivered
 
@@ -119,6 +120,7 @@ class PartSupervisor:
     def __init__(self, world: World) -> None:
         self._world = world
         self._guards: dict[str, _Guard] = {}
+        self._readers: list[_Guard] = []
         self._listeners: dict[str | type, list[tuple[_Guard, Callable[..., None]]]] = {}
 
     def add(self, name: str, part: Part) -> None:
@@ -128,6 +130,8 @@ class PartSupervisor:
             ValueError: The part listens to a topic class that does not exist.
         """
         guard = self._guards[name] = _Guard(self._world.device, name, part, [])
+        if type(part).reads is not Part.reads:
+            self._readers.append(guard)
         for what, listener in part.listens().items():
             if isinstance(what, str) and all(row.name != what for row in TABLE):
                 raise ValueError(
@@ -195,6 +199,17 @@ class PartSupervisor:
     def has_listeners(self, event: type) -> bool:
         """Return whether any part listens to this event type."""
         return event in self._listeners
+
+    def reads(self, topic: str) -> bool:
+        """Return whether a part needs every message of a topic, or fails to answer."""
+        for guard in self._readers:
+            try:
+                if guard.part.reads(topic):
+                    return True
+            except Exception as error:  # noqa: BLE001 - the guard records it
+                guard.note(error)
+                return True
+        return False
 
     def report(self, report: dict[str, Any]) -> None:
         """Let every part add its state to the status report."""

@@ -185,6 +185,10 @@ class MessageStream:
         self._waiting.clear()
         self._arrived.set()
 
+    def reads(self, topic: str) -> bool:
+        """Return whether the stream is open and its filter matches a topic. The node calls this method."""
+        return not self._closed and bool(self._matches(topic))
+
     def offer(self, message: Message, version: Version | None = None, ends_ns: int = 0) -> None:
         """Queue a message if its topic matches. The node calls this method.
 

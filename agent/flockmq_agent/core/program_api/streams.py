@@ -58,12 +58,14 @@ class MessageStreams:
             )
         if self._open is None:
             self._open = WeakSet()
-            self._node.subscribe(self._offer)
+            self._node.subscribe(self._offer, takes_samples=True)
+            self._node.add_reader(lambda topic: any(each.reads(topic) for each in self._open or ()))
         if matched != topic_filter:
             stream: MessageStream = self._join(topic_filter, session)
         else:
             stream = self._subscribe(topic_filter)
         self._open.add(stream)
+        self._node.review_interest()
         if self._is_closed:
             stream.close()
         return stream

@@ -407,6 +407,8 @@ class DeviceReport(NodeReport, frozen=True):
     known: dict[str, KnownDeviceStatus] = {}
     discovery: DiscoveryStatus = DiscoveryStatus()
     datagrams: DatagramStatus = DatagramStatus()
+    sampled_topics: int = 0
+    """The topics of distant devices of which only samples arrive."""
     peers: dict[str, bool] = {}
     obstacles: int = 0
     sensor: SensorState | None = None

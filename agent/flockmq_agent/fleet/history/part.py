@@ -52,6 +52,12 @@ class HistoryPart(Part):
         values = {kind: partial(self._on_value, kind) for kind in ("sensor", "inference")}
         return {**values, NoteEvent: self._on_note, ReportEvent: self._on_report}
 
+    def reads(self, topic: str) -> bool:
+        return self.recorder is not None and contract.classify(topic).name in {
+            "sensor",
+            "inference",
+        }
+
     def runs(self) -> PartTasks:
         return {} if self._is_loaded else {"history": self._load}
 

@@ -1,1 +1,1 @@
-"""The latest values that a device needs from others, and the datagrams that bring them."""
+"""The latest values that a device needs from others, and the samples that it gives to all."""

@@ -5,66 +5,81 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.reports.fields import DatagramStatus
-from flockmq_agent.fleet.interest.wanted import wanted_topics
-from flockmq_broker.api.node import DatagramClient, DatagramServer
+from flockmq_broker.api import node as broker
 
 if TYPE_CHECKING:
-    from flockmq_agent.core.parts.base import PartTasks
+    from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
+    from flockmq_agent.fleet.interest.floor_interest import FloorInterest
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["InterestPart"]
 
 RENEW_S: Final = 1.0
 """How often the wishes are derived again."""
-WISH_NS: Final = 60_000_000_000
-"""How long a wish outlasts its reason, or a time without links. In a dead spot all observers vanish, and are needed at
-once afterwards."""
 
 
 class InterestPart(Part):
-    """The wishes and datagrams of a device with an identity."""
+    """The wishes and datagrams of a device. Without an identity, it only waits until the site has a floor."""
 
     def __init__(self, context: PartContext) -> None:
-        assert context.tls is not None
         self._context, self._tls = context, context.tls
-        self._client = DatagramClient(context.node, context.calls, context.tls)
-        self._server: DatagramServer | None = None
-        self._without_room: dict[str, str] = {}
+        self._interest: FloorInterest | None = None
+        self._has_floor = asyncio.Event()
+        self._client = (
+            broker.DatagramClient(context.node, context.calls, context.tls) if context.tls else None
+        )
+        self._server: broker.DatagramServer | None = None
+
+    def listens(self) -> Listeners:
+        return {"tracks": self._on_report}
+
+    def reads(self, topic: str) -> bool:
+        return self._interest is not None and self._interest.reads(topic)
 
     async def start(self) -> None:
-        self._server = DatagramServer(self._context.node, self._context.calls, self._tls)
+        if self._tls is not None:
+            self._server = broker.DatagramServer(self._context.node, self._context.calls, self._tls)
 
     def runs(self) -> PartTasks:
-        return {"wishes": self._keep_wishing, "datagrams": self._client.run}
+        return {"wishes": self._keep_wishing} | (
+            {"datagrams": self._client.run} if self._client else {}
+        )
 
     async def stop(self) -> None:
         if self._server is not None:
             self._server.close()
 
     def report(self, report: dict[str, Any]) -> None:
-        sender, receiver = self._context.node.datagram_sender, self._context.node.datagram_receiver
-        origins = self._without_room | self._client.states()
-        report["datagrams"] = DatagramStatus(
-            origins, sender.refused + receiver.refused, sender.left_out
-        )
+        node = self._context.node
+        if node.muted_topics:
+            report["sampled_topics"] = node.muted_topics
+        if self._client is not None:
+            sender, receiver = node.datagram_sender, node.datagram_receiver
+            without_room = sorted(self._interest.without_room) if self._interest else []
+            origins = dict.fromkeys(without_room, "this device wants values from too many others")
+            report["datagrams"] = DatagramStatus(
+                origins | self._client.states(), sender.refused + receiver.refused, sender.left_out
+            )
+
+    def _on_report(self, message: Delivered, _: object) -> None:
+        if self._interest is None:
+            self._has_floor.set()
+        else:
+            self._interest.on_report(message.topic, message.origin)
 
     async def _keep_wishing(self) -> None:
-        assert self._server is not None
-        node, world, config = self._context.node, self._context.world, self._context.config
+        if self._tls is None:
+            await self._has_floor.wait()
+        from flockmq_agent.fleet.interest.floor_interest import FloorInterest  # noqa: PLC0415 - most sites have no floor
+
+        self._interest = self._interest or FloorInterest(self._context)
         while True:
-            self._server.judge_again()
-            now_ns, self._without_room = time.monotonic_ns(), {}
-            if not node.links.reachable():
-                node.wishes.renew_all(now_ns + WISH_NS)
-            for origin, topic in (
-                *wanted_topics(world, config.command, now_ns),
-                *node.subscribed_leases(),
-            ):
-                if origin != node.device and not node.wishes.add(origin, topic, now_ns + WISH_NS):
-                    self._without_room[origin] = "this device wants values from too many others"
+            if self._server is not None:
+                self._server.judge_again()
+            self._interest.renew()
             await asyncio.sleep(RENEW_S)

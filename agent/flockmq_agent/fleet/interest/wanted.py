@@ -1,57 +1,188 @@
-"""Derives the reports and readings of other devices that this device's decisions rest on. This module does no I/O."""
+"""Derives the reports and readings of other devices that this device needs. This module does no I/O."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+import math
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq_agent.contract.text.names import UNNAMED
-from flockmq_agent.world.floor.evidence import may_see
-from flockmq_agent.world.floor.ground import REACH_M, Sector
+from flockmq_agent.contract.limits import TRACK_REPORTS_MAX
+from flockmq_agent.fleet.interest.footprints import Box, footprint_of, slack_m
+from flockmq_agent.world.floor.ground import REACH_M, Need, Sector
+from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.floor.state import MARGIN_M
 from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from flockmq_agent.core.config.tables.commands import ModelCommandConfig
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.reducer import World
 
-__all__ = ["wanted_topics"]
+__all__ = ["Surroundings", "Wanted"]
 
-AHEAD_M: Final = 6.0
-"""The margin around a sector. A robot at 2 m/s crosses it in the 3 s that a new wish may take to have effect."""
-
-
-def wanted_topics(
-    world: World, commands: Sequence[ModelCommandConfig], now_ns: int
-) -> Iterator[tuple[str, str]]:
-    """Yield origin and topic of each wanted value, the required ones first. Own and repeated ones are included."""
-    for name in (name for command in commands for name in command.requires):
-        device, _, sensor = name.partition("/")
-        observers = [
-            each
-            for floor in world.floors().values()
-            for each in floor.observers
-            if each.device == device and sensor in {"", each.sensor}
-        ]
-        yield from (_report_of(world, each) for each in observers)
-        if not observers and world.reading(device, sensor):
-            yield device, topic_names.sensor_topic(site=world.site, device=device, name=sensor)
-    places = {(need.frame, need.where) for need in world.floor_state.needs}
-    places |= {("", Sector(each.watched.range_m)) for each in commands if each.watched}
-    for frame, where in {(frame, _widened(where)) for frame, where in places}:
-        moment = FloorMoment(world.floors(), frame, world.device, now_ns, world.own_pose)
-        if ground := moment.ground(where):
-            near = (each for each in moment.floor.observers if may_see(each, ground))
-            yield from (_report_of(world, each) for each in near)
+AHEAD_S: Final = 3.0
+"""How far ahead a moving device looks. A wish changes what links carry at once, but a channel may take this long."""
+SILENT_NS: Final = 60_000_000_000
+"""How long a silent observer keeps its footprint, so that it is wanted from its first report after an outage on."""
 
 
-def _widened(where: Sector | str) -> Sector | str:
-    """Return the ground that a sector may soon be on, however the device turns. A zone does not move."""
-    return where if isinstance(where, str) else Sector(where.limited(REACH_M).range_m + AHEAD_M)
+class Wanted(NamedTuple):
+    """What a device needs at one moment."""
+
+    wishes: dict[str, str]
+    """By topic that decisions rest on: its origin. The required ones come first."""
+    distant: set[str]
+    """The topics of the reports whose samples suffice."""
 
 
-def _report_of(world: World, observer: Observing) -> tuple[str, str]:
-    device, sensor = observer.device, observer.sensor or UNNAMED
-    return device, topic_names.tracks_topic(site=world.site, device=device, sensor=sensor)
+class _Place(NamedTuple):
+    """Where an observer has last reported."""
+
+    topic: str
+    frame: str
+    box: Box | None
+    published_ns: int
+
+
+class _Area(NamedTuple):
+    """The ground within some distance of a box."""
+
+    frame: str
+    box: Box
+    range_m: float
+
+
+class Surroundings:
+    """The places of all observers, and the ground that one device reads."""
+
+    def __init__(self, world: World, commands: Sequence[ModelCommandConfig]) -> None:
+        self._world = world
+        self._required = [name.partition("/")[::2] for each in commands for name in each.requires]
+        self._watched = {
+            Need("", Sector(each.watched.range_m), frozenset()) for each in commands if each.watched
+        }
+        self._places: dict[tuple[str, str], _Place] = {}
+        self._reading: set[_Area] = set()
+
+    @property
+    def devices(self) -> int:
+        """The number of devices that have reported lately."""
+        return len({device for device, _ in self._places})
+
+    def is_outdated(self, observer: Observing, sensor: str) -> bool:
+        """Return whether an own report has left its footprint since `wanted`, or a distant one has come near."""
+        box, frame, slack = (
+            footprint_of(observer),
+            observer.report.frame,
+            self._slack_m(observer.device),
+        )
+        if box is None:
+            return False
+        if observer.device != self._world.device:
+            return _touches(self._reading, frame, box.widened(slack))
+        known = self._places.get((observer.device, sensor))
+        return not (
+            known and known.frame == frame and known.box and known.box.widened(slack).holds(box)
+        )
+
+    def forget_silent(self, now_ns: int) -> None:
+        """Forget the observers that have been silent for long."""
+        self._places = {
+            key: each
+            for key, each in self._places.items()
+            if now_ns - each.published_ns < SILENT_NS
+        }
+
+    def wanted(self, now_ns: int, queries: Iterable[Need] = ()) -> Wanted:
+        """Return what decisions, trackers and the `queries` of clients need now."""
+        self._note_places()
+        world, places = self._world, self._places
+        needs = world.floor_state.needs | self._watched
+        read = {*needs, *queries}
+        deciding = set(self._areas(needs, 0, now_ns))
+        # Lost objects are kept within `REACH_M` at least, and a tracker shares ids with all that see its ground.
+        self._reading = reading = set(self._areas(read, REACH_M, now_ns)) | {
+            _Area(each.frame, each.box, self._slack_m(device))
+            for (device, sensor), each in places.items()
+            if device == world.device and sensor != POSE_REPORT and each.box
+        }
+        reading.update(self._nearest_places(read, now_ns))
+        wanted = Wanted(dict(self._required_topics()), set())
+        for (device, sensor), each in places.items():
+            if device == world.device or each.topic in wanted.wishes:
+                continue
+            box = each.box and each.box.widened(self._slack_m(device))
+            if box is None or not _touches(reading, each.frame, box):
+                wanted.distant.add(each.topic)
+            elif sensor != POSE_REPORT and _touches(deciding, each.frame, box):
+                wanted.wishes[each.topic] = device
+        return wanted
+
+    def _slack_m(self, device: str) -> float:
+        return slack_m(is_robot=(device, POSE_REPORT) in self._places)
+
+    def _note_places(self) -> None:
+        site, places = self._world.site, self._places
+        for key, each in self._world.floor_state.reports.items():
+            known = places.get(key)
+            if known is None and len(places) < TRACK_REPORTS_MAX:
+                topic = topic_names.tracks_topic(site=site, device=key[0], sensor=key[1])
+                places[key] = _Place(
+                    topic, each.report.frame, footprint_of(each), each.published_ns
+                )
+            elif known is not None and known.published_ns != each.published_ns:
+                box = footprint_of(each) or known.box
+                if each.is_blind and box and known.box:  # it will see its ground again
+                    box = Box.around((box[:2], box[2:], known.box[:2], known.box[2:]))
+                places[key] = _Place(known.topic, each.report.frame, box, each.published_ns)
+
+    def _required_topics(self) -> Iterator[tuple[str, str]]:
+        world = self._world
+        for device, sensor in self._required:
+            if device == world.device:
+                continue
+            topics = [
+                each.topic
+                for (of, name), each in self._places.items()
+                if of == device and name != POSE_REPORT and sensor in {"", name}
+            ]
+            if not topics and world.reading(device, sensor):
+                topics = [topic_names.sensor_topic(site=world.site, device=device, name=sensor)]
+            yield from ((topic, device) for topic in topics)
+
+    def _nearest_places(self, needs: Iterable[Need], now_ns: int) -> Iterator[_Area]:
+        """Yield the places of the objects that needs without a range get, however far away those are."""
+        world = self._world
+        for need in needs:
+            if isinstance(need.where, Sector) and need.where.range_m == math.inf:
+                moment = FloorMoment(
+                    world.floors(), need.frame, world.device, now_ns, world.own_pose
+                )
+                for near in islice(
+                    moment.nearby(need.kinds, need.where) if moment.pose else (), need.rows
+                ):
+                    yield _Area(moment.floor.frame, Box.around([near.place]), 0)
+
+    def _areas(self, needs: Iterable[Need], least_m: float, now_ns: int) -> Iterator[_Area]:
+        """Yield the ground that each need may soon be about, however the device turns."""
+        world, own = self._world, self._world.own_pose
+        ahead_m = AHEAD_S * math.hypot(*own.velocity_mps) if own else 0.0
+        for need in needs:
+            moment = FloorMoment(world.floors(), need.frame, world.device, now_ns, own)
+            frame, pose = moment.floor.frame, moment.pose
+            if isinstance(need.where, str):
+                if outline := moment.floor.outlines.get(need.where):
+                    yield _Area(frame, Box.around(outline), MARGIN_M)
+                continue
+            if pose is None and own is not None:  # a robot without a pose is probably where it was
+                frame, pose = own.frame, own.pose
+            if pose is not None:
+                range_m = max(need.where.limited(REACH_M).range_m, least_m)
+                yield _Area(frame, Box.around([pose[:2]]), range_m + MARGIN_M + ahead_m)
+
+
+def _touches(areas: Iterable[_Area], frame: str, box: Box) -> bool:
+    return any(each.frame == frame and each.box.gap_m(box) <= each.range_m for each in areas)

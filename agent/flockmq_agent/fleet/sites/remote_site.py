@@ -97,7 +97,7 @@ class RemoteSiteView:
 
     # The `Node` interface of a page.
 
-    def subscribe(self, deliver: Callable[[list[Delivered]], None]) -> None:
+    def subscribe(self, deliver: Callable[[list[Delivered]], None], **_: bool) -> None:
         """Register a callback for all incoming messages."""
         self._deliver.append(deliver)
 

@@ -42,7 +42,7 @@ class LatencyHistograms:
         self._decisions = Histogram()
         self._waits = Histogram()
         self._syncs = Histogram()
-        node.subscribe(self._on_messages)
+        node.subscribe(self._on_messages, takes_samples=True)
         node.watch_syncs(self._syncs.add)
 
     def collect(self) -> Families:

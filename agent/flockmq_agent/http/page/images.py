@@ -84,7 +84,7 @@ class ImageRoutes:
         self._proxy_names = {name.lower().rstrip(".") for name in proxy_names}
         self._received: dict[tuple[str, str], _ReceivedImage] = {}
         """The newest images from other devices, least recently updated first."""
-        node.subscribe(self._on_messages)
+        node.subscribe(self._on_messages, takes_samples=True)
 
     def add_to(self, routes: HttpRoutes) -> None:
         """Add the routes."""

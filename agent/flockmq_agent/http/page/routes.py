@@ -113,6 +113,11 @@ class LivePage:
         )
         self._tickets: dict[str, _Ticket] = {}
 
+    @property
+    def is_open(self) -> bool:
+        """Whether a browser shows the page."""
+        return self._live.is_watched
+
     def add_to(self, routes: HttpRoutes) -> None:
         """Add the routes."""
         PageFiles().add_to(routes)

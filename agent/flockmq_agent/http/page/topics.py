@@ -67,7 +67,7 @@ class TopicTree:
         self.is_watched = False
         """Whether a page is open."""
         self._clear()
-        node.subscribe(self._on_messages)
+        node.subscribe(self._on_messages, takes_samples=True)
 
     def watch(self, watched: bool) -> None:  # noqa: FBT001 - the callback is called by position
         """Start collecting values, or stop and discard them."""

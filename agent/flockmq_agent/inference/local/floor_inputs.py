@@ -197,6 +197,8 @@ def _frame_of(source: FloorSource) -> str:
 def _need_of(source: FloorSource) -> Need:
     if isinstance(source, FloorValue):
         return source.field.need(source.frame)
+    if isinstance(source, NearestObjects) and source.sector.range_m == math.inf:
+        return Need("", source.sector, source.kinds, source.rows)
     return Need("", source.sector, source.kinds)
 
 

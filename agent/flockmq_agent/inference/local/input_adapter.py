@@ -125,6 +125,10 @@ class InputAdapter(ABC):
     def observe(self, observation: Observation) -> None:  # noqa: B027 - optional
         """Trigger the model if it uses this observation of the device's sensor."""
 
+    def reads(self, topic: str) -> bool:
+        """See `Part.reads`."""
+        return any(matches(topic) for matches in self._matchers)
+
     def hear(self, batch: BatchEvent) -> None:
         """Trigger the model if a batch that the world has applied changes one of its values."""
         if not self._matchers:

@@ -44,6 +44,10 @@ class UserFeatures(InputAdapter):
         self._has_noted = self._has_ignored = False
         """Whether the features have accepted an observation, and whether they have ignored one."""
 
+    def reads(self, topic: str) -> bool:
+        """Return True for all that a snapshot holds, since the features may read any of it."""
+        return topic.startswith("flock/")
+
     def observe(self, observation: Observation) -> None:
         """Pass an observation to the features, and trigger the model unless they ignore it."""
         if self.follows_world:

@@ -26,6 +26,7 @@ from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
 from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.sensors.floor.unused_kinds import UnusedKinds
+from flockmq_agent.world.floor.ground import EVERYWHERE, Need
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.summary import nearest_summary, objects_summary, zone_summary
 from flockmq_broker.api.topics import topic_matcher, topic_names
@@ -76,6 +77,9 @@ class FloorPart(Part):
         )
         return listeners | ({"sensor": self._on_reading} if self._pose_topic else {})
 
+    def reads(self, topic: str) -> bool:
+        return "/tracks/" in topic and any(each.endswith("/objects") for each in self._answers)
+
     async def start(self) -> None:
         config, here = self._config, self._here
         if self.names():
@@ -116,6 +120,13 @@ class FloorPart(Part):
         if self._is_configured:
             yield from self._frame_problems()
         yield from self._unused_kinds.problems(time.monotonic_ns())
+
+    def queries(self) -> Iterator[Need]:
+        """Yield the ground of the zones and of the nearest objects that clients subscribe to."""
+        for topic in self._answers:
+            frame, query, *zone = topic.removeprefix(FLOOR_TOPIC).split("/")
+            if query != "objects":
+                yield Need(frame, zone[0] if zone else EVERYWHERE, frozenset())
 
     def take_reading(self, name: str, reading: object, captured_ns: int) -> None:
         """Take a reading of one of this device's sensors, before its sightings are placed."""

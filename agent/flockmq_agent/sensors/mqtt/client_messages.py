@@ -93,7 +93,7 @@ class ClientMessages:
         """The first topic levels that can match, which spares other topics a lookup; None if any level can match."""
         self._old: set[int] = set()
         node.old_values = self._old
-        node.subscribe(self._on_delivered, waits_for_disk=False)
+        node.subscribe(self._on_delivered, waits_for_disk=False, takes_samples=True)
 
     def read(self, topic: str) -> bool:
         """Return whether a sensor reads messages on a topic."""

@@ -82,6 +82,8 @@ class Need(NamedTuple):
     """A sector, or the name of a zone."""
     kinds: frozenset[str]
     """Empty for objects of all kinds."""
+    rows: int = 1
+    """How many of the nearest objects are read, if the sector has no range."""
 
 
 class Building:

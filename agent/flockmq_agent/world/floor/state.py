@@ -102,6 +102,11 @@ class FloorState:
         """By fixed observer that has died or gone blind: its last report with a coverage. Kept with lost objects."""
         self._lost: LostObjects | None = None
 
+    @property
+    def reports(self) -> Mapping[_Key, Observing]:
+        """The unexpired reports, by device and the name in their topic."""
+        return self._reports
+
     def set_own_pose(self, own: OwnPose | None) -> None:
         """Replace the robot's pose. The views get it with the next change, or at once if it has begun or ended."""
         before, self.own_pose = self.own_pose, own
@@ -170,7 +175,7 @@ class FloorState:
     def reaches(self, frame: str, track: Track) -> bool:
         """See `Decider.reaches`. The device may turn, so the angles of sectors play no part."""
         place = detected_place(track)
-        for _, where, kinds in self.needs:
+        for _, where, kinds, _ in self.needs:
             if kinds and track.kind not in kinds:
                 continue
             if isinstance(where, str):

@@ -9,8 +9,8 @@ from __future__ import annotations
 import struct
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
+from flockmq_broker.mesh.interest.wishes import TOPICS_MAX
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
-from flockmq_broker.mesh.wishes import TOPICS_MAX
 
 __all__ = [
     "DATAGRAM_BYTES_MAX",

@@ -17,8 +17,8 @@ from flockmq_broker.mesh.wire.packing import unpack
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.datagrams.channel import Address, Channel, Datagram
+    from flockmq_broker.mesh.interest.wishes import Wishes
     from flockmq_broker.mesh.spread.intake import BundleIntake
-    from flockmq_broker.mesh.wishes import Wishes
 
 __all__ = ["POLL_MS", "DatagramReceiver"]
 

@@ -37,6 +37,7 @@ from flockmq_broker.mesh.wire.control import (
     GraftPrune,
     Hello,
     IHave,
+    Mutes,
     Ping,
     Proofs,
     Ranges,
@@ -47,6 +48,7 @@ from flockmq_broker.mesh.wire.control import (
 from flockmq_broker.mesh.wire.frame import InvalidFrameError
 
 if TYPE_CHECKING:
+    from flockmq_broker.mesh.interest.muting import Muting
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.retained.reconcile import Reconciler
     from flockmq_broker.mesh.spread.intake import BundleIntake
@@ -71,13 +73,14 @@ _CONTROLS: Final = (
     frame.PROOFS,
     frame.TALLY_REQUEST,
     frame.TOTALS,
+    frame.MUTES,
 )
 
 
 class ControlHandler:
     """Handles the control records of all neighbours."""
 
-    __slots__ = ("_guard", "_intake", "_reconciler", "_state", "_tree")
+    __slots__ = ("_guard", "_intake", "_muting", "_reconciler", "_state", "_tree")
 
     def __init__(
         self,
@@ -86,7 +89,9 @@ class ControlHandler:
         tree: BroadcastTrees,
         guard: BundleGuard,
         reconciler: Reconciler,
+        muting: Muting,
     ) -> None:
+        self._muting = muting
         self._guard = guard
         self._state = state
         self._intake = intake
@@ -134,6 +139,8 @@ class ControlHandler:
                 self._tree.on_announcement(peer, control, now_ns)
             case GraftPrune():
                 self._tree.on_grafts_and_prunes(peer, control, now_ns)
+            case Mutes():
+                self._muting.on_mutes(peer, control, now_ns)
             case Ranges() | Entries() | Proofs() | EntryRequest():
                 self._reconciler.on_record(peer, control, now_ns)
             case CertificateRequest():
@@ -214,6 +221,7 @@ class ControlHandler:
         state.on_peer_established(now_ns)
         state.routes.add_neighbour(peer.name)
         peer.hello = hello
+        self._muting.needs_review = True
         peer.frame_builder.packs = hello.unpacks
         peer.digest_due = True
         peer.await_digest(now_ns)

@@ -30,6 +30,7 @@ from flockmq_broker.mesh.peer.traffic_classes import (
     is_timely,
 )
 from flockmq_broker.mesh.wire.bundle import KEPT
+from flockmq_broker.mesh.wire.narrow import is_narrow
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -257,6 +258,8 @@ class Outbox:
 
     def _supersedes(self, newer: EncodedBundle, older: EncodedBundle) -> bool:
         """Return whether a best-effort bundle has newer values for all topics of another one of its stream."""
+        if is_narrow(newer.header) and not is_narrow(older.header):
+            return False  # devices behind the neighbour may get only the older one
         return newer.position > older.position and set(older.header.topics) <= set(
             newer.header.topics
         )

@@ -11,6 +11,7 @@ from collections import deque
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from flockmq_broker.mesh.interest.peer_mutes import PeerMutes
 from flockmq_broker.mesh.limits import (
     BAD_FRAMES_FORGET_MS,
     BAD_FRAMES_MAX,
@@ -247,8 +248,9 @@ class Peer:
         """The earliest time at which the announcements may piggyback on another frame."""
         self.ihave_due = False
         """Whether the announcements are due, and wait only for space in a frame."""
-        self._ihaves: dict[Stream, int] = {}
-        """The streams to announce, with the hops of their newest bundles."""
+        self._ihaves: dict[Stream, tuple[Position, int]] = {}
+        """The streams to announce, with the position and hops of their newest bundles."""
+        self.mutes = PeerMutes()
         self.tree_changes: dict[str, bool] = {}
         """By origin: True to send GRAFT, False to send PRUNE."""
         # Anti-entropy.
@@ -322,12 +324,14 @@ class Peer:
         self.await_digest(now_ns)
         self.send_record(frame.encode_record(DIGEST_REQUEST, b""))
 
-    def queue_ihave(self, stream: Stream, hops: int, ready_ns: int, due_ns: int) -> None:
+    def queue_ihave(
+        self, stream: Stream, position: Position, hops: int, ready_ns: int, due_ns: int
+    ) -> None:
         """Queue the announcement (IHAVE) of a stream's newest bundle.
 
         From `ready_ns` on the announcement piggybacks on any other frame; at `due_ns` it is sent alone.
         """
-        self._ihaves[stream] = hops
+        self._ihaves[stream] = position, hops
         if self.ihave_due:
             return
         if self._ihave_ready_ns is None or ready_ns < self._ihave_ready_ns:
@@ -340,8 +344,8 @@ class Peer:
         if self._ihave_ready_ns is not None and now_ns >= self._ihave_ready_ns:
             self.ihave_due, self._ihave_ready_ns, self.ihave_due_ns = True, None, None
 
-    def take_ihaves(self) -> dict[Stream, int]:
-        """Return and clear the streams to announce, with the hops of their newest bundles."""
+    def take_ihaves(self) -> dict[Stream, tuple[Position, int]]:
+        """Return and clear the streams to announce, with the position and hops of their newest bundles."""
         taken, self._ihaves = self._ihaves, {}
         self.ihave_due = False
         return taken

@@ -46,6 +46,7 @@ from flockmq_broker.mesh.wire.hashes import shortened, text_hash
 from flockmq_broker.mesh.wire.pieces import REQUESTS_TOPIC, is_hidden, is_large, seems_piece
 
 if TYPE_CHECKING:
+    from flockmq_broker.mesh.interest.muting import Muting
     from flockmq_broker.mesh.peer.peer import Peer
     from flockmq_broker.mesh.spread.origin import FinishedBundle
     from flockmq_broker.mesh.spread.tree import BroadcastTrees
@@ -59,9 +60,12 @@ __all__ = ["BundleIntake"]
 class BundleIntake:
     """Processes the bundles that neighbours send and those that this device publishes."""
 
-    __slots__ = ("_expected", "_guard", "_state", "_tree", "wills")
+    __slots__ = ("_expected", "_guard", "_muting", "_state", "_tree", "wills")
 
-    def __init__(self, state: MeshState, tree: BroadcastTrees, guard: BundleGuard) -> None:
+    def __init__(
+        self, state: MeshState, tree: BroadcastTrees, guard: BundleGuard, muting: Muting
+    ) -> None:
+        self._muting = muting
         self._state = state
         self._tree = tree
         self._guard = guard
@@ -247,6 +251,8 @@ class BundleIntake:
             state.counters["expired"] += header.messages
             return
         stored.messages = self._decode(peer, stored, now_ns)
+        if header.lifetime_ms:
+            self._muting.on_bundle(header, stored.messages, now_ns)
         self._tree.on_first_copy(peer, stored)
         self._tree.forward(stored, now_ns, exclude=peer)
         self.deliver_bundle(stored, now_ns)

@@ -16,6 +16,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS, is_will
+from flockmq_broker.mesh.interest.sampler import Sampler
 from flockmq_broker.mesh.limits import (
     BUNDLE_BYTES_MAX,
     BUNDLE_MESSAGES_MAX,
@@ -44,6 +45,7 @@ from flockmq_broker.mesh.wire.bundle import (
 )
 from flockmq_broker.mesh.wire.counting import CLIENTS_TOPIC, counted_stamp, uncounted_stamp
 from flockmq_broker.mesh.wire.hashes import text_hash
+from flockmq_broker.mesh.wire.narrow import narrow_stamp, wide_stamp
 from flockmq_broker.mesh.wire.pieces import (
     PIECES_TOPIC,
     cut_piece,
@@ -82,6 +84,7 @@ class _OpenBundle:
         "clock",
         "delivered",
         "is_counted",
+        "is_narrow",
         "lifetime_ms",
         "messages",
         "opened_ns",
@@ -103,6 +106,7 @@ class _OpenBundle:
         """The messages to deliver to local subscribers."""
         self.is_counted = True
         """Whether the bundle's messages count as published ones; see `wire/counting.py`."""
+        self.is_narrow = False
         self.turn = 0
         """The turn in which the bundle was published, if it waits behind a large message."""
 
@@ -149,6 +153,7 @@ class BundleBuilder:
         "open",
         "pauses",
         "piece_due_ns",
+        "sampler",
     )
 
     def __init__(
@@ -173,6 +178,7 @@ class BundleBuilder:
         """When further pieces of large messages may be finished."""
         self.pauses = True
         """Whether to pause between the pieces of large messages. False while the device shuts down."""
+        self.sampler = Sampler()
 
     @property
     def unfinished_turn(self) -> int:
@@ -188,7 +194,9 @@ class BundleBuilder:
         """Return the position of a lane's last bundle in this incarnation."""
         return (self.incarnation, self._next.get(lane, 1) - 1)
 
-    def add(self, lane: int, message: Message, size: int, now_ns: int = 0) -> None:
+    def add(
+        self, lane: int, message: Message, size: int, now_ns: int = 0, *, is_narrow: bool = False
+    ) -> None:
         """Add a message of about `size` bytes to its lane's open bundle.
 
         Messages that expire never share a bundle with messages that do not, nor do counted messages with uncounted
@@ -214,13 +222,14 @@ class BundleBuilder:
             or bundle.size + size > BUNDLE_BYTES_MAX
             or len(bundle.messages) >= BUNDLE_MESSAGES_MAX
             or (lifetime_ms > 0) is not (bundle.lifetime_ms > 0)
+            or is_narrow is not bundle.is_narrow
             or is_counted is not bundle.is_counted
             or (bundle.opened_ns and not _may_join(bundle, lane, lifetime_ms, now_ns))
         ):
             if bundle is not None:
                 self.full.append((lane, bundle))
             bundle = self.open[lane] = _OpenBundle()
-            bundle.is_counted = is_counted
+            bundle.is_counted, bundle.is_narrow = is_counted, is_narrow
             if lifetime_ms and not lane & KEPT:
                 bundle.opened_ns = now_ns
         bundle.messages.append(message)
@@ -229,6 +238,17 @@ class BundleBuilder:
             bundle.lifetime_ms = lifetime_ms
         if alone:
             self.full.append((lane, self.open.pop(lane)))
+
+    def repeat_samples(self, now_ns: int) -> None:
+        """Add the samples that are due, each in a bundle that is as old as its message."""
+        for each in self.sampler.take_due(now_ns):
+            if (before := self.open.pop(each.lane, None)) is not None:
+                self.full.append((each.lane, before))
+            bundle = _OpenBundle()
+            bundle.messages.append(each.message)
+            bundle.delivered = []
+            bundle.lifetime_ms, bundle.opened_ns = each.message.lifetime_ms, each.published_ns
+            self.full.append((each.lane, bundle))
 
     def add_will(self, lane: int, will: Message, published: Message) -> None:
         """Add a will in a bundle of its own, stamped like `published`, since the will's stamp may be far older."""
@@ -352,6 +372,8 @@ class BundleBuilder:
         body, compressed = encode_body(messages)
         lifetime_ms = bundle.lifetime_ms
         clock = max(messages[-1].clock, bundle.clock)
+        if lifetime_ms:
+            clock = narrow_stamp(clock) if bundle.is_narrow else wide_stamp(clock)
         header = Header(
             self.device,
             lane,
@@ -381,6 +403,7 @@ class BundleBuilder:
         """Continue in a higher incarnation."""
         self.incarnation = incarnation
         self._next = {}
+        self.sampler.skipped.clear()  # receivers would take a repetition for news
         for _, bundle in self.full:
             if isinstance(bundle, _LargeMessage):
                 bundle.place = 0

@@ -10,7 +10,8 @@ parent goes down, all other neighbours are grafted at once, and the duplicates t
 
 Differences from the paper:
 
-- Urgent lanes are flooded over every link and change no tree.
+- Urgent lanes change no tree, and are flooded over every link unless a bundle is narrow (`wire/narrow.py`).
+- A neighbour that has muted a topic (`interest/`) is pushed only its samples, and gets no announcements of it.
 - Bundles that were resent on request are announced and not pushed, and change no tree. So after a network split each
   device fetches its history once, from one neighbour.
 - Best-effort bundles are announced too, although they are not resent. Otherwise an origin that only sends heartbeats
@@ -44,6 +45,7 @@ from flockmq_broker.mesh.peer.traffic_classes import is_timely
 from flockmq_broker.mesh.wire.bundle import INTEGER_MAX, KEPT, PRIORITIES, START, is_device_id
 from flockmq_broker.mesh.wire.control import GraftPrune, IHave
 from flockmq_broker.mesh.wire.frame import RESENT, InvalidFrameError
+from flockmq_broker.mesh.wire.narrow import is_narrow
 
 if TYPE_CHECKING:
     from flockmq_broker.mesh.peer.peer import Peer
@@ -73,12 +75,14 @@ class _MissingBundles:
 class _TimelyArrivals:
     """The newest timely bundle of an origin."""
 
-    __slots__ = ("arrived_ns", "made", "next_trial_ns")
+    __slots__ = ("arrived_ns", "is_sampled", "made", "next_trial_ns")
 
     def __init__(self) -> None:
         self.made = (0, 0)
         """The bundle's incarnation and clock."""
         self.arrived_ns = 0
+        self.is_sampled = False
+        """Whether any such bundle was narrow."""
         self.next_trial_ns = 0
         """When another path may be tried although such bundles arrive."""
 
@@ -86,7 +90,7 @@ class _TimelyArrivals:
 class BroadcastTrees:
     """The broadcast trees of all origins, as seen by one device."""
 
-    __slots__ = ("_lazy", "_missing", "_paths", "_state", "_timely")
+    __slots__ = ("_lazy", "_missing", "_orphaned", "_paths", "_state", "_timely", "grown")
 
     def __init__(self, state: MeshState) -> None:
         self._state = state
@@ -95,6 +99,10 @@ class BroadcastTrees:
         self._paths: dict[str, tuple[str, int]] = {}
         """By origin: the parent, which pushed its latest bundle first, and the number of links that the bundle had
         crossed."""
+        self._orphaned: set[str] = set()
+        """The origins for which the parent has asked this device to be its parent, since their latest bundle."""
+        self.grown: set[str] = set()
+        """The origins for which `is_child` may hold for a further neighbour. The end of the turn empties the set."""
         self._missing: dict[Stream, _MissingBundles] = {}
         self._timely: dict[str, _TimelyArrivals] = {}
 
@@ -103,7 +111,8 @@ class BroadcastTrees:
     def forward(self, stored: EncodedBundle, now_ns: int, exclude: Peer | None = None) -> None:
         """Push a bundle to the eager neighbours and announce it to the lazy ones, except `exclude`."""
         header, hops = stored.header, stored.hops
-        flooded = header.lane >> 1 == _URGENT
+        narrow = is_narrow(header)
+        flooded = header.lane >> 1 == _URGENT and not narrow
         lazy = _NO_PEERS if flooded else self._lazy.get(header.origin, _NO_PEERS)
         resent = hops == RESENT
         timely = is_timely(header)
@@ -112,12 +121,16 @@ class BroadcastTrees:
         for name, peer in self._state.peers.items():
             if peer is exclude or peer.hello is None:
                 continue
+            muted = timely and bool(peer.mutes.keys) and peer.mutes.covers(header)
             if not (resent or name in lazy or (peer.suspended and not timely)):
-                peer.outbox.add(stored)
-            elif header.lane & KEPT or not flooded:
+                if not (muted and narrow):
+                    peer.outbox.add(stored)
+            elif header.lane & KEPT or not (flooded or muted):
                 ready_ns = now_ns + (0 if resent else self._announce_ms(name, header.lane)) * MS
                 alone_ms = IHAVE_FRESH_ALONE_MS if header.lane == _TELEMETRY_FRESH else 0
-                peer.queue_ihave(stored.stream, hops, ready_ns, ready_ns + alone_ms * MS)
+                peer.queue_ihave(
+                    stored.stream, stored.position, hops, ready_ns, ready_ns + alone_ms * MS
+                )
                 self._state.timers_changed = True
 
     def _note_timely(self, header: Header, now_ns: int) -> None:
@@ -125,13 +138,24 @@ class BroadcastTrees:
         if newest is None:
             newest = self._timely[header.origin] = _TimelyArrivals()
         newest.made, newest.arrived_ns = (header.incarnation, header.clock), now_ns
+        newest.is_sampled = newest.is_sampled or is_narrow(header)
 
     def _shapes_tree(self, header: Header) -> bool:
-        """Return whether a bundle's path counts: it is not flooded, and no timely bundle has overtaken it."""
+        """Return whether a bundle's path counts: it is not urgent, and no timely bundle has overtaken it."""
         newest = self._timely.get(header.origin)
         return header.lane >> 1 != _URGENT and (
             newest is None or (header.incarnation, header.clock) >= newest.made or is_timely(header)
         )
+
+    def is_child(self, origin: str, name: str) -> bool:
+        """Return whether a neighbour may depend on this device for an origin's bundles."""
+        if name == origin or name in self._lazy.get(origin, _NO_PEERS):
+            return False
+        return origin in self._orphaned or not self._is_parent(origin, name)
+
+    def _is_parent(self, origin: str, name: str) -> bool:
+        path = self._paths.get(origin)
+        return path is not None and path[0] == name
 
     def push_to_all(self, origin: str) -> None:
         """Make all neighbours eager for an origin, until duplicates prune them again."""
@@ -157,7 +181,11 @@ class BroadcastTrees:
             self._state.routes.note_first(header.origin, peer.name)
         if not self._shapes_tree(header):
             return
+        if not self._is_parent(header.origin, peer.name):
+            self.grown.add(header.origin)
         self._paths[header.origin] = (peer.name, hops)
+        if self._orphaned:
+            self._orphaned.discard(header.origin)
         if header.origin in self._lazy:
             self._set_eager(header.origin, peer.name)
 
@@ -174,7 +202,8 @@ class BroadcastTrees:
 
     def _set_eager(self, origin: str, name: str) -> None:
         lazy = self._lazy.get(origin)
-        if lazy is not None:
+        if lazy is not None and name in lazy:
+            self.grown.add(origin)
             lazy.discard(name)
             if not lazy:
                 del self._lazy[origin]
@@ -219,6 +248,7 @@ class BroadcastTrees:
         """Remove the tree of an origin."""
         self._lazy.pop(origin, None)
         self._paths.pop(origin, None)
+        self._orphaned.discard(origin)
         self._timely.pop(origin, None)
 
     def on_grafts_and_prunes(self, peer: Peer, changes: GraftPrune, now_ns: int) -> None:
@@ -231,9 +261,24 @@ class BroadcastTrees:
         peer.work_budget.charge(WORK_GRAFT * count, "grafts and prunes", now_ns)
         for origin in changes.grafts:
             self._set_eager(origin, peer.name)
+            if self._is_parent(origin, peer.name) and origin not in self._orphaned:
+                self._on_orphaned(origin, peer)
         for origin in changes.prunes:
             if self._state.knows_origin(origin):
                 self._set_lazy(origin, peer, notify=False)
+
+    def _on_orphaned(self, origin: str, parent: Peer) -> None:
+        """Help a parent that has lost its own. Muted neighbours announce nothing, so one lazy one is tried unasked.
+
+        A device without a lazy neighbour passes the request on to its children.
+        """
+        self._orphaned.add(origin)
+        self.grown.add(origin)
+        newest, peers = self._timely.get(origin), self._state.peers
+        if newest is not None and newest.is_sampled:
+            for name in sorted(self._lazy.get(origin, _NO_PEERS))[:1] or list(peers):
+                if name != parent.name:
+                    self.graft(origin, peers[name])
 
     # Announcements (IHAVE).
 
@@ -253,8 +298,11 @@ class BroadcastTrees:
     def _announce(self, peer: Peer) -> None:
         """Announce the bundles that the neighbour is not known to have."""
         rows = []
-        for stream, hops in peer.take_ihaves().items():
-            position = self._position(stream)
+        for stream, (newest, hops) in peer.take_ihaves().items():
+            # A later best-effort bundle may be one that the neighbour has muted.
+            position = (
+                newest if peer.mutes.keys and not stream[1] & KEPT else self._position(stream)
+            )
             if position > peer.progress.position(stream):
                 rows.append((*stream, *position, hops))
         self._state.counters["announced"] += len(rows)

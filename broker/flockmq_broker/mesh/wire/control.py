@@ -18,6 +18,7 @@ from flockmq_broker.mesh.limits import (
     DIGEST_ENTRIES_MAX,
     GRAFT_PRUNE_ORIGINS_MAX,
     IHAVE_ENTRIES_MAX,
+    MUTES_MAX,
     PROPERTIES_BYTES_MAX,
     RANGE_LIST_MAX,
     RANGES_MAX,
@@ -36,6 +37,7 @@ from flockmq_broker.mesh.wire.frame import (
     GRAFT_PRUNE,
     HELLO,
     IHAVE,
+    MUTES,
     NO_ROUTE,
     PING,
     PROOFS,
@@ -62,6 +64,7 @@ __all__ = [
     "GraftPrune",
     "Hello",
     "IHave",
+    "Mutes",
     "NoRoute",
     "Ping",
     "Proofs",
@@ -209,6 +212,15 @@ class GraftPrune(msgspec.Struct, array_like=True, frozen=True):
     prunes: list[str]
 
 
+class Mutes(msgspec.Struct, array_like=True, frozen=True):
+    """Names the topics of which the sender wants only samples, by `mute_key`."""
+
+    is_whole: bool
+    """Whether `muted` replaces all earlier mutes."""
+    muted: Annotated[list[Count], msgspec.Meta(max_length=MUTES_MAX)]
+    unmuted: Annotated[list[Count], msgspec.Meta(max_length=MUTES_MAX)]
+
+
 class Ping(msgspec.Struct, array_like=True, frozen=True):
     """Requests a PONG with the same stamp. Also repeats the credit counters, in case a record was lost."""
 
@@ -274,6 +286,7 @@ Control = (
     | EntryRequest
     | IHave
     | GraftPrune
+    | Mutes
     | Ping
     | Ack
     | NoRoute
@@ -293,6 +306,7 @@ _KINDS: Final[dict[type, int]] = {
     EntryRequest: ENTRY_REQUEST,
     IHave: IHAVE,
     GraftPrune: GRAFT_PRUNE,
+    Mutes: MUTES,
     Ping: PING,
     Ack: ACK,
     NoRoute: NO_ROUTE,

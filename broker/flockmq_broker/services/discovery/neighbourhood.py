@@ -122,7 +122,7 @@ class Neighbourhood:
         if self._settings.kind == "static":
             return
         self._node.watch_links(self._on_link)
-        self._node.subscribe(self._on_messages)
+        self._node.subscribe(self._on_messages, takes_samples=True)
         self._spawn(self._keep_choosing(), "choice")
         for seed in self._settings.seeds:
             self._spawn(self._keep_asking(seed), f"seed {seed[0]}")

@@ -1,7 +1,6 @@
 """Datagrams between whole devices that are not neighbours, over real sockets."""
 
 import io
-import time
 
 import msgspec
 import pytest
@@ -9,7 +8,6 @@ from rich.console import Console
 
 from flockmq_agent.cli.commands.status.summary import render
 from flockmq_agent.core.reports.fields import DeviceReport
-from flockmq_agent.fleet.interest import part
 from flockmq_broker.base.errors import NotAdmitted
 from flockmq_broker.security.identity.member import Role
 from flockmq_broker.services.datagrams.keys import fetch_keys
@@ -80,27 +78,6 @@ async def test_revocation_that_only_the_other_end_knows_stops_datagrams(site, re
     other = robot if revoked == "camera" else camera
     other.node.clients._trust.adopt_revocations(site.identities.revoke(revoked))
     await until(lambda: why_not(robot), "the end of the datagrams")
-
-
-@pytest.mark.slow
-async def test_wishes_outlast_a_dead_spot_of_any_length_and_end_afterwards(site, monkeypatch):
-    rounds = []
-    monkeypatch.setattr(part, "RENEW_S", 0.01)
-    monkeypatch.setattr(part, "wanted_topics", lambda *_: rounds.append(None) or ())
-    device = await site.start("relay")
-    wishes = device.node.wishes
-
-    async def a_minute_later():
-        ends_ns = time.monotonic_ns() + part.WISH_NS
-        wishes.add("camera", "report", ends_ns)
-        await more(rounds)
-        wishes.expire(ends_ns)
-        return wishes.origins()
-
-    assert await a_minute_later() == ["camera"]
-    await site.start("camera", device.node.link_port)
-    await until(device.node.links.reachable, "a link")
-    assert await a_minute_later() == []
 
 
 @pytest.mark.slow

@@ -4,7 +4,7 @@ import msgspec
 
 from flockmq_agent.contract.payloads.floor import Coverage
 from flockmq_agent.core.config.tables.commands import ModelCommandConfig
-from flockmq_agent.fleet.interest.wanted import wanted_topics
+from flockmq_agent.fleet.interest.wanted import Surroundings
 from flockmq_agent.world.floor.ground import Need, Sector
 from flockmq_agent.world.reducer import World
 from tests.agent.world.floor_messages import pose, scan
@@ -17,7 +17,7 @@ def hall():
     """Return the world of a robot at the origin, with cameras behind it at several distances."""
     world = World(site=SITE, device="robot")
     world.apply(pose(0, 0), NOW_NS)
-    for name, x in (("near", -2), ("soon", -8), ("far", -40)):
+    for name, x in (("near", -2), ("soon", -6.5), ("far", -40)):
         covers = Coverage(outline=((x, -1), (x, 1), (x - 2, 1), (x - 2, -1)))
         world.apply(scan(device=name, covers=covers), NOW_NS)
     return world
@@ -25,11 +25,7 @@ def hall():
 
 def wanted(world, **keys):
     command = msgspec.convert({"topic": "speed", "fallback": 0} | keys, ModelCommandConfig)
-    return {
-        topic.split("/", 3)[3]
-        for origin, topic in wanted_topics(world, [command], NOW_NS)
-        if origin != "robot"
-    }
+    return {each.split("/", 3)[3] for each in Surroundings(world, [command]).wanted(NOW_NS).wishes}
 
 
 def test_sectors_want_the_observers_around_them_with_a_margin():

@@ -293,7 +293,7 @@ async def test_publish_without_an_acknowledgement_ends():
     async def wait(*_, **__):
         await asyncio.Event().wait()
 
-    node = SimpleNamespace(device="a", publish=wait, subscribe=lambda _: None)
+    node = SimpleNamespace(device="a", publish=wait, subscribe=lambda *_, **__: None)
     async with (
         NodeAccess(node, Path("desk")).connect() as connection,
         asyncio.timeout(DEADLINE_S),

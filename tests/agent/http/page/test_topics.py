@@ -13,7 +13,7 @@ class Node:
     def __init__(self, retained=()):
         self.retained = dict(retained)
 
-    def subscribe(self, callback):
+    def subscribe(self, callback, **_):
         self.callback = callback
 
     def retained_matching(self, topic_filter):

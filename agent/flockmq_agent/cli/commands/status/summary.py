@@ -214,6 +214,10 @@ def _render_datagrams(report: DeviceReport, console: Console) -> None:
         )
     if left_out := report.datagrams.left_out:
         console.print(f"own values that were too large or too frequent for datagrams: {left_out}")
+    if report.sampled_topics:
+        console.print(
+            f"topics that nothing reads here, and that come only as samples: {report.sampled_topics}"
+        )
 
 
 def _render_neighbourhood(report: DeviceReport, console: Console) -> None:

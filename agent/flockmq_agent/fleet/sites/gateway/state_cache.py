@@ -14,7 +14,7 @@ import msgspec
 
 from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
 from flockmq_broker.api.node import MS, RETAINED_ENTRIES_MAX
-from flockmq_broker.api.topics import Placement, Route, place, topic_matcher
+from flockmq_broker.api.topics import Placement, Priority, place, topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -109,7 +109,7 @@ def _read(message: SiteMessage, placed: Placement) -> tuple[tuple[int, int], boo
 
     The key is (0, 0) for unordered values, of which the last to arrive wins.
     """
-    if placed.route is Route.FLOOD:  # only obstacles are flooded; their events have versions
+    if placed.priority is Priority.URGENT:  # only obstacles are urgent; their events have versions
         try:
             event = _event(message.payload)
         except (ValueError, RecursionError):

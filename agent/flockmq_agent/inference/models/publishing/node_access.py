@@ -41,7 +41,7 @@ class NodeAccess:
         self.identity = identity
         self._node = node
         self._open: set[_NodeConnection] = set()
-        node.subscribe(self._deliver)
+        node.subscribe(self._deliver, takes_samples=True)
 
     def __str__(self) -> str:
         """Return the device, for messages."""

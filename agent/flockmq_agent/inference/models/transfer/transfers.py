@@ -148,7 +148,7 @@ class Transfers:
         self.uploaded: dict[str, int] = {}
         """Bytes sent to other devices, by file."""
         self._random = Random(node.device)  # noqa: S311 - selects devices to ask, not security
-        self._listen = cache(lambda: node.subscribe(self._on_messages))
+        self._listen = cache(lambda: node.subscribe(self._on_messages, takes_samples=True))
         """Subscribes to the node's messages on its first call. Before the first fetch, no message is relevant."""
         node.watch_links(self._on_link)
         calls.serve(SERVICE, self._serve)

@@ -12,7 +12,7 @@ Why not amqtt's: it compares every topic with every filter, which takes 6 ms for
 """
 
 from collections import Counter
-from collections.abc import Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from typing import Final, Generic, TypeAlias, TypeVar
 
 from flockmq_broker.mesh.limits import CACHED_CHARACTERS_MAX
@@ -51,6 +51,8 @@ class Trie(Generic[T]):
         self._cache: dict[str, tuple[Targets[T], bytes]] = {}
         self.site = ""
         """The site filter: other sites' topics match only if `named` is given. Empty: all sites match."""
+        self.on_added: Callable[[], None] = lambda: None
+        """Called with each new subscription."""
         self.count = 0
         """Number of subscriptions."""
         # Counts nodes by shape: their depth and the positions of `+` above them, as binary digits after a leading 1. A
@@ -103,6 +105,7 @@ class Trie(Generic[T]):
         self.count += subscriber not in node.subscribers
         node.subscribers[subscriber] = options
         self._cache.clear()
+        self.on_added()
 
     def remove(self, topic_filter: str, subscriber: T) -> None:
         """Remove a subscription, if there is one, and the nodes that only it needed."""

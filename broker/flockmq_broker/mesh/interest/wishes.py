@@ -40,11 +40,6 @@ class Wishes:
         topics[key] = until_ns
         return True
 
-    def renew_all(self, until_ns: int) -> None:
-        """Renew every wish."""
-        for topics in self._until_ns.values():
-            topics.update(dict.fromkeys(topics, until_ns))
-
     def expire(self, now_ns: int) -> None:
         """Remove the wishes that have ended."""
         for origin, topics in list(self._until_ns.items()):
@@ -52,6 +47,10 @@ class Wishes:
                 del topics[key]
             if not topics:
                 del self._until_ns[origin]
+
+    def has(self, origin: str, topic_hash: int) -> bool:
+        """Return whether a topic is wanted."""
+        return topic_hash in self._until_ns.get(origin, ())
 
     def origins(self) -> list[str]:
         """Return the origins from which something is wanted."""

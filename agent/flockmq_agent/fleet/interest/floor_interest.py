@@ -1,0 +1,108 @@
+"""Keeps a node's wishes, mutes and samples in step with the floor."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.contract.limits import SENSORS_MAX
+from flockmq_agent.fleet.interest.footprints import Box, slack_m
+from flockmq_agent.fleet.interest.news import SAMPLE_MS, ReportNews, sample_interval_ms
+from flockmq_agent.fleet.interest.wanted import Surroundings, Wanted
+from flockmq_broker.api.topics import topic_names
+
+if TYPE_CHECKING:
+    from flockmq_agent.contract.payloads.floor import Polygon
+    from flockmq_agent.core.parts.context import PartContext
+
+__all__ = ["FloorInterest"]
+
+SMALL_SITE_MAX: Final = 8
+"""Up to this many observing devices, nothing is sampled. Nearly all of them are near each other."""
+WISH_NS: Final = 5_000_000_000
+"""How long a wish outlasts its reason, so that an observer at the edge does not get a new channel again and again."""
+
+
+class FloorInterest:
+    """The interest of one device."""
+
+    def __init__(self, context: PartContext) -> None:
+        self._node, self._world, self._parts = context.node, context.world, context.parts
+        config, site, device = context.config, context.here.site, context.here.device
+        commands = [each.for_device(device) for each in config.command]
+        self._surroundings = Surroundings(context.world, commands)
+        self._wanted = Wanted({}, set())
+        self._reports_prefix = f"flock/v1/{site}/tracks/"
+        self._sampled = [each.topic for each in commands]
+        """The own topics that are sampled besides reports: commands, the result and the pose."""
+        if config.model is not None:
+            self._sampled.append(
+                topic_names.inference_topic(site=site, device=device, name=config.model.name)
+            )
+        if pose := config.floor.pose_reading if config.floor else "":
+            self._sampled.append(topic_names.sensor_topic(site=site, device=device, name=pose))
+        self._slack_m = slack_m(is_robot=bool(pose))
+        self._news: dict[str, ReportNews] = {}
+        self._zones: dict[str, list[tuple[Box, Polygon]]] = {}
+        self._is_sampling = False
+        self._alone_ns = 0
+        """When the device last had no link."""
+        self.without_room: set[str] = set()
+        """The origins for which the table of wishes had no room."""
+
+    def reads(self, topic: str) -> bool:
+        """Return whether the device needs every message of a topic. It does until it knows where an observer is."""
+        if topic.startswith(self._reports_prefix):
+            return topic not in self._wanted.distant
+        return topic in self._wanted.wishes
+
+    def renew(self) -> None:
+        """Derive what the device wants now, and whether it samples."""
+        node, world, now_ns = self._node, self._world, time.monotonic_ns()
+        # In a dead spot all observers vanish, and the same ones are needed at once afterwards.
+        if not node.has_neighbours():
+            self._alone_ns = now_ns
+        elif now_ns - self._alone_ns > WISH_NS:
+            self._surroundings.forget_silent(now_ns)
+        before, self._wanted = self._wanted, Wanted({}, set())  # a defect must leave nothing muted
+        self._wanted = self._surroundings.wanted(now_ns, self._parts.get("floor").queries())
+        wishes = [(origin, topic) for topic, origin in self._wanted.wishes.items()]
+        self.without_room = {
+            origin
+            for origin, topic in (*wishes, *node.subscribed_leases())
+            if origin != node.device and not node.wishes.add(origin, topic, now_ns + WISH_NS)
+        }
+        if before.distant - self._wanted.distant:
+            node.review_interest()
+        self._is_sampling = self._surroundings.devices > SMALL_SITE_MAX
+        for topic in self._sampled:
+            node.sample(topic, SAMPLE_MS if self._is_sampling else 0)
+        if self._news:
+            self._zones = {
+                frame: [(Box.around(each), each) for each in floor.outlines.values()]
+                for frame, floor in world.floors().items()
+            }
+
+    def on_report(self, topic: str, origin: str) -> None:
+        """Sample a report of this device, and follow a sudden move of any observer without delay."""
+        device, _, sensor = topic.removeprefix(self._reports_prefix).partition("/")
+        observer = self._world.floor_state.reports.get((device, sensor))
+        if observer is None:
+            return
+        is_own = device == origin == self._node.device
+        if is_own and (
+            topic in self._news or (self._is_sampling and len(self._news) <= SENSORS_MAX)
+        ):
+            news = self._news[topic] = self._news.get(topic) or ReportNews(self._slack_m)
+            is_news = news.is_news(observer, self._zones.get(observer.report.frame, ()))
+            self._node.sample(
+                topic,
+                sample_interval_ms(observer.report) if self._is_sampling else 0,
+                is_news=is_news,
+            )
+        if (
+            self._is_sampling
+            and (is_own or topic in self._wanted.distant)
+            and self._surroundings.is_outdated(observer, sensor)
+        ):
+            self.renew()

@@ -1,0 +1,164 @@
+"""Mutes the sampled topics that neither this device nor a device below it in their origin's tree reads.
+
+Source: the flood and prune of PIM dense mode (RFC 3973). A device gets everything until it objects, so a new topic, a
+new link, a full table or a device of an earlier release costs traffic, and never a message. All neighbours are told,
+so a tree can change without any further exchange.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.interest.peer_mutes import RENEW_MS, mute_key
+from flockmq_broker.mesh.limits import MS, MUTES_MAX, WORK_REQUEST
+from flockmq_broker.mesh.wire.control import Mutes
+from flockmq_broker.mesh.wire.hashes import text_hash
+from flockmq_broker.mesh.wire.narrow import is_narrow
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_broker.mesh.peer.peer import Peer
+    from flockmq_broker.mesh.spread.tree import BroadcastTrees
+    from flockmq_broker.mesh.state import MeshState
+    from flockmq_broker.mesh.wire.bundle import Header, Message
+
+__all__ = ["Muting"]
+
+UNREAD_MS: Final = 1_500
+"""How long a topic must have had no reader: time to derive a wish from its first message, or to connect again."""
+FORGET_MS: Final = 120_000
+"""When a silent topic is forgotten. A robot that leaves a dead spot must not be sent the whole hall."""
+REPEATS: Final = 3
+"""How often the end of a mute is repeated, once a second, since a hub may lose frames."""
+
+
+class _Topic:
+    """A topic of which narrow bundles have arrived."""
+
+    def __init__(self, origin: str, name: str, now_ns: int) -> None:
+        self.origin, self.name, self.hash = origin, name, text_hash(name)
+        self.heard_ns = self.read_ns = now_ns
+
+
+class Muting:
+    """The mutes of this device."""
+
+    def __init__(self, state: MeshState, tree: BroadcastTrees) -> None:
+        self._state, self._tree = state, tree
+        self.readers: list[Callable[[str], bool]] = []
+        """Each says whether something on this device needs every message of a topic. Wishes count without one."""
+        self.needs_review = False
+        """Whether a muted topic may have got a reader, a wish or a new neighbour in this turn."""
+        self.muted: set[int] = set()
+        self._topics: dict[int, _Topic] = {}
+        self._repeats: dict[int, int] = {}
+        """By key whose mute has ended: how often to say so again."""
+        self._renew_ns = 0
+
+    def is_muted(self, origin: str, topic: str) -> bool:
+        """Return whether this device gets only the samples of a topic, or did so a moment ago."""
+        key = mute_key(origin, text_hash(topic))
+        return key in self.muted or key in self._repeats
+
+    def on_bundle(self, header: Header, messages: list[Message], now_ns: int) -> None:
+        """Learn the topics of a narrow best-effort bundle, and note that known ones are still in use."""
+        has_unknown = not self._topics
+        if self._topics:
+            for topic_hash in header.topics:
+                known = self._topics.get(mute_key(header.origin, topic_hash))
+                if known is None:
+                    has_unknown = True
+                else:
+                    known.heard_ns = now_ns
+        if has_unknown and is_narrow(header):
+            for message in messages[: MUTES_MAX - len(self._topics)]:
+                topic = _Topic(header.origin, message.topic, now_ns)
+                self._topics.setdefault(mute_key(topic.origin, topic.hash), topic)
+
+    def introduce(self, peer: Peer) -> None:
+        """Send the mutes behind a hello, so that a new neighbour does not fetch everything for this device."""
+        if self.muted:
+            peer.send(Mutes(is_whole=True, muted=sorted(self.muted), unmuted=[]))
+
+    def on_mutes(self, peer: Peer, record: Mutes, now_ns: int) -> None:
+        """Apply a neighbour's mutes, and pass on at once what it wants again.
+
+        Raises:
+            InvalidFrameError: The neighbour has sent too many.
+        """
+        peer.work_budget.charge(
+            WORK_REQUEST + len(record.muted) + len(record.unmuted), "mutes", now_ns
+        )
+        ended = peer.mutes.apply(record, now_ns) & self.muted
+        self._unmute([key for key in sorted(ended) if self._is_relayed(key)])
+
+    def review(self, now_ns: int) -> None:
+        """End the mutes of the topics that are needed again."""
+        self.needs_review = False
+        self._unmute([key for key in sorted(self.muted) if self._is_needed(key, now_ns)])
+
+    def follow_trees(self) -> None:
+        """End the mutes that a new child does not share."""
+        grown, self._tree.grown = self._tree.grown, set()
+        keys = [key for key in self.muted if self._topics[key].origin in grown]
+        self._unmute([key for key in sorted(keys) if self._is_relayed(key)])
+
+    def on_timer(self, now_ns: int) -> None:
+        """Decide on every topic anew, and tell the neighbours. This runs once a second."""
+        for peer in self._state.peers.values():
+            peer.mutes.expire(now_ns)
+        if not (self._topics or self._repeats):
+            return
+        self._topics = {
+            key: each
+            for key, each in self._topics.items()
+            if now_ns - each.heard_ns < FORGET_MS * MS
+        }
+        before, self.muted = (
+            self.muted,
+            {key for key in self._topics if not self._is_needed(key, now_ns)},
+        )
+        self._repeats.update(dict.fromkeys(before - self.muted, REPEATS + 1))
+        added, ended = sorted(self.muted - before), sorted(set(self._repeats) - self.muted)
+        self._repeats = {key: self._repeats[key] - 1 for key in ended if self._repeats[key] > 1}
+        if now_ns >= self._renew_ns or len(added) + len(ended) > MUTES_MAX:
+            self._renew_ns = now_ns + RENEW_MS * MS
+            self._tell(Mutes(is_whole=True, muted=sorted(self.muted), unmuted=[]))
+        elif added or ended:
+            self._tell(Mutes(is_whole=False, muted=added, unmuted=ended))
+
+    def _is_needed(self, key: int, now_ns: int) -> bool:
+        topic = self._topics[key]
+        if self._state.wishes.has(topic.origin, topic.hash):
+            return True
+        for reads in self.readers:
+            if reads(topic.name):
+                topic.read_ns = now_ns
+                break
+        return now_ns - topic.read_ns < UNREAD_MS * MS or self._is_relayed(key)
+
+    def _is_relayed(self, key: int) -> bool:
+        """Return whether a neighbour depends on this device for a topic.
+
+        One of an earlier release always counts: it announces every bundle, and a missing one would change the tree.
+        """
+        origin = self._topics[key].origin
+        for peer in self._state.peers.values():
+            hello = peer.hello
+            if hello is not None and (
+                hello.stamp is None
+                or (key not in peer.mutes.keys and self._tree.is_child(origin, peer.name))
+            ):
+                return True
+        return False
+
+    def _unmute(self, keys: list[int]) -> None:
+        if keys:
+            self.muted.difference_update(keys)
+            self._repeats.update(dict.fromkeys(keys, REPEATS))
+            self._tell(Mutes(is_whole=False, muted=[], unmuted=keys))
+
+    def _tell(self, record: Mutes) -> None:
+        for peer in self._state.peers.values():
+            peer.send(record)

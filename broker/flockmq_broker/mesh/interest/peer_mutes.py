@@ -1,0 +1,60 @@
+"""The topics of which one neighbour wants only samples. Whatever is unknown or has expired here is sent in full."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.limits import MS, MUTES_MAX
+from flockmq_broker.mesh.wire.hashes import text_hash
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.wire.bundle import Header
+    from flockmq_broker.mesh.wire.control import Mutes
+
+__all__ = ["RENEW_MS", "PeerMutes", "mute_key"]
+
+RENEW_MS: Final = 15_000
+"""How often a device repeats its whole list, which has 2 kB in a hall of 100 observers."""
+HOLD_MS: Final = 40_000
+"""How long a list holds: one repetition may be lost."""
+
+
+@lru_cache(MUTES_MAX)
+def mute_key(origin: str, topic_hash: int) -> int:
+    """Return the number that stands for one topic of one origin."""
+    return text_hash(f"{origin}\0{topic_hash}") >> 1
+
+
+class PeerMutes:
+    """The mutes of one neighbour, which end with its link."""
+
+    def __init__(self) -> None:
+        self.keys: set[int] = set()
+        self._until_ns = 0
+
+    def apply(self, record: Mutes, now_ns: int) -> set[int]:
+        """Apply a record of the neighbour, and return the keys that are no longer muted."""
+        ended = (
+            self.keys.difference(record.muted)
+            if record.is_whole
+            else self.keys.intersection(record.unmuted)
+        )
+        if record.is_whole or not self.keys:
+            self._until_ns = now_ns + HOLD_MS * MS
+        self.keys -= ended
+        added = [key for key in record.muted if key not in self.keys]
+        self.keys.update(added[: MUTES_MAX - len(self.keys)])
+        return ended
+
+    def expire(self, now_ns: int) -> None:
+        """End all mutes if the neighbour has not repeated them."""
+        if now_ns >= self._until_ns:
+            self.keys.clear()
+
+    def covers(self, header: Header) -> bool:
+        """Return whether the neighbour has muted all topics of a best-effort bundle."""
+        for topic_hash in header.topics:
+            if mute_key(header.origin, topic_hash) not in self.keys:
+                return False
+        return bool(header.topics)

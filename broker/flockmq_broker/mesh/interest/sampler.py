@@ -1,0 +1,95 @@
+"""Chooses the *samples* among this device's latest values: the messages that go to every device, interested or not.
+
+Samples keep each device's world whole, and tell it when a topic becomes worth having. The last message before a pause
+is repeated as a sample, with its stamp and its age. Devices that have it already drop it, in every release.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_broker.mesh.limits import MS
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.wire.bundle import Message
+
+__all__ = ["PAUSE_MS", "Sampler", "Skipped"]
+
+PAUSE_MS: Final = 500
+"""A topic pauses after this time, or half its message's lifetime. A slower topic consists of samples only."""
+EARLY_MS: Final = 200
+"""A message is a sample if one is due this soon, which saves a repetition. Track reports come at least this often."""
+TOPICS_MAX: Final = 64
+"""The sampled topics of one device, as many as another can wish for. Further ones go to all devices in full."""
+
+
+class Skipped(NamedTuple):
+    """The newest message of a topic, which only interested devices have got."""
+
+    lane: int
+    message: Message
+    published_ns: int
+    due_ns: int
+    """When to repeat it for all devices."""
+
+
+class _Topic:
+    def __init__(self) -> None:
+        self.interval_ms = 0
+        self.published_ns = self.sampled_ns = -PAUSE_MS * MS
+
+
+class Sampler:
+    """The sampled topics of one origin."""
+
+    def __init__(self) -> None:
+        self._topics: dict[str, _Topic] = {}
+        self.skipped: dict[str, Skipped] = {}
+
+    def set_interval(self, topic: str, interval_ms: int) -> None:
+        """Set the longest time between two samples of a topic. With 0, every message is one."""
+        if interval_ms > 0 and topic not in self._topics and len(self._topics) < TOPICS_MAX:
+            self._topics[topic] = _Topic()
+        if (known := self._topics.get(topic)) is not None:
+            if interval_ms < known.interval_ms:
+                self.hurry(topic)
+            known.interval_ms = interval_ms
+
+    def hurry(self, topic: str) -> None:
+        """Make a topic's newest message a sample, unless it was one."""
+        if (skipped := self.skipped.get(topic)) is not None:
+            self.skipped[topic] = skipped._replace(due_ns=0)
+
+    def may_skip(self, lane: int, message: Message, now_ns: int) -> bool:
+        """Note a timely message, and return whether devices without an interest may go without it."""
+        topic = self._topics.get(message.topic)
+        if topic is None:
+            return False
+        pause_ns = min(PAUSE_MS, message.lifetime_ms // 2) * MS
+        due_ns = topic.sampled_ns + topic.interval_ms * MS
+        before = self.skipped.pop(message.topic, None)
+        is_sample = (
+            now_ns - topic.published_ns >= pause_ns
+            or now_ns + EARLY_MS * MS >= due_ns
+            or (before is not None and before.due_ns <= now_ns)
+        )
+        topic.published_ns = now_ns
+        if is_sample:
+            topic.sampled_ns = now_ns
+        else:
+            self.skipped[message.topic] = Skipped(
+                lane, message, now_ns, min(now_ns + pause_ns, due_ns)
+            )
+        return not is_sample
+
+    def next_ns(self) -> int | None:
+        """Return when `take_due` next has something; None if nothing waits."""
+        return min([each.due_ns for each in self.skipped.values()]) if self.skipped else None
+
+    def take_due(self, now_ns: int) -> list[Skipped]:
+        """Return the messages to repeat as samples."""
+        due = [each for each in self.skipped.values() if each.due_ns <= now_ns]
+        for each in due:
+            del self.skipped[each.message.topic]
+            self._topics[each.message.topic].sampled_ns = each.published_ns
+        return due

@@ -1,0 +1,226 @@
+"""Real devices in a row on virtual time: each pays for its surroundings, and every reader still gets its due."""
+
+import asyncio
+import time
+from collections import Counter
+
+import aiomqtt
+import pytest
+
+from flockmq.testing import LocalFleet, run
+from flockmq_agent.contract.messages import encode
+from flockmq_agent.contract.payloads.floor import Coverage, TrackReport
+from flockmq_agent.fleet.interest import floor_interest
+from flockmq_agent.world.agreement import shared_digest
+from flockmq_agent.world.floor.ground import EVERYWHERE, Need
+from tests.agent.world.floor_messages import thing
+
+FAR, NEAR = "flock/v1/home/tracks/far/door", "flock/v1/home/tracks/near/door"
+POSE, SPEED = "flock/v1/home/sensor/far/pose", "robots/far/speed"
+PRESS = [[98, -1], [100, -1], [100, 1], [98, 1]]
+
+
+class Hall:
+    """A robot at the origin, linked through the camera `near` to the robot `far`, which is 100 m away."""
+
+    def __init__(self, fleet):
+        self.fleet, self.heard, self.x_m = fleet, Counter(), 0
+        self.places = {"near": 0, "far": 100}
+        self.tracks = {"near": (thing(1, 3, 0),), "far": (thing(2, 103, 0),)}
+
+    async def start(self, **tables):
+        floor = {"frame": "hall", "pose": "pose"}
+        await self.fleet.add_device({"device": "near"})
+        far = await self.fleet.add_device(
+            {"device": "far", "floor": floor | {"zones": {"press": PRESS}}}
+        )
+        self.robot = await self.fleet.add_device({"device": "robot", "floor": floor} | tables)
+        self.world = self.robot._world
+        self.world.floor_state.needs.add(Need("", EVERYWHERE, frozenset()))
+        self.robot.node.subscribe(
+            lambda batch: self.heard.update(each.topic for each in batch if each.origin != "robot"),
+            takes_samples=True,
+        )
+        far.node.sample(SPEED, 2_000)
+        await self.scan(50)
+
+    async def scan(self, times=10):
+        """Return how many messages the robot has got on each topic."""
+        self.heard.clear()
+        for _ in range(times):
+            for name, x in (("robot", self.x_m), ("far", self.places["far"])):
+                pose = {"x_m": x, "y_m": 0, "heading_rad": 0}
+                self.fleet.device(name).node.publish_nowait(
+                    f"flock/v1/home/sensor/{name}/pose", pose
+                )
+            for name, x in self.places.items():
+                covers = Coverage(((x - 5, -5), (x + 5, -5), (x + 5, 5), (x - 5, 5)))
+                report = TrackReport("hall", 2_500, 100, self.tracks[name], covers=covers)
+                self.fleet.device(name).node.publish_nowait(
+                    f"flock/v1/home/tracks/{name}/door", encode(report)
+                )
+            self.fleet.device("far").node.publish_leased(SPEED, b"1", 300, b"0.2")
+            await asyncio.sleep(0.1)
+        return self.heard
+
+    async def until_sample(self, topic):
+        while not (await self.scan(1))[topic]:
+            pass
+
+
+@pytest.fixture
+def in_hall(monkeypatch):
+    def play(script, small_site=0, **tables):
+        async def main():
+            async with LocalFleet(links=[("robot", "near"), ("near", "far")]) as fleet:
+                await (hall := Hall(fleet)).start(**tables)
+                await script(hall)
+                assert not [each for each in hall.robot._parts.problems() if each.kind == "part"]
+
+        monkeypatch.setattr(floor_interest, "SMALL_SITE_MAX", small_site)
+        run(main(), timeout=600)
+
+    return play
+
+
+def test_distant_topics_come_as_samples_that_keep_the_world_whole(in_hall):
+    async def script(hall):
+        heard = Counter()
+        for _ in range(36):
+            heard += await hall.scan(1)
+            hall.world.expire_until(time.monotonic_ns())
+            snapshot = hall.world.snapshot()
+            assert (len(snapshot.objects), set(snapshot.floor().poses)) == (2, {"robot", "far"})
+            assert shared_digest(snapshot) == shared_digest(
+                hall.fleet.device("far")._world.snapshot()
+            )
+        assert [heard[each] for each in (NEAR, FAR, POSE, SPEED)] == [36, 2, 2, 2]
+        assert hall.robot.report()["sampled_topics"] == 4
+        assert len(hall.robot.world.snapshot().objects) == 2
+        await hall.scan(1)
+        assert (await hall.scan())[FAR] == hall.heard[POSE] == 10
+
+    in_hall(script)
+
+
+def test_small_site_samples_nothing(in_hall):
+    async def script(hall):
+        assert (await hall.scan())[FAR] == hall.heard[POSE] == 10
+
+    in_hall(script, small_site=3)
+
+
+def test_distant_zone_is_never_taken_for_empty(in_hall):
+    async def script(hall):
+        await hall.until_sample(FAR)
+        hall.tracks["far"] = (thing(2, 99, 0),)
+        await hall.scan(1)
+        assert hall.world.floor("hall").zones["press"].count() == 1
+
+    in_hall(script)
+
+
+def test_driving_robot_has_the_ground_before_it_is_in_reach_and_drops_the_ground_behind(in_hall):
+    async def script(hall):
+        hall.x_m = 65
+        while hall.x_m < 85:
+            hall.x_m += 0.3
+            assert (await hall.scan(1))[FAR] or hall.x_m < 78
+        assert (await hall.scan(18))[NEAR] == 1
+
+    in_hall(script)
+
+
+@pytest.mark.parametrize("who", ["robot", "far"])
+def test_jump_of_either_side_is_followed_at_once(in_hall, who):
+    async def script(hall):
+        await hall.until_sample(FAR)
+        hall.x_m = hall.places["far"] = 100 if who == "robot" else 0
+        await hall.scan(2)
+        assert (await hall.scan())[FAR] == 10
+
+    in_hall(script)
+
+
+def test_nearest_without_a_range_gets_each_report_of_the_nearest_object_however_far(in_hall):
+    async def script(hall):
+        hall.tracks["near"] = ()
+        await hall.scan(11)
+        assert (await hall.scan())[FAR] == 10
+
+    in_hall(script)
+
+
+@pytest.mark.parametrize("is_cut", [False, True])
+def test_new_controller_gets_each_command_and_a_fallback_only_if_none_comes(in_hall, is_cut):
+    async def script(hall):
+        await hall.until_sample(SPEED)
+        await hall.scan(5)
+        if is_cut:
+            hall.fleet.cut("far")
+        commands, got = hall.robot.messages(SPEED), []
+
+        async def read():
+            async for each in commands:
+                got.append(each.payload)  # noqa: PERF401 - the task is cancelled
+
+        reading = asyncio.create_task(read())
+        await asyncio.sleep(0.02)
+        await hall.scan()
+        reading.cancel()
+        assert got == ([b"0.2"] if is_cut else [b"1"] * 10)
+
+    in_hall(script)
+
+
+@pytest.mark.parametrize(
+    ("topic_filter", "lag"),
+    [
+        ("flock/#", 1),
+        (f"$share/all/{FAR}", 1),
+        ("local/flockmq/floor/hall/objects", 11),
+        ("local/flockmq/floor/hall/zone/press", 11),
+    ],
+)
+@pytest.mark.slow
+def test_subscription_is_a_reader_also_while_its_client_is_away(in_hall, topic_filter, lag):
+    async def script(hall):
+        async with aiomqtt.Client(
+            "127.0.0.1", hall.robot.port, identifier="c", clean_session=False
+        ) as client:
+            await client.subscribe(topic_filter, qos=1)
+        await hall.scan(lag)
+        assert (await hall.scan())[FAR] == 10
+
+    in_hall(script)
+
+
+@pytest.mark.parametrize(
+    ("tables", "topic"),
+    [
+        ({"history": {}}, POSE),
+        ({"rule": [{"name": "r", "when": "sensor/+/pose/x_m", "above": 500}]}, POSE),
+        ({"rule": [{"name": "r", "when": "floor/hall/zones.press.count", "above": 0}]}, FAR),
+        ({"rule": [{"name": "r", "when": "floor/hall/zones.press.watched", "equals": False}]}, FAR),
+    ],
+)
+@pytest.mark.slow
+def test_parts_get_every_message_that_they_read(in_hall, tables, topic):
+    async def script(hall):
+        assert (await hall.scan())[topic] >= 9  # a link may hold the last reading back
+
+    in_hall(script, **tables)
+
+
+def test_wishes_and_mutes_outlast_a_dead_spot_and_end_with_their_observer(in_hall, monkeypatch):
+    async def script(hall):
+        hall.fleet.cut("robot")
+        await hall.scan(100)
+        assert hall.robot.node.wishes.origins() == ["near"]
+        await hall.fleet.heal()
+        assert (await hall.scan(18))[FAR] <= 2
+        await asyncio.sleep(15)
+        assert not hall.robot.node.wishes.origins()
+
+    monkeypatch.setattr("flockmq_agent.fleet.interest.wanted.SILENT_NS", 3 * 10**9)
+    in_hall(script)

@@ -1,0 +1,128 @@
+"""Samples, mutes and narrow bundles."""
+
+import pytest
+from msgspec.structs import replace
+
+from flockmq_broker.mesh.interest.peer_mutes import HOLD_MS, PeerMutes
+from flockmq_broker.mesh.limits import MS, MUTES_MAX
+from flockmq_broker.mesh.wire.control import Mutes
+from flockmq_broker.topics.contract import Route, place
+from sim import graphs
+from sim.device import NEVER_NS
+from sim.faults.plants import planted
+from sim.interest import PLANTS, InterestRun
+from sim.network import Network
+from tests.broker.mesh.ages import Ages
+
+
+def muted(names="abc", shape=graphs.line, **options):
+    network = Network(names, shape(list(names)), **options)
+    mesh(network, "a").sample("t", 2_000)
+    scan(network, 90)
+    return network
+
+
+def mesh(network, name):
+    return network.devices[name].running
+
+
+def scan(network, count, at="c"):
+    """Publish every 100 ms, and return how many messages arrive at a device."""
+    before = len(network.payloads(at))
+    for _ in range(count):
+        network.publish("a", "t", b"%d" % network.now_ns, lifetime_ms=2_500)
+        network.run(100)
+    return len(network.payloads(at)) - before
+
+
+def wish(network, name="c", until_ns=NEVER_NS):
+    mesh(network, name).wishes.add("a", "t", until_ns)
+    mesh(network, name).muting.needs_review = True
+    network.turn(name)
+    network.run(50)
+
+
+def test_wish_fetches_every_message_through_a_relay_until_it_ends():
+    network = muted()
+    assert scan(network, 18) == 1
+    wish(network, until_ns=network.now_ns + 2_000 * MS)
+    assert scan(network, 18) == 18
+    scan(network, 30)
+    assert scan(network, 18, "b") == 1
+
+
+def test_last_value_reaches_everybody_once_and_with_its_true_age():
+    ages = Ages("c")
+    network = muted(watchers=[ages])
+    wish(network, "b")
+    scan(network, 5)
+    network.run(1_000)
+    last = network.payloads("a")[-1]
+    assert [network.payloads(name).count(last) for name in "abc"] == [1, 1, 1]
+    assert 500 <= ages.got[-1][0] <= ages.got[-1][1]
+
+
+def test_users_message_on_a_muted_topic_reaches_everybody():
+    network = muted()
+    for options in ({}, {"lifetime_ms": 1_000}, {"lifetime_ms": 2_500, "qos": 1}):
+        network.publish("a", "t", b"stop", **options)
+        scan(network, 1)
+    assert network.payloads("c").count(b"stop") == 3
+
+
+def test_ring_that_breaks_serves_a_reader_from_its_muted_side_at_once():
+    network = muted("abcdefgh", graphs.ring)
+    wish(network)
+    network.partition([("a", "b")])
+    network.run(100)
+    assert scan(network, 10) == 10
+
+
+def test_neighbour_of_an_earlier_release_mutes_nothing():
+    network = muted()
+    peer = mesh(network, "c")._state.peers["b"]
+    peer.hello = replace(peer.hello, stamp=None)
+    scan(network, 25)
+    assert scan(network, 10) == 10
+
+
+def test_mutes_of_a_neighbour_are_bounded_and_expire():
+    mutes = PeerMutes()
+    for first in (0, MUTES_MAX):
+        mutes.apply(Mutes(False, list(range(first, first + MUTES_MAX)), []), 0)
+    assert len(mutes.keys) == MUTES_MAX
+    mutes.expire(HOLD_MS * MS)
+    assert not mutes.keys
+
+
+@pytest.mark.parametrize(("tracked", "duplicates"), [(b"true", 0), (b"false", 2), (b"[]", 2)])
+def test_only_events_of_untracked_obstacles_are_flooded(tracked, duplicates):
+    network = muted("abcd", graphs.ring)
+    placed = place("flock/v1/s/obstacle/a/x", b'{"ttl_ms":9000,"tracked":%s}' % tracked, 0, False)
+    counters = [mesh(network, name)._state.counters for name in "abcd"]
+    before = sum(each["duplicates"] for each in counters)
+    network.publish(
+        "a", "o", b"event", qos=1, priority=1, lifetime_ms=9_000, floods=placed.route is Route.FLOOD
+    )
+    network.run(100)
+    assert all(b"event" in network.payloads(name) for name in "abcd")
+    assert sum(each["duplicates"] for each in counters) - before == duplicates
+
+
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        pytest.param(range(2), marks=pytest.mark.slow),
+        pytest.param(range(2, 40), marks=pytest.mark.long),
+    ],
+)
+def test_promises_hold_under_faults(seeds):
+    for seed in seeds:
+        assert list(InterestRun(seed).violations()) == [], seed
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", PLANTS)
+def test_planted_bug_is_found(name):
+    with planted(PLANTS[name]):
+        assert any(any(InterestRun(seed).violations()) for seed in range(40))
