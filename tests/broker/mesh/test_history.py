@@ -1,5 +1,7 @@
 """After a boot, a device gets the messages that it had already delivered back from its neighbours, as history."""
 
+from copy import deepcopy
+
 from flockmq_broker.mesh.limits import MS, REBUILD_MS, RECALL_MESSAGES_MAX
 from sim.network import Network
 from tests.broker.mesh.messages import new_payloads, numbered, publish_all
@@ -29,6 +31,24 @@ def test_restarted_device_gets_back_the_history_that_neighbours_hold():
     served = network.devices["b"].running.statistics().peers[0].bundles_out
     network.run(20_000)
     assert network.devices["b"].running.statistics().peers[0].bundles_out == served
+
+
+def test_device_gets_back_what_it_had_sent_but_not_stored():
+    network = Network("ab", [("a", "b")])
+    network.run(4_000)
+    publish_all(network, "a", [b"stored"], 100)
+    device = network.devices["a"]
+    disk = deepcopy(device.disk)
+    publish_all(network, "a", [b"sent"], 100)
+    network.kill("a")
+    device.disk = disk
+    device.received.clear()
+    network.boot("a")
+    publish_all(network, "a", [b"new"])
+    network.connect(("a", "b"))
+    network.run(5_000)
+    assert network.payloads("a", rebuild=True) == [b"stored", b"sent"]
+    assert network.payloads("b") == [b"stored", b"sent", b"new"]
 
 
 def test_stored_messages_that_expire_during_a_slow_start_are_left_out():

@@ -313,7 +313,7 @@ class ControlHandler:
             return
         peer.digest_request_ns = None
         if state.rebuilding:
-            rows = state.rebuild.ranges(peer, now_ns)
+            rows = state.rebuild.ranges(peer, now_ns) + state.rebuild.unstored(state.device, peer)
             for request in state.repair.pages(rows):
                 peer.send(request)
         self._reconciler.on_digest(peer, digest, now_ns)
