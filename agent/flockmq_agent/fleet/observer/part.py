@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from functools import partial
 from typing import TYPE_CHECKING
@@ -22,7 +23,7 @@ from flockmq_agent.core.parts.events import (
 from flockmq_broker.api.topics import contract
 
 if TYPE_CHECKING:
-    from flockmq_agent.core.parts.base import Drills, Listeners
+    from flockmq_agent.core.parts.base import Drills, Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_broker.api.topics import Delivered
 
@@ -36,6 +37,13 @@ class ObserverPart(Part):
         assert context.observer is not None
         self._observer = context.observer
         self._device = context.config.device
+        self._node = context.node
+        self._applied: list[tuple[str, str, int, bool]] = []
+        """The obstacle events that may not be stored yet. The write barrier limits their number."""
+        self._has_applied = asyncio.Event()
+
+    def runs(self) -> PartTasks:
+        return {"observer": self._report_stored}
 
     def listens(self) -> Listeners:
         observer = self._observer
@@ -63,4 +71,14 @@ class ObserverPart(Part):
         assert isinstance(event, Obstacle)
         ids = contract.parse(message.topic)
         key = f"{ids['device']}/{ids['id']}/{event.version}/{event.state}"
-        self._observer.obstacle_applied(message.origin, key, time.monotonic_ns(), message.rebuild)
+        self._applied.append((message.origin, key, time.monotonic_ns(), message.rebuild))
+        self._has_applied.set()
+
+    async def _report_stored(self) -> None:
+        """Report obstacle events once they are stored. Otherwise they would be news again after a kill."""
+        while await self._has_applied.wait():
+            self._has_applied.clear()
+            applied, self._applied = self._applied, []
+            await self._node.wait_while_stalled()
+            for each in applied:
+                self._observer.obstacle_applied(*each)
