@@ -64,7 +64,8 @@ class EmbeddedAmqtt:
             return
         await self._thread.start()
         try:
-            self._broker = await asyncio.wait_for(self._thread.call(self._start()), START_S)
+            async with asyncio.timeout(START_S):
+                self._broker = await self._thread.call(self._start())
         except Exception as error:  # noqa: BLE001 - a plugin may raise anything
             reason = error if isinstance(error, ConfigError) else root_reason(error)
             raise ConfigError(f"{self._file}: amqtt cannot start: {reason}") from None
@@ -78,7 +79,8 @@ class EmbeddedAmqtt:
         if broker is None:
             return
         try:
-            await asyncio.wait_for(self._thread.call(broker.shutdown()), STOP_S)
+            async with asyncio.timeout(STOP_S):
+                await self._thread.call(broker.shutdown())
         except Exception as error:  # noqa: BLE001 - a plugin may raise anything
             logger.warning("amqtt did not stop cleanly: %s", root_reason(error))
         self._thread.stop()
