@@ -13,6 +13,7 @@ from flockmq_agent.http.metrics.endpoint import MetricsCollector
 from flockmq_agent.http.page.images import ImageRoutes
 from flockmq_agent.http.page.plan import FloorPlan
 from flockmq_agent.http.page.routes import LivePage
+from flockmq_agent.http.page.saving import SaveRoute
 from flockmq_agent.http.server import HttpServer
 from flockmq_agent.http.sites import SiteRoutes
 
@@ -45,13 +46,14 @@ class HttpPart(Part):
         self._has_commands = bool(config.command)
         floor = config.floor
         self._plan = FloorPlan(floor.frame, floor.plan) if floor and floor.plan else None
+        operator = _operator(config, context.tls.trust if context.tls is not None else None)
         self.page = LivePage(
             node,
             world,
             history.journal,
             history.recorder,
             context.parts.drills(),
-            _operator(config, context.tls.trust if context.tls is not None else None),
+            operator,
             sites,
             learns=config.learn is not None,
             plan=self._plan,
@@ -63,6 +65,7 @@ class HttpPart(Part):
             ImageRoutes(
                 node, context.calls, config.site, context.parts.get("pictures"), config.http.names
             ).add_to,
+            SaveRoute(context, operator, history.journal).add_to,
             SiteRoutes(sites.summaries, context.here.now_ms).add_to,
             context.parts.routes,
         ]
@@ -98,7 +101,7 @@ class HttpPart(Part):
 
 
 def _operator(config: Config, trust: Trust | None) -> OperatorIdentity | None:
-    """Return the operator identity with which the page signs model rollbacks, if one is configured."""
+    """Return the operator identity with which the page signs rollbacks and settings, if one is configured."""
     assert config.http is not None, "there is [http]"
     if not config.http.operator:
         return None

@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
+    from pathlib import Path
 
     from flockmq_agent.core.problems.finding import ProblemFinding
     from flockmq_agent.inference.offload.fleet_models import SharedModels
 
-__all__ = ["AsksOthers", "CountsObjects", "DynamicFieldSensor", "FindsProblems", "KnowsFrame"]
+__all__ = [
+    "AsksOthers",
+    "Commissioned",
+    "CountsObjects",
+    "DynamicFieldSensor",
+    "FindsProblems",
+    "KnowsFrame",
+]
 
 
 @runtime_checkable
@@ -19,6 +27,17 @@ class AsksOthers(Protocol):
 
     def use(self, models: SharedModels) -> None:
         """Receive the shared models' client. Called once before `observations`, if device.toml has [ask] or [share]."""
+
+
+@runtime_checkable
+class Commissioned(Protocol):
+    """A camera, which remembers its view, and whose geometry a setting may override. Optional."""
+
+    def install(self, state: Path, *, moves: bool) -> None:
+        """Receive the state folder, and whether the device moves. Called once before `observations`."""
+
+    def override_options(self, values: Mapping[str, Any]) -> None:
+        """See `ApplyOverride`."""
 
 
 @runtime_checkable

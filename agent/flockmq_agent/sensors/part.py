@@ -27,12 +27,14 @@ from flockmq_agent.contract.messages import Obstacle, PayloadInvalid, decode
 from flockmq_agent.contract.payloads.alert import Alert
 from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.core.config.tables.floor import FloorConfig
+from flockmq_agent.core.interfaces.commissioning import camera_setting
 from flockmq_agent.core.interfaces.sensor import WORKING_STATES
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import SilentReadingsEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.sensors.capabilities import (
     AsksOthers,
+    Commissioned,
     CountsObjects,
     DynamicFieldSensor,
     FindsProblems,
@@ -105,6 +107,7 @@ class SensorsPart(Part):
         self._messages = ClientMessages(context.node, subscribers) if subscribers else None
         if keep_s := max((each.keep_s for each in context.config.sensors), default=0):
             ReadingsLog(context.node, context.calls, keep_s)
+        self._install_cameras()
         inference = context.parts.get("inference")
         if inference is not None and inference.shared_inference is not None:
             for sensor in context.sensors.values():
@@ -144,6 +147,14 @@ class SensorsPart(Part):
             yield ProblemFinding(
                 "scan-topics", "two topics feed one observer", why, do, times=times
             )
+
+    def _install_cameras(self) -> None:
+        config = self._context.config
+        moves = bool(config.floor and config.floor.pose_reading)
+        for name, sensor in self._context.sensors.items():
+            if isinstance(sensor, Commissioned):
+                sensor.install(Path(config.state), moves=moves)
+                self._parts.get("settings").follow(camera_setting(name), sensor.override_options)
 
     def _publishing(self, name: str, sensor: Sensor) -> PublishingSensor:
         others = partial(self._in_sight_of_others, name)

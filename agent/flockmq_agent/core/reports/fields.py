@@ -415,6 +415,8 @@ class DeviceReport(NodeReport, frozen=True):
     """The unnamed sensor; None if there is none or it has nothing to report."""
     sensors: dict[str, SensorState] = {}
     """The named sensors, by name."""
+    overrides: dict[str, list[str]] = {}
+    """By setting: the keys of device.toml that it overrides. Each camera has an entry."""
     silent_readings: dict[str, SilentReading] = {}
     rules: dict[str, RuleStatus] = {}
     commands: list[CommandStatus] = []

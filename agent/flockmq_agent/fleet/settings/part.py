@@ -5,9 +5,10 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
+from flockmq_agent.core.interfaces.commissioning import ZONES_SETTING, ApplyOverride
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import NoteEvent
 from flockmq_agent.core.signed_documents.kinds import SETTING
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import CurrentValues, Listeners
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.core.problems.finding import ProblemFinding
+    from flockmq_agent.fleet.settings.overrides import Overrides
     from flockmq_agent.fleet.settings.store import SettingStore
     from flockmq_broker.api.topics import Delivered
 
@@ -33,6 +35,12 @@ class SettingsPart(Part):
         self._state = Path(context.config.state)
         self._note = lambda text: context.parts.emit(NoteEvent(text))
         self._settings: SettingStore | None = None
+        self._overrides: Overrides | None = None
+        self._followers: dict[str, ApplyOverride] = {}
+
+    def follow(self, name: str, apply: ApplyOverride) -> None:
+        """Let a setting override keys of device.toml. Call this before `start`, which applies the stored value."""
+        self._followers[name] = apply
 
     def listens(self) -> Listeners:
         settings = dict.fromkeys(("setting", "device-setting"), self._on_setting)
@@ -58,7 +66,13 @@ class SettingsPart(Part):
         return [(SETTINGS_TOPIC, report, 1)]
 
     def problems(self) -> list[ProblemFinding]:
-        return [] if self._settings is None else self._settings.problems()
+        sources = filter(None, (self._settings, self._overrides))
+        return [problem for each in sources for problem in each.problems()]
+
+    def report(self, report: dict[str, Any]) -> None:
+        keys: dict[str, list[str]] = {name: [] for name in self._followers if name != ZONES_SETTING}
+        keys |= self._overrides.in_force() if self._overrides else {}
+        report |= {"overrides": keys} if keys else {}
 
     async def stop(self) -> None:
         if self._settings is not None:
@@ -78,9 +92,11 @@ class SettingsPart(Part):
 
     def _loaded(self) -> SettingStore:
         if self._settings is None:
+            from flockmq_agent.fleet.settings.overrides import Overrides  # noqa: PLC0415 - most fleets have none
             from flockmq_agent.fleet.settings.store import SettingStore  # noqa: PLC0415 - most fleets have none
 
+            self._overrides = Overrides(self._here.device, self._followers)
             self._settings = SettingStore(
-                self._here, self._world, self._trust, self._state, self._note
+                self._here, self._world, self._trust, self._state, self._note, self._overrides.take
             )
         return self._settings

@@ -22,12 +22,13 @@ from flockmq_agent.fleet.settings.setting import (
     Setting,
     check_name,
     encode_value,
+    read_setting,
 )
 from flockmq_broker.api.runtime import wall_ms
 from flockmq_broker.api.topics import classify, parse, setting_topic
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from flockmq_agent.core.signed_documents.access import FleetAccess
 
@@ -52,6 +53,8 @@ class SettingChange(NamedTuple):
     """Precondition: the counter that must be current; None accepts any."""
     device: str = ""
     """The single device that the setting applies to; empty for all devices."""
+    revise: Callable[[object], str] | None = None
+    """If given, it makes the JSON text to publish from the current value, or raises `SettingError`."""
 
 
 class SettingResult(msgspec.Struct, omit_defaults=True):
@@ -172,6 +175,12 @@ async def _ask_for_devices(access: FleetAccess, site: str) -> dict[str, bytes]:
 def _sign(signer: Signer, topic: str, change: SettingChange, value: bytes, counter: int) -> bytes:
     """Encode and sign a setting, and return the payload to publish."""
     site, now_ms, replaces = parse(topic)["site"], wall_ms(), signer.replaces(topic)
+    if change.revise is not None:
+        current = None
+        if (document := signer.current(topic)) is not None:
+            with contextlib.suppress(SettingError):  # devices have ignored it, too
+                current = read_setting(document.data).read()
+        value = encode_value(change.revise(current))
     setting = Setting(
         site, change.name, counter, now_ms, msgspec.Raw(value), replaces, change.device
     )

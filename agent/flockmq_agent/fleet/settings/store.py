@@ -82,6 +82,7 @@ class SettingStore:
         trust: Verifies signatures; None if there are no identities.
         state: The device's state folder.
         note: Called with a sentence about each change, for the events of the live page.
+        on_value: Called with the name of a setting that may have changed, and its value on this device.
     """
 
     def __init__(
@@ -91,12 +92,14 @@ class SettingStore:
         trust: ModelTrust | None,
         state: Path,
         note: Callable[[str], None],
+        on_value: Callable[[str, object], None],
     ) -> None:
         self._here = here
         self._node = here.node
         self._world = world
         self._trust = trust
         self._note = note
+        self._on_value = on_value
         self._documents = DeviceDocuments(SETTING, here, world, trust, state, note)
         self._documents.conflicts.start()
         self._history = self._documents.history
@@ -254,6 +257,7 @@ class SettingStore:
         effective = own if own is not None and own.setting.read() is not None else general
         value = None if effective is None else effective.setting.read()
         self._world.settings.set(name, value)
+        self._on_value(name, value)
         payload = b"" if value is None or effective is None else bytes(effective.setting.value)
         try:
             self._node.publish_nowait(f"{SETTING_TOPIC}{name}", payload, qos=1, retained=True)

@@ -14,12 +14,12 @@ import numpy as np
 
 from flockmq_agent.core.interfaces.images import (
     BestImage,
-    Geometry,
     ImageAccess,
     SeenObject,
     SensorView,
 )
 from flockmq_agent.sensors.camera.capture.opencv import shrunk
+from flockmq_agent.sensors.camera.setting import geometry_of
 from flockmq_agent.sensors.images.limits import SIDE_MAX
 
 if TYPE_CHECKING:
@@ -54,13 +54,20 @@ class CameraImages:
 
     def __init__(self, options: Options) -> None:
         self.access = cast("ImageAccess", options.pictures)
-        self._geometry = Geometry(options.zones, options.lines, options.masks, options.floor)
+        self._geometry = geometry_of(options)
+        self._overridden: tuple[str, ...] = ()
+        self.fault = ""
+        """See `SensorView.fault`."""
         self._newest: tuple[Frame, Sequence[Track], Counter[tuple[str, int]]] | None = None
         self._quality: dict[str, float] = {}
         """The quality of the best image of each object in sight."""
         self._improved: dict[str, BestImage] = {}
         """The images that have improved since the last `take`, by id."""
         self._checked_ns = 0
+
+    def configure(self, options: Options, overridden: tuple[str, ...]) -> None:
+        """Take other options, and the names of those that come from the setting."""
+        self._geometry, self._overridden = geometry_of(options), overridden
 
     def see(self, frame: Frame, tracks: Sequence[Track], crossed: Counter[tuple[str, int]]) -> None:
         """Process a frame, given the objects in sight and the crossings so far by (line, direction)."""
@@ -87,6 +94,8 @@ class CameraImages:
             tuple(map(_seen, tracks)),
             {line: (crossed[line, 1], crossed[line, -1]) for line in self._geometry.lines},
             self._geometry,
+            self._overridden,
+            self.fault,
         )
         return view, partial(self._render, frame, WHOLE)
 

@@ -34,6 +34,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
 
     source: Annotated[int, Meta(ge=0, le=255)] | Annotated[str, Meta(min_length=1)]
     """Number of a camera of this machine, `picamera`, a file, or an address such as `rtsp://...`."""
+    resolution: tuple[Side, Side] | None = None
+    """Width and height that a USB camera must deliver; default: its driver's choice, usually 640 x 480."""
     rotate: Literal[0, 90, 180, 270] = 0
     """Degrees by which frames are turned clockwise. All points and `view_deg` refer to the turned image."""
     model: str = ""
@@ -77,6 +79,12 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """Maximum time for which the model rests while nothing moves; 0: it examines every frame. See `rest_ns`."""
     deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 1_000
     """Maximum age of a frame when the model becomes free; older frames are skipped."""
+    delay_ms: Annotated[int, Meta(ge=0, le=5_000)] = 0
+    """The constant time from a frame's exposure to its arrival, which no time stamp shows."""
+    frozen_ms: Annotated[int, Meta(ge=100, le=60_000)] = 1_400
+    """How long a camera on a floor may repeat a picture: by default longer than a second, in which a clock ticks."""
+    view_checked: Annotated[str, Meta(max_length=64)] = ""
+    """Any text, such as a date. A new one says that the calibration fits the present view."""
     approaches: Annotated[
         tuple[Annotated[str, Meta(min_length=1, max_length=8)], ...],
         Meta(min_length=1, max_length=8),

@@ -69,6 +69,11 @@ class Scene:
         self.name = ""
         """The name of the sensor in device.toml; empty if it has none."""
 
+    def configure(self, options: Options) -> None:
+        """Take another geometry. Objects keep their ids, and lines their counts."""
+        self._options, self._floor = options, None
+        self._regions.redraw(options.zones, options.lines)
+
     def see(
         self, detections: Sequence[Detection], lens: Lens, captured_ns: int, aspect: float
     ) -> list[Observation]:

@@ -37,12 +37,14 @@ from flockmq_agent.sensors.camera.frame_rate import FrameRate
 from flockmq_agent.sensors.camera.motion_gate import MotionGate
 from flockmq_agent.sensors.camera.options import Options, read_camera_options
 from flockmq_agent.sensors.camera.scene import OBJECTS_NAME, Scene
+from flockmq_agent.sensors.camera.setting import overridden
 from flockmq_agent.sensors.camera.tracking.lens import Lens
 from flockmq_agent.sensors.camera.tracking.tracker import WEAK_SHARE
 from flockmq_agent.sensors.images.limits import WHOLE_SIDE_MAX
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+    from pathlib import Path
 
     from flockmq_agent.core.interfaces.backend import InputArray
     from flockmq_agent.core.problems.finding import ProblemFinding
@@ -128,7 +130,9 @@ class CameraSensor:
 
     def __init__(self, options: Options, open_source: Open) -> None:
         self.ttl_ms = options.ttl_ms
+        self._file_options = options
         self._options = options
+        """The options in force, which a setting may have changed."""
         self._open_source = open_source
         self._source = source_of(options.source)
         self._detector = make_detector(options)
@@ -187,6 +191,18 @@ class CameraSensor:
     def take_name(self, name: str) -> None:
         """See `KnowsName.take_name`."""
         self._scene.name = name
+
+    def install(self, state: Path, *, moves: bool) -> None:
+        """See `Commissioned.install`."""
+
+    def override_options(self, values: Mapping[str, Any]) -> None:
+        """See `Commissioned.override_options`."""
+        options = self._options = overridden(self._file_options, values)
+        self._scene.configure(options)
+        self._masks = Masks(options.masks)
+        self._gate = MotionGate(options.rest_ns)
+        if self.pictures is not None:
+            self.pictures.configure(options, tuple(sorted(values)))
 
     def counting_reading(self) -> str:
         """See `CountsObjects.counting_reading`."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import orjson
 
@@ -21,6 +21,7 @@ from flockmq_agent.contract.payloads.floor import FloorLayout
 from flockmq_agent.contract.payloads.problem import NOTE
 from flockmq_agent.contract.text.names import as_id
 from flockmq_agent.core.config.tables.floor import FloorConfig
+from flockmq_agent.core.interfaces.commissioning import ZONES_SETTING
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
@@ -70,6 +71,9 @@ class FloorPart(Part):
         self._changed = asyncio.Event()
         self._answers: dict[str, bytes] = {}
         """By topic: the last answer, so that an unchanged one is not repeated."""
+        self._zones = config.zones
+        """The zones in force, which a setting may have changed."""
+        context.parts.get("settings").follow(ZONES_SETTING, self._override_zones)
 
     def listens(self) -> Listeners:
         listeners: dict[str, Callable[..., None]] = dict.fromkeys(
@@ -81,20 +85,14 @@ class FloorPart(Part):
         return "/tracks/" in topic and any(each.endswith("/objects") for each in self._answers)
 
     async def start(self) -> None:
-        config, here = self._config, self._here
         if self.names():
-            layout = FloorLayout(frame=config.frame, zones=config.zones, pose=config.fixed_pose)
-            topic = topic_names.floor_topic(
-                site=here.site, device=here.device, name=_level(config.frame)
-            )
-            if here.node.retained_value(topic) != encode(layout):
-                here.publish(topic, layout)
+            self._publish_layout()
 
     def runs(self) -> PartTasks:
         return {"floor": self._serve}
 
     def names(self) -> Mapping[str, Collection[str]]:
-        has_layout = self._config.zones or isinstance(self._config.pose, tuple)
+        has_layout = self._zones or isinstance(self._config.pose, tuple)
         return {"floor": (_level(self._config.frame),)} if has_layout else {}
 
     def current(self, topic_filter: str) -> CurrentValues:
@@ -115,7 +113,7 @@ class FloorPart(Part):
                 do,
                 after_s=2.0 if own else START_S,
             )
-        if self._config.zones:
+        if self._zones:
             yield from self._zone_problems()
         if self._is_configured:
             yield from self._frame_problems()
@@ -138,6 +136,23 @@ class FloorPart(Part):
                 self.poses.refuse(error, captured_ns)
             self._share_pose()
 
+    def _override_zones(self, values: Mapping[str, Any]) -> None:
+        from flockmq_agent.sensors.floor.zone_setting import overridden_zones  # noqa: PLC0415 - few devices have the setting
+
+        self._zones = overridden_zones(self._config, values)
+        self._publish_layout()
+
+    def _publish_layout(self) -> None:
+        config, here = self._config, self._here
+        layout = FloorLayout(frame=config.frame, zones=self._zones, pose=config.fixed_pose)
+        topic = topic_names.floor_topic(
+            site=here.site, device=here.device, name=_level(config.frame)
+        )
+        if not self.names():
+            here.delete(topic)
+        elif here.node.retained_value(topic) != encode(layout):
+            here.publish(topic, layout)
+
     def _frame_problems(self) -> Iterator[ProblemFinding]:
         """Yield a frame that nobody else has."""
         frame, device = self._config.frame, self._here.device
@@ -156,12 +171,12 @@ class FloorPart(Part):
         """Yield each zone of this device that another defines differently, or that is not watched."""
         floor = self._world.floor(self._config.frame)
         conflicts, zones = floor.disputed_zones, floor.zones
-        for name in self._config.zones:
+        for name in self._zones:
             if name in conflicts:
                 yield ProblemFinding(
                     "zones", f"the zone {name} has different outlines on {' and '.join(conflicts[name][:2])}",
                     "it counts as not watched until they agree",
-                    "define it in [floor] of one device only, or rename one of the zones", about=name,
+                    "define it on one device only, or rename one of the zones", about=name,
                 )  # fmt: skip
             elif name in zones and not zones[name].is_watched():
                 yield ProblemFinding(

@@ -141,6 +141,35 @@ def test_shapes_of_the_camera_are_changed_and_mistakes_are_named(in_browser, tmp
     in_browser(story)
 
 
+def test_drawing_is_saved_for_another_device_and_taken_back(in_browser, tmp_path, monkeypatch):
+    monkeypatch.setattr(device_pictures, "POLL_S", 0.05)
+    monkeypatch.setattr(device_pictures, "SEND_S", 0.5)
+
+    async def story(page):
+        async with fleet(tmp_path, "fleet") as (shop, desk, heard):
+            await until(lambda: heard, "a picture on the mesh")
+            async with opened(page, desk) as user:
+                await page.get_by_text("In force: device.toml.").wait_for()
+                await user.press("Line")
+                await user.click(*GATE)
+                await user.type("entry")
+                await user.press("Save")
+                await page.get_by_text("In force: the saved lines; otherwise").wait_for()
+                await user.dialog.get_by_text("entry: 0 in, 0 out").wait_for()
+                assert shop.setting("flockmq-camera-door")["lines"]["entry"] == near(GATE)
+                await user.press("Use device.toml")
+                await page.get_by_text("In force: device.toml.").wait_for()
+                await user.press("Close")
+
+                await page.locator("#devices").get_by_text("shop", exact=True).click()
+                await page.get_by_role("button", name="Set a zone").click()
+                await page.locator("#sheet").get_by_label("Zone").focus()
+                await user.type("press", "[[0, 0], [2, 0], [2, 2]]")
+                await until(lambda: "press" in desk.world.floor("map").zones, "the zone")
+
+    in_browser(story)
+
+
 def test_camera_of_another_device_is_live_only_while_its_dialog_is_open(
     in_browser, tmp_path, monkeypatch
 ):

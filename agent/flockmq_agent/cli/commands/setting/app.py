@@ -48,7 +48,11 @@ def set_setting(
     ] = "",
     json: Json = False,
 ) -> None:
-    """Change a setting for all devices, or for one. With --identity the change is signed by that operator."""
+    """Change a setting for all devices, or for one. With --identity the change is signed by that operator.
+
+    With --device, flockmq-zones and flockmq-camera-NAME override zones and calibrations of device.toml. Only the keys
+    that you name change. See docs/commissioning.md.
+    """
     from flockmq_agent.cli.commands.setting.settings import set_for_all
     from flockmq_agent.cli.output.text import print_result
     from flockmq_agent.fleet.settings.publishing import SettingChange

@@ -13,6 +13,7 @@ from flockmq_agent.cli.output.tables import console_for_tables, escaped
 from flockmq_agent.cli.output.text import print_json, print_line
 from flockmq_agent.contract.errors import NoDevice, SettingError
 from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
+from flockmq_agent.core.interfaces.commissioning import is_override
 from flockmq_agent.core.signed_documents.kinds import format_key
 from flockmq_agent.fleet.settings.store import KnownSetting
 
@@ -33,6 +34,10 @@ def set_for_all(
     """
     from flockmq_agent.fleet.settings import publishing  # noqa: PLC0415 - the signing code takes 0.1 s to import
 
+    if is_override(change.name):
+        from flockmq_agent.sensors.commissioning import as_override  # noqa: PLC0415 - it imports the signing code
+
+        change = as_override(change)
     if sites:
         done = asyncio.run(publishing.publish_setting_to_sites(target.at_backbone(), change, sites))
     else:

@@ -264,6 +264,7 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
     console.print(f"objects known: {report.obstacles}")
     for title, sensor in report.titled_sensors():
         _render_sensor(title, sensor, console)
+    _render_overrides(report, console)
     for name, rule in report.rules.items():
         role = "this device acts" if rule.acts else "this device stands by"
         console.print(
@@ -294,6 +295,13 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
             console.print(f"no Edge TPU in use: {escaped(report.edge_tpu)}")
     if report.together is not None:
         _render_offloading(report.together, console)
+
+
+def _render_overrides(report: DeviceReport, console: Console) -> None:
+    for name, keys in report.overrides.items():
+        saved = f"the setting {name} for {', '.join(keys)}; otherwise " if keys else ""
+        subject = name.removeprefix("flockmq-").replace("-", " ", 1)
+        console.print(escaped(f"in force for {subject}: {saved}device.toml"))
 
 
 def _render_hourly(hourly: HourlyStatus, console: Console) -> None:

@@ -34,6 +34,7 @@ __all__ = [
     "FloorConfig",
     "ObserverConfig",
     "PlanConfig",
+    "Points",
     "floor_problem",
     "heading_problem",
     "place_problem",

@@ -3,6 +3,7 @@
 import { h, show, tally, write } from "./dom.js";
 import { Editor } from "./editor.js";
 import { ask } from "./feed.js";
+import { CameraSaving } from "./saving.js";
 import { CameraView, shapesOf } from "./view.js";
 
 const EVERY_MS = { own: 100, other: 200 }; // frames of other devices cross the mesh
@@ -17,7 +18,8 @@ const HINTS = {
 };
 
 export class CameraDialog {
-  constructor(dialog) {
+  constructor(dialog, fleet) {
+    this.saving = new CameraSaving(dialog.querySelector(".saving"), fleet);
     this.dialog = dialog;
     for (const name of ["stage", "about", "hint", "shapes", "toml", "verdict", "copy", "undo", "reset", "hold"]) this[name] = dialog.querySelector(`.${name}`);
     this.tools = [...dialog.querySelectorAll("[data-tool]")];
@@ -45,6 +47,7 @@ export class CameraDialog {
     [this.camera, this.editor] = [camera, this.editors.get(key)];
     write(this.dialog.querySelector("h2"), `${camera.sensor} of ${camera.device}`);
     write(this.about, "");
+    this.saving.open(camera);
     this.stage.replaceChildren(this.editor.view.element);
     this.dialog.showModal();
     this.watch(true);
@@ -57,8 +60,9 @@ export class CameraDialog {
     let loaded = "";
     view.onFrame = ({ geometry, objects }) => {
       write(this.about, tally(objects.filter(({ lost }) => !lost).map(({ kind }) => kind)) || "nothing in sight");
+      this.saving.show(view.seen);
       const now = JSON.stringify(geometry);
-      if (now !== loaded) editor.load(geometry); // the first frame, or the device has restarted with other settings
+      if (now !== loaded) editor.load(geometry); // the first frame, or the camera has other settings
       loaded = now;
     };
     return editor;
@@ -87,6 +91,7 @@ export class CameraDialog {
     field?.select();
     clearTimeout(this.timer);
     this.copy.disabled = true;
+    this.saving.offer();
     const mine = setTimeout(async () => {
       const answer = await settingsOf(shapes);
       if (mine === this.timer) this.showSettings(answer);
@@ -118,7 +123,8 @@ export class CameraDialog {
     const { editor, camera } = this;
     const running = editor.view.seen && shapesOf(editor.view.seen.geometry);
     const isRunning = !running || JSON.stringify(geometryOf(running)) === JSON.stringify(geometryOf(editor.shapes));
-    const todo = `${toml ? "Put these lines in place of" : "Remove"} zones, lines, masks and floor of ${camera.sensor} in device.toml, and restart ${camera.device}.`;
+    const todo = `This drawing is not in force. Without a setting, ${toml ? "put these lines in place of" : "remove"} zones, lines, masks and floor of ${camera.sensor} in device.toml, and restart ${camera.device}.`;
+    if (running && !problem) this.saving.offer(geometryOf(editor.shapes), geometryOf(running));
     write(this.toml, toml);
     write(this.verdict, problem ?? (isRunning ? toml && "The camera runs with these lines." : todo));
     write(this.copy, "Copy");

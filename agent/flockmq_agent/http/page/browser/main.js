@@ -29,7 +29,7 @@ const sheet = new Sheet(at("sheet"), fleet, {
   findReadings: (device) => readings.filter(device),
   reading: (path) => readings.known.get(path) ?? chosen.known.get(path),
 });
-const cameraDialog = new CameraDialog(at("camera"));
+const cameraDialog = new CameraDialog(at("camera"), fleet);
 const pictures = new Pictures(at("pictures"), (camera) => cameraDialog.open(camera));
 const sites = new Sites(at("sites"));
 const labels = new Labels(at("labels"));

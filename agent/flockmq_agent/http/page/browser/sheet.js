@@ -5,6 +5,7 @@ import { ask } from "./feed.js";
 import { History } from "./history.js";
 import { role, runsOn, stateOf } from "./panels.js";
 import { nameOf, textOf } from "./readings.js";
+import { zoneForm } from "./saving.js";
 
 const AGREEMENT = {
   agrees: "the same as on the device of this page",
@@ -86,7 +87,7 @@ export class Sheet {
   }
 
   deviceActions({ name, state }) {
-    const { drills, device, other } = this.fleet.reader;
+    const { acts, drills, device, other } = this.fleet.reader;
     const kill = drills.includes("kill") && state === "up" &&
       h("button", { class: "danger", text: name === device ? "Kill it, and this page's connection" : "Kill it", onclick: () => this.drill("kill", name) });
     const goTo = (text, find) => h("button", { text, onclick: () => {
@@ -95,8 +96,9 @@ export class Sheet {
     } });
     const readings = goTo("Its readings", () => this.page.findReadings(name));
     const topics = goTo("Its topics", () => this.page.findTopics(`/${name}`));
+    const zones = acts && h("button", { text: "Set a zone", onclick: () => this.open(() => [h("h2", { text: `A zone on the floor of ${name}` }), zoneForm(name)]) });
     const remove = !other && (state === "lost" || state === "stopped");
-    return h("div", { class: "buttons" }, readings, topics, kill, remove && h("p", { class: "soft" }, "If it is gone for good: ", h("code", { text: `flockmq fleet remove ${name}` })));
+    return h("div", { class: "buttons" }, readings, topics, zones, kill, remove && h("p", { class: "soft" }, "If it is gone for good: ", h("code", { text: `flockmq fleet remove ${name}` })));
   }
 
   /** Show a value of a reading, and how it changed. */

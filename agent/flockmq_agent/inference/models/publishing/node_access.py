@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
     from pathlib import Path
 
+    from flockmq_agent.core.parts.base import CurrentValues
     from flockmq_broker.api.node import Node
     from flockmq_broker.api.topics import Delivered
 
@@ -35,9 +36,16 @@ class NodeAccess:
     Args:
         node: The device's node.
         identity: The operator's identity folder; None if all documents are already signed.
+        current: Returns the values that the device makes for a new subscriber, given a filter.
     """
 
-    def __init__(self, node: Node, identity: Path | None) -> None:
+    def __init__(
+        self,
+        node: Node,
+        identity: Path | None,
+        current: Callable[[str], CurrentValues] = lambda _: (),
+    ) -> None:
+        self._current = current
         self.identity = identity
         self._node = node
         self._open: set[_NodeConnection] = set()
@@ -50,7 +58,7 @@ class NodeAccess:
     @asynccontextmanager
     async def connect(self) -> AsyncIterator[_NodeConnection]:
         """Open a connection."""
-        connection = _NodeConnection(self._node)
+        connection = _NodeConnection(self._node, self._current)
         self._open.add(connection)
         try:
             yield connection
@@ -73,7 +81,8 @@ class NodeAccess:
 class _NodeConnection:
     """One connection, which also iterates over its messages."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, current: Callable[[str], CurrentValues]) -> None:
+        self._current = current
         self._node = node
         self._matchers: list[Callable[[str], object]] = []
         self._received: asyncio.Queue[_Received] = asyncio.Queue(CONNECTION_MESSAGES_MAX)
@@ -93,7 +102,8 @@ class _NodeConnection:
         """Subscribe; retained values arrive first."""
         for topic_filter in topic_filters:
             self._matchers.append(topic_matcher(topic_filter))
-            for topic, payload, _ in self._node.retained_matching(topic_filter):
+            retained = self._node.retained_matching(topic_filter)
+            for topic, payload, _ in (*retained, *self._current(topic_filter)):
                 self._add(topic, payload)
 
     async def publish(

@@ -90,6 +90,17 @@ class Regions:
         self._lines = lines
         self._states: dict[str, _ObjectState] = {}
 
+    def redraw(
+        self, zones: Mapping[str, Sequence[Point]], lines: Mapping[str, Sequence[Point]]
+    ) -> None:
+        """Take other shapes. Objects count in their zones at once, and a line that moves past them is not crossed."""
+        for key, before in self._states.items():
+            state = before if lines == self._lines else _ObjectState(before.foot, before.kind)
+            state.within = {name for name, zone in zones.items() if contains(zone, *state.foot)}
+            state.zones.clear()
+            self._states[key] = state
+        self._zones, self._lines = zones, lines
+
     def see(self, tracks: Iterable[TrackedObject], now_ns: int) -> list[Crossing]:
         """Process all objects of a frame, and return the new crossings."""
         states: dict[str, _ObjectState] = {}

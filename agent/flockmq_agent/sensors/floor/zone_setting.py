@@ -1,0 +1,39 @@
+"""Combines the zones of `[floor]` with those of the device's setting."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from flockmq_agent.contract.errors import SettingError
+from flockmq_agent.contract.payloads.floor import ZONES_MAX
+from flockmq_agent.core.config.tables.floor import FloorConfig, Points, floor_problem
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+__all__ = ["overridden_zones"]
+
+
+def overridden_zones(floor: FloorConfig, values: Mapping[str, Any]) -> dict[str, Points]:
+    """Return the zones in force. A zone of the setting replaces the file's, and one without corners removes it.
+
+    Raises:
+        SettingError: A zone cannot be used, or there are too many.
+    """
+    zones = dict(floor.zones)
+    for name, corners in values.items():
+        try:
+            zones[name] = msgspec.convert(corners, Points)
+        except msgspec.ValidationError:
+            raise SettingError(
+                f"the zone {name:.40} is no list of corners; write metres, as in [[0, 0], [2, 0], [2, 1.5]]"
+            ) from None
+    zones = {name: corners for name, corners in zones.items() if corners}
+    if len(zones) > ZONES_MAX:
+        raise SettingError(f"a device has at most {ZONES_MAX} zones; give some to another device")
+    checked = FloorConfig(zones=zones, extent_m=floor.extent_m)
+    if problem := floor_problem(checked, ""):
+        raise SettingError(problem.replace(" in [floor]", "", 1))
+    return checked.zones
