@@ -6,12 +6,10 @@ is repeated as a sample, with its stamp and its age. Devices that have it alread
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from flockmq_broker.mesh.limits import MS
-
-if TYPE_CHECKING:
-    from flockmq_broker.mesh.wire.bundle import Message
+from flockmq_broker.mesh.wire.bundle import Message  # noqa: TC001 - mypyc reads the annotation
 
 __all__ = ["PAUSE_MS", "Sampler", "Skipped"]
 
