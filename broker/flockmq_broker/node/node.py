@@ -682,7 +682,7 @@ class Node:
     def _on_clock_corrected(self, correction: Correction) -> None:
         self._problems.report_early_expiry(correction)
         if correction.postponed_ms:
-            self._broker.router.postpone_expiries(correction.postponed_ms)
+            self._broker.router.persistence.postpone_expiries(correction.postponed_ms)
 
     def _on_gap(self, gap: Gap) -> None:
         self._problems.report_gap(gap)

@@ -48,7 +48,7 @@ class Machine(MachineClocks):
         network.nodes.update(a=node, b=other)
         network.connect([("a", "b")])
         await asyncio.sleep(1)
-        session = node.clients.router.adopt(StoredSession("away", False, {}, [], set()))
+        session = node.clients.router.persistence.adopt(StoredSession("away", False, {}, [], set()))
         session.queue.add(1 << 1 | expires_flags(properties), string_field("t"), b"x")
         other.publish_nowait("t", b"x", qos=1, retained=True, properties=properties)
         await asyncio.sleep(0.1)

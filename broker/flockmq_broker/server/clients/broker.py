@@ -133,7 +133,7 @@ class EmbeddedBroker:
         self._router = Router(ingress, device, limits, secured=tls is not None, log=log)
         self.log = self._router.log
         self._taken_log: LogChanges | None = None
-        self._router.restore(sessions)
+        self._router.persistence.restore(sessions)
         if log is not None:
             self._router.records.restore(log.values, self._router.sessions)
         self._will_copies = WillReplicator(
@@ -196,8 +196,8 @@ class EmbeddedBroker:
         return self._router.sessions
 
     def keep_membership(self, name: str, topic_filter: str) -> Callable[[], None]:
-        """Keep a program's membership of a shared subscription: see `Router.keep_membership`."""
-        return self._router.keep_membership(name, topic_filter)
+        """Keep a program's membership of a shared subscription: see `subscriptions.py`."""
+        return self._router.subscriptions.keep_membership(name, topic_filter)
 
     def log_reader(self, name: str, filters: Iterable[str], keep_s: float) -> LogReader:
         """Open a bridge's log reader for valid filters, with a retention of `keep_s`. Call before `start`."""
@@ -242,7 +242,7 @@ class EmbeddedBroker:
         self._taken_log = log
         journal = self._router.journal
         is_idle = log is None and not (journal.changes or journal.whole or journal.binding)
-        return None if is_idle else journal.take(self._router.describe_all, log)
+        return None if is_idle else journal.take(self._router.persistence.describe_all, log)
 
     def report_shared_messages(self) -> None:
         """Report which messages of shared subscriptions are done, before the links close."""
@@ -256,7 +256,7 @@ class EmbeddedBroker:
 
     def on_clock_set(self) -> None:
         """Note that the wall clock was set, as on a Raspberry Pi after each boot."""
-        self._router.on_clock_set()
+        self._router.persistence.on_clock_set()
 
     def flush(self, result: TurnResult) -> None:
         """Write the buffer of every session that has something to send, at the end of a turn."""
@@ -325,7 +325,7 @@ class EmbeddedBroker:
             crowd=describe_common_prefix(sessions)
             if len(sessions) >= self._router.limits.sessions_max
             else "",
-            filter_crowd=self._router.describe_full_trie(),
+            filter_crowd=self._router.subscriptions.describe_full_trie(),
         )
 
     @property

@@ -700,7 +700,11 @@ class Connection(ByteStream):
             yield
             linked = link_peer(self.name, topic_filter, self._router.device)
             peer = linked or peer
-            codes.append(0 if linked else self._router.subscribe(session, topic_filter, options))
+            codes.append(
+                0
+                if linked
+                else self._router.subscriptions.subscribe(session, topic_filter, options)
+            )
         self._subscribed(session, self._encode_suback(session, packet_id, bytes(codes)), peer)
 
     def _encode_suback(self, session: Session, packet_id: int, codes: bytes) -> bytes:
@@ -739,7 +743,7 @@ class Connection(ByteStream):
             if self._pipe is not None and link_peer(self.name, topic_filter, self._router.device):
                 self.close("the link's subscription has ended")
                 return
-            existed = self._router.unsubscribe(session, topic_filter)
+            existed = self._router.subscriptions.unsubscribe(session, topic_filter)
             codes.append(SUCCESS if existed else NO_SUBSCRIPTION_EXISTED)
         self._answer(session, packets.encode_unsuback(packet_id, bytes(codes), mqtt5=session.mqtt5))
 

@@ -67,7 +67,7 @@ def check_filters(router: Router, filters: Filters, share: float) -> None:
         or trie.levels + levels > limits.subscription_levels_max * share
         or (shapes and trie.shapes + len(shapes) > limits.subscription_shapes_max * share)
     ):
-        if is_too_large or share < 1 or not router.make_room_for_filters():
+        if is_too_large or share < 1 or not router.subscriptions.make_room_for_filters():
             raise MigrationError("the session's filters exceed the subscription limits")
 
 

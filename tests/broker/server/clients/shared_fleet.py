@@ -50,7 +50,7 @@ class Worker:
         session, present = router.open_session(self.name, self, clean=self.clean)
         self.session, self.parser, self.unacknowledged = session, PacketParser(), {}
         if not present:
-            router.subscribe(self.session, self.group, 1)
+            router.subscriptions.subscribe(self.session, self.group, 1)
         self.device.request_flush()
 
     def disconnect(self):
@@ -114,7 +114,7 @@ class Device:
     def start(self):
         self.up, self.flushing = True, False
         self.router = Router(self, self.name, self.fleet.limits)
-        self.router.restore(SessionTable().load(self.database))
+        self.router.persistence.restore(SessionTable().load(self.database))
         self.router.shares.start()
         self.fleet.links_changed()
 
@@ -155,7 +155,7 @@ class Device:
             return
         self.flushing = False
         router.writes.prepare()
-        changes = router.journal.take(router.describe_all)
+        changes = router.journal.take(router.persistence.describe_all)
         if changes is not None:
             SessionTable().write(self.database, changes)
         router.writes.flush(TurnResult())

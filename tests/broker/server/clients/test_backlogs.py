@@ -210,7 +210,10 @@ async def test_filters_that_read_the_past_at_once_are_limited():
     async with running() as node, client5(node) as late:
         node.broker.keep_past(["#"], 60)
         router, session = node.broker._router, node.broker.sessions["c"]
-        codes = [router.subscribe(session, f"$past/1h/{n}", 0) for n in range(PASTS_MAX + 1)]
+        codes = [
+            router.subscriptions.subscribe(session, f"$past/1h/{n}", 0)
+            for n in range(PASTS_MAX + 1)
+        ]
         assert codes == [0] * PASTS_MAX + [packets.SUBACK_REFUSED]
         await late.quiet()
 

@@ -45,7 +45,9 @@ async def test_value_follows_the_backlog_after_a_restart_and_a_new_subscription(
         publish(node, "home/plug", b"offline", 1)
         async with restart(node) as again, client(again, "dashboard", clean=False) as dashboard:
             again.retained["home/plug"] = (b"online", 0)
-            again.broker.router.subscribe(again.broker.sessions["dashboard"], "home/#", 1)
+            again.broker.router.subscriptions.subscribe(
+                again.broker.sessions["dashboard"], "home/#", 1
+            )
             again.request_flush()
             values = [each for each in await dashboard.take(53) if each not in READINGS]
             assert values == [b"online", b"offline", b"online"]

@@ -61,7 +61,7 @@ async def test_resumed_session_loses_the_filters_and_backlog_of_narrowed_rights(
                 await anna.subscribe(each, 1)
         await until_all_left(node)
         send(node, "office/door", "office/jobs", "office/earlier", "home/waited")
-        node.broker.router.unsubscribe(node.broker.sessions["anna"], "office/earlier")
+        node.broker.router.subscriptions.unsubscribe(node.broker.sessions["anna"], "office/earlier")
         denied["subscribe", "office"] = False
         async with client(node, "anna", clean=False) as anna:
             assert anna.present

@@ -19,7 +19,7 @@ def visit(node, name, *filters, stays_ns=0):
     """Connect with a persistent session, subscribe, and leave. Return whether all filters were granted."""
     router, output = node.broker.router, Nowhere()
     session, _ = router.open_session(name, output, clean=False)
-    codes = [router.subscribe(session, each, 1) for each in filters]
+    codes = [router.subscriptions.subscribe(session, each, 1) for each in filters]
     session.used_ns = (session.used_ns[0] - stays_ns, 0)
     router.release_session(session, output)
     return SUBACK_REFUSED not in codes

@@ -83,8 +83,10 @@ class World:
         router, random = self.router, self.random
         packet_id = random.randrange(1, 12)
         steps = [
-            lambda: router.subscribe(session, random.choice(["t", "u/+", "r/#"]), packet_id % 3),
-            lambda: router.unsubscribe(session, random.choice(["t", "u/+", "r/#"])),
+            lambda: router.subscriptions.subscribe(
+                session, random.choice(["t", "u/+", "r/#"]), packet_id % 3
+            ),
+            lambda: router.subscriptions.unsubscribe(session, random.choice(["t", "u/+", "r/#"])),
             lambda: session.on_acknowledgement(packets.PUBACK, packet_id),
             lambda: session.on_acknowledgement(packets.PUBREC, packet_id),
             lambda: session.on_acknowledgement(packets.PUBCOMP, packet_id),
@@ -100,7 +102,7 @@ class World:
         router = self.router
         committed = self.random.random() < 0.9
         router.writes.prepare()
-        changes = router.journal.take(router.describe_all)
+        changes = router.journal.take(router.persistence.describe_all)
         if committed and changes is not None:
             self.pending.merge(changes)
             if self.random.random() < 0.3:
@@ -109,7 +111,9 @@ class World:
             router.journal.on_store_failed()
         router.writes.flush(TurnResult(committed))
         if committed:
-            assert router.journal.take(router.describe_all) is None  # writing changes nothing
+            assert (
+                router.journal.take(router.persistence.describe_all) is None
+            )  # writing changes nothing
             self.compare()
 
     def fold(self) -> None:
@@ -121,7 +125,7 @@ class World:
     def restored(self) -> Router:
         self.fold()
         again = Router(self.node, "self", LIMITS)
-        again.restore(SessionTable().load(self.database))
+        again.persistence.restore(SessionTable().load(self.database))
         return again
 
     def compare(self) -> None:
@@ -163,7 +167,7 @@ def test_messages_in_flight_keep_their_order_over_several_restarts(monkeypatch) 
     monkeypatch.setattr(world.random, "random", lambda: 0.5)  # every commit succeeds
     options = ConnectOptions(NEVER_S, 2)
     session, _ = world.router.open_session("a", world.node, clean=False, options=options)
-    world.router.subscribe(session, "t", 1)
+    world.router.subscriptions.subscribe(session, "t", 1)
     world.router.release_session(session, world.node)
     for number in range(3):
         world.router.route("t", b"%d" % number, 1)
@@ -182,7 +186,7 @@ def test_subscribing_again_stores_nothing() -> None:
     session, _ = router.open_session("a", Nowhere(), clean=False)
     stored = []
     for qos in (1, 1, 0, 0):
-        router.subscribe(session, "t", qos)
+        router.subscriptions.subscribe(session, "t", qos)
         changes = router.journal.take(list)
         stored.append(changes is not None and ("subscribe", ("a", "t", qos)) in changes.changes)
     assert stored == [True, False, True, False]

@@ -46,14 +46,16 @@ class Device:
         self.store = Store(folder, log_bytes_max=16 * 20_000)
         self.store.boot()
         self.router = Router(Client(), "self", LIMITS, log=self.store.log)
-        self.router.restore(self.store.sessions)
+        self.router.persistence.restore(self.store.sessions)
         self.upkeep = LogCompactor(self.router.log, self.end_turn, lambda: None)
 
     async def end_turn(self):
         router = self.router
         await asyncio.sleep(0)
         router.writes.prepare()
-        self.store.commit(None, router.journal.take(router.describe_all, router.log.take()))
+        self.store.commit(
+            None, router.journal.take(router.persistence.describe_all, router.log.take())
+        )
         router.writes.flush(TurnResult())
 
     def acknowledge(self, name, client):
@@ -79,7 +81,7 @@ async def test_each_message_comes_once_and_in_order(tmp_path, seed):
     expected = {name: [] for name in FILTERS}
     for name, client in clients.items():
         session, _ = device.router.open_session(name, client, clean=False)
-        device.router.subscribe(session, FILTERS[name], 1)
+        device.router.subscriptions.subscribe(session, FILTERS[name], 1)
     for step in range(600):
         name = random.choice(list(FILTERS))
         for number in range(random.choice([0, 0, 0, 1, 9])):
@@ -116,7 +118,7 @@ async def journal_bytes(folder, sessions):
     router = node.clients._router
     for number in range(sessions):
         session, _ = router.open_session(f"client-{number}", output := Nowhere(), clean=False)
-        router.subscribe(session, "t", 1)
+        router.subscriptions.subscribe(session, "t", 1)
         router.release_session(session, output)
     await node.publish("t", b"first", qos=1)
     journal = node._commits._store._journals[-1]

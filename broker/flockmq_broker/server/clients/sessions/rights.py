@@ -197,7 +197,7 @@ def _narrow(
     ]
     router.shares.on_denied(denied)
     for topic_filter in denied:
-        router.unsubscribe(session, topic_filter)
+        router.subscriptions.unsubscribe(session, topic_filter)
     if denied:
         logger.warning(
             "%s loses %d subscriptions that its rights do not allow, such as %r",

@@ -1,7 +1,7 @@
-"""Sessions, subscriptions and routing: the broker without its sockets.
+"""Routes messages to sessions, and opens and removes these: the broker without its sockets.
 
-Decides: which sessions receive a message and at which QoS (the lower of the message's and the subscription's), which
-topics clients may use, and when a session is created, taken over, resumed and removed.
+Decides: which sessions receive a message and at which QoS (the lower of the message's and the subscription's), and
+when a session is created, taken over, resumed and removed. The other modules of this folder are its components.
 
 Assumes: one event loop. The node calls `route` with valid topics, and `flush` once per turn in which
 `Ingress.request_flush` was called. On failure: `publish` passes the node's `Refused` on; nothing else raises.
@@ -11,9 +11,7 @@ instead of the lower one. A client that connects receives the retained messages 
 does not replace the QoS. A client without credentials can close another client's session.
 """
 
-from collections.abc import Callable, Iterable, Iterator
-from functools import partial
-from itertools import chain
+from collections.abc import Callable, Iterable
 
 from flockmq_broker.base.errors import Refused
 from flockmq_broker.base.logs import get_logger
@@ -21,46 +19,40 @@ from flockmq_broker.mqtt.client_packets import (
     NEVER_S,
     NO_LOCAL,
     QOS_MASK,
-    RETAIN_HANDLING_SHIFT,
-    SEND_RETAINED_IF_NEW,
     ConnectOptions,
 )
 from flockmq_broker.mqtt.packets import (
-    FLAG_RETAIN,
-    SUBACK_REFUSED,
     publish_frame,
     string_field,
 )
 from flockmq_broker.mqtt.properties import MESSAGE_EXPIRY, encode_variable
-from flockmq_broker.mqtt.topic_filters import first_level, is_valid_filter
 from flockmq_broker.security.identity.member import Holder
-from flockmq_broker.server.clients.queues.message_queue import OVERHEAD_BYTES, SessionMessage
+from flockmq_broker.server.clients.queues.message_queue import OVERHEAD_BYTES
 from flockmq_broker.server.clients.queues.queued_message import (
     HAS_PROPERTIES,
     WAS_RETAINED,
     expires_flags,
 )
-from flockmq_broker.server.clients.queues.routed_message import RoutedMessage, with_properties
+from flockmq_broker.server.clients.queues.routed_message import RoutedMessage
 from flockmq_broker.server.clients.sessions.backlogs import Backlogs
 from flockmq_broker.server.clients.sessions.client_publisher import ClientPublisher
 from flockmq_broker.server.clients.sessions.duplicate_ids import DuplicateIdDetector
-from flockmq_broker.server.clients.sessions.eviction import abandoned_with_many_filters, least_used
+from flockmq_broker.server.clients.sessions.eviction import least_used
 from flockmq_broker.server.clients.sessions.migration_interface import (
     MessageTap,
     MigrationHooks,
     is_transferable,
 )
 from flockmq_broker.server.clients.sessions.output import SessionOutput
-from flockmq_broker.server.clients.sessions.past_subscriptions import (
-    PastReplay,
-    live_filter,
-)
+from flockmq_broker.server.clients.sessions.persistence import SessionPersistence
+from flockmq_broker.server.clients.sessions.queue_limit import QueueMemoryLimit
 from flockmq_broker.server.clients.sessions.records import SessionRecords
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.sessions.session_expiry import SessionExpiry
-from flockmq_broker.server.clients.sessions.trie import LINKS, Trie
+from flockmq_broker.server.clients.sessions.subscriptions import SessionSubscriptions
+from flockmq_broker.server.clients.sessions.trie import Trie
 from flockmq_broker.server.clients.sessions.writes import WriteScheduler
-from flockmq_broker.server.clients.shared_subscriptions.filters import PREFIX, matched_filter
+from flockmq_broker.server.clients.shared_subscriptions.filters import PREFIX
 from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource, ShareNotice
 from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
 from flockmq_broker.server.clients.shared_subscriptions.registry import SharedSubscriptions
@@ -81,23 +73,16 @@ from flockmq_broker.storage.delivery_log.log import DeliveryLog
 from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from flockmq_broker.storage.delivery_log.reader import LogReader
 from flockmq_broker.storage.delivery_log.store_interface import StoredLog
-from flockmq_broker.storage.store.session_journal import Change, SessionJournal, StoredSession
+from flockmq_broker.storage.store.session_journal import SessionJournal
 from flockmq_broker.topics.clients_topic import (
     CLIENTS_TOPIC,
     DIRECTORY_PREFIX,
     MIGRATION_RPC_PREFIX,
 )
 from flockmq_broker.topics.contract import Route, classify
-from flockmq_broker.topics.topic_names import asks_for_past, forbidden_character
 
 logger = get_logger(__name__)
 
-MEMBERSHIP_S = 7 * 86_400
-"""How long an absent program remains a member of a work queue: longer than a weekend. The value is an estimate."""
-# Filters of one session that are removed between two checks of the time: 0.4 ms if each has 64 levels.
-_FILTERS_AT_ONCE = 16
-# Filters that a command of flockmq gets even if the trie is full, so that `flockmq status` can name the cause.
-_COMMAND_FILTERS = 64
 _UNICAST = Route.UNICAST  # a member of an enumeration takes 70 ns to look up
 
 
@@ -162,8 +147,10 @@ class Router:
         self.log.pace.on_ended = self.writes.release_slowed
         self.reader_filters = 0  # trie entries of log readers and taps, which are not subscriptions
         self.stamp_users = 0  # trackers and taps; while there are any, messages must carry stamps
-        self._last_remark = ""
-        self._copies_max = limits.copies_max  # or 0 while memory is short
+        self.subscriptions = SessionSubscriptions(self)
+        self.queue_limit = QueueMemoryLimit(self)
+        self.persistence = SessionPersistence(self)
+        self.copies_max = limits.copies_max  # or 0 while memory is short
         self._unchecked_bytes = 0  # bytes routed at QoS 1 and 2 since the queues were last summed
         self.on_subscribed: Callable[[str], None] = lambda _: None  # called with each filter
         self.migration: MigrationHooks | None = None  # None: sessions do not migrate
@@ -206,7 +193,7 @@ class Router:
                 expires = expires_flags(properties)
         readers: list[LogReader] = []
         taps: tuple[MessageTap, ...] = ()
-        is_for_many = len(targets) > self._copies_max
+        is_for_many = len(targets) > self.copies_max
         for session, granted, options in targets:
             if not isinstance(session, Session):
                 if isinstance(session, LogReader):
@@ -268,7 +255,8 @@ class Router:
         if qos and (copies := len(targets) - len(readers) - len(taps)):
             self._unchecked_bytes += copies * (len(payload) + OVERHEAD_BYTES)
             if self._unchecked_bytes > self.limits.queued_bytes_max // 64:
-                self._limit_queued_bytes()
+                self._unchecked_bytes = 0
+                self.queue_limit.enforce()
 
     def drop_waiting(self, topic: str) -> None:
         """Drop the messages that wait in memory on a topic that has become exclusive. `Backlogs` skips the others."""
@@ -277,7 +265,8 @@ class Router:
             session.queue.keep(lambda message: message[1] != field)
         self.shares.drop_waiting(field)
 
-    def _may_wait(self, topic: str) -> bool:
+    def may_wait(self, topic: str) -> bool:
+        """Return whether messages on a topic may be queued for an absent client."""
         return not self.ingress.is_exclusive(topic)
 
     def _log(
@@ -342,7 +331,7 @@ class Router:
             if tracker is not None and cause is not LossCause.STAYED:
                 tracker.on_lost()
 
-    def _record_loss(self, session: Session, messages: int, cause: LossCause) -> None:
+    def record_loss(self, session: Session, messages: int, cause: LossCause) -> None:
         """Record the loss of a session's oldest messages."""
         if messages:
             times_ms = self._waiting_times_ms(session)
@@ -383,37 +372,6 @@ class Router:
             return False
         return True
 
-    def _limit_queued_bytes(self) -> None:
-        """Divert waiting messages to the log while memory is short, and drop some if that is not enough."""
-        self._unchecked_bytes = 0
-        bytes_max = self.limits.queued_bytes_max
-        is_short = self._queued_bytes() > bytes_max // 2
-        self._copies_max = 0 if is_short else self.limits.copies_max
-        if not is_short:
-            return
-        for session in self.sessions.values():
-            if session.queue.messages:
-                session.uses_log = True
-        while self._queued_bytes() > bytes_max:
-            longest = max(self.sessions.values(), key=lambda session: session.queued_bytes)
-            if longest.queue.drop_expired():
-                continue
-            if longest.output is not None:
-                longest.cut_off("all queues together are full, and its queue is the longest")
-            if longest.client_id not in self.sessions:
-                continue
-            if longest.queue.messages:
-                self._record_loss(longest, longest.queue.drop_older_half(), LossCause.MEMORY_FULL)
-            else:
-                self._record_loss(longest, longest.unacknowledged, LossCause.MEMORY_FULL)
-                logger.warning(
-                    "removing the session of %s: too much is in flight", longest.client_id
-                )
-                self.remove_session(longest)
-
-    def _queued_bytes(self) -> int:
-        return sum(session.queued_bytes for session in self.sessions.values())
-
     # Sessions.
 
     def open_session(
@@ -446,11 +404,11 @@ class Router:
         if existing is not None and not present:
             self.remove_session(existing)
             existing = None
-        session = existing or self._create_session(client_id, clean=not expiry_s)
+        session = existing or self.create_session(client_id, clean=not expiry_s)
         self.expiry.client_connected(session, expiry_s)
         if present:
             self.records.on_resumed(session)
-            session.window.keep(self._may_wait)
+            session.window.keep(self.may_wait)
         session.attach(output, options, bridge=bridge)
         self.shares.client_connected(session)
         self.connected += 1
@@ -458,92 +416,18 @@ class Router:
         if session.replaying:  # the replay of retained messages was interrupted by a restart
             for topic_filter, granted in session.subscriptions.items():
                 if not topic_filter.startswith(PREFIX):
-                    self._replay(session, topic_filter, granted)
+                    self.subscriptions.replay(session, topic_filter, granted)
         self.writes.touch(session)
         return session, present
 
-    def _create_session(self, client_id: str, *, clean: bool) -> Session:
+    def create_session(self, client_id: str, *, clean: bool) -> Session:
+        """Add an empty session."""
         journal = None if clean else self.journal
         session = Session(client_id, self.limits, self.counters, journal)
         self.sessions[client_id] = session
         if journal is not None:
             journal.record("open", client_id)
         return session
-
-    def restore(self, stored: Iterable[StoredSession]) -> None:
-        """Restore the persistent sessions and wills that were stored."""
-        shared: list[StoredSession] = []
-        for stored_session in stored:
-            self.journal.reserve_serials(stored_session.messages)
-            if stored_session.client_id.startswith("\0"):
-                shared.append(stored_session)
-                continue
-            if "\0" in stored_session.client_id:
-                self.wills.restore(stored_session)
-                continue
-            self._restore_session(stored_session)
-        for stored_session in shared:  # after their members have been restored
-            self.shares.restore(stored_session)
-        self.backlogs.restore(self.sessions)
-        self.log.early_expiry.on_queues_restored(self.journal.last_serial)
-
-    def _restore_session(self, stored: StoredSession) -> Session:
-        session = Session(stored.client_id, self.limits, self.counters, self.journal)
-        self.sessions[stored.client_id] = session
-        session.restore(stored)
-        for topic_filter, options in stored.filters.items():
-            if matched_filter(topic_filter):  # release 0.1.0 accepted invalid share names
-                self._add_filter(session, topic_filter, options)
-        return session
-
-    def adopt(self, stored: StoredSession) -> Session:
-        """Open a session that has migrated here. Its backlog must be in the log, under a reader with its name."""
-        session = self._restore_session(stored)
-        session.keep_waiting(self._may_wait)
-        self.journal.changes += session.changes()
-        self.backlogs.reader_of(session)
-        self.expiry.client_connected(session, stored.expiry_s)
-        self.expiry.client_left(session)
-        for topic_filter in stored.filters:
-            self.on_subscribed(topic_filter)
-        self.ingress.request_flush()
-        return session
-
-    def describe_all(self) -> list[Change]:
-        """Return journal changes that recreate all persistent sessions, wills and shared messages."""
-        return [
-            *self.wills.changes(),
-            *self.shares.changes(),
-            *(
-                change
-                for session in self.sessions.values()
-                if not session.clean
-                for change in session.changes()
-            ),
-        ]
-
-    def postpone_expiries(self, by_ms: int) -> None:
-        """Let the queued messages from before the last reboot expire later. `on_clock_set` must follow."""
-        last_serial = self.log.early_expiry.last_serial
-        self.shares.postpone_expiries(last_serial, by_ms)
-        for session in self.sessions.values():
-            session.queue.postpone(last_serial, by_ms)
-
-    def on_clock_set(self) -> None:
-        """Rewrite all stored wall-clock times, after the clock was set."""
-        self.log.follow_clock()
-        self.expiry.on_clock_set(self.sessions)
-        sessions = [session.expiring() for session in self.sessions.values() if not session.clean]
-        self._rewrite_messages(chain(self.shares.expiring(), *sessions))
-
-    def _rewrite_messages(self, messages: Iterator[list[Change]]) -> None:
-        """Store messages again, continuing in a later turn when the time slice is over."""
-        for batch in messages:
-            self.journal.replace(batch)
-            if self.slices.is_over():
-                self.slices.defer(partial(self._rewrite_messages, messages))
-                break
-        self.ingress.request_flush()
 
     def release_session(self, session: Session, output: SessionOutput) -> None:
         """Detach a connection from its session, unless a newer one has taken it. Call once per `open_session`."""
@@ -579,7 +463,7 @@ class Router:
 
     def evict(self, session: Session, cause: LossCause) -> None:
         """Remove a session that has no connection, and record the loss of its messages."""
-        self._record_loss(session, session.unacknowledged, cause)
+        self.record_loss(session, session.unacknowledged, cause)
         self.remove_session(session)
         self.ingress.request_flush()
 
@@ -603,7 +487,7 @@ class Router:
             else:
                 filters.append(topic_filter)
         session.subscriptions.clear()
-        self._unsubscribe(session, filters)
+        self.subscriptions.remove_filters(session, filters)
 
     def _on_expired(self, session: Session) -> None:
         logger.info("the session of %s has expired", session.client_id)
@@ -616,17 +500,6 @@ class Router:
                 ReaderKind.CLIENT, session.client_id, messages, times_ms, LossCause.EXPIRED
             )
         self.ingress.request_flush()
-
-    def _unsubscribe(self, session: Session, filters: list[str]) -> None:
-        """Remove a session's filters, or continue in a later turn when the time slice is over.
-
-        A thousand deep filters take 20 ms, and many clients may leave at once.
-        """
-        while filters:
-            self.trie.remove(filters.pop(), session)
-            if filters and not len(filters) % _FILTERS_AT_ONCE and self.slices.is_over():
-                self.slices.defer(partial(self._unsubscribe, session, filters))
-                return
 
     def is_connected(self, name: str) -> bool:
         """Return whether a session has a connection."""
@@ -642,175 +515,3 @@ class Router:
             and holder.identity.name == name
             for session in self.sessions.values()
         )
-
-    # Subscriptions.
-
-    def subscribe(self, session: Session, topic_filter: str, options: int) -> int:
-        """Subscribe a session and send it the retained messages; returns the code for the SUBACK.
-
-        Subscribing to the same filter again replaces the options, and sends the retained messages again (3.8.4),
-        unless the client has asked for fewer. The options are those of MQTT 5; in MQTT 3.1.1 there is only the QoS.
-        For filters that begin in the past, see `past_subscriptions.py`.
-        """
-        past: PastReplay | None = None
-        if asks_for_past(matched_filter(topic_filter)):
-            try:
-                past = self.backlogs.past_of(session, topic_filter, options)
-            except ValueError as error:
-                self.counters.subscriptions_refused += 1
-                self._remark(session, f"{topic_filter[:80]!r} is refused: {error}")
-                return SUBACK_REFUSED
-            if past.gaps:
-                self._remark(session, f"{topic_filter[:80]!r} is incomplete: {past.gaps}")
-            topic_filter = past.topic_filter
-        matched = matched_filter(topic_filter)
-        if (
-            not is_valid_filter(matched)
-            or first_level(matched) == LINKS
-            or (
-                topic_filter not in session.subscriptions
-                and not self._find_room(session, topic_filter)
-            )
-        ):
-            self.counters.subscriptions_refused += 1
-            return SUBACK_REFUSED
-        is_new = topic_filter not in session.subscriptions
-        if is_new:
-            session.filter_levels += topic_filter.count("/") + 1
-        handling = options >> RETAIN_HANDLING_SHIFT & 3
-        options &= ~(3 << RETAIN_HANDLING_SHIFT)
-        session.skips_own = session.skips_own or options & NO_LOCAL > 0
-        is_changed = session.subscriptions.get(topic_filter) != options
-        session.subscriptions[topic_filter] = options
-        if is_changed and not session.clean:
-            self.journal.record("subscribe", session.client_id, topic_filter, options)
-            if self.migration is not None:
-                self.migration.on_filter(session, topic_filter)
-        if session.tracker is not None:
-            session.tracker.on_subscribed(topic_filter)
-        self._add_filter(session, topic_filter, options)
-        self.on_subscribed(topic_filter)
-        if topic_filter.startswith(PREFIX):
-            return options & QOS_MASK
-        if past is not None:
-            if is_new or handling != SEND_RETAINED_IF_NEW:
-                session.begin_past(past)
-        elif handling == 0 or (handling == SEND_RETAINED_IF_NEW and is_new):
-            self._replay(session, topic_filter, options)
-        return options & QOS_MASK
-
-    def _remark(self, session: Session, remark: str) -> None:
-        """Report a problem with a filter in the SUBACK's reason string, and in the log, since MQTT 3.1.1 has none."""
-        if remark != self._last_remark:
-            logger.warning("the filter %s", remark)
-        self._last_remark = session.remark = remark
-
-    def keep_membership(self, name: str, topic_filter: str) -> Callable[[], None]:
-        """Let a shared subscription collect messages for a program, even while the program is not running.
-
-        Returns the function to call when the program leaves. The program then has a week to return.
-
-        Raises:
-            Refused: There are too many subscriptions.
-        """
-        session = self.sessions.get(name) or self._create_session(name, clean=False)
-        self.records.on_resumed(session)  # a program names its session on purpose
-        self.expiry.client_connected(session, MEMBERSHIP_S)
-        if (
-            topic_filter not in session.subscriptions
-            and self.subscribe(session, topic_filter, 1) == SUBACK_REFUSED
-        ):
-            self.remove_session(session)
-            raise Refused(f"there is no room for {topic_filter}: too many subscriptions")
-        self.ingress.request_flush()
-        return partial(self.expiry.client_left, session)
-
-    def _add_filter(self, session: Session, topic_filter: str, options: int) -> None:
-        if topic_filter.startswith(PREFIX):
-            self.shares.subscribe(session, topic_filter, options)
-        else:
-            self.trie.add(topic_filter, session, options)
-
-    def _replay(self, session: Session, topic_filter: str, options: int) -> None:
-        qos = options & QOS_MASK
-        retained: list[SessionMessage] = []
-        for topic, payload, published in (
-            *self.ingress.retained_matching(topic_filter),
-            *self.sys_topics.matching(topic_filter),
-        ):
-            if forbidden_character(topic):  # accepted by an older device
-                continue
-            retain = 0 if self.ingress.is_leased(topic) else FLAG_RETAIN
-            flags, content = min(qos, published) << 1 | retain, payload
-            if session.mqtt5:
-                passed_on = self.ingress.retained_properties(topic)
-                flags, content = with_properties(flags, payload, passed_on, (options,))
-            retained.append((flags, string_field(topic), content))
-        session.replay(retained)
-
-    def _find_room(self, session: Session, topic_filter: str) -> bool:
-        """Return whether another filter fits the limits, if necessary after evicting abandoned sessions."""
-        limits, filters = self.limits, len(session.subscriptions)
-        levels = session.filter_levels + topic_filter.count("/") + 1
-        if (
-            filters >= limits.subscriptions_per_session_max
-            or levels > limits.subscription_levels_per_session_max
-        ):
-            self._remark(session, f"is refused: {session.client_id} has too many filters")
-            return False
-        while self._is_trie_full(topic_filter):
-            output = session.output
-            if output is not None and output.is_command and filters < _COMMAND_FILTERS:
-                break
-            if not self.make_room_for_filters():
-                self._remark(session, "is refused: all clients together have too many filters")
-                return False
-        return True
-
-    def make_room_for_filters(self) -> bool:
-        """Evict an abandoned session that has many filters. Return False if there is none."""
-        absent = abandoned_with_many_filters(self.sessions.values(), self.limits)
-        if absent is None:
-            return False
-        logger.warning(
-            "removing the session of %s, which has not returned, to make room for filters",
-            absent.client_id,
-        )
-        # Here, since `remove_session` may leave filters to a later turn.
-        for each in absent.subscriptions:
-            self.trie.remove(each, absent)
-        self.evict(absent, LossCause.TOO_MANY_FILTERS)
-        return True
-
-    def describe_full_trie(self) -> str:
-        """Name the client with the most filters, if no further filter fits; otherwise return an empty text."""
-        if not self.sessions or not self._is_trie_full("+"):
-            return ""
-        largest = max(self.sessions.values(), key=lambda each: len(each.subscriptions))
-        return f"{largest.client_id} has {len(largest.subscriptions)}, more than any other client"
-
-    def _is_trie_full(self, topic_filter: str) -> bool:
-        limits = self.limits
-        return (
-            ("+" in topic_filter and self.trie.shapes >= limits.subscription_shapes_max)
-            or self.trie.count >= limits.subscriptions_max
-            or self.trie.levels >= limits.subscription_levels_max
-        )
-
-    def unsubscribe(self, session: Session, topic_filter: str) -> bool:
-        """Remove a subscription. Returns False if there is none."""
-        if topic_filter not in session.subscriptions:
-            topic_filter = live_filter(topic_filter)
-        if session.subscriptions.pop(topic_filter, None) is None:
-            return False
-        session.end_past(topic_filter)
-        session.filter_levels -= topic_filter.count("/") + 1
-        if not session.clean:
-            self.journal.record("unsubscribe", session.client_id, topic_filter)
-            if self.migration is not None:
-                self.migration.on_filter(session, topic_filter)
-        if topic_filter.startswith(PREFIX):
-            self.shares.unsubscribe(session, topic_filter)
-        else:
-            self.trie.remove(topic_filter, session)
-        return True

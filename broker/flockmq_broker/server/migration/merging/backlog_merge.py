@@ -129,7 +129,7 @@ class BacklogMerge:
         session, history = self._held.session, self._held.tracker.history
         for topic_filter in list(session.subscriptions):
             if (epoch := history.ended_in(self._other_history, topic_filter)) is not None:
-                self._host.router.unsubscribe(session, topic_filter)
+                self._host.router.subscriptions.unsubscribe(session, topic_filter)
                 history.on_unsubscribed(topic_filter, epoch)
 
     async def _select_page(self) -> None:

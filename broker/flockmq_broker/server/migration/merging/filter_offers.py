@@ -42,7 +42,9 @@ def add_filters(host: MigrationHost, held: OwnedSession, filters: Filters, epoch
     if not new:
         return False
     check_filters(host.router, new, 1.0)
-    codes = [host.router.subscribe(session, each, new[each] | _NO_RETAINED) for each in new]
+    codes = [
+        host.router.subscriptions.subscribe(session, each, new[each] | _NO_RETAINED) for each in new
+    ]
     if SUBACK_REFUSED in codes:
         raise MigrationError("the session's filters exceed the subscription limits")
     return True

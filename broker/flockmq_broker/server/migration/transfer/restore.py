@@ -51,7 +51,7 @@ def open_session(host: MigrationHost, name: str, fetched: FetchedSession) -> Ses
     for entry in host.compared.entries(state.unsure):
         if is_transferable(entry.topic):
             host.log.append([reader], entry)
-    session = host.router.adopt(stored)
+    session = host.router.persistence.adopt(stored)
     if state.standing.left_s is None:  # the old connection is still open
         session.replies.inherit(incoming)
     session.window.last_id = state.standing.packet_id - 1
