@@ -66,7 +66,15 @@ class Judge:
 
     def repeated(self) -> Iterator[Finding]:
         """Nothing that a client has acknowledged comes again."""
-        return self._repeats(self._excuses.is_unavoidable)
+        return self._repeats(lambda *repeat: bool(self._excuses.why_unavoidable(*repeat)))
+
+    def reasons_of_repeats(self) -> Iterator[str]:
+        """Yield a reason for every repeat, so that a run that passes shows how much was excused."""
+        for reader in self._readers():
+            for name, receipts in reader.receipts.items():
+                for pair in pairwise(receipts):
+                    reason = self._excuses.why_unavoidable(self._ledger.messages[name], *pair)
+                    yield reason or "others, such as a publisher's resend"
 
     def repeated_at_merge(self) -> Iterator[Finding]:
         """Nor does it come again because the end of a fault brings the message to the client's next device."""

@@ -56,20 +56,21 @@ class Excuses:
             if visit.device in each.machines
         )
 
-    def is_unavoidable(self, message: Message, first: Receipt, again: Receipt) -> bool:
-        """Return whether a repeat is one that the devices cannot avoid."""
+    def why_unavoidable(self, message: Message, first: Receipt, again: Receipt) -> str:
+        """Return why the devices could not avoid a repeat; empty if they could."""
         ledger, device = self._ledger, first.visit.device
         if first.qos == 1 and not self._was_acknowledged(first, again):
-            return True
+            return "acknowledgement not yet read"
         # Bridges and work queues deliver at least once: after a fault, another device takes over.
         if message.topic.startswith(("jobs/", "orders/")) or device == HUB:
             since_s = message.made_s - RECOVERY_S
-            return any(each.kind != "clock" for each in ledger.during(since_s, again.at_s))
+            has_fault = any(each.kind != "clock" for each in ledger.during(since_s, again.at_s))
+            return "work queue or bridge during a fault" if has_fault else ""
         known_s = first.at_s if first.acknowledged_s > again.at_s else first.acknowledged_s
-        if self._forgot(device, known_s, again.at_s) or self._escapes_history(
-            message, first, again
-        ):
-            return True
+        if self._forgot(device, known_s, again.at_s):
+            return "device ended before storing"
+        if self._escapes_history(message, first, again):
+            return "limits of the merge history"
         # The client went to a device that had no chance to hear of the acknowledgement.
         visited = {each.device for each in self._visits_between(first, again)}
         troubles = self.troubles(known_s, again.at_s)
@@ -77,7 +78,7 @@ class Excuses:
             each.kind in {"split", "oneway"} or visited & set(each.machines) for each in troubles
         )
         is_apart = bool(troubles) and not _has_calm(troubles, known_s, again.at_s)
-        return len(visited) > 1 and is_concerned and is_apart
+        return "devices were apart" if len(visited) > 1 and is_concerned and is_apart else ""
 
     def came_with_merge(self, message: Message, first: Receipt, again: Receipt) -> bool:
         """Return whether the message reached the second device only when the acknowledgement could have, too."""

@@ -10,6 +10,8 @@ from flockmq_broker.server.clients.sessions.router import Router
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.wills.registry import Wills
 from flockmq_broker.server.migration.coordinator import SessionMigration
+from flockmq_broker.server.migration.merging.history import SessionHistory
+from flockmq_broker.server.migration.merging.selection import MergeSelection
 from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
 from flockmq_broker.storage.delivery_log.retention import LogCompactor
 from flockmq_broker.storage.store.commits import Commits
@@ -77,6 +79,18 @@ PLANTS: Final = {
     "deaf-migration": PlantedBug(
         "devices ignore what others say about sessions",
         "split", SessionMigration, "on_message", _does_nothing,
+    ),
+    "merge-takes-all": PlantedBug(
+        "a merge takes every message of the other session",
+        "split", MergeSelection, "takes", lambda _: lambda *_, **__: True,
+    ),
+    "merge-takes-none": PlantedBug(
+        "a merge takes no message that has a stamp",
+        "split,kill", MergeSelection, "_is_needed", _does_nothing,
+    ),
+    "merge-forgets-acknowledgements": PlantedBug(
+        "a merge forgets what the client has acknowledged in the other session",
+        "split", SessionHistory, "add_acknowledged", _does_nothing,
     ),
     "no-wills": PlantedBug(
         "the will of a lost client is not published",

@@ -7,12 +7,15 @@ from typing import TYPE_CHECKING, Any
 
 from sim.devices.checks import WORKERS
 from sim.devices.roles import JOBS, ROLES
+from sim.devices.simulation import REPEATS
 from sim.runs.report import VIOLATIONS_SHOWN
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
     from sim.devices.simulation import Options, Result
 
-__all__ = ["as_json", "as_text", "command"]
+__all__ = ["as_json", "as_text", "command", "summary"]
 
 
 def command(options: Options) -> str:
@@ -23,6 +26,16 @@ def command(options: Options) -> str:
         + (f" --plant {options.plant}" if options.plant else "")
         + " --no-shrink"
     )
+
+
+def summary(counts: Mapping[str, int]) -> Iterator[str]:
+    """Yield the repeats of a sweep by their excuse."""
+    repeats = {
+        name.removeprefix(REPEATS): n for name, n in counts.items() if name.startswith(REPEATS)
+    }
+    yield f"{sum(repeats.values())} repeats in {counts.get('received', 0)} first deliveries"
+    for reason, number in sorted(repeats.items()):
+        yield f"{number:9}  {reason}"
 
 
 def as_json(result: Result, wall: dict[str, Any]) -> dict[str, Any]:

@@ -28,8 +28,10 @@ if TYPE_CHECKING:
 
     from sim.devices.faults import Fault
 
-__all__ = ["Options", "Result", "simulate"]
+__all__ = ["REPEATS", "Options", "Result", "simulate"]
 
+REPEATS: Final = "repeats: "
+"""The prefix of the counts of repeats, before their reason."""
 NODES: Final = 2, 3, 3, 3, 3, 3, 4, 4, 4, 5
 SECONDS: Final = 12, 12, 16, 16, 40
 """Most runs are small and short, since these find as much in less time. The long ones outlast all timeouts."""
@@ -161,6 +163,7 @@ async def _run(result: Result, checks: list[str], folder: Path, stack: ExitStack
     ledger.counts["published"] = len(ledger.messages)
     ledger.counts["received"] = sum(map(len, ledger.receipts.values()))
     ledger.counts["wills"] = len(ledger.wills)
+    ledger.counts.update(f"{REPEATS}{reason}" for reason in judge.reasons_of_repeats())
     result.counts = dict(sorted((+ledger.counts).items()))
 
 

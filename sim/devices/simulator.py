@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from sim.devices.faults import KINDS
-from sim.devices.report import as_json, as_text
+from sim.devices.report import as_json, as_text, summary
 from sim.devices.simulation import simulate
 from sim.runs.simulator import Simulator
 
@@ -49,4 +49,6 @@ def _listed(names: list[str]) -> str:
     return ",".join(names) or "none"
 
 
-DEVICES: Final = Simulator(simulate, _smaller, SHRINK_RUNS_MAX, MUST_HAPPEN, as_text, as_json)
+DEVICES: Final = Simulator(
+    simulate, _smaller, SHRINK_RUNS_MAX, MUST_HAPPEN, as_text, as_json, summary
+)

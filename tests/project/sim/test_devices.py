@@ -13,6 +13,7 @@ import pytest
 from sim.devices.checks import CHECKS
 from sim.devices.faults import KINDS
 from sim.devices.plants import PLANTS
+from sim.devices.simulation import REPEATS
 from tests.support.paths import ROOT
 
 WITHOUT_HISTORY = ",".join(kind for kind in KINDS if kind != "upgrade")
@@ -23,6 +24,9 @@ FOUND_BY = [
     ("loss-named", "no-sync", "p1,p2,p3,fixed"),
     ("repeated", "forgotten-acknowledgement", "p1,roamer1"),
     ("repeated-at-merge", "deaf-migration", "p1,p2,roamer1,roamer2"),
+    ("lost", "merge-takes-all", "p1,p2,roamer1,roamer2"),
+    ("lost", "merge-takes-none", "p1,p2,roamer1,roamer2"),
+    ("repeated-at-merge", "merge-forgets-acknowledgements", "p1,p2,roamer1,roamer2"),
     ("retained", "deletion-not-delivered", "setter1,roamer1"),
     ("one-session", "deaf-migration", "roamer1"),
     ("session-found", "deaf-migration", "roamer1"),
@@ -32,6 +36,15 @@ FOUND_BY = [
     ("no-false-loss", "false-loss", "roamer1"),
 ]
 """A check, a bug that it finds, and the clients with which it does."""
+REPEATS_PERCENT_MAX = {
+    "acknowledgement not yet read": 1.8,
+    "device ended before storing": 1.0,
+    "devices were apart": 0.5,
+    "limits of the merge history": 0.8,
+    "others, such as a publisher's resend": 1.0,
+    "work queue or bridge during a fault": 3.4,
+}
+"""By excuse, for forty seeds: about half as much again as measured, since any change of the code alters the runs."""
 
 
 def run(*arguments, hash_seed="0"):
@@ -53,11 +66,26 @@ def report(*arguments, **options):
     return json.loads(done.stdout)
 
 
+def repeats_percent(counts):
+    repeats = (name for name in counts if name.startswith(REPEATS))
+    return {name.removeprefix(REPEATS): 100 * counts[name] / counts["received"] for name in repeats}
+
+
 def test_a_few_seeds_have_no_violations():
     done = report("--sweep", 0, "--seeds", 3, "--seconds", 12, "--faults", WITHOUT_HISTORY)
     assert done["failed"] == []
     assert done["counts"]["moved"]
     assert done["counts"]["received"] > 100
+    assert sum(repeats_percent(done["counts"]).values()) <= sum(REPEATS_PERCENT_MAX.values())
+
+
+@pytest.mark.long
+def test_each_excuse_covers_only_a_few_repeats():
+    shares = repeats_percent(report("--sweep", 0, "--seeds", 40)["counts"])
+    assert shares.keys() == REPEATS_PERCENT_MAX.keys()
+    assert {
+        name: share for name, share in shares.items() if share > REPEATS_PERCENT_MAX[name]
+    } == {}
 
 
 @pytest.mark.long
