@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
 import msgspec
 from msgspec import Meta
 
 from flockmq_agent.contract.errors import SensorError
-from flockmq_agent.contract.payloads.floor import OWN_FRAME, Pose
+from flockmq_agent.contract.payloads.floor import OWN_FRAME, Coordinate
 from flockmq_agent.core.config.sensor_options import read_options
 from flockmq_agent.core.config.tables.types import ConfigTable
 from flockmq_agent.sensors.mqtt.client_messages import filter_problem
@@ -39,7 +40,7 @@ class PositionOptions(ConfigTable, frozen=True):
     topics: Annotated[tuple[str, ...], Meta(min_length=1, max_length=TOPICS_MAX)]
     jq: str
     available: Availability | None = None
-    frames: dict[str, Pose] = msgspec.field(default_factory=dict)
+    frames: dict[str, tuple[Coordinate, Coordinate, float]] = msgspec.field(default_factory=dict)
     """By frame of the source: the x, y and heading of its origin on the floor."""
 
 
@@ -61,9 +62,12 @@ class _Options(ConfigTable, frozen=True):
 
 def read_position_options(options: Mapping[str, Any]) -> PositionOptions:
     """Return a sensor's `scan` or `pose`. Raises SensorError."""
-    tables: dict[str, type[msgspec.Struct]] = {"scan": ScanOptions, "pose": PositionOptions}
-    tables |= {f"{name}.available": Availability for name in tables}
-    given = read_options(options, _Options, PAGE, tables)
+    given = read_options(
+        options,
+        _Options,
+        PAGE,
+        {"scan": ScanOptions, "pose": PositionOptions, "available": Availability},
+    )
     chosen = given.scan or given.pose
     if chosen is None or (given.scan and given.pose):
         raise SensorError(f"[sensor] needs either scan or pose; see {PAGE}")
@@ -78,6 +82,9 @@ def _problems(options: PositionOptions) -> Iterator[str]:
         yield filter_problem(available.topic)
         if _has_wildcard(available.topic):
             yield "the topic of available has a wildcard; name the topic of this one source"
+    for name, (_, _, heading) in options.frames.items():
+        if not abs(heading) <= math.tau:
+            yield f"the heading of {name} in frames is {heading:g}; give radians, within a turn"
     if OWN_FRAME in options.frames:
         yield f'frames has "{OWN_FRAME}"; place the observer with mount in [floor.observers] instead'
     has_wildcard = any(map(_has_wildcard, options.topics))
