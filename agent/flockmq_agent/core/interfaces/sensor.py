@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 __all__ = [
     "BLIND",
     "HUNG",
+    "IMPAIRED",
     "SENSOR_NAME",
     "UNNAMED",
     "ChecksModel",
@@ -39,6 +40,8 @@ HUNG: Final = "hung"
 """The state of a sensor that has stopped reporting what it sees."""
 BLIND: Final = "blind"
 """The state of a sensor all of whose sightings are refused."""
+IMPAIRED: Final = "impaired"
+"""The state of a camera whose frames do not show its ground. It reports the problem itself."""
 
 
 class Sighting(NamedTuple):

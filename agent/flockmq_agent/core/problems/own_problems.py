@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.payloads.problem import BAD, FAILING, NOTE
 from flockmq_agent.contract.text.names import UNNAMED
-from flockmq_agent.core.interfaces.sensor import BLIND, WORKING_STATES
+from flockmq_agent.core.interfaces.sensor import BLIND, IMPAIRED, WORKING_STATES
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_broker.api.node import LossCause, ReaderKind
 from flockmq_broker.api.security import UNFINISHED_HANDSHAKES, WITHOUT_CERTIFICATE
@@ -239,6 +239,8 @@ def _sensors(report: DeviceReport) -> Iterator[tuple[str, SensorState]]:
 
 
 def _sensor(name: str, sensor: SensorState) -> Iterator[ProblemFinding]:
+    if sensor.state == IMPAIRED:
+        return
     if sensor.state == BLIND:
         yield ProblemFinding(
             "sensor", f"{name} is blind: all that it sees is refused", sensor.last_problem,

@@ -8,6 +8,8 @@ A frame in which nothing has moved (`motion_gate.py`) skips the model, and repea
 stands still stays counted, and readings keep their rate. The model does not rest while an object is unconfirmed or
 missed, since one wrong result would otherwise be repeated until it counts.
 
+A camera whose frames do not show its ground claims none (`sight/check.py`).
+
 While the camera or the runtime is unavailable, the sensor waits and yields nothing, so other devices forget its
 obstacles after `ttl_ms`. Frames alone do not prove health: the state is also `away` if the model produces no results.
 """
@@ -24,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 from weakref import WeakSet
 
 from flockmq_agent.contract.errors import SensorError
-from flockmq_agent.core.interfaces.sensor import UNNAMED, Observation, SensorReport
+from flockmq_agent.core.interfaces.sensor import IMPAIRED, UNNAMED, Observation, SensorReport
 from flockmq_agent.inference.engine.limits import LoopLimits
 from flockmq_agent.inference.loop import Decision, InferenceLoop, InputAge
 from flockmq_agent.sensors.camera.capture.reader import Capture, Frame
@@ -38,9 +40,12 @@ from flockmq_agent.sensors.camera.motion_gate import MotionGate
 from flockmq_agent.sensors.camera.options import Options, read_camera_options
 from flockmq_agent.sensors.camera.scene import OBJECTS_NAME, Scene
 from flockmq_agent.sensors.camera.setting import overridden
+from flockmq_agent.sensors.camera.sight.check import SightCheck
+from flockmq_agent.sensors.camera.sight.view_file import ViewFile
 from flockmq_agent.sensors.camera.tracking.lens import Lens
 from flockmq_agent.sensors.camera.tracking.tracker import WEAK_SHARE
 from flockmq_agent.sensors.images.limits import WHOLE_SIDE_MAX
+from flockmq_broker.api.runtime import start_task
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Mapping
@@ -71,10 +76,12 @@ def make(device: str, options: Mapping[str, Any]) -> CameraSensor:
     """
     del device
     chosen = read_camera_options(options)
-    pi_camera = source_of(chosen.source).kind is SourceKind.PI_CAMERA
+    kind = source_of(chosen.source).kind
+    if chosen.resolution and kind is not SourceKind.DEVICE:
+        raise SensorError("resolution in [sensor] is only for USB cameras; remove it")
     if chosen.pictures != "off":
         _opener(OPENCV)  # OpenCV also encodes the images
-    return CameraSensor(chosen, _opener(PICAMERA2 if pi_camera else OPENCV))
+    return CameraSensor(chosen, _opener(PICAMERA2 if kind is SourceKind.PI_CAMERA else OPENCV))
 
 
 class _Library(NamedTuple):
@@ -144,6 +151,10 @@ class CameraSensor:
 
             self.pictures = CameraImages(options)
         self._gate = MotionGate(options.rest_ns)
+        self._sight = SightCheck(options, {})
+        self._view_file: ViewFile | None = None
+        self._exposed_ns = 0
+        """When the last observed frame was exposed."""
         self._rate = FrameRate(options.frames_per_s)
         self._loop: InferenceLoop[Frame] = InferenceLoop(
             self._detector,
@@ -194,11 +205,14 @@ class CameraSensor:
 
     def install(self, state: Path, *, moves: bool) -> None:
         """See `Commissioned.install`."""
+        self._view_file = None if moves else ViewFile(state / f"view-{self._scene.name or UNNAMED}")
+        self._sight = SightCheck(self._options, self._view_file.views if self._view_file else None)
 
     def override_options(self, values: Mapping[str, Any]) -> None:
         """See `Commissioned.override_options`."""
         options = self._options = overridden(self._file_options, values)
         self._scene.configure(options)
+        self._sight.configure(options)
         self._masks = Masks(options.masks)
         self._gate = MotionGate(options.rest_ns)
         if self.pictures is not None:
@@ -221,6 +235,9 @@ class CameraSensor:
         """See `FindsProblems.find_problems`."""
         if self._options.lines and (slow := self._rate.problem(self._scene.name or UNNAMED)):
             yield slow
+        is_delivering = self._capture and self._capture.statistics().state == "delivering"
+        if is_delivering and (blind := self._sight.problem(self._scene.name or UNNAMED)):
+            yield blind
 
     def report(self) -> SensorReport:
         """Return the state of camera and model."""
@@ -246,12 +263,15 @@ class CameraSensor:
             }
         if state in {"starting", "delivering"} and time.monotonic() - self._decided_s >= BLIND_S:
             state, problem = "away", problem or "its model has produced no result for any frame"
+        if state == "delivering" and self._options.floor and (fault := self._sight.fault):
+            state, problem = IMPAIRED, fault.why
         return SensorReport(self._source.shown, state, problem, counters, self._detector.runs_on())
 
     @asynccontextmanager
     async def _running(self) -> AsyncIterator[asyncio.Task[None]]:
         """Run the worker, the inference loop and the capture thread for the duration of the context."""
         deciding: asyncio.Task[None] | None = None
+        storing = self._view_file and start_task(self._view_file.run(), "camera view")
         try:
             height, width = await self._detector.start()
             name, shown = self._scene.name, self._source.shown
@@ -267,19 +287,25 @@ class CameraSensor:
             self._capture.start()
             yield deciding
         finally:
+            if storing is not None:
+                storing.cancel()
             if self._capture is not None:
                 await self._capture.close()
             if deciding is not None:
                 deciding.cancel()
                 await asyncio.gather(deciding, return_exceptions=True)
             await self._detector.stop()
+            if self._view_file is not None:
+                await self._view_file.write()
 
     def _opener(self) -> Open:
         """Return the function that opens the source, given the width and height of the model's input."""
         opener = partial(self._open_source, self._source, placing=self._detector.model.placing)
         if self._source.kind is not SourceKind.PI_CAMERA:
             side = 0 if self.pictures is None else WHOLE_SIDE_MAX
-            opener = partial(opener, whole_side=side, cameras=len(_CAMERAS))
+            opener = partial(
+                opener, whole_side=side, cameras=len(_CAMERAS), resolution=self._options.resolution
+            )
         degrees = self._options.rotate
         return partial(RotatedSource, opener, degrees) if degrees else opener
 
@@ -318,8 +344,15 @@ class CameraSensor:
         options, model = self._options, self._detector.model
         lens = Lens(options.view_deg, model.heights_m, options.approaches)
         self._scene.want(model.kinds)
-        self._newest = self._scene.see(self._detections, lens, frame.captured_ns, frame.aspect)
+        self._sight.see(frame, [each.box for each in self._detections])
+        exposed_ns = frame.captured_ns - frame.lag_ns - options.delay_ms * 1_000_000
+        # A setting may raise `delay_ms`, and time must not run backwards for the trackers.
+        self._exposed_ns = max(exposed_ns, self._exposed_ns + 1_000)
+        frame = frame._replace(captured_ns=self._exposed_ns)
+        observations = self._scene.see(self._detections, lens, frame.captured_ns, frame.aspect)
+        self._newest = self._sight.credible(observations)
         if self.pictures is not None:
+            self.pictures.fault = self._sight.fault.state if self._sight.fault else ""
             self.pictures.see(frame, self._scene.objects, self._scene.crossed)
         for observation in self._newest:
             self._counted.update(observation.counts)

@@ -64,6 +64,7 @@ class Scripted:
 class _Opened:
     aspect = 1.0
     whole = None
+    stamp_ns = None
 
     def __init__(self, source, steps, period_s):
         self.period_s = period_s

@@ -26,6 +26,7 @@ from flockmq_agent.sensors.camera.capture import reader as capture
 from flockmq_agent.sensors.camera.detection import shared_worker
 from flockmq_agent.sensors.camera.detection.detections import Detection
 from flockmq_agent.sensors.camera.sensor import CameraSensor, Options, make
+from tests.agent.sensors.camera.hall import FLOOR
 from tests.agent.sensors.camera.lot import OBSTACLE, looking
 from tests.agent.sensors.camera.scripted import DETECTOR, GREEN, RED, Scripted, endless, scene
 from tests.support.waiting import DEADLINE_S, until
@@ -424,3 +425,21 @@ def test_unknown_kind_is_an_error_unless_others_are_known(labels, caplog):
     sensor = CameraSensor(options(labels=labels, kinds=["person", "tram"]), None)
     assert sensor._detector.model.kinds == {"person"}
     assert 'no class is called "tram"' in caplog.text
+
+
+async def test_saved_calibration_and_delay_apply_and_a_dark_camera_claims_no_ground():
+    sensor = CameraSensor(options(), Yard().source.open)
+
+    async def story(next_where):
+        assert (await next_where(seen(0))).reading is not None
+        assert [each.level for each in sensor.find_problems()] == ["note"]
+        sensor.override_options({"floor": FLOOR, "delay_ms": 50})
+        observation = await next_where(lambda each: each.floor)
+        assert (observation.reading, observation.floor.is_whole) == (None, False)
+        assert sensor.report().state == "impaired"
+        assert [each.what for each in sensor.find_problems()] == [
+            "sensor is dark, so it watches no ground"
+        ]
+        await next_where(lambda each: time.monotonic_ns() - each.captured_ns >= 50_000_000)
+
+    await watch(sensor, story)

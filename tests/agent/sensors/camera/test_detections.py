@@ -38,6 +38,10 @@ def test_best_detection_comes_first_with_its_label():
     assert best.score == pytest.approx(0.9)
 
 
+def test_class_that_was_quantised_is_rounded():
+    assert kinds(rows((A, 1.9999994, 0.9))) == ["car"]
+
+
 def test_low_scores_are_ignored():
     found = rows((A, 0, 0.49), (B, 2, 0.51))
     assert kinds(found) == ["car"]

@@ -6,6 +6,7 @@ import json
 import random
 import socket
 import threading
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -297,3 +298,24 @@ options = {{ source = "{video}", model = "{DETECTOR}", frames_min = 2, frames_pe
         assert json.loads(heard[OBSTACLE])["kind"] == "class-0"
         report = device.report()["sensor"]
         assert report["source"] == str(video)
+
+
+def test_rtsp_frames_have_the_streams_time_stamps():
+    with (
+        RtspCamera(lambda _: scene(), 50) as camera,
+        contextlib.closing(opened(camera.address)) as source,
+    ):
+        stamps = [source.grab() and source.stamp_ns for _ in range(6)]
+    assert stamps[-1] - stamps[-2] == 20_000_000
+
+
+def test_usb_camera_gets_its_resolution_or_names_the_nearest(monkeypatch):
+    state = {}
+    driver = SimpleNamespace(
+        set=state.__setitem__, get=lambda key: min(state.get(key, 0), 1280), release=state.clear
+    )
+    monkeypatch.setattr(opencv, "_open", lambda *_, **__: driver)
+    opencv.OpenCvSource(source_of(0), 64, 64, resolution=(1280, 720))
+    assert state[cv2.CAP_PROP_FRAME_HEIGHT] == 720
+    with pytest.raises(SourceLost, match=r"write \[1280, 1080\]"):
+        opencv.OpenCvSource(source_of(0), 64, 64, resolution=(1920, 1080))

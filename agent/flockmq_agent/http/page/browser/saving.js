@@ -42,7 +42,7 @@ export class CameraSaving {
     write(this.fault, seen?.fault ? `The camera is ${seen.fault}.` : "");
     this.buttons.hidden = !(keys && this.fleet.reader.acts);
     this.revert.disabled = !keys?.length;
-    this.accept.hidden = !/turned|partly/.test(seen?.fault);
+    this.accept.hidden = !/turned|partly|dazzled/.test(seen?.fault);
   }
 
   /** Offer to save the keys in which the geometry `drawn` differs from `running`. Without arguments, offer nothing. */

@@ -74,7 +74,7 @@ LARGE_BYTES: Final = 3_000_000
 """glibc's mmap threshold, and how much free memory it keeps: below a decoded frame of 1080p, and above the output of a
 YOLO. Memory that is mapped anew for each frame costs a millisecond for each MB."""
 
-cv2.utils.logging.setLogLevel(cv2.utils.logging.LOG_LEVEL_SILENT)
+getattr(cv2.utils, "logging", cv2).setLogLevel(0)  # silent; OpenCV 4.11 has no `utils.logging`
 _mallopt = getattr(ctypes.CDLL(None), "mallopt", None)  # other C libraries have none
 if _mallopt is not None:
     _mallopt(M_MMAP_THRESHOLD, LARGE_BYTES)
@@ -91,6 +91,7 @@ class OpenCvSource:
         placing: How frames are fitted to this size; one side is shorter if they stay undistorted.
         whole_side: Maximum pixels on the longer side of the frames for display; 0: none are wanted.
         cameras: The number of cameras that share the CPU, including this one.
+        resolution: Width and height that a camera of this machine must deliver.
 
     Raises:
         SourceLost: The source cannot be opened.
@@ -105,9 +106,11 @@ class OpenCvSource:
         placing: ImageFit = ImageFit.STRETCHED,
         whole_side: int = 0,
         cameras: int = 1,
+        resolution: tuple[int, int] | None = None,
     ) -> None:
         self.aspect = 1.0
         self.whole: Picture | None = None
+        self.stamp_ns: int | None = None
         self._whole_side = whole_side
         self._input_size = (height, width)
         self._placing = placing
@@ -115,6 +118,8 @@ class OpenCvSource:
         """The last frame's memory, which the next one reuses: new memory costs 3 ms at 1080p."""
         self._attempts = 1 if source.kind is SourceKind.DEVICE else DAMAGED_MAX
         self._capture = _open(source, threads=1)
+        if resolution is not None:
+            self._set_resolution(*resolution)
         pixels = self._number(cv2.CAP_PROP_FRAME_WIDTH) * self._number(cv2.CAP_PROP_FRAME_HEIGHT)
         if pixels > PIXELS_MAX:
             self.close()
@@ -124,6 +129,10 @@ class OpenCvSource:
         self.period_s = 1 / fps if source.kind is SourceKind.FILE else 0.0
         threads = _threads(pixels * fps, cameras)
         is_video = self._number(cv2.CAP_PROP_FOURCC) != SINGLE_THREADED
+        # MJPEG over HTTP has no time stamps, and FFmpeg makes some up.
+        self._has_stamps = source.kind is SourceKind.ADDRESS and (
+            is_video or source.shown.startswith("rtsp")
+        )
         if threads > 1 and is_video and source.kind is not SourceKind.DEVICE:
             self.close()
             self._capture = _open(source, threads)
@@ -136,6 +145,8 @@ class OpenCvSource:
         until_s = time.monotonic() + READ_MS / 1000
         for _ in range(self._attempts):
             if self._capture.grab():
+                if self._has_stamps:  # OpenCV gives 0 for a frame without a stamp
+                    self.stamp_ns = round(self._number(cv2.CAP_PROP_POS_MSEC) * 1e6) or None
                 return True
             if time.monotonic() >= until_s:
                 break
@@ -156,6 +167,20 @@ class OpenCvSource:
     def close(self) -> None:
         """Close the source."""
         self._capture.release()
+
+    def _set_resolution(self, width: int, height: int) -> None:
+        """Choose a USB camera's mode. Raises SourceLost, since another mode may crop the view of a calibration."""
+        sides = cv2.CAP_PROP_FRAME_WIDTH, cv2.CAP_PROP_FRAME_HEIGHT
+        # USB 2 carries large frames at their full rate only as MJPEG. A camera without it keeps its format.
+        self._capture.set(cv2.CAP_PROP_FOURCC, SINGLE_THREADED)
+        self._capture.set(sides[0], width)
+        self._capture.set(sides[1], height)
+        given = [round(self._number(side)) for side in sides]
+        if given != [width, height]:
+            self.close()
+            raise SourceLost(
+                f"it has no resolution {[width, height]}; write {given}, or one of `v4l2-ctl --list-formats-ext`"
+            )
 
     def _number(self, name: int) -> float:
         return float(self._capture.get(name))

@@ -50,6 +50,7 @@ class PiCameraSource:
         self.period_s = 0.0
         self.aspect = 1.0
         self.whole: Picture | None = None
+        self.stamp_ns: int | None = None
         self._shape = (height, width, 3)
         self._placing = placing
         self._request: Any = None

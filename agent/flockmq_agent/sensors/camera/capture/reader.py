@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Protocol, TypeAlia
 import numpy as np
 import numpy.typing as npt
 
+from flockmq_agent.sensors.camera.capture.stream_lag import StreamLag
 from flockmq_broker.api.runtime import get_logger, start_task
 
 if TYPE_CHECKING:
@@ -70,6 +71,8 @@ class Opened(Protocol):
     """Aspect ratio (width / height) of the frames before they were resized."""
     whole: Picture | None
     """The last frame for display, BGR; None unless it was requested."""
+    stamp_ns: int | None
+    """The time of the grabbed frame on a live stream's own clock; None if it has none."""
 
     def grab(self) -> bool:
         """Wait for the next frame. Return False if there are no more."""
@@ -91,6 +94,10 @@ class Frame(NamedTuple):
     """See `Opened.aspect`."""
     whole: Picture | None = None
     """See `Opened.whole`."""
+    lag_ns: int = 0
+    """How far its stream had fallen behind by then."""
+    is_live: bool = True
+    """False for a frame of a recording."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -319,7 +326,7 @@ class _CaptureThread(threading.Thread):
         source = self._capture.open_source()
         self._capture.opened()
         before_ns: int | None = None
-        grabbed = 0
+        grabbed, lag = 0, StreamLag()
         try:
             while not self.ended.is_set():
                 self.waits_since_ns = began_ns = time.monotonic_ns()
@@ -327,6 +334,9 @@ class _CaptureThread(threading.Thread):
                     break
                 grabbed += 1
                 now_ns = time.monotonic_ns()
+                lag.note(source.stamp_ns, now_ns)
+                if lag.is_stuck:
+                    return "its stream lags and does not catch up; lower its bit rate"
                 if before_ns is None or self._capture.is_due(before_ns, now_ns):
                     before_ns = (
                         now_ns if before_ns is None else self._capture.planned_ns(before_ns, now_ns)
@@ -340,9 +350,9 @@ class _CaptureThread(threading.Thread):
                         return problem
                     else:
                         self._delivered = True
-                        self._capture.offer(
-                            self, Frame(picture, now_ns, source.aspect, source.whole)
-                        )
+                        timing = lag.lag_ns, not source.period_s
+                        frame = Frame(picture, now_ns, source.aspect, source.whole, *timing)
+                        self._capture.offer(self, frame)
                 self.waits_since_ns = None
                 self._keep_pace(source.period_s, began_ns)
         finally:

@@ -41,10 +41,13 @@ class RotatedSource:
         self.period_s = self._source.period_s
         self.aspect = 1.0
         self.whole: Picture | None = None
+        self.stamp_ns: int | None = None
 
     def grab(self) -> bool:
         """See `Opened.grab`."""
-        return self._source.grab()
+        has_frame = self._source.grab()
+        self.stamp_ns = self._source.stamp_ns
+        return has_frame
 
     def picture(self) -> Picture | None:
         """See `Opened.picture`."""

@@ -80,7 +80,7 @@ def detections_of(
     candidates = candidates[tall & wide & (candidates[:, SCORE] >= score_min)]
     seen: list[Detection] = []
     for row in candidates[np.argsort(-candidates[:, SCORE], kind="stable")].tolist():
-        kind = labels.get(int(row[KIND])) or f"class-{int(row[KIND])}"[:KIND_CHARACTERS_MAX]
+        kind = labels.get(round(row[KIND])) or f"class-{round(row[KIND])}"[:KIND_CHARACTERS_MAX]
         if (not kinds or kind in kinds) and len(seen) < DETECTIONS_MAX:
             seen.append(Detection(kind, row[SCORE], tuple(row[BOX])))
     boxes = [detection.box for detection in seen]

@@ -1,0 +1,68 @@
+"""The reasons for which a camera does not see its ground."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+__all__ = [
+    "BLURRED",
+    "CHANGED",
+    "COVERED",
+    "DARK",
+    "DAZZLED",
+    "FROZEN",
+    "LATE",
+    "PARTLY_COVERED",
+    "TURNED",
+    "Fault",
+]
+
+
+class Fault(NamedTuple):
+    """One reason, in the words of `flockmq status`."""
+
+    state: str
+    why: str
+    do: str
+    misplaces: bool = False
+    """Whether detections are wrong too. Otherwise they still count, though others may be missing."""
+
+
+_CONFIRM: Final = "if its floor points still fit, confirm that on the page or with view_checked"
+
+DARK: Final = Fault("dark", "its picture is nearly black", "switch a light on, or uncover its lens")
+DAZZLED: Final = Fault(
+    "dazzled", "much of its picture is white", "shade its lens, or shorten its exposure"
+)
+COVERED: Final = Fault(
+    "covered", "its picture has almost no detail", "uncover or clean its lens, and check the light"
+)
+BLURRED: Final = Fault(
+    "blurred", "its picture has no sharp edges", "uncover, clean or focus its lens"
+)
+PARTLY_COVERED: Final = Fault(
+    "partly covered", "much of its view has lost its detail", f"clear or light its view; {_CONFIRM}"
+)
+LATE: Final = Fault(
+    "late",
+    "its stream lags by more than deadline_ms",
+    "lower the stream's bit rate, or give it a better link",
+)
+FROZEN: Final = Fault(
+    "frozen",
+    "it repeats a picture",
+    "restart the camera; if it sends nothing new for a still room, shorten its key frame interval or raise frozen_ms",
+    misplaces=True,
+)
+TURNED: Final = Fault(
+    "turned",
+    "its view has shifted since its calibration",
+    "turn it back, or calibrate it again",
+    misplaces=True,
+)
+CHANGED: Final = Fault(
+    "turned or covered",
+    "it does not show the view of its calibration",
+    f"restore its view, or calibrate it again; {_CONFIRM}",
+    misplaces=True,
+)

@@ -1,0 +1,140 @@
+"""Reduces a frame to its brightness, detail and edges, and judges what one frame alone can tell. It does no I/O.
+
+Whatever lies on a lens is far out of focus, so it has no detail. A sensor's noise is no detail either: unlike an edge,
+it does not continue in the next row or column.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import numpy as np
+import numpy.typing as npt
+
+from flockmq_agent.sensors.camera.geometry.polygons import pixels_inside
+from flockmq_agent.sensors.camera.sight.faults import BLURRED, COVERED, DARK, DAZZLED, Fault
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from flockmq_agent.core.interfaces.images import Points
+    from flockmq_agent.sensors.camera.capture.reader import Picture
+
+__all__ = ["CELLS", "DETAIL_MIN", "TILES", "WHITE", "Grid", "Thumbnail", "shrunk_to", "unmasked"]
+
+Grid: TypeAlias = npt.NDArray[np.float32]
+
+PIXELS: Final = (96, 128)
+"""Rows and columns of a thumbnail. A pixel is about as wide as the limbs of the smallest person that models find."""
+CELLS: Final = (48, 64)
+"""The grid of edges. A cell spans about one degree, which is more than a mount vibrates."""
+TILES: Final = (12, 16)
+"""The grid of detail."""
+CONTRAST_MIN: Final = 24
+"""The least range of brightness, of 255. Below about 20, YOLOX-Nano loses the distant people of PETS 2009."""
+BLACK: Final = 16
+WHITE: Final = 235
+"""The limits of video's range, beyond which a camera may clip."""
+CLIPPED_MAX: Final = 0.7
+"""The share of a picture that may be black or white. A bright wall, or the corners of a fisheye, fill over half."""
+DETAIL_MIN: Final = 1.0
+"""The detail of a tile that shows something: one level of brightness, which rounding cannot cause."""
+DETAILED_MIN: Final = 0.06
+"""The share of tiles that must have detail. One edge across the picture gives more, and a camera's clock less."""
+CHANCE: Final = 0.35
+"""The share of noise that seems to continue in a tile: three standard deviations."""
+SHARPNESS_MIN: Final = 0.48
+SHARPNESS_MAX: Final = 1.5
+"""Limits of the ratio of fine to coarse edges. Scenes look alike at all scales, so nine of them had 0.66 to 0.97.
+A blur that hides distant people gives about 0.4, and the grain of a dark picture more than 1.5."""
+DIM: Final = 64
+"""The brightness below which a picture without detail is called dark."""
+EDGE_CONTRAST: Final = 0.05
+"""The step in brightness, as a share of the mean, above which edges count about equally, however they are lit."""
+
+
+def unmasked(masks: Sequence[Points]) -> Grid:
+    """Return 1 for each pixel of a thumbnail that is clear of the masks and their edges, and otherwise 0."""
+    hidden = np.zeros(PIXELS, bool)
+    for mask in masks:
+        hidden |= pixels_inside(mask, *PIXELS)
+    near = np.lib.stride_tricks.sliding_window_view(np.pad(hidden, 3), (7, 7)).any(axis=(2, 3))
+    return np.asarray(~near, np.float32)
+
+
+def shrunk_to(grid: Grid, shape: tuple[int, int]) -> Grid:
+    """Return the means of a grid's blocks. Its sides are multiples of `shape`."""
+    strips = grid.reshape(shape[0], -1, grid.shape[1]).mean(axis=1)
+    means: Grid = np.ascontiguousarray(strips.T).reshape(shape[1], -1, shape[0]).mean(axis=1).T
+    return means
+
+
+class Thumbnail:
+    """One frame, reduced.
+
+    Args:
+        picture: The frame.
+        shown: The result of `unmasked`.
+    """
+
+    def __init__(self, picture: Picture, shown: Grid) -> None:
+        self.shown = shown
+        self.grey = _grey(picture)
+        self._levels = np.sort(self.grey[::2, ::2][shown[::2, ::2] > 0])
+        self.brightness = max(float(self._levels.mean()), 1.0) if self._levels.size else 1.0
+        self._continued, total = _bends(self.grey, shown)
+        self.detail: Grid = np.sqrt(np.maximum(self._continued - CHANCE * total, 0))
+        """For each tile: the least strength of its fine edges, in levels of brightness."""
+        self.detail_at_most: Grid = np.sqrt(np.maximum(self._continued + CHANCE * total, 0))
+        """The same, with all that noise could hide."""
+
+    def fault(self) -> Fault | None:
+        """Return why a detector could miss people in this frame, whatever the camera looks at."""
+        levels = self._levels
+        if not levels.size:
+            return COVERED
+        outliers = levels.size // 50  # such as a lamp, or the camera's clock
+        usual, sharpness = levels[levels.size // 2], self._sharpness()
+        if (
+            levels[-1 - outliers] - levels[outliers] < CONTRAST_MIN
+            or np.mean((levels < BLACK) | (levels > WHITE)) > CLIPPED_MAX
+            or np.mean(self.detail >= DETAIL_MIN) < DETAILED_MIN * self.shown.mean()
+            or (usual < DIM and sharpness > SHARPNESS_MAX)
+        ):
+            return DARK if usual < DIM else DAZZLED if usual > WHITE else COVERED
+        return BLURRED if sharpness < SHARPNESS_MIN else None
+
+    def _sharpness(self) -> float:
+        coarse, _ = _bends(shrunk_to(self.grey, CELLS), np.floor(shrunk_to(self.shown, CELLS)))
+        return math.sqrt(max(self._continued.sum(), 0) / max(coarse.sum(), DETAIL_MIN))
+
+    def edges(self) -> Grid:
+        """Return the direction of the edge in each cell, shape (2, *CELLS); shorter than 1 where it is faint."""
+        slopes = np.array(np.gradient(shrunk_to(self.grey, CELLS)))
+        edges: Grid = slopes / (np.hypot(*slopes) + EDGE_CONTRAST / 2 * self.brightness)
+        return edges
+
+
+def _grey(picture: Picture) -> Grid:
+    """Return the mean brightness of about nine points in each pixel of the thumbnail."""
+    rows, columns = (
+        (2 * np.arange(3 * wanted) + 1) * given // (6 * wanted)
+        for wanted, given in zip(PIXELS, picture.shape[:2], strict=True)
+    )
+    # Adding whole slices is several times faster than a sum along an inner axis.
+    strips = picture[rows].reshape(PIXELS[0], 3, -1).sum(axis=1, dtype=np.uint16)
+    grey = (strips[:, 0::3] + strips[:, 1::3] + strips[:, 2::3])[:, columns]
+    return np.ascontiguousarray(
+        grey[:, 0::3] + grey[:, 1::3] + grey[:, 2::3], np.float32
+    ) / np.float32(27)
+
+
+def _bends(grey: Grid, shown: Grid) -> tuple[Grid, Grid]:
+    """Return each tile's energy of second differences, which a smooth shade lacks: what continues, and all."""
+    across, down = np.zeros_like(grey), np.zeros_like(grey)
+    across[:, 1:-1], down[1:-1] = np.diff(grey, 2, axis=1), np.diff(grey, 2, axis=0)
+    continued = np.zeros_like(grey)
+    continued[1:] = across[1:] * across[:-1]
+    continued[:, 1:] += down[:, 1:] * down[:, :-1]
+    return shrunk_to(continued * shown, TILES), shrunk_to((across**2 + down**2) * shown, TILES)

@@ -1,0 +1,92 @@
+"""Keeps a camera's known views in the state folder, so that one which was turned while it was off is noticed.
+
+The file has coarse edges without masks and detected objects, and no picture.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+import numpy as np
+
+from flockmq_agent.sensors.camera.sight.known_view import KnownView, View
+from flockmq_agent.sensors.camera.sight.thumbnail import CELLS, TILES
+from flockmq_broker.api.errors import SecretUnusable
+from flockmq_broker.api.runtime import get_logger, write_file
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+__all__ = ["ViewFile"]
+
+logger = get_logger(__name__)
+
+CHECK_S: Final = 1.0
+"""How soon a new calibration's view is written, or a failed write is repeated."""
+REFRESH_S: Final = 900.0
+"""How often the usual view is written: 25 KB for each calibration, which spares SD cards."""
+
+_StoredView = tuple[bytes, bytes]
+_Stored = dict[str, tuple[_StoredView, _StoredView]]
+
+
+class ViewFile:
+    """The file of one camera, which is read at once.
+
+    Args:
+        path: The file, which need not exist.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self.views: dict[str, KnownView] = {}
+        """By calibration."""
+        try:
+            stored = msgspec.msgpack.decode(path.read_bytes(), type=_Stored)
+            for key, (first, usual) in stored.items():
+                self.views[key] = KnownView(_decoded(first), _decoded(usual))
+        except FileNotFoundError:
+            pass
+        except (OSError, ValueError) as error:
+            logger.warning(
+                "%s cannot be read, so check that the camera was not turned: %s", path, error
+            )
+        self._written = set(self.views)
+
+    async def run(self) -> None:
+        """Write changes until cancelled."""
+        while True:
+            for _ in range(round(REFRESH_S / CHECK_S)):
+                await asyncio.sleep(CHECK_S)
+                if self.views.keys() != self._written:
+                    break
+            await self.write()
+
+    async def write(self) -> None:
+        """Write the views, if there are any."""
+        stored: _Stored = {
+            key: (_encoded(each.first), _encoded(each.usual)) for key, each in self.views.items()
+        }
+        if not stored:
+            return
+        try:
+            await asyncio.to_thread(
+                write_file, self._path, msgspec.msgpack.encode(stored), secret=True
+            )
+        except (SecretUnusable, OSError) as error:
+            logger.debug(
+                "%s was not written: %s", self._path, error
+            )  # the store reports a full disk
+        else:
+            self._written = set(stored)
+
+
+def _encoded(view: View) -> _StoredView:
+    return view.edges.astype("<f2").tobytes(), view.detail.astype("<f2").tobytes()
+
+
+def _decoded(stored: _StoredView) -> View:
+    edges, detail = (np.frombuffer(each, "<f2").astype(np.float32) for each in stored)
+    return View(edges.reshape(2, *CELLS), detail.reshape(TILES))

@@ -1,0 +1,104 @@
+"""Zones and calibrations that are saved as settings."""
+
+import contextlib
+import json
+
+import aiohttp
+import pytest
+
+from flockmq_agent.contract.errors import SettingError
+from flockmq_agent.core.config.device_config import BrokerConfig, Config, HttpConfig, TlsConfig
+from flockmq_agent.core.config.tables.floor import FloorConfig
+from flockmq_agent.device import Device
+from flockmq_agent.fleet.settings.publishing import SettingChange
+from flockmq_agent.sensors.camera.options import Options
+from flockmq_agent.sensors.camera.setting import overridden
+from flockmq_agent.sensors.commissioning import as_override
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.security.identity.member import Role
+from tests.broker.security.identity.fleet import FleetIdentities
+from tests.support.waiting import until
+
+CAMERA, ZONES = "flockmq-camera-door", "flockmq-zones"
+CORNERS = ((0, 0), (1, 0), (1, 1))
+
+
+def revised(name, values, current=None, device="a"):
+    return json.loads(
+        as_override(SettingChange(name, json.dumps(values), device=device)).revise(current)
+    )
+
+
+def test_only_named_keys_change():
+    assert revised(CAMERA, {"zones": {}}, {"delay_ms": 5}) == {"zones": {}, "delay_ms": 5}
+    assert revised(CAMERA, {"delay_ms": None}, {"delay_ms": 5}) is None
+
+
+@pytest.mark.parametrize(
+    ("name", "values", "problem"),
+    [
+        (CAMERA, {"pictures": "fleet"}, "no key pictures"),
+        (CAMERA, {"flor": None}, "no key flor"),
+        (CAMERA, {"delay_ms": -1}, "delay_ms"),
+        (CAMERA, {"floor": [[0, 0, 0, 0]]}, "floor has 1"),
+        (CAMERA, [], "JSON object"),
+        (ZONES, {"Press": CORNERS}, "rename it"),
+        (ZONES, {"press": CORNERS[:2]}, "zones.press"),
+        (ZONES, {"press": "here"}, "no list of corners"),
+    ],
+)
+def test_mistake_is_refused_before_it_is_signed(name, values, problem):
+    with pytest.raises(SettingError, match=problem):
+        revised(name, values)
+
+
+def test_setting_needs_a_device():
+    with pytest.raises(SettingError, match="--device"):
+        revised(ZONES, {}, device="")
+
+
+def test_setting_cannot_lift_the_owners_mask():
+    assert overridden(Options(source=0, masks=(CORNERS,)), {"masks": []}).masks == (CORNERS,)
+
+
+@pytest.mark.slow
+async def test_signed_zones_apply_at_once_survive_a_restart_and_yield_to_the_file(tmp_path):
+    fleet = FleetIdentities(tmp_path, now_ms=wall_ms())
+    desk, identity = str(fleet.join("desk", Role.OPERATOR)), str(fleet.join("a"))
+
+    @contextlib.asynccontextmanager
+    async def started(operator):
+        config = Config(
+            device="a",
+            state=str(tmp_path / "state"),
+            broker=BrokerConfig(port=0),
+            tls=TlsConfig(identity=identity, host="127.0.0.1", port=0),
+            http=HttpConfig(port=0, operator=operator),
+            floor=FloorConfig(zones={"old": CORNERS}),
+        )
+        async with Device(config) as running:
+            yield running
+
+    async def save(**values):
+        address = f"http://127.0.0.1:{device._parts.get('http').port}/page/save"
+        async with aiohttp.request(
+            "POST", address, json={"device": "a", "values": values}
+        ) as answer:
+            return await answer.text()
+
+    async def has(*zones):
+        await until(lambda: tuple(device.world.floor("map").zones) == zones, "the zones")
+
+    async with started(desk) as device:
+        await save(new=CORNERS, old=[])
+        await has("new")
+    async with started("") as device:
+        await has("new")
+        device._parts.get("settings").report(report := {})
+        assert report == {"overrides": {ZONES: ["new", "old"]}}
+        assert "flockmq setting set flockmq-zones" in await save(new=None)
+    async with started(desk) as device:
+        await save(far=[[0, 0], [5_000, 0], [0, 5_000]])
+        await has("old")
+        (problem,) = device._parts.get("settings").problems()
+        assert "device.toml is in force" in problem.what
