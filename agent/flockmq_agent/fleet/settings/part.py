@@ -66,8 +66,9 @@ class SettingsPart(Part):
         return [(SETTINGS_TOPIC, report, 1)]
 
     def problems(self) -> list[ProblemFinding]:
-        sources = filter(None, (self._settings, self._overrides))
-        return [problem for each in sources for problem in each.problems()]
+        if self._settings is None or self._overrides is None:
+            return []
+        return [*self._settings.problems(), *self._overrides.problems()]
 
     def report(self, report: dict[str, Any]) -> None:
         keys: dict[str, list[str]] = {name: [] for name in self._followers if name != ZONES_SETTING}

@@ -66,6 +66,8 @@ __all__ = ["CameraSensor", "Options", "make"]
 BLIND_S: Final = 30.0
 """Time without a model result after which the camera counts as `away`. A model that starts or changes needs some
 seconds. An estimate."""
+STALL_FRAMES: Final = 3
+"""A slow camera has stalled after this many of its intervals, since it may lose two frames in a row."""
 
 
 def make(device: str, options: Mapping[str, Any]) -> CameraSensor:
@@ -155,6 +157,10 @@ class CameraSensor:
         self._view_file: ViewFile | None = None
         self._exposed_ns = 0
         """When the last observed frame was exposed."""
+        self._taken_ns = 0
+        self._is_stalled = False
+        """Whether the next frame is overdue. A late result of the model then restores no coverage."""
+        self._stall: asyncio.TimerHandle | None = None
         self._rate = FrameRate(options.frames_per_s)
         self._loop: InferenceLoop[Frame] = InferenceLoop(
             self._detector,
@@ -189,6 +195,8 @@ class CameraSensor:
                 if deciding.done():
                     deciding.result()
                 observations, self._newest = self._newest, []
+                if self._is_stalled:
+                    observations.append(self._sight.stall(time.monotonic_ns()))
                 for observation in observations:
                     counts, self._counted = self._counted, Counter()
                     yield observation._replace(
@@ -271,7 +279,7 @@ class CameraSensor:
     async def _running(self) -> AsyncIterator[asyncio.Task[None]]:
         """Run the worker, the inference loop and the capture thread for the duration of the context."""
         deciding: asyncio.Task[None] | None = None
-        storing = self._view_file and start_task(self._view_file.run(), "camera view")
+        storing = start_task(self._view_file.run(), "camera view") if self._view_file else None
         try:
             height, width = await self._detector.start()
             name, shown = self._scene.name, self._source.shown
@@ -291,6 +299,8 @@ class CameraSensor:
                 storing.cancel()
             if self._capture is not None:
                 await self._capture.close()
+            if self._stall is not None:
+                self._stall.cancel()
             if deciding is not None:
                 deciding.cancel()
                 await asyncio.gather(deciding, return_exceptions=True)
@@ -312,6 +322,7 @@ class CameraSensor:
     def _take(self, frame: Frame) -> None:
         """Pass a new frame to the model, or repeat the last detections if it shows nothing new."""
         frame = frame._replace(picture=self._masks.apply(frame.picture))
+        self._expect_next(frame)
         self._rate.note_frame(frame.captured_ns)
         if self._gate.passes(frame, is_needed=not self._scene.is_settled):
             self._awaited = frame
@@ -320,6 +331,20 @@ class CameraSensor:
         self._still += 1
         if self._awaited is None:  # otherwise the last detections are out of date
             self._observe(frame)
+
+    def _expect_next(self, frame: Frame) -> None:
+        """Let the coverage end unless another frame follows in time."""
+        gap_ns, self._taken_ns = frame.captured_ns - self._taken_ns, frame.captured_ns
+        self._is_stalled = False
+        if self._stall is not None:
+            self._stall.cancel()
+        if self._options.floor:
+            wait_s = max(self._options.frozen_ms / 1e3, STALL_FRAMES * gap_ns / 1e9)
+            self._stall = asyncio.get_running_loop().call_later(wait_s, self._on_stall)
+
+    def _on_stall(self) -> None:
+        self._is_stalled = True
+        self._decided_or_ended.set()
 
     def _fill(self, frame: Frame, into: InputArray) -> InputAge:
         self._detector.model.fill(frame.picture, into)

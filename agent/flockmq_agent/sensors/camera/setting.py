@@ -35,7 +35,8 @@ def overridden(options: Options, values: Mapping[str, Any]) -> Options:
         result = replace(options, **changes)
         check_geometry(result)
     except SensorError as error:
-        raise SettingError(str(error).replace(" in [sensor]", "", 1)) from None
+        problem = str(error).removeprefix("[sensor]: ").replace(" in [sensor]", "", 1)
+        raise SettingError(problem) from None
     return result
 
 

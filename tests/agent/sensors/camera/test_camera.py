@@ -26,9 +26,9 @@ from flockmq_agent.sensors.camera.capture import reader as capture
 from flockmq_agent.sensors.camera.detection import shared_worker
 from flockmq_agent.sensors.camera.detection.detections import Detection
 from flockmq_agent.sensors.camera.sensor import CameraSensor, Options, make
-from tests.agent.sensors.camera.hall import FLOOR
+from tests.agent.sensors.camera.hall import FLOOR, hall, noisy
 from tests.agent.sensors.camera.lot import OBSTACLE, looking
-from tests.agent.sensors.camera.scripted import DETECTOR, GREEN, RED, Scripted, endless, scene
+from tests.agent.sensors.camera.scripted import DETECTOR, GREEN, RED, Scripted, endless, held, scene
 from tests.support.waiting import DEADLINE_S, until
 
 MODELS = DETECTOR.parent
@@ -425,6 +425,21 @@ def test_unknown_kind_is_an_error_unless_others_are_known(labels, caplog):
     sensor = CameraSensor(options(labels=labels, kinds=["person", "tram"]), None)
     assert sensor._detector.model.kinds == {"person"}
     assert 'no class is called "tram"' in caplog.text
+
+
+async def test_camera_whose_frames_stop_ends_its_coverage():
+    stops, ends = threading.Event(), threading.Event()
+    source = Scripted(endless(lambda: held(ends) if stops.wait(0.004) else noisy(hall(1))))
+    sensor = CameraSensor(options(floor=FLOOR, frozen_ms=100), source.open)
+
+    async def story(next_where):
+        for _ in range(3):
+            await next_where(lambda each: each.floor and each.floor.is_whole)
+        stops.set()
+        await next_where(lambda each: each.floor and not each.floor.is_whole)
+        ends.set()
+
+    await watch(sensor, story)
 
 
 async def test_saved_calibration_and_delay_apply_and_a_dark_camera_claims_no_ground():

@@ -15,8 +15,9 @@ import numpy as np
 
 from flockmq_agent.contract.payloads.problem import BAD, NOTE
 from flockmq_agent.contract.text.names import short_hash
+from flockmq_agent.core.interfaces.sensor import FloorScan, Observation
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.sensors.camera.sight.faults import FROZEN, LATE, Fault
+from flockmq_agent.sensors.camera.sight.faults import FROZEN, LATE, STALLED, Fault
 from flockmq_agent.sensors.camera.sight.known_view import (
     KnownView,
     background_of,
@@ -30,7 +31,6 @@ if TYPE_CHECKING:
 
     import numpy.typing as npt
 
-    from flockmq_agent.core.interfaces.sensor import Observation
     from flockmq_agent.sensors.camera.capture.reader import Frame
     from flockmq_agent.sensors.camera.detection.detections import Box
     from flockmq_agent.sensors.camera.options import Options
@@ -83,6 +83,8 @@ class SightCheck:
         """Judge a masked frame, given the boxes of its detections."""
         now_ns = frame.captured_ns
         sample = frame.picture[4::8, 4::8, 1].astype(np.int16)
+        if self._views is None:  # driving moves the pixels, but hardly changes their histogram
+            sample = np.sort(sample, axis=None, kind="stable")
         if self._is_due(sample, now_ns):
             thumbnail = Thumbnail(frame.picture, self._shown)
             self._picture_fault = thumbnail.fault() or self._compare(thumbnail, boxes, now_ns)
@@ -96,6 +98,11 @@ class SightCheck:
             self.fault, self._fault_ns = fault, now_ns
         elif now_ns - self._fault_ns >= RECOVERY_NS:
             self.fault = None
+
+    def stall(self, now_ns: int) -> Observation:
+        """Note that frames have stopped, and return the observation that ends the coverage."""
+        self.fault = STALLED
+        return Observation(now_ns, None, floor=FloorScan(detections=(), is_whole=False))
 
     def credible(self, observations: list[Observation]) -> list[Observation]:
         """Return the last frame's observations. With a fault they cover no ground, and have no readings."""

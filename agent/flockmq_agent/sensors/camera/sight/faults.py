@@ -13,6 +13,7 @@ __all__ = [
     "FROZEN",
     "LATE",
     "PARTLY_COVERED",
+    "STALLED",
     "TURNED",
     "Fault",
 ]
@@ -54,6 +55,7 @@ FROZEN: Final = Fault(
     "restart the camera; if it sends nothing new for a still room, shorten its key frame interval or raise frozen_ms",
     misplaces=True,
 )
+STALLED: Final = Fault("frozen", "its frames have stopped", "check its power and its link")
 TURNED: Final = Fault(
     "turned",
     "its view has shifted since its calibration",

@@ -96,7 +96,7 @@ class Regions:
         """Take other shapes. Objects count in their zones at once, and a line that moves past them is not crossed."""
         for key, before in self._states.items():
             state = before if lines == self._lines else _ObjectState(before.foot, before.kind)
-            state.within = {name for name, zone in zones.items() if contains(zone, *state.foot)}
+            state.within = frozenset(name for name in zones if contains(zones[name], *state.foot))
             state.zones.clear()
             self._states[key] = state
         self._zones, self._lines = zones, lines
