@@ -7,7 +7,13 @@ import aiohttp
 import pytest
 
 from flockmq_agent.contract.errors import SettingError
-from flockmq_agent.core.config.device_config import BrokerConfig, Config, HttpConfig, TlsConfig
+from flockmq_agent.core.config.device_config import (
+    BrokerConfig,
+    Config,
+    HttpConfig,
+    TlsConfig,
+    UsersConfig,
+)
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.device import Device
 from flockmq_agent.fleet.settings.publishing import SettingChange
@@ -102,3 +108,21 @@ async def test_signed_zones_apply_at_once_survive_a_restart_and_yield_to_the_fil
         await has("old")
         (problem,) = device._parts.get("settings").problems()
         assert "device.toml is in force" in problem.what
+
+
+async def test_viewer_cannot_save(tmp_path):
+    users = tmp_path / "users"
+    users.touch(mode=0o600)
+    config = Config(
+        device="a",
+        state=str(tmp_path / "a"),
+        broker=BrokerConfig(port=0),
+        users=UsersConfig(file=str(users), anonymous="viewer"),
+        http=HttpConfig(port=0),
+    )
+    async with Device(config) as device:
+        page = f"http://127.0.0.1:{device._parts.get('http').port}/page"
+        change = {"device": "a", "values": {"press": CORNERS}}
+        for path, status in (("enter", 200), ("save", 403)):
+            async with aiohttp.request("POST", f"{page}/{path}", json=change) as answer:
+                assert answer.status == status
