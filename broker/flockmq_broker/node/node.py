@@ -30,6 +30,7 @@ from flockmq_broker.node.turn import Turn, TurnSchedule
 from flockmq_broker.server.clients.broker import EmbeddedBroker
 from flockmq_broker.server.clients.client_list import list_clients, writers_of
 from flockmq_broker.server.clients.queues.queued_message import postpone_expiries
+from flockmq_broker.server.clients.sessions import persistence
 from flockmq_broker.server.links.fault_switch import FaultSwitch
 from flockmq_broker.server.links.manager import Links
 from flockmq_broker.server.migration.coordinator import SessionMigration
@@ -682,7 +683,7 @@ class Node:
     def _on_clock_corrected(self, correction: Correction) -> None:
         self._problems.report_early_expiry(correction)
         if correction.postponed_ms:
-            self._broker.router.persistence.postpone_expiries(correction.postponed_ms)
+            persistence.postpone_expiries(self._broker.router, correction.postponed_ms)
 
     def _on_gap(self, gap: Gap) -> None:
         self._problems.report_gap(gap)

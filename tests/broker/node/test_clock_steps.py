@@ -16,6 +16,7 @@ from flockmq_broker.server.clients.queues.queued_message import (
     left_ms,
     postpone_expiries,
 )
+from flockmq_broker.server.clients.sessions import persistence
 from flockmq_broker.server.clients.wills.will import HeldWill
 from flockmq_broker.storage.delivery_log.entry import LogEntry
 from flockmq_broker.storage.delivery_log.losses import ReaderKind
@@ -48,7 +49,9 @@ class Machine(MachineClocks):
         network.nodes.update(a=node, b=other)
         network.connect([("a", "b")])
         await asyncio.sleep(1)
-        session = node.clients.router.persistence.adopt(StoredSession("away", False, {}, [], set()))
+        session = persistence.adopt(
+            node.clients.router, StoredSession("away", False, {}, [], set())
+        )
         session.queue.add(1 << 1 | expires_flags(properties), string_field("t"), b"x")
         other.publish_nowait("t", b"x", qos=1, retained=True, properties=properties)
         await asyncio.sleep(0.1)

@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import errno
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from flockmq_broker.base.errors import CannotListen, NotStarted, PortInUse, Refused
@@ -28,6 +29,7 @@ from flockmq_broker.server.admission.authentication import ClientAuthenticator
 from flockmq_broker.server.admission.external_servers import Admission
 from flockmq_broker.server.admission.password_logins import PasswordLogins
 from flockmq_broker.server.clients.connection import Connection
+from flockmq_broker.server.clients.sessions import persistence, subscriptions
 from flockmq_broker.server.clients.sessions.kept_past import KeptPast
 from flockmq_broker.server.clients.sessions.rights import SessionRights
 from flockmq_broker.server.clients.sessions.router import Router
@@ -133,7 +135,7 @@ class EmbeddedBroker:
         self._router = Router(ingress, device, limits, secured=tls is not None, log=log)
         self.log = self._router.log
         self._taken_log: LogChanges | None = None
-        self._router.persistence.restore(sessions)
+        persistence.restore(self._router, sessions)
         if log is not None:
             self._router.records.restore(log.values, self._router.sessions)
         self._will_copies = WillReplicator(
@@ -197,7 +199,7 @@ class EmbeddedBroker:
 
     def keep_membership(self, name: str, topic_filter: str) -> Callable[[], None]:
         """Keep a program's membership of a shared subscription: see `subscriptions.py`."""
-        return self._router.subscriptions.keep_membership(name, topic_filter)
+        return subscriptions.keep_membership(self._router, name, topic_filter)
 
     def log_reader(self, name: str, filters: Iterable[str], keep_s: float) -> LogReader:
         """Open a bridge's log reader for valid filters, with a retention of `keep_s`. Call before `start`."""
@@ -242,7 +244,9 @@ class EmbeddedBroker:
         self._taken_log = log
         journal = self._router.journal
         is_idle = log is None and not (journal.changes or journal.whole or journal.binding)
-        return None if is_idle else journal.take(self._router.persistence.describe_all, log)
+        return (
+            None if is_idle else journal.take(partial(persistence.describe_all, self._router), log)
+        )
 
     def report_shared_messages(self) -> None:
         """Report which messages of shared subscriptions are done, before the links close."""
@@ -256,7 +260,7 @@ class EmbeddedBroker:
 
     def on_clock_set(self) -> None:
         """Note that the wall clock was set, as on a Raspberry Pi after each boot."""
-        self._router.persistence.on_clock_set()
+        persistence.on_clock_set(self._router)
 
     def flush(self, result: TurnResult) -> None:
         """Write the buffer of every session that has something to send, at the end of a turn."""
@@ -325,7 +329,7 @@ class EmbeddedBroker:
             crowd=describe_common_prefix(sessions)
             if len(sessions) >= self._router.limits.sessions_max
             else "",
-            filter_crowd=self._router.subscriptions.describe_full_trie(),
+            filter_crowd=subscriptions.describe_full_trie(self._router),
         )
 
     @property

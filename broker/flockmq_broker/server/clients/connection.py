@@ -54,6 +54,7 @@ from flockmq_broker.server.admission.topic_access import (
     PluginFailedError,
     TopicAccess,
 )
+from flockmq_broker.server.clients.sessions import subscriptions
 from flockmq_broker.server.clients.sessions.past_subscriptions import live_filter
 from flockmq_broker.server.clients.sessions.rights import narrow_session
 from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
@@ -703,7 +704,7 @@ class Connection(ByteStream):
             codes.append(
                 0
                 if linked
-                else self._router.subscriptions.subscribe(session, topic_filter, options)
+                else subscriptions.subscribe(self._router, session, topic_filter, options)
             )
         self._subscribed(session, self._encode_suback(session, packet_id, bytes(codes)), peer)
 
@@ -743,7 +744,7 @@ class Connection(ByteStream):
             if self._pipe is not None and link_peer(self.name, topic_filter, self._router.device):
                 self.close("the link's subscription has ended")
                 return
-            existed = self._router.subscriptions.unsubscribe(session, topic_filter)
+            existed = subscriptions.unsubscribe(self._router, session, topic_filter)
             codes.append(SUCCESS if existed else NO_SUBSCRIPTION_EXISTED)
         self._answer(session, packets.encode_unsuback(packet_id, bytes(codes), mqtt5=session.mqtt5))
 

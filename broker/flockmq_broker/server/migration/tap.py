@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from flockmq_broker.mesh.wire.hashes import text_hash
 from flockmq_broker.mqtt.client_packets import QOS_MASK
 from flockmq_broker.mqtt.topic_filters import first_level, is_valid_filter
+from flockmq_broker.server.clients.sessions import subscriptions
 from flockmq_broker.server.clients.sessions.migration_interface import MessageTap
 from flockmq_broker.server.clients.sessions.trie import LINKS
 from flockmq_broker.server.clients.shared_subscriptions.filters import PREFIX, matched_filter
@@ -67,7 +68,7 @@ def check_filters(router: Router, filters: Filters, share: float) -> None:
         or trie.levels + levels > limits.subscription_levels_max * share
         or (shapes and trie.shapes + len(shapes) > limits.subscription_shapes_max * share)
     ):
-        if is_too_large or share < 1 or not router.subscriptions.make_room_for_filters():
+        if is_too_large or share < 1 or not subscriptions.make_room_for_filters(router):
             raise MigrationError("the session's filters exceed the subscription limits")
 
 

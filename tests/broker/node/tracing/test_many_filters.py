@@ -4,6 +4,7 @@ from itertools import count
 from types import SimpleNamespace
 
 from flockmq_broker.node.tracing import clients
+from flockmq_broker.server.clients.sessions import subscriptions
 from tests.broker.server.clients.harness import client, running
 
 
@@ -12,6 +13,6 @@ async def test_search_for_near_misses_ends_when_its_time_is_over(monkeypatch):
     async with running() as node, client(node, "house"):
         unrelated = [f"room/{number}/state" for number in range(3 * clients.FILTERS_AT_ONCE)]
         for each in ("home/lamps", *unrelated, "Home/lamp"):
-            node.broker.router.subscriptions.subscribe(node.broker.sessions["house"], each, 0)
+            subscriptions.subscribe(node.broker.router, node.broker.sessions["house"], each, 0)
         _, reasons = await clients.trace_clients(node.broker, "home/lamp", b"")
         assert [each.text.split(",")[0] for each in reasons] == ["asks for home/lamps"]

@@ -3,12 +3,14 @@
 import asyncio
 import sqlite3
 from collections import defaultdict
+from functools import partial
 from random import Random
 from types import SimpleNamespace
 
 from flockmq_broker.base.errors import Refused
 from flockmq_broker.mesh.limits import MESSAGE_BYTES_MAX
 from flockmq_broker.mqtt.packets import PUBACK, PUBLISH, PacketParser
+from flockmq_broker.server.clients.sessions import persistence, subscriptions
 from flockmq_broker.server.clients.sessions import router as router_module
 from flockmq_broker.server.clients.sessions.router import Router
 from flockmq_broker.server.clients.shared_subscriptions import registry as shared_subscriptions
@@ -50,7 +52,7 @@ class Worker:
         session, present = router.open_session(self.name, self, clean=self.clean)
         self.session, self.parser, self.unacknowledged = session, PacketParser(), {}
         if not present:
-            router.subscriptions.subscribe(self.session, self.group, 1)
+            subscriptions.subscribe(router, self.session, self.group, 1)
         self.device.request_flush()
 
     def disconnect(self):
@@ -114,7 +116,7 @@ class Device:
     def start(self):
         self.up, self.flushing = True, False
         self.router = Router(self, self.name, self.fleet.limits)
-        self.router.persistence.restore(SessionTable().load(self.database))
+        persistence.restore(self.router, SessionTable().load(self.database))
         self.router.shares.start()
         self.fleet.links_changed()
 
@@ -155,7 +157,7 @@ class Device:
             return
         self.flushing = False
         router.writes.prepare()
-        changes = router.journal.take(router.persistence.describe_all)
+        changes = router.journal.take(partial(persistence.describe_all, router))
         if changes is not None:
             SessionTable().write(self.database, changes)
         router.writes.flush(TurnResult())

@@ -6,7 +6,7 @@ from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt import properties as p
 from flockmq_broker.mqtt.client_packets import NO_LOCAL, RETAIN_AS_PUBLISHED
 from flockmq_broker.server.clients.queues.queued_message import EXPIRES_SHIFT
-from flockmq_broker.server.clients.sessions import session_expiry
+from flockmq_broker.server.clients.sessions import session_expiry, subscriptions
 from flockmq_broker.server.clients.sessions.backlogs import MESSAGES_AT_ONCE, PASTS_MAX
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.storage.delivery_log import clock
@@ -211,7 +211,7 @@ async def test_filters_that_read_the_past_at_once_are_limited():
         node.broker.keep_past(["#"], 60)
         router, session = node.broker._router, node.broker.sessions["c"]
         codes = [
-            router.subscriptions.subscribe(session, f"$past/1h/{n}", 0)
+            subscriptions.subscribe(router, session, f"$past/1h/{n}", 0)
             for n in range(PASTS_MAX + 1)
         ]
         assert codes == [0] * PASTS_MAX + [packets.SUBACK_REFUSED]

@@ -2,6 +2,7 @@
 
 import pytest
 
+from flockmq_broker.server.clients.sessions import subscriptions
 from flockmq_broker.server.limits import Limits
 from tests.broker.server.clients.harness import client, running
 from tests.broker.server.clients.restarts import restart
@@ -45,8 +46,8 @@ async def test_value_follows_the_backlog_after_a_restart_and_a_new_subscription(
         publish(node, "home/plug", b"offline", 1)
         async with restart(node) as again, client(again, "dashboard", clean=False) as dashboard:
             again.retained["home/plug"] = (b"online", 0)
-            again.broker.router.subscriptions.subscribe(
-                again.broker.sessions["dashboard"], "home/#", 1
+            subscriptions.subscribe(
+                again.broker.router, again.broker.sessions["dashboard"], "home/#", 1
             )
             again.request_flush()
             values = [each for each in await dashboard.take(53) if each not in READINGS]

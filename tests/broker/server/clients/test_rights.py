@@ -10,7 +10,7 @@ from flockmq_broker.security.identity.member import Role
 from flockmq_broker.security.users.passwords import hash_password
 from flockmq_broker.security.users.users_file import User, Users, UsersAt, change_users
 from flockmq_broker.server.admission.admitted_client import AdmittedClient, user_of_session
-from flockmq_broker.server.clients.sessions import rights
+from flockmq_broker.server.clients.sessions import rights, subscriptions
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.storage.delivery_log.losses import LossCause
 from tests.broker.security.identity.fleet import FleetIdentities
@@ -61,7 +61,9 @@ async def test_resumed_session_loses_the_filters_and_backlog_of_narrowed_rights(
                 await anna.subscribe(each, 1)
         await until_all_left(node)
         send(node, "office/door", "office/jobs", "office/earlier", "home/waited")
-        node.broker.router.subscriptions.unsubscribe(node.broker.sessions["anna"], "office/earlier")
+        subscriptions.unsubscribe(
+            node.broker.router, node.broker.sessions["anna"], "office/earlier"
+        )
         denied["subscribe", "office"] = False
         async with client(node, "anna", clean=False) as anna:
             assert anna.present

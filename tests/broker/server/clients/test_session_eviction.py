@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from flockmq_broker.mqtt.packets import SUBACK_REFUSED
-from flockmq_broker.server.clients.sessions import eviction, records
+from flockmq_broker.server.clients.sessions import eviction, records, subscriptions
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.storage.delivery_log.losses import LossCause
 from tests.broker.server.clients.harness import Nowhere, client, running
@@ -19,7 +19,7 @@ def visit(node, name, *filters, stays_ns=0):
     """Connect with a persistent session, subscribe, and leave. Return whether all filters were granted."""
     router, output = node.broker.router, Nowhere()
     session, _ = router.open_session(name, output, clean=False)
-    codes = [router.subscriptions.subscribe(session, each, 1) for each in filters]
+    codes = [subscriptions.subscribe(router, session, each, 1) for each in filters]
     session.used_ns = (session.used_ns[0] - stays_ns, 0)
     router.release_session(session, output)
     return SUBACK_REFUSED not in codes

@@ -1,6 +1,7 @@
 """The session journal: after any steps, what was stored restores the sessions."""
 
 import sqlite3
+from functools import partial
 from itertools import count
 from random import Random
 from types import SimpleNamespace
@@ -11,6 +12,7 @@ from flockmq_broker.mqtt import packets
 from flockmq_broker.mqtt.client_packets import NEVER_S, ConnectOptions
 from flockmq_broker.mqtt.properties import CONTENT_TYPE, MESSAGE_EXPIRY, encode_properties
 from flockmq_broker.server.clients.queues.queued_message import convert_frame
+from flockmq_broker.server.clients.sessions import persistence, subscriptions
 from flockmq_broker.server.clients.sessions.router import Router
 from flockmq_broker.server.ingress import TurnResult
 from flockmq_broker.server.limits import Limits
@@ -83,10 +85,10 @@ class World:
         router, random = self.router, self.random
         packet_id = random.randrange(1, 12)
         steps = [
-            lambda: router.subscriptions.subscribe(
-                session, random.choice(["t", "u/+", "r/#"]), packet_id % 3
+            lambda: subscriptions.subscribe(
+                router, session, random.choice(["t", "u/+", "r/#"]), packet_id % 3
             ),
-            lambda: router.subscriptions.unsubscribe(session, random.choice(["t", "u/+", "r/#"])),
+            lambda: subscriptions.unsubscribe(router, session, random.choice(["t", "u/+", "r/#"])),
             lambda: session.on_acknowledgement(packets.PUBACK, packet_id),
             lambda: session.on_acknowledgement(packets.PUBREC, packet_id),
             lambda: session.on_acknowledgement(packets.PUBCOMP, packet_id),
@@ -102,7 +104,7 @@ class World:
         router = self.router
         committed = self.random.random() < 0.9
         router.writes.prepare()
-        changes = router.journal.take(router.persistence.describe_all)
+        changes = router.journal.take(partial(persistence.describe_all, router))
         if committed and changes is not None:
             self.pending.merge(changes)
             if self.random.random() < 0.3:
@@ -112,7 +114,7 @@ class World:
         router.writes.flush(TurnResult(committed))
         if committed:
             assert (
-                router.journal.take(router.persistence.describe_all) is None
+                router.journal.take(partial(persistence.describe_all, router)) is None
             )  # writing changes nothing
             self.compare()
 
@@ -125,7 +127,7 @@ class World:
     def restored(self) -> Router:
         self.fold()
         again = Router(self.node, "self", LIMITS)
-        again.persistence.restore(SessionTable().load(self.database))
+        persistence.restore(again, SessionTable().load(self.database))
         return again
 
     def compare(self) -> None:
@@ -167,7 +169,7 @@ def test_messages_in_flight_keep_their_order_over_several_restarts(monkeypatch) 
     monkeypatch.setattr(world.random, "random", lambda: 0.5)  # every commit succeeds
     options = ConnectOptions(NEVER_S, 2)
     session, _ = world.router.open_session("a", world.node, clean=False, options=options)
-    world.router.subscriptions.subscribe(session, "t", 1)
+    subscriptions.subscribe(world.router, session, "t", 1)
     world.router.release_session(session, world.node)
     for number in range(3):
         world.router.route("t", b"%d" % number, 1)
@@ -186,7 +188,7 @@ def test_subscribing_again_stores_nothing() -> None:
     session, _ = router.open_session("a", Nowhere(), clean=False)
     stored = []
     for qos in (1, 1, 0, 0):
-        router.subscriptions.subscribe(session, "t", qos)
+        subscriptions.subscribe(router, session, "t", qos)
         changes = router.journal.take(list)
         stored.append(changes is not None and ("subscribe", ("a", "t", qos)) in changes.changes)
     assert stored == [True, False, True, False]

@@ -2,6 +2,7 @@
 
 import asyncio
 
+from flockmq_broker.server.clients.sessions import subscriptions
 from flockmq_broker.server.clients.sessions.router import Router
 from flockmq_broker.server.ingress import TurnResult
 from flockmq_broker.server.limits import Limits
@@ -37,8 +38,8 @@ async def test_many_filters_are_removed_in_slices_without_further_deliveries() -
     staying, _ = router.open_session("stays", stays, clean=True)
     filters = [f"{number}/x" for number in range(FILTERS)]
     for each in filters:
-        router.subscriptions.subscribe(leaving, each, 1)
-    router.subscriptions.subscribe(staying, "+/x", 1)
+        subscriptions.subscribe(router, leaving, each, 1)
+    subscriptions.subscribe(router, staying, "+/x", 1)
     router.release_session(leaving, gone)
     assert "gone" not in router.sessions
     assert 0 < router.trie.count - 1 < FILTERS
@@ -59,6 +60,6 @@ async def test_few_filters_are_removed_at_once() -> None:
     output = Output()
     session, _ = router.open_session("gone", output, clean=True)
     for number in range(15):
-        router.subscriptions.subscribe(session, f"{number}/x", 1)
+        subscriptions.subscribe(router, session, f"{number}/x", 1)
     router.release_session(session, output)
     assert router.trie.count == 0

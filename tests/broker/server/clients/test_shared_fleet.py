@@ -6,6 +6,7 @@ import json
 import pytest
 
 from flockmq_broker.mqtt.packets import string_field
+from flockmq_broker.server.clients.sessions import subscriptions
 from flockmq_broker.server.clients.shared_subscriptions.notice import MovedMessage, ShareNotice
 from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
 from flockmq_broker.server.limits import Limits
@@ -76,7 +77,7 @@ def test_worker_that_unsubscribes_can_finish_what_it_has(run_rounds, seed):
     def change(fleet):
         fleet.worker(fleet.random.choice(fleet.devices))
         worker = fleet.random.choice(fleet.workers())
-        worker.device.router.subscriptions.unsubscribe(worker.session, GROUP)
+        subscriptions.unsubscribe(worker.device.router, worker.session, GROUP)
         worker.device.request_flush()
 
     run_rounds(change, seed, jobs=10)
@@ -328,7 +329,7 @@ def test_stored_messages_are_deleted_a_minute_after_the_last_member_has_left(run
         fleet.work_s = 100.0
         fleet.worker(device)
         await work(fleet, 50)
-        device.router.subscriptions.unsubscribe(worker.session, GROUP)
+        subscriptions.unsubscribe(device.router, worker.session, GROUP)
         device.request_flush()
         await asyncio.sleep(1)
         device.crash()

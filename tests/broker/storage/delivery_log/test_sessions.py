@@ -1,11 +1,13 @@
 """Sessions with backlogs in the log, under random steps and kills, get each message once and in order."""
 
 import asyncio
+from functools import partial
 from random import Random
 
 import pytest
 
 from flockmq_broker.mqtt import packets
+from flockmq_broker.server.clients.sessions import persistence, subscriptions
 from flockmq_broker.server.clients.sessions.router import Router
 from flockmq_broker.server.ingress import TurnResult
 from flockmq_broker.server.limits import Limits
@@ -46,7 +48,7 @@ class Device:
         self.store = Store(folder, log_bytes_max=16 * 20_000)
         self.store.boot()
         self.router = Router(Client(), "self", LIMITS, log=self.store.log)
-        self.router.persistence.restore(self.store.sessions)
+        persistence.restore(self.router, self.store.sessions)
         self.upkeep = LogCompactor(self.router.log, self.end_turn, lambda: None)
 
     async def end_turn(self):
@@ -54,7 +56,7 @@ class Device:
         await asyncio.sleep(0)
         router.writes.prepare()
         self.store.commit(
-            None, router.journal.take(router.persistence.describe_all, router.log.take())
+            None, router.journal.take(partial(persistence.describe_all, router), router.log.take())
         )
         router.writes.flush(TurnResult())
 
@@ -81,7 +83,7 @@ async def test_each_message_comes_once_and_in_order(tmp_path, seed):
     expected = {name: [] for name in FILTERS}
     for name, client in clients.items():
         session, _ = device.router.open_session(name, client, clean=False)
-        device.router.subscriptions.subscribe(session, FILTERS[name], 1)
+        subscriptions.subscribe(device.router, session, FILTERS[name], 1)
     for step in range(600):
         name = random.choice(list(FILTERS))
         for number in range(random.choice([0, 0, 0, 1, 9])):
@@ -118,7 +120,7 @@ async def journal_bytes(folder, sessions):
     router = node.clients._router
     for number in range(sessions):
         session, _ = router.open_session(f"client-{number}", output := Nowhere(), clean=False)
-        router.subscriptions.subscribe(session, "t", 1)
+        subscriptions.subscribe(router, session, "t", 1)
         router.release_session(session, output)
     await node.publish("t", b"first", qos=1)
     journal = node._commits._store._journals[-1]

@@ -30,6 +30,7 @@ from flockmq_broker.server.admission.topic_access import (
     SUBSCRIBE,
     PluginFailedError,
 )
+from flockmq_broker.server.clients.sessions import subscriptions
 from flockmq_broker.server.clients.shared_subscriptions.filters import matched_filter
 from flockmq_broker.storage.delivery_log.losses import LossCause
 
@@ -197,7 +198,7 @@ def _narrow(
     ]
     router.shares.on_denied(denied)
     for topic_filter in denied:
-        router.subscriptions.unsubscribe(session, topic_filter)
+        subscriptions.unsubscribe(router, session, topic_filter)
     if denied:
         logger.warning(
             "%s loses %d subscriptions that its rights do not allow, such as %r",

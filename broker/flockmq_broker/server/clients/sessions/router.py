@@ -1,7 +1,7 @@
 """Routes messages to sessions, and opens and removes these: the broker without its sockets.
 
 Decides: which sessions receive a message and at which QoS (the lower of the message's and the subscription's), and
-when a session is created, taken over, resumed and removed. The other modules of this folder are its components.
+when a session is created, taken over, resumed and removed. `subscriptions.py` and `persistence.py` build on it.
 
 Assumes: one event loop. The node calls `route` with valid topics, and `flush` once per turn in which
 `Ingress.request_flush` was called. On failure: `publish` passes the node's `Refused` on; nothing else raises.
@@ -12,6 +12,7 @@ does not replace the QoS. A client without credentials can close another client'
 """
 
 from collections.abc import Callable, Iterable
+from functools import partial
 
 from flockmq_broker.base.errors import Refused
 from flockmq_broker.base.logs import get_logger
@@ -44,12 +45,11 @@ from flockmq_broker.server.clients.sessions.migration_interface import (
     is_transferable,
 )
 from flockmq_broker.server.clients.sessions.output import SessionOutput
-from flockmq_broker.server.clients.sessions.persistence import SessionPersistence
-from flockmq_broker.server.clients.sessions.queue_limit import QueueMemoryLimit
+from flockmq_broker.server.clients.sessions.queue_limit import limit_queues
 from flockmq_broker.server.clients.sessions.records import SessionRecords
+from flockmq_broker.server.clients.sessions.retained_replay import replay_retained
 from flockmq_broker.server.clients.sessions.session import Session
 from flockmq_broker.server.clients.sessions.session_expiry import SessionExpiry
-from flockmq_broker.server.clients.sessions.subscriptions import SessionSubscriptions
 from flockmq_broker.server.clients.sessions.trie import Trie
 from flockmq_broker.server.clients.sessions.writes import WriteScheduler
 from flockmq_broker.server.clients.shared_subscriptions.filters import PREFIX
@@ -83,6 +83,8 @@ from flockmq_broker.topics.contract import Route, classify
 
 logger = get_logger(__name__)
 
+# Filters of one session that are removed between two checks of the time: 0.4 ms if each has 64 levels.
+_FILTERS_AT_ONCE = 16
 _UNICAST = Route.UNICAST  # a member of an enumeration takes 70 ns to look up
 
 
@@ -147,10 +149,8 @@ class Router:
         self.log.pace.on_ended = self.writes.release_slowed
         self.reader_filters = 0  # trie entries of log readers and taps, which are not subscriptions
         self.stamp_users = 0  # trackers and taps; while there are any, messages must carry stamps
-        self.subscriptions = SessionSubscriptions(self)
-        self.queue_limit = QueueMemoryLimit(self)
-        self.persistence = SessionPersistence(self)
-        self.copies_max = limits.copies_max  # or 0 while memory is short
+        self.last_remark = ""  # the last problem with a filter that was logged
+        self._copies_max = limits.copies_max  # or 0 while memory is short
         self._unchecked_bytes = 0  # bytes routed at QoS 1 and 2 since the queues were last summed
         self.on_subscribed: Callable[[str], None] = lambda _: None  # called with each filter
         self.migration: MigrationHooks | None = None  # None: sessions do not migrate
@@ -193,7 +193,7 @@ class Router:
                 expires = expires_flags(properties)
         readers: list[LogReader] = []
         taps: tuple[MessageTap, ...] = ()
-        is_for_many = len(targets) > self.copies_max
+        is_for_many = len(targets) > self._copies_max
         for session, granted, options in targets:
             if not isinstance(session, Session):
                 if isinstance(session, LogReader):
@@ -255,8 +255,13 @@ class Router:
         if qos and (copies := len(targets) - len(readers) - len(taps)):
             self._unchecked_bytes += copies * (len(payload) + OVERHEAD_BYTES)
             if self._unchecked_bytes > self.limits.queued_bytes_max // 64:
-                self._unchecked_bytes = 0
-                self.queue_limit.enforce()
+                self._limit_queues()
+
+    def _limit_queues(self) -> None:
+        is_short = limit_queues(
+            self.sessions, self.limits.queued_bytes_max, self._record_loss, self.remove_session
+        )
+        self._unchecked_bytes, self._copies_max = 0, 0 if is_short else self.limits.copies_max
 
     def drop_waiting(self, topic: str) -> None:
         """Drop the messages that wait in memory on a topic that has become exclusive. `Backlogs` skips the others."""
@@ -331,7 +336,7 @@ class Router:
             if tracker is not None and cause is not LossCause.STAYED:
                 tracker.on_lost()
 
-    def record_loss(self, session: Session, messages: int, cause: LossCause) -> None:
+    def _record_loss(self, session: Session, messages: int, cause: LossCause) -> None:
         """Record the loss of a session's oldest messages."""
         if messages:
             times_ms = self._waiting_times_ms(session)
@@ -416,7 +421,7 @@ class Router:
         if session.replaying:  # the replay of retained messages was interrupted by a restart
             for topic_filter, granted in session.subscriptions.items():
                 if not topic_filter.startswith(PREFIX):
-                    self.subscriptions.replay(session, topic_filter, granted)
+                    replay_retained(self.ingress, self.sys_topics, session, topic_filter, granted)
         self.writes.touch(session)
         return session, present
 
@@ -463,7 +468,7 @@ class Router:
 
     def evict(self, session: Session, cause: LossCause) -> None:
         """Remove a session that has no connection, and record the loss of its messages."""
-        self.record_loss(session, session.unacknowledged, cause)
+        self._record_loss(session, session.unacknowledged, cause)
         self.remove_session(session)
         self.ingress.request_flush()
 
@@ -487,7 +492,7 @@ class Router:
             else:
                 filters.append(topic_filter)
         session.subscriptions.clear()
-        self.subscriptions.remove_filters(session, filters)
+        self._remove_filters(session, filters)
 
     def _on_expired(self, session: Session) -> None:
         logger.info("the session of %s has expired", session.client_id)
@@ -500,6 +505,17 @@ class Router:
                 ReaderKind.CLIENT, session.client_id, messages, times_ms, LossCause.EXPIRED
             )
         self.ingress.request_flush()
+
+    def _remove_filters(self, session: Session, filters: list[str]) -> None:
+        """Remove a session's filters, or continue in a later turn when the time slice is over.
+
+        A thousand deep filters take 20 ms, and many clients may leave at once.
+        """
+        while filters:
+            self.trie.remove(filters.pop(), session)
+            if filters and not len(filters) % _FILTERS_AT_ONCE and self.slices.is_over():
+                self.slices.defer(partial(self._remove_filters, session, filters))
+                return
 
     def is_connected(self, name: str) -> bool:
         """Return whether a session has a connection."""

@@ -12,6 +12,7 @@ from collections import deque
 from copy import copy
 from typing import TYPE_CHECKING
 
+from flockmq_broker.server.clients.sessions import subscriptions
 from flockmq_broker.server.clients.sessions.migration_interface import is_transferable
 from flockmq_broker.server.migration.backlog_head import backlog_head
 from flockmq_broker.server.migration.host import MigrationError
@@ -129,7 +130,7 @@ class BacklogMerge:
         session, history = self._held.session, self._held.tracker.history
         for topic_filter in list(session.subscriptions):
             if (epoch := history.ended_in(self._other_history, topic_filter)) is not None:
-                self._host.router.subscriptions.unsubscribe(session, topic_filter)
+                subscriptions.unsubscribe(self._host.router, session, topic_filter)
                 history.on_unsubscribed(topic_filter, epoch)
 
     async def _select_page(self) -> None:

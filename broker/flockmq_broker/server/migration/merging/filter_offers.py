@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from flockmq_broker.mqtt.client_packets import QOS_MASK, RETAIN_HANDLING_SHIFT
 from flockmq_broker.mqtt.packets import SUBACK_REFUSED
+from flockmq_broker.server.clients.sessions import subscriptions
 from flockmq_broker.server.migration.host import MigrationError
 from flockmq_broker.server.migration.tap import check_filters
 from flockmq_broker.storage.delivery_log.losses import LossCause
@@ -43,7 +44,8 @@ def add_filters(host: MigrationHost, held: OwnedSession, filters: Filters, epoch
         return False
     check_filters(host.router, new, 1.0)
     codes = [
-        host.router.subscriptions.subscribe(session, each, new[each] | _NO_RETAINED) for each in new
+        subscriptions.subscribe(host.router, session, each, new[each] | _NO_RETAINED)
+        for each in new
     ]
     if SUBACK_REFUSED in codes:
         raise MigrationError("the session's filters exceed the subscription limits")

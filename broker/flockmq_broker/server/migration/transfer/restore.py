@@ -8,6 +8,7 @@ from flockmq_broker.mqtt.client_packets import QOS_MASK
 from flockmq_broker.mqtt.packets import string_field
 from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES, PUBLISH_FLAGS
 from flockmq_broker.server.clients.queues.routed_message import with_properties
+from flockmq_broker.server.clients.sessions import persistence
 from flockmq_broker.server.clients.sessions.migration_interface import is_transferable
 from flockmq_broker.server.migration.wire import RowKind
 from flockmq_broker.storage.delivery_log.losses import LossCause, ReaderKind
@@ -51,7 +52,7 @@ def open_session(host: MigrationHost, name: str, fetched: FetchedSession) -> Ses
     for entry in host.compared.entries(state.unsure):
         if is_transferable(entry.topic):
             host.log.append([reader], entry)
-    session = host.router.persistence.adopt(stored)
+    session = persistence.adopt(host.router, stored)
     if state.standing.left_s is None:  # the old connection is still open
         session.replies.inherit(incoming)
     session.window.last_id = state.standing.packet_id - 1
