@@ -9,6 +9,7 @@ from itertools import count
 from tests.project.docs.pages import blocks
 
 PAGE = "docs/recipes.md"
+VEHICLE = "A VDA 5050 vehicle"
 FRIGATE, RADAR, TAGS = "Frigate", "An LD2450 radar with ESPHome", "UWB tags"
 
 

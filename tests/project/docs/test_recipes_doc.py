@@ -13,7 +13,17 @@ from flockmq.testing import LocalFleet
 from flockmq_agent.sensors.mqtt.positions.options import ScanOptions
 from tests.agent.sensors.floor.devices import places, problems
 from tests.project.docs.pages import blocks, section
-from tests.project.docs.products import FRIGATE, PAGE, RADAR, TAGS, frigate, radar, recipe, tag
+from tests.project.docs.products import (
+    FRIGATE,
+    PAGE,
+    RADAR,
+    TAGS,
+    VEHICLE,
+    frigate,
+    radar,
+    recipe,
+    tag,
+)
 from tests.support.program import output_of
 
 GATE = 'device = "gate"\n[floor]\nzones = { press = [[4, 1], [6, 1], [6, 3], [4, 3]] }\n'
@@ -34,7 +44,13 @@ def age_s(device):
 
 @pytest.mark.parametrize(
     ("page", "heading"),
-    [("docs/mappings.md", "Write and try a mapping"), (PAGE, FRIGATE), (PAGE, RADAR), (PAGE, TAGS)],
+    [
+        ("docs/mappings.md", "Write and try a mapping"),
+        (PAGE, FRIGATE),
+        (PAGE, RADAR),
+        (PAGE, TAGS),
+        (PAGE, VEHICLE),
+    ],
 )
 def test_sample_message_gives_what_the_page_shows(tmp_path, page, heading):
     toml, command, shown = (each.text for each in blocks(page, heading))
