@@ -1,4 +1,4 @@
-"""One command: decides between the model's result and the fallback, and publishes whichever holds.
+"""One command: decides between the result of its curve or model and the fallback, and publishes whichever holds.
 
     event                                         published
     the start, the stop                           the fallback; with `safe`, the safest value
@@ -20,7 +20,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.actions.commands.fallback import Fallback
 from flockmq_agent.actions.commands.lapses import Lapses
@@ -39,9 +39,10 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.commands import ModelCommandConfig
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.core.parts.events import ResultEvent
+    from flockmq_agent.world.values.floor_basis import FloorBasis
     from flockmq_broker.api.node import Node
 
-__all__ = ["Command"]
+__all__ = ["Command", "Origin"]
 
 REPEAT_NS: Final = 1_000_000_000
 """Longest time between two messages, and so how long a device that has just joined knows no command."""
@@ -49,9 +50,16 @@ FALLBACK_NS: Final = 2 * REPEAT_NS
 """The lease of a fallback, which outlasts its repetition."""
 START_NS_MAX: Final = 5_000_000_000
 """Longest wait for observers after a start, however large `age_max_ms` is: twice the usual lifetime of a report."""
-NO_RESULT: Final = "the model has given no result yet"
 UNSTEADY: Final = "its evidence has lapsed repeatedly, and is not steady yet"
 _MS: Final = 1_000_000
+
+
+class Origin(NamedTuple):
+    """What a result rests on. The fields are those of `ResultEvent`."""
+
+    captured_ns: int
+    filled_ns: int
+    basis: FloorBasis | None
 
 
 class Command:
@@ -75,6 +83,9 @@ class Command:
         self._requirements = requirements
         self._node = node
         self._on_switch = on_switch
+        self.on_publish: Callable[[float], None] = lambda _: None
+        """Called with each value that has been published."""
+        self._source = "the curve" if config.curve else "the model"
         self._age_max_ns = config.age_max_ms * _MS
         self._low = -math.inf if config.min is None else config.min
         self._high = math.inf if config.max is None else config.max
@@ -85,7 +96,7 @@ class Command:
         self._place: tuple[Sequence[TensorInfo], OutputPlace] | None = None
         """The outputs of the model that gave the last result, and where the number is in them."""
         self._value = self.fallback.value
-        self._why = NO_RESULT
+        self._why = f"{self._source} has given no result yet"
         self.fallback_since_ns = time.monotonic_ns()
         self._heard_all_ns = self.fallback_since_ns + min(self._age_max_ns, START_NS_MAX)
         """By when every punctual observer has reported. An earlier input may lack what held the robot before."""
@@ -141,8 +152,14 @@ class Command:
         except OutputMismatchError as error:
             self.fall_back(str(error))
             return
+        self.on_value(value, Origin(result.captured_ns, result.filled_ns, result.basis))
+
+    def on_value(self, value: float, result: Origin) -> None:
+        """Publish the command for the number that its curve or model has given."""
+        if self._timer is None:
+            return
         if not math.isfinite(value):
-            self.fall_back("the model's result is not a finite number")
+            self.fall_back(f"{self._source}'s result is not a finite number")
             return
         # Seven digits are what float32 holds; more would publish 0.3 as 0.30000001192092896.
         value = min(max(float(f"{value:.7g}"), self._low), self._high)
@@ -183,15 +200,15 @@ class Command:
         if self._why:
             self._publish_fallback(self._why, time.monotonic_ns())
 
-    def _deadline_of(self, result: ResultEvent, now_ns: int) -> Deadline:
+    def _deadline_of(self, result: Origin, now_ns: int) -> Deadline:
         """Return when a result stops being usable, and note whether its evidence is lacking."""
         self._has_floor_inputs, age_ms = result.basis is not None, self.config.age_max_ms
         until_ns = min(result.captured_ns, now_ns) + self._age_max_ns
         self._newest_until_ns = until_ns
-        trigger = Evidence(result.captured_ns, "the model's input")
-        own = Deadline(until_ns, f"the model has given no result for {age_ms} ms", trigger)
+        trigger = Evidence(result.captured_ns, f"{self._source}'s input")
+        own = Deadline(until_ns, f"{self._source} has given no result for {age_ms} ms", trigger)
         if _has_passed(own, now_ns):
-            return Deadline(until_ns, f"the model's result came after more than {age_ms} ms")
+            return Deadline(until_ns, f"{self._source}'s result came after more than {age_ms} ms")
         if result.basis is not None:
             self._note_required(self._requirements.deadline(result.basis, now_ns), now_ns)
             if self.config.safe and not self.lacking and result.filled_ns < self._heard_all_ns:
@@ -218,7 +235,7 @@ class Command:
         if lacked and not self.lacking:
             self._returned_ns = now_ns
             if self._why == lacked:
-                self._why = "the model has given no result since its observers returned"
+                self._why = f"{self._source} has given no result since its observers returned"
 
     def _use(self, value: float, deadline: Deadline, now_ns: int) -> None:
         if self._result is None:
@@ -271,6 +288,7 @@ class Command:
         )
         self._published_ns = now_ns
         self._advance_timer(now_ns)
+        self.on_publish(self._value)
 
     def _advance_timer(self, now_ns: int) -> None:
         """Bring the timer forward. A postponed one is only set again when it fires, which is cheaper."""

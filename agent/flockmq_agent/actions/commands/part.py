@@ -1,4 +1,4 @@
-"""The part that turns the results of a device's model into its commands, and reports on them.
+"""The part that turns the results of a device's curves and model into its commands, and reports on them.
 
 Each command that leaves the device also has a will, which reaches the subscribers of releases without leases. With
 `safe` it has the safest value, since a replica of the will cannot keep up with the results.
@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -21,6 +22,7 @@ from flockmq_agent.actions.commands.requirements import Requirements
 from flockmq_agent.contract.local_topics import RELEASE_TOPIC
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import (
+    BatchEvent,
     NoResultEvent,
     ReleasedEvent,
     ResourcesChangedEvent,
@@ -33,6 +35,8 @@ from flockmq_broker.api.node import with_expiry
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from flockmq_agent.actions.commands.curve_runner import CurveRunner
+    from flockmq_agent.actions.commands.pauser import Pauser
     from flockmq_agent.contract.messages import Resources
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.core.parts.base import Listeners, PartTasks
@@ -73,10 +77,15 @@ class CommandsPart(Part):
         for each in tables:
             self._node.own_topic(each.topic, is_exclusive=each.safe is not None)
         self._wills: list[HeldWill] = []
-        context.parts.get("inference").require_outputs(self._describe_misfit)
+        self._curves = [_runner_for(each, context) for each in self._commands if each.config.curve]
+        self._pausers = [_pauser_for(each, context) for each in self._commands if each.config.pause]
+        self._of_model = [each for each in self._commands if not each.config.curve]
+        if self._of_model:
+            context.parts.get("inference").require_outputs(self._describe_misfit)
 
     def listens(self) -> Listeners:
         return {
+            BatchEvent: self._on_batch,
             ResultEvent: self._on_result,
             NoResultEvent: self._on_failure,
             ReleasedEvent: self._on_release,
@@ -99,12 +108,17 @@ class CommandsPart(Part):
                 self._wills.append(wills.hold(session, self._node.device, will, WILL_KEEP_ALIVE_S))
 
     def runs(self) -> PartTasks:
-        return {"commands": self._announce_switches}
+        return {
+            "commands": self._announce_switches,
+            **{f"curve {number}": each.trigger.run for number, each in enumerate(self._curves, 1)},
+            **{f"pause {each.topic}": each.run for each in self._pausers},
+        }
 
     async def stop(self) -> None:
         self._stop_commands()
         for will in self._wills:
             self._node.clients.wills.discard(will)
+        await asyncio.gather(*(each.stop() for each in self._pausers))
 
     def report(self, report: dict[str, Any]) -> None:
         report["commands"] = [command.status for command in self._commands]
@@ -114,6 +128,8 @@ class CommandsPart(Part):
         return msgspec.structs.replace(resources, commands=statuses)
 
     def problems(self) -> Iterator[ProblemFinding]:
+        for pauser in self._pausers:
+            yield from pauser.problems()
         for command in self._commands:
             topic = command.config.topic
             if finding := _chatter_of(command) or _fallback_of(command):
@@ -130,16 +146,20 @@ class CommandsPart(Part):
                     about=topic,
                 )
 
+    def _on_batch(self, _: BatchEvent) -> None:
+        for runner in self._curves:
+            runner.trigger.hear()
+
     def _on_release(self, _: ReleasedEvent) -> None:
         for command in self._commands:
             command.release()
 
     def _on_result(self, result: ResultEvent) -> None:
-        for command in self._commands:
+        for command in self._of_model:
             command.on_result(result)
 
     def _on_failure(self, failure: NoResultEvent) -> None:
-        for command in self._commands:
+        for command in self._of_model:
             command.fall_back(f"the model gives no result: {failure.reason}")
 
     def _on_observation(self, *_: object) -> None:
@@ -148,7 +168,7 @@ class CommandsPart(Part):
 
     def _describe_misfit(self, tensors: Sequence[TensorInfo]) -> str:
         """Return why a model with these outputs cannot give the commands; empty if it can."""
-        for command in self._commands:
+        for command in self._of_model:
             try:
                 find_output(command.config.output, tensors)
             except OutputMismatchError as error:
@@ -171,11 +191,27 @@ class CommandsPart(Part):
             command.stop()
 
 
+def _runner_for(command: Command, context: PartContext) -> CurveRunner:
+    from flockmq_agent.actions.commands.curve_runner import CurveRunner  # noqa: PLC0415 - only curves need it
+
+    return CurveRunner(command, context.world)
+
+
+def _pauser_for(command: Command, context: PartContext) -> Pauser:
+    from flockmq_agent.actions.commands.pauser import Pauser  # noqa: PLC0415 - few devices need it
+
+    pauser = Pauser(command.config, context.node, Path(context.config.state))
+    command.on_publish = pauser.on_value
+    return pauser
+
+
 def _fallback_of(command: Command) -> ProblemFinding | None:
     status = command.status
     if not status.why:
         return None
     do = "see the model's state in `flockmq status`, and output and age_max_ms in [[command]]"
+    if command.config.curve:
+        do = "check the observers and the pose, and input in [[command]]"
     if command.lacking:
         do = (
             "check the observers, the pose and the network, and requires and watched in [[command]]"

@@ -31,7 +31,13 @@ from flockmq_agent.core.config.tables.brokers import (
     HubConfig,
     foreign_problem,
 )
-from flockmq_agent.core.config.tables.commands import ModelCommandConfig, commands_problem
+from flockmq_agent.core.config.tables.commands import (
+    ModelCommandConfig,
+    NearestConfig,
+    PauseConfig,
+    PauseStateConfig,
+    commands_problem,
+)
 from flockmq_agent.core.config.tables.floor import (
     FloorConfig,
     ObserverConfig,
@@ -562,6 +568,9 @@ def _explain(error: str) -> str:
             "privacy": PrivacyConfig,
             "rule": RuleConfig,
             "command": ModelCommandConfig,
+            "input": NearestConfig,
+            "pause": PauseConfig,
+            "state": PauseStateConfig,
             "hourly": HourlyConfig,
             "publish": CommandConfig,
             "home_assistant": HomeAssistantConfig,

@@ -22,7 +22,7 @@ from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.local.occupancy_grid import OccupancyGrid
 from flockmq_agent.world.floor.ground import EVERYWHERE, Need, Sector
 from flockmq_agent.world.floor.state import kind_name
-from flockmq_agent.world.values.floor_basis import FloorBasis
+from flockmq_agent.world.values.floor_basis import FloorBasis, undetected_kinds
 from flockmq_agent.world.values.floor_values import FloorField, FloorMoment
 
 if TYPE_CHECKING:
@@ -148,8 +148,12 @@ class FloorReader:
             return [float(value)]
         if moment.pose is None or not (self._sees_blindness or moment.floor.is_observed):
             raise InputRefused(f"{setting}: {moment.explain(_ANY_OBJECT)}")
-        if isinstance(source, NearestObjects) and not self._sees_blindness:
-            _check_detectable(setting, source.kinds, moment.floor)
+        if (
+            isinstance(source, NearestObjects)
+            and not self._sees_blindness
+            and (why := undetected_kinds(source.kinds, moment.floor))
+        ):
+            raise InputRefused(f"{setting}: {why}")
         return source.values(moment).ravel()
 
     def _lower_bound(self, source: FloorValue, moment: FloorMoment) -> float | None:
@@ -178,16 +182,6 @@ class FloorReader:
         """Return when the newest scan was made; 0 if there is no observer."""
         observers = (each for moment in self._moments.values() for each in moment.floor.observers)
         return max((each.scanned_ns for each in observers), default=0)
-
-
-def _check_detectable(setting: str, kinds: frozenset[str], floor: Floor) -> None:
-    """Raise InputRefused if every observer lists the kinds that it detects, and no wanted kind is detected or known."""
-    coverages = floor.coverages
-    if kinds and len(coverages) == len(floor.observers) and all(each.kinds for each in coverages):
-        detected = {kind for each in coverages for kind in each.kinds}
-        if detected and kinds.isdisjoint(detected | {each.object.kind for each in floor.others}):
-            wanted, known = " or ".join(sorted(kinds)), ", ".join(sorted(detected))
-            raise InputRefused(f"{setting}: no observer detects {wanted}; they detect {known:.200}")
 
 
 def _frame_of(source: FloorSource) -> str:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.view import Floor
     from flockmq_agent.world.values.floor_values import FloorMoment
 
-__all__ = ["FloorBasis", "object_evidence", "other_kinds_hint"]
+__all__ = ["FloorBasis", "object_evidence", "other_kinds_hint", "undetected_kinds"]
 
 NEAR_M: Final = 5.0
 """The range of the ground whose scans give the age of an input without a range. If nobody covers any of it, `REACH_M`
@@ -106,6 +106,17 @@ def other_kinds_hint(moment: FloorMoment, where: Sector | str, kinds: Collection
     for each in moment.floor.observers:
         if ground and each.kinds and set(kinds).isdisjoint(each.kinds) and may_see(each, ground):
             return f"; {each.name} detects only {', '.join(each.kinds):.80}"
+    return ""
+
+
+def undetected_kinds(kinds: frozenset[str], floor: Floor) -> str:
+    """Return a complaint if every observer lists the kinds that it detects, and no wanted kind is detected or known."""
+    coverages = floor.coverages
+    if kinds and len(coverages) == len(floor.observers) and all(each.kinds for each in coverages):
+        detected = {kind for each in coverages for kind in each.kinds}
+        if detected and kinds.isdisjoint(detected | {each.object.kind for each in floor.others}):
+            wanted, known = " or ".join(sorted(kinds)), ", ".join(sorted(detected))
+            return f"no observer detects {wanted}; they detect {known:.200}"
     return ""
 
 

@@ -7,6 +7,7 @@ import msgspec
 import numpy as np
 
 from flockmq_agent.actions.commands.command import Command
+from flockmq_agent.actions.commands.curve_runner import CurveRunner
 from flockmq_agent.actions.commands.requirements import Requirements
 from flockmq_agent.contract.payloads.floor import Coverage
 from flockmq_agent.core.config.tables.commands import ModelCommandConfig
@@ -49,8 +50,10 @@ class Drive:
         if floor.body:
             self.world.floor_state.set_own_body(floor.body.kind, floor.body.radius_m)
         self._fields = make("robot", {"inputs": {"x": inputs}})
-        self._fields.look(self.world, time.monotonic_ns())
         self.command = Command(config, Requirements(config, floor, self.world), self, lambda: None)
+        self._runner = CurveRunner(self.command, self.world) if config.curve else None
+        if not self._runner:
+            self._fields.look(self.world, time.monotonic_ns())
         self.command.start()
 
     def publish_leased(self, _topic, payload, left_ms, fallback):
@@ -77,7 +80,9 @@ class Drive:
             for name, (tracks, fields) in self.scans.items():
                 device, _, sensor = name.partition("/")
                 self.hear(scan(*tracks, device=device, sensor=sensor or "sensor", **fields))
-            if self.has_model:
+            if self._runner:
+                self._runner._decide()
+            elif self.has_model:
                 self._infer()
         return self.sent[-1][0]
 

@@ -37,6 +37,13 @@ def settings(models, **command):
     return {"device": "r1", "model": model | {"unsigned": True}, "command": [command]}
 
 
+def curve_settings(**command):
+    """Return the device.toml of a robot without a model."""
+    table = {"topic": "speed", "input": {"nearest": ["person"]}, "curve": [[1, 0], [2.5, 1.5]]}
+    table |= {"fallback": 0.2, "safe": "low"}
+    return {"device": "r1", "floor": {"pose": [0, 0, 0]}, "command": [table | command]}
+
+
 async def start_robot(fleet, models, floor=None, **command):
     """Add the robot to a fleet, and return it once it runs version 1."""
     manifest = version(models, 1)

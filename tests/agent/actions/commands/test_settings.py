@@ -10,7 +10,7 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.core.interfaces.backend import TensorInfo
 from flockmq_agent.core.parts.events import ResultEvent
-from tests.agent.actions.commands.robots import settings
+from tests.agent.actions.commands.robots import curve_settings, settings
 
 SPEED = TensorInfo((1, 1), "float32", name="speed")
 WHEELS = TensorInfo((1, 2), "float32", name="dense.1")
@@ -43,6 +43,35 @@ LABEL = TensorInfo((1,), "str", name="label")
 def test_wrong_setting_is_refused_with_its_cause(command, reason):
     with pytest.raises(ConfigError, match=reason):
         load(settings("models", **command))
+
+
+PAUSE = {"topic": "agv/do", "at": 0, "until": 0.3, "on": "stop", "off": "go"}
+
+
+@pytest.mark.parametrize(
+    ("command", "reason"),
+    [
+        ({"curve": [[1, 0]]}, "at least two points"),
+        ({"curve": [[4, 1.5], [1, 0]]}, "do not rise"),
+        ({"curve": [[1, 0], [4, math.inf]]}, "curve"),
+        ({"curve": [[1000, 0], [4000, 1]]}, "metres"),
+        ({"output": "speed"}, "remove one"),
+        ({"input": "sensor/r1/gap/m"}, "no value of the floor"),
+        ({"input": "floor/map/nearest.person"}, "distance_m"),
+        ({"input": "floor/yard/nearest.distance_m"}, "the pose is in map"),
+        ({"input": {"nearest": [], "view": 90}}, "view_deg"),
+        ({"pause": PAUSE | {"until": 0}}, "at must be the safer"),
+        ({"pause": PAUSE | {"until": 3}}, "from min to max"),
+        ({"pause": PAUSE | {"at": -1}}, "from min to max"),
+        ({"pause": PAUSE | {"on": "{count}"}}, "choose from"),
+        ({"pause": PAUSE | {"off": '{"at": {timestamp}}'}}, "in quotes"),
+        ({"pause": PAUSE | {"topic": "speed"}}, "configured twice"),
+        ({"pause": PAUSE | {"state": {"topic": "agv/#"}}}, "state in pause"),
+    ],
+)
+def test_wrong_curve_or_pause_is_refused_with_its_cause(command, reason):
+    with pytest.raises(ConfigError, match=reason):
+        load(curve_settings(**command))
 
 
 def test_command_needs_a_model_a_fallback_and_a_topic_of_its_own():

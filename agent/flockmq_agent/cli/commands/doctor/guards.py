@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from flockmq_agent.actions.commands.curve import Curve
 from flockmq_agent.cli.commands.doctor.finding import Finding
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.inference.local import field_inputs
@@ -27,12 +28,14 @@ def check_guards(config: Config) -> Iterator[Finding]:
     floor, needs = config.floor, _floor_needs(config)
     moves = floor is not None and bool(floor.pose_reading)
     for command in config.command:
-        yield from _check_command(command, drives_on_floor=moves and bool(needs))
+        yield from _check_command(command, drives_on_floor=moves and bool(needs or command.curve))
     if floor is None:
         return
     if moves and needs and config.model is not None:
         yield from _check_sectors(config.model.options["inputs"])
-        yield from _check_body(floor, needs)
+    if moves:
+        curves = [Curve(each).need for each in config.command if each.curve]
+        yield from _check_body(floor, [*needs, *curves])
     yield from _check_building(floor)
 
 
@@ -49,16 +52,17 @@ def _floor_needs(config: Config) -> Sequence[Need]:
 
 def _check_command(command: ModelCommandConfig, *, drives_on_floor: bool) -> Iterator[Finding]:
     name, fallback = f"command {command.topic}", command.fallback
+    source = "the curve" if command.curve else "the model"
     if command.safe is None:
         yield Finding(
             "warn",
-            f"{name} has no safe direction, so a failure sets {fallback:g} whatever the model has said last",
+            f"{name} has no safe direction, so a failure sets {fallback:g} whatever {source} has said last",
             'add safe = "low" with a min, "high" with a max, or "zero", whichever values are safer',
         )
     if drives_on_floor and command.watched is None:
         yield Finding(
             "warn",
-            f"{name} requires no ground, so the model can take unwatched ground for empty",
+            f"{name} requires no ground, so {source} can take unwatched ground for empty",
             "add watched = { range_m = 4, view_deg = 120 }, with a range in which the device can stop",
         )
     is_low = command.min is not None and fallback < command.min

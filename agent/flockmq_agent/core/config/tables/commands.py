@@ -1,9 +1,11 @@
-"""`[[command]]` of device.toml: an output of the device's model as a message for an actuator."""
+"""`[[command]]` of device.toml: the result of a curve or of the device's model as a message for an actuator."""
 
 from __future__ import annotations
 
 import json
 import math
+import re
+from itertools import chain, pairwise
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 from msgspec import Meta
@@ -11,7 +13,10 @@ from msgspec.structs import replace
 
 from flockmq_agent.contract.payloads.command import TOPIC_CHARACTERS_MAX
 from flockmq_agent.contract.payloads.floor import KINDS_MAX, Kind
+from flockmq_agent.contract.text.names import as_id
 from flockmq_agent.core.config.tables.types import ID_WORDS, ConfigTable
+from flockmq_agent.world.values.floor_values import FAR_M
+from flockmq_agent.world.values.paths import ValuePathError, parse_path
 from flockmq_broker.api.topics import TopicError, check_topic_name, is_id
 
 if TYPE_CHECKING:
@@ -19,18 +24,32 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.config.tables.floor import FloorConfig
 
-__all__ = ["VALUE", "ModelCommandConfig", "WatchedConfig", "commands_problem"]
+__all__ = [
+    "VALUE",
+    "ModelCommandConfig",
+    "NearestConfig",
+    "PauseConfig",
+    "PauseStateConfig",
+    "WatchedConfig",
+    "commands_problem",
+    "fill_payload",
+]
 
 VALUE: Final = "{value}"
 """The placeholder for the number in a template."""
 DEVICE: Final = "{device}"
-"""The placeholder for the device's id in `topic` and `requires`."""
+"""The placeholder for the device's id in topics, `requires`, and the payloads of a pause."""
 REQUIRED_MAX: Final = 64
 """Maximum observers that one command requires. An estimate."""
 TEMPLATE_BYTES_MAX: Final = 900
 """With its number, a template fits into the fallback of a lease (flockmq_broker/mesh/wire/expiry.py)."""
 WATCHED_M_MAX: Final = 25
 """Maximum range of `watched`. Up to this range, the ground is checked in cells of 0.1 m."""
+POINTS_MAX: Final = 64
+"""Maximum points of a curve. An estimate."""
+ORDER_CHARACTERS_MAX: Final = 4_096
+"""Maximum length of a payload in `[command.pause]`: ten times an instant action of VDA 5050."""
+CURVE_EXAMPLE: Final = 'input = { nearest = ["person"] } and curve = [[1, 0], [4, 1.5]]'
 _RESERVED: Final = ("flock/", "mesh/", "local/flockmq/", "$")
 
 
@@ -44,13 +63,56 @@ class WatchedConfig(ConfigTable, frozen=True):
     """The kinds that observers must detect there; default: those of the model's inputs."""
 
 
+class NearestConfig(ConfigTable, frozen=True):
+    """`input` in `[[command]]` as a table: the distance to the nearest object in a sector."""
+
+    nearest: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)]
+    """The kinds that count; empty for all."""
+    view_deg: Annotated[float, Meta(ge=10, le=360)] = 360.0
+    """The sector's angle, centred on the device's heading."""
+
+
+class PauseStateConfig(ConfigTable, frozen=True):
+    """`state` in `[command.pause]`: where the machine says whether it is paused."""
+
+    topic: Annotated[str, Meta(max_length=TOPIC_CHARACTERS_MAX)]
+    field: str = ""
+    """The JSON field that is true during a pause, with dots for nested fields; default: the whole payload."""
+    request: Annotated[str, Meta(max_length=ORDER_CHARACTERS_MAX)] = ""
+    """A payload for the pause's topic that makes the machine publish its state."""
+
+
+class PauseConfig(ConfigTable, frozen=True):
+    """`[command.pause]`: orders for a machine that takes no number, but can pause and resume."""
+
+    topic: Annotated[str, Meta(max_length=TOPIC_CHARACTERS_MAX)]
+    at: float
+    """The pause begins at this value of the command, or at a safer one."""
+    until: float
+    """The pause ends at this value, or at a less safe one."""
+    on: Annotated[str, Meta(min_length=1, max_length=ORDER_CHARACTERS_MAX)]
+    """The payload that pauses. Every payload may have `{counter}`, `{timestamp}` and `{device}`."""
+    off: Annotated[str, Meta(min_length=1, max_length=ORDER_CHARACTERS_MAX)]
+    """The payload that resumes."""
+    state: PauseStateConfig | None = None
+
+    def for_device(self, device: str) -> PauseConfig:
+        """Return a copy with a device's id in place of `{device}`."""
+
+        def named(table: ConfigTable, *keys: str) -> dict[str, str]:
+            return {key: getattr(table, key).replace(DEVICE, device) for key in keys}
+
+        state = self.state and replace(self.state, **named(self.state, "topic", "request"))
+        return replace(self, state=state, **named(self, "topic", "on", "off"))
+
+
 class ModelCommandConfig(ConfigTable, frozen=True):
     """`[[command]]`: publishes one number of each result, or a fallback while there is no result to rely on."""
 
     topic: Annotated[str, Meta(max_length=TOPIC_CHARACTERS_MAX)]
     """Where the command is published. A topic below `local/` stays on this device."""
     fallback: float
-    """The value that is safe without the model. `min` and `max` do not apply to it."""
+    """The value that is safe without a result. `min` and `max` do not apply to it."""
     output: Annotated[str, Meta(max_length=160)] = ""
     """An output of the model, followed by `.` and an index or a class if it has several numbers. The name may be left
     out if the model has one output."""
@@ -68,11 +130,32 @@ class ModelCommandConfig(ConfigTable, frozen=True):
     """The ground that recent scans must cover, by whichever observers, for a result to be used."""
     safe: Literal["low", "high", "zero"] | None = None
     """The direction in which values are safer. With it, losing knowledge never moves the value the other way."""
+    input: str | NearestConfig | None = None
+    """The value of the floor that `curve` takes: a `floor/` path, or the distance to the nearest object."""
+    curve: Annotated[tuple[tuple[float, float], ...], Meta(max_length=POINTS_MAX)] = ()
+    """Pairs of an input and its result, joined by straight lines. A command with a curve uses no model."""
+    pause: PauseConfig | None = None
 
     def for_device(self, device: str) -> ModelCommandConfig:
-        """Return a copy with a device's id in place of `{device}`."""
-        requires = tuple(name.replace(DEVICE, device) for name in self.requires)
-        return replace(self, topic=self.topic.replace(DEVICE, device), requires=requires)
+        """Return a copy with a device's id in place of `{device}`, and a curve's extremes as its default limits."""
+        results = [result for _, result in self.curve]
+        return replace(
+            self,
+            topic=self.topic.replace(DEVICE, device),
+            requires=tuple(name.replace(DEVICE, device) for name in self.requires),
+            min=min(results, default=None) if self.min is None else self.min,
+            max=max(results, default=None) if self.max is None else self.max,
+            pause=self.pause and self.pause.for_device(device),
+        )
+
+    def risk(self, value: float) -> float:
+        """Return a number that is lower for a safer value. The command must have `safe`."""
+        return {"high": -value, "zero": abs(value)}.get(self.safe or "", value)
+
+
+def fill_payload(template: str, counter: int, timestamp: str) -> str:
+    """Return a payload of `[command.pause]` with its placeholders filled."""
+    return template.replace("{counter}", str(counter)).replace("{timestamp}", timestamp)
 
 
 def commands_problem(
@@ -83,28 +166,112 @@ def commands_problem(
     has_model: bool,
 ) -> str:
     """Check the rules that types cannot express. Return the first error, or an empty string."""
-    if commands and not has_model:
-        return "[[command]] publishes a model's results, and there is no [model]; add it, or use a [[rule]]"
     commands = [command.for_device(device) for command in commands]
-    topics = [command.topic for command in commands]
+    topics = [each.topic for command in commands for each in (command, command.pause) if each]
+    for topic in topics:
+        if topics.count(topic) > 1:
+            return f"[[command]] {topic!r} is configured twice; give each command and pause its own topic"
     for command in commands:
-        if topics.count(command.topic) > 1:
-            return f"[[command]] {command.topic!r} is configured twice; give each its own topic"
-        for problem in (*_problems(command), *_guard_problems(command, floor)):
+        for problem in chain(
+            _source_problems(command, floor, has_model=has_model),
+            _problems(command),
+            _guard_problems(command, floor),
+            _pause_problems(command),
+        ):
             return f"[[command]] {command.topic!r}: {problem}"
     return ""
 
 
-def _problems(command: ModelCommandConfig) -> Iterator[str]:
+def _source_problems(
+    command: ModelCommandConfig, floor: FloorConfig | None, *, has_model: bool
+) -> Iterator[str]:
+    if command.input is None and not command.curve:
+        if not has_model:
+            yield f"it has no curve, and there is no [model]; add one, or write {CURVE_EXAMPLE}"
+    elif command.input is None or len(command.curve) < 2:
+        yield f"a curve needs an input and at least two points, as in {CURVE_EXAMPLE}"
+    elif command.output:
+        yield "output selects a model's result, which a command with a curve does not use; remove one of them"
+    elif not all(map(math.isfinite, chain(*command.curve))):
+        yield "curve has nan or inf; write finite numbers"
+    elif any(left[0] >= right[0] for left, right in pairwise(command.curve)):
+        yield "the inputs in curve do not rise; write each point as [input, result], the lowest input first"
+    else:
+        yield from _input_problems(command, floor)
+
+
+def _input_problems(command: ModelCommandConfig, floor: FloorConfig | None) -> Iterator[str]:
+    zone, measure, frame = "", "distance_m", ""
+    if isinstance(command.input, str):
+        try:
+            path = parse_path(command.input)
+        except ValuePathError as error:
+            yield f"input: {error}"
+            return
+        if path.floor_field is None:
+            yield f"input is no value of the floor; write a floor/ path, or {CURVE_EXAMPLE}"
+            return
+        (zone, _, measure), frame = path.floor_field, path.name
+    if zone:
+        return
+    if floor is None or floor.pose is None:
+        yield "input is measured from the device, which has no pose; set pose in [floor]"
+    elif frame not in {"", as_id(floor.frame)}:
+        yield f"input names the frame {frame}, but the pose is in {as_id(floor.frame)}; write that"
+    if measure == "distance_m" and not 0.5 <= command.curve[-1][0] <= FAR_M:
+        yield f"curve ends at {command.curve[-1][0]:g}; end it at a distance from 0.5 to {FAR_M:g} metres"
+
+
+def _pause_problems(command: ModelCommandConfig) -> Iterator[str]:
+    if (pause := command.pause) is None:
+        return
+    if command.safe is None:
+        yield 'pause needs safe, so that a failure never resumes the machine; add safe = "low" for a speed'
+    yield from (f"pause: {each}" for each in _topic_problems(pause.topic))
+    risk = command.risk
+    ends = (
+        risk(-math.inf if command.min is None else command.min),
+        risk(math.inf if command.max is None else command.max),
+    )
+    least = 0 if command.safe == "zero" else min(ends)
+    if not least <= risk(pause.at) < risk(pause.until) <= max(ends):
+        yield "at and until in pause are values of the command, from min to max; at must be the safer one"
+    if pause.state is not None:
+        try:
+            check_topic_name(pause.state.topic)
+        except TopicError as error:
+            yield f"state in pause: {error}"
+        if pause.state.topic in {pause.topic, command.topic}:
+            yield "state in pause has a topic that this command writes; name the one that the machine writes"
+    request = pause.state.request if pause.state else ""
+    for key, payload in (("on", pause.on), ("off", pause.off), ("state.request", request)):
+        yield from _payload_problems(key, fill_payload(payload, 1, "1970-01-01T00:00:00.000Z"))
+
+
+def _payload_problems(key: str, filled: str) -> Iterator[str]:
+    if unknown := re.search(r"\{\w+\}", filled):
+        yield f"{key} in pause has {unknown[0]:.40}; choose from {{counter}}, {{timestamp}} and {DEVICE}"
+    elif filled.lstrip().startswith("{"):
+        try:
+            json.loads(filled)
+        except (ValueError, RecursionError) as error:
+            yield f"{key} in pause is not JSON ({error}); correct it, and put {{timestamp}} in quotes"
+
+
+def _topic_problems(topic: str) -> Iterator[str]:
     try:
-        check_topic_name(command.topic)
+        check_topic_name(topic)
     except TopicError as error:
         yield str(error)
-    if len(command.topic) > TOPIC_CHARACTERS_MAX:
+    if len(topic) > TOPIC_CHARACTERS_MAX:
         yield f"the topic is longer than {TOPIC_CHARACTERS_MAX} characters; shorten it"
     for prefix in _RESERVED:
-        if command.topic.startswith(prefix):
+        if topic.startswith(prefix):
             yield f"the topic begins with {prefix}, which flockmq uses itself; choose another"
+
+
+def _problems(command: ModelCommandConfig) -> Iterator[str]:
+    yield from _topic_problems(command.topic)
     for key, number in (("fallback", command.fallback), ("min", command.min), ("max", command.max)):
         if number is not None and not math.isfinite(number):
             yield f"{key} is {number}; write a finite number"
