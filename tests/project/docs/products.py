@@ -82,3 +82,14 @@ def tag(where, name="7241"):
             await asyncio.sleep(0.2)
 
     return program
+
+
+def collected(device, topic):
+    """Return a list that receives each JSON payload on a topic."""
+    found = []
+    device.node.subscribe(
+        lambda batch: found.extend(
+            json.loads(each.payload) for each in batch if each.topic == topic
+        )
+    )
+    return found

@@ -19,6 +19,7 @@ from tests.project.docs.products import (
     RADAR,
     TAGS,
     VEHICLE,
+    collected,
     frigate,
     radar,
     recipe,
@@ -136,3 +137,47 @@ async def test_twenty_tags_side_by_side_are_twenty_fresh_people():
         for _ in range(40):
             assert (places(gate), age_s(gate) < 0.5) == (truth, True)
             await asyncio.sleep(0.03)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("heading", "product", "speeds"), [(TAGS, tag, {1.0}), (RADAR, radar, {0.2})]
+)
+async def test_quick_command_relies_on_tags_but_never_on_the_radar(heading, product, speeds):
+    command = {"topic": "speed", "input": {"nearest": ["person"]}, "curve": [[1, 0], [6, 2]]}
+    robot = {
+        "device": "robot",
+        "floor": {"pose": [1.5, 2, 0]},
+        "command": [command | {"fallback": 0.2, "age_max_ms": 500}],
+    }
+    async with LocalFleet() as fleet:
+        await fleet.add_device(settings(heading))
+        fleet.run("gate", product(lambda: (5, 2)))
+        device = await fleet.add_device(robot)
+        await asyncio.sleep(4)
+        values = collected(device, "speed")
+        await asyncio.sleep(5)
+        assert set(values) == speeds
+
+
+@pytest.mark.virtual_time
+async def test_person_whom_the_radar_has_lost_counts_until_it_sees_the_zone_empty():
+    command = {
+        "topic": "go",
+        "input": "floor/map/zones.press.person.at_least",
+        "curve": [[0, 1], [1, 0]],
+    }
+    command |= {"fallback": 0.5, "safe": "low", "age_max_ms": 10_000}
+    place = 5, 2
+    async with LocalFleet() as fleet:
+        gate = await fleet.add_device(settings(RADAR) | {"command": [command]})
+        fleet.run("gate", radar(lambda: place))
+        values = collected(gate, "go")
+        await asyncio.sleep(8)
+        await gate.publish("radar/status", "offline", retain=True)
+        place = None
+        await asyncio.sleep(15)
+        assert set(values) == {0}
+        await gate.publish("radar/status", "online", retain=True)
+        await asyncio.sleep(8)
+        assert values[-1] == 1

@@ -11,10 +11,16 @@ from subprocess import PIPE
 import pytest
 
 from flockmq.testing import LocalFleet
-from tests.agent.sensors.floor.devices import places
-from tests.project.docs.products import VEHICLE, recipe
+from tests.agent.sensors.floor.devices import places, send, thing
+from tests.project.docs.products import VEHICLE, collected, recipe
 from tests.support.waiting import DEADLINE_S, until
 
+TOPIC = "uagv/v2/acme/agv-1"
+HALL = [[-10, -10], [200, -10], [200, 10], [-10, 10]]
+HEADER = {
+    "headerId": 1, "timestamp": "2026-01-01T00:00:00.00Z", "version": "2.0.0", "manufacturer": "acme",
+    "serialNumber": "agv-1",
+}  # fmt: skip
 LIBRARY = Path(__file__).parent / "vda5050"
 needs_vehicle = pytest.mark.skipif(
     shutil.which("node") is None or not (LIBRARY / "node_modules" / "vda-5050-lib").is_dir(),
@@ -60,3 +66,77 @@ async def test_vehicle_has_a_pose_while_it_is_localised_on_this_floor_and_connec
                 await set_faults(position={})
                 await until(lambda: not agv.world.own_pose.problem, "the pose")
         await until(lambda: "offline" in agv.world.own_pose.problem, "the vehicle's will")
+
+
+async def resume_and_order(device):
+    """Resume the vehicle as an operator would, and send it down the hall."""
+    action = {"actionType": "stopPause", "actionId": "operator", "blockingType": "HARD"}
+    await device.publish(
+        f"{TOPIC}/instantActions", json.dumps(HEADER | {"instantActions": [action]})
+    )
+    step = {"released": True, "actions": []}
+    nodes = [
+        step
+        | {"nodeId": name, "sequenceId": number, "nodePosition": {"x": x, "y": 0, "mapId": "hall"}}
+        for name, number, x in (("start", 0, 0), ("end", 2, 150))
+    ]
+    edge = step | {"edgeId": "aisle", "sequenceId": 1, "startNodeId": "start", "endNodeId": "end"}
+    order = {"orderId": "1", "orderUpdateId": 0, "nodes": nodes, "edges": [edge]}
+    await device.publish(f"{TOPIC}/order", json.dumps(HEADER | order))
+
+
+@needs_vehicle
+@pytest.mark.slow
+async def test_vehicle_is_paused_for_a_person_until_a_camera_sees_the_way_free():
+    settings = recipe(VEHICLE) + recipe("Pause it for people").replace(
+        '"actions"', '"instantActions"'
+    )
+    ahead_m, works = [], asyncio.Event()
+
+    async def camera(device):
+        while await works.wait():
+            people = [thing("person", agv.world.own_pose.pose[0] + each, 1) for each in ahead_m]
+            await send(device, {"objects": people, "covers": HALL})
+
+    async def resumptions():
+        """Count the orders to resume, once the vehicle has had time to get one more."""
+        later = len(poses) + 3
+        await until(lambda: len(poses) >= later, "further poses")
+        return json.dumps(orders).count("stopPause")
+
+    async with LocalFleet() as fleet:
+        agv = await fleet.add_device(tomllib.loads(settings))
+        await fleet.add_device({"device": "camera"})
+        fleet.run("camera", camera)
+        works.set()
+        values = collected(agv, "local/agv/go")
+        states, orders, poses = (
+            collected(agv, f"{TOPIC}/{each}")
+            for each in ("state", "instantActions", "visualization")
+        )
+        async with vehicle_at(agv) as set_faults:
+            await until(lambda: states and 1 in values, "a free way")
+            assert (await resumptions(), states[-1]["paused"]) == (0, True), (
+                "the pause is a button's"
+            )
+            await resume_and_order(agv)
+            await until(lambda: poses[-1]["agvPosition"]["x"] > 0, "a driving vehicle")
+
+            await set_faults(lose=2)
+            ahead_m.append(2)
+            await until(lambda: ("person" in str(places(agv))) and values[-1] == 0, "the person")
+            before = await resumptions()
+            await until(lambda: states[-1]["paused"], "the repeated pause")
+            works.clear()
+            await until(
+                lambda: "person" not in str(places(agv)), "the end of the hung camera's objects"
+            )
+            assert await resumptions() == before
+            await until(lambda: states[-1]["paused"], "a vehicle that is still paused")
+
+            ahead_m.clear()
+            works.set()
+            await until(lambda: not states[-1]["paused"], "the resumption")
+            await set_faults(position={"positionInitialized": False})
+            await until(lambda: states[-1]["paused"], "the pause of a lost vehicle")
+    assert "validationError" not in json.dumps(states)
