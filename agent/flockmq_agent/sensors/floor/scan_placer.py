@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 __all__ = ["EXTENT_M_MAX", "PlacedScan", "ScanPlacer"]
 
+HELD_RELATIVE_MS: Final = 200
+"""How long a value may be held and still be placed with the present pose: a robot drives about 0.3 m."""
 FRAME_CHARACTERS_MAX: Final = 32
 """The limit of `Frame`."""
 EXTENT_M_MAX: Final = 1e8
@@ -165,6 +167,11 @@ class ScanPlacer:
 
     def _viewpoint(self, scan: FloorScan, at_ns: int) -> _Viewpoint:
         if scan.pose is not None and (problem := self._frame_problem(scan.frame)):
+            return _Viewpoint(None, problem=problem)
+        if scan.pose is None and self._floor.pose_reading and scan.held_ms > HELD_RELATIVE_MS:
+            problem = (
+                "held values cannot be placed from a pose that moves; send whole scans instead"
+            )
             return _Viewpoint(None, problem=problem)
         try:
             if scan.pose is not None:

@@ -251,3 +251,20 @@ async def test_failing_expression_leaves_the_ground_unwatched_until_the_next_sca
             await asyncio.sleep(0.1)
             assert gate.world.floor("map").zones["all"].count() == count
     assert ('{"persons": []}' in caplog.text, "folk" in caplog.text) == (True, False)
+
+
+async def test_held_sighting_does_not_travel_with_a_robot():
+    sensors = [
+        {"name": "eye", "scan": table(BY_ID)},
+        {"name": "base", "pose": table({"topics": ["at"]})},
+    ]
+    async with LocalFleet() as fleet:
+        robot = await fleet.add_device(
+            {"device": "robot", "sensor": sensors, "floor": {"pose": "base-pose"}}
+        )
+        await robot.publish("in", json.dumps(ANNA | {"frame": "self"}))
+        for step in range(20):
+            await robot.publish("at", json.dumps(POSE | {"x_m": step / 10}))
+            await asyncio.sleep(0.1)
+        assert places(robot) == [("person", 1, 4)]
+        assert "a pose that moves" in robot.report()["sensors"]["eye"]["last_problem"]

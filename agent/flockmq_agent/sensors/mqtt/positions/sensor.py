@@ -132,7 +132,7 @@ class PositionSensor:
             if not self._counters["messages"]:
                 problem = "no client or bridge of this device has published anything new there"
         elif self._last.floor and not self._last.floor.is_whole:
-            state, problem = "starting", "it covers nothing until its source has worked for hold_s"
+            problem = "it covers nothing until its source has worked for hold_s"
         counters = dict(self._counters)
         return SensorReport(self._topics[0], state, problem[:REASON_CHARACTERS_MAX], counters)
 
