@@ -1,12 +1,10 @@
-"""Tests the examples in docs/bridges.md and docs/ros2.md as written."""
+"""Tests the examples in docs/bridges.md as written."""
 
 import asyncio
-import json
 import re
 import subprocess
 
 import aiomqtt
-import pytest
 
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
@@ -84,23 +82,3 @@ def test_examples_of_prefixes_and_rates_reach_the_bridge(tmp_path):
     assert prefixed.prefixes.to_broker("sales/today") == "shops/north/sales/today"
     assert prefixed.limits == NO_LIMITS
     assert bridge_of("messages_s").limits == RateLimits(bytes_s=62_500, messages_s=90)
-
-
-@pytest.mark.virtual_time
-async def test_pose_of_a_ros_robot_becomes_a_reading(tmp_path):
-    page = (ROOT / "docs" / "ros2.md").read_text()
-    (text,) = re.findall(r"```toml\n(.*?)```", page, re.DOTALL)
-    ((topic, pose),) = re.findall(r"mosquitto_pub -t (\S+) -m '(.*)'", page)
-    (tmp_path / "device.toml").write_text(text + "\n[broker]\nport = 0\n")
-    config = load(tmp_path / "device.toml")
-    reading = f"flock/v1/home/sensor/r1/{config.floor.pose}"
-    async with Device(config) as device:
-        received = Listener(device.node)
-
-        def is_read():
-            device.node.publish_nowait(topic, pose.encode())
-            return received.payloads(reading)
-
-        await until(is_read, "the reading")
-    wanted = {"x_m": 4.0, "y_m": 2.0, "heading_rad": 1.57}
-    assert json.loads(received.payloads(reading)[0]).items() >= wanted.items()

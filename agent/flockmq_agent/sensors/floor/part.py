@@ -27,9 +27,14 @@ from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
 from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.sensors.floor.unused_kinds import UnusedKinds
-from flockmq_agent.world.floor.ground import EVERYWHERE, Need
+from flockmq_agent.world.floor.ground import EVERYWHERE, REACH_M, Need, Sector
 from flockmq_agent.world.floor.observing import POSE_REPORT
-from flockmq_agent.world.floor.summary import nearest_summary, objects_summary, zone_summary
+from flockmq_agent.world.floor.summary import (
+    around_summary,
+    nearest_summary,
+    objects_summary,
+    zone_summary,
+)
 from flockmq_broker.api.topics import topic_matcher, topic_names
 
 if TYPE_CHECKING:
@@ -123,7 +128,9 @@ class FloorPart(Part):
         """Yield the ground of the zones and of the nearest objects that clients subscribe to."""
         for topic in self._answers:
             frame, query, *zone = topic.removeprefix(FLOOR_TOPIC).split("/")
-            if query != "objects":
+            if query == "around":
+                yield Need(frame, Sector(REACH_M), frozenset())
+            elif query != "objects":
                 yield Need(frame, zone[0] if zone else EVERYWHERE, frozenset())
 
     def take_reading(self, name: str, reading: object, captured_ns: int) -> None:
@@ -234,6 +241,8 @@ class FloorPart(Part):
             yield topic, orjson.dumps(objects_summary(floor, device, now_ns))
         if device in floor.poses and is_wanted(topic := f"{prefix}nearest"):
             yield topic, orjson.dumps(nearest_summary(floor, device, now_ns))
+        if device in floor.poses and is_wanted(topic := f"{prefix}around"):
+            yield topic, orjson.dumps(around_summary(floor, device, now_ns))
         for name in floor.outlines:
             if is_wanted(topic := f"{prefix}zone/{name}"):
                 yield topic, orjson.dumps(zone_summary(floor.zones[name]))

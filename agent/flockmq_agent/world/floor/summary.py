@@ -8,13 +8,14 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from flockmq_agent.world.floor.geometry import to_pose
+from flockmq_agent.world.floor.ground import REACH_M
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Pose
     from flockmq_agent.world.floor.objects import FloorObject
     from flockmq_agent.world.floor.view import Floor, Zone
 
-__all__ = ["floor_summary", "nearest_summary", "objects_summary", "zone_summary"]
+__all__ = ["around_summary", "floor_summary", "nearest_summary", "objects_summary", "zone_summary"]
 
 
 def floor_summary(floor: Floor, device: str, now_ns: int) -> dict[str, Any]:
@@ -56,6 +57,16 @@ def nearest_summary(floor: Floor, device: str, now_ns: int) -> dict[str, dict[st
     pose = floor.poses[device]
     nearest = {each.kind: each for each in reversed(floor.nearest(*pose[:2], len(floor.others)))}
     return {kind: _object_summary(each, pose, now_ns) for kind, each in nearest.items()}
+
+
+def around_summary(floor: Floor, device: str, now_ns: int) -> list[dict[str, Any]]:
+    """Return the other objects of the cautious view within `REACH_M` of a device with a pose, the nearest first."""
+    pose = floor.poses[device]
+    return [
+        _object_summary(each, pose, now_ns)
+        for each in floor.nearest(*pose[:2], len(floor.others))
+        if math.dist(pose[:2], (each.x_m, each.y_m)) <= REACH_M
+    ]
 
 
 def zone_summary(zone: Zone) -> dict[str, Any]:

@@ -1,0 +1,28 @@
+"""The node's parameters, which docs/ros2.md explains."""
+
+import math
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Settings:
+    """The parameters and their defaults. An unusable value raises `ValueError`."""
+
+    stamped: bool = False
+    map_frame: str = "map"
+    base_frame: str = "base_link"
+    kind: str = "person"
+    robot_radius_m: float = 0.3
+    object_radius_m: float = 0.3
+    command: str = "local/speed"
+    host: str = "127.0.0.1"
+    port: int = 1883
+
+    def __post_init__(self) -> None:
+        for name in ("robot_radius_m", "object_radius_m"):
+            if not 0 < getattr(self, name) < math.inf:
+                raise ValueError(f"{name} must be a number above 0")
+        if not self.command or set(self.command) & set("+#{"):
+            raise ValueError("command must be a whole topic, without +, # or {device}")
+        if self.map_frame.lstrip("/") == self.base_frame.lstrip("/"):
+            raise ValueError("map_frame and base_frame must differ, or the robot would never move")
