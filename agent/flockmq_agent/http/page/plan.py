@@ -33,6 +33,7 @@ _TYPES: Final = {b"\x89PNG\r\n\x1a\n": "image/png", b"\xff\xd8\xff": "image/jpeg
 class _Image(NamedTuple):
     content: bytes
     content_type: str
+    area: tuple[float, ...]
 
 
 class FloorPlan:
@@ -47,8 +48,14 @@ class FloorPlan:
         self._path = Path(config.file)
         self._flaw = ""
         """Why the last reading of the file failed; empty if it did not."""
-        self.placement: dict[str, Any] = {"frame": frame, "area": config.area}
-        """Where the browser draws the image."""
+        self._frame, self._area = frame, config.area
+
+    async def placement(self) -> dict[str, Any] | None:
+        """Return where the browser draws the image; None for a map of Nav2 that is unusable."""
+        if self._area is not None:
+            return {"frame": self._frame, "area": self._area}
+        image = await self.read()
+        return None if image is None else {"frame": self._frame, "area": image.area}
 
     def add_to(self, routes: HttpRoutes) -> None:
         """Add the route."""
@@ -57,7 +64,7 @@ class FloorPlan:
     async def read(self) -> _Image | None:
         """Return the image; None if the file is unusable, for which `problems` then gives the reason."""
         try:
-            image = await asyncio.to_thread(_read_image, self._path)
+            image = await asyncio.to_thread(_read_image, self._path, self._area)
         except OSError as error:
             self._flaw = f"{self._path} cannot be read: {error.strerror}"
         except ValueError as error:
@@ -83,12 +90,17 @@ class FloorPlan:
         return web.Response(body=image.content, content_type=image.content_type)
 
 
-def _read_image(path: Path) -> _Image:
+def _read_image(path: Path, area: tuple[float, ...] | None) -> _Image:
     with path.open("rb") as file:
         content = file.read(PLAN_BYTES_MAX + 1)
     if len(content) > PLAN_BYTES_MAX:
         raise ValueError(f"has over {PLAN_BYTES_MAX // MIB} MiB")
+    if area is None:
+        from flockmq_agent.http.page.nav2_map import read_map  # noqa: PLC0415 - few devices need YAML
+
+        png, area = read_map(content, path.parent)
+        return _Image(png, "image/png", area)
     for start, content_type in _TYPES.items():
         if content.startswith(start):
-            return _Image(content, content_type)
-    raise ValueError("is no PNG or JPEG image")
+            return _Image(content, content_type, area)
+    raise ValueError("is no PNG or JPEG image; for a map of Nav2, name its YAML file")

@@ -155,7 +155,7 @@ class LivePage:
                 "secured": client.secured,
                 "records": self._records and other is None,
                 "learns": self._learns and other is None,
-                "plan": self._plan.placement if self._plan and other is None else None,
+                "plan": await self._plan.placement() if self._plan and other is None else None,
                 "drills": self._drills if may_act else (),
                 "signs": may_act and self._rollbacks is not None,
             }

@@ -94,9 +94,9 @@ class PlanConfig(ConfigTable, frozen=True):
     """`[floor.plan]`: a floor plan that the page draws below the map."""
 
     file: str
-    """A PNG or JPEG file, with north upwards."""
-    area: tuple[float, float, float, float]
-    """The least x, least y, greatest x and greatest y of the image's edges, in metres."""
+    """A PNG or JPEG file, with north upwards; or the YAML file of a map of Nav2."""
+    area: tuple[float, float, float, float] | None = None
+    """The least x, least y, greatest x and greatest y of the image's edges, in metres. A YAML file has its own."""
 
 
 class FloorConfig(ConfigTable, frozen=True):
@@ -176,7 +176,9 @@ def _problems(floor: FloorConfig, device: str) -> Iterator[str]:
         yield _at(f"zones.{name} in [floor]", polygon_problem(points, extent_m))
     for name, observer in floor.observers.items():
         yield from _observer_problems(name, observer, extent_m)
-    if floor.plan is not None:
+    if floor.plan and floor.plan.file.lower().endswith((".yaml", ".yml")) == bool(floor.plan.area):
+        yield "[floor.plan] needs either an image with its area, or the YAML file of a map of Nav2 without area"
+    if floor.plan is not None and floor.plan.area is not None:
         left, bottom, right, top = floor.plan.area
         if not (left < right and bottom < top and math.isfinite(right - left + top - bottom)):
             yield "area in [floor.plan] is empty; write the least x, least y, greatest x and greatest y"
