@@ -19,7 +19,7 @@ __all__ = ["program"]
 
 _COMMANDS: Final = {
     "run": "device", "broker": "device", "doctor": "doctor", "demo": "device", "sub": "messages", "pub": "messages",
-    "trace": "messages", "status": "device",
+    "trace": "messages", "status": "device", "stops": "device",
 }  # fmt: skip
 """The top-level commands that `--help` shows, and the folder that defines each."""
 _GROUPS: Final = {

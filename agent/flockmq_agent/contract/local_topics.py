@@ -6,6 +6,8 @@ from flockmq_broker.api.topics import SCAN_TOPIC
 
 __all__ = [
     "COUNT_TOPIC",
+    "EXPLAINED_TOPIC",
+    "EXPLAIN_TOPIC",
     "FLOOR_TOPIC",
     "LABELS_TOPIC",
     "LABEL_TOPIC",
@@ -43,6 +45,10 @@ REMOVE_TOPIC: Final = "local/flockmq/remove"
 """Request topic: publish a device id here to remove a decommissioned device."""
 REMOVED_TOPIC: Final = "local/flockmq/removed"
 """The result of the last removal, retained."""
+EXPLAIN_TOPIC: Final = "local/flockmq/explain"
+"""Request topic: a query for the recorded stops of any device."""
+EXPLAINED_TOPIC: Final = "local/flockmq/explained"
+"""The answer to each such query."""
 COUNT_TOPIC: Final = "local/flockmq/count/"
 """Prefix of the retained topics that carry fleet-wide totals, and of their subtopics for corrections."""
 LABELS_TOPIC: Final = "local/flockmq/labels"

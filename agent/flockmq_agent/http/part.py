@@ -14,6 +14,7 @@ from flockmq_agent.http.page.images import ImageRoutes
 from flockmq_agent.http.page.plan import FloorPlan
 from flockmq_agent.http.page.routes import LivePage
 from flockmq_agent.http.page.saving import SaveRoute
+from flockmq_agent.http.page.stops import StopsRoute
 from flockmq_agent.http.server import HttpServer
 from flockmq_agent.http.sites import SiteRoutes
 
@@ -67,6 +68,7 @@ class HttpPart(Part):
             ).add_to,
             SaveRoute(context, operator, history.journal).add_to,
             SiteRoutes(sites.summaries, context.here.now_ms).add_to,
+            StopsRoute(context.calls).add_to,
             context.parts.routes,
         ]
         learning: LearningPart = context.parts.get("learning")

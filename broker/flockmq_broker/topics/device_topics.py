@@ -12,7 +12,7 @@ SCAN_TOPIC: Final = "local/flockmq/scan/"
 OBSERVER_CHARACTERS_MAX: Final = 15
 """Maximum length of an observer's name. Like a sensor's name, it must leave room for the ids of its obstacles."""
 _ANSWERS: Final = re.compile(
-    r"local/flockmq/(device|node|status|world|versions|settings|labels|removed|taught"
+    r"local/flockmq/(device|node|status|world|versions|settings|labels|removed|taught|explained"
     r"|(floor|setting|label)/.*|count/[^/]*)"
 )
 

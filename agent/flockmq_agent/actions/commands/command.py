@@ -20,7 +20,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.actions.commands.fallback import Fallback
 from flockmq_agent.actions.commands.lapses import Lapses
@@ -29,6 +29,7 @@ from flockmq_agent.actions.commands.requirements import NEVER, Deadline
 from flockmq_agent.contract.payloads.command import CommandStatus
 from flockmq_agent.contract.payloads.problem import TEXT_CHARACTERS_MAX
 from flockmq_agent.core.config.tables.commands import VALUE
+from flockmq_agent.core.parts.events import Origin
 from flockmq_agent.world.floor.evidence import Evidence
 
 if TYPE_CHECKING:
@@ -39,10 +40,9 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.tables.commands import ModelCommandConfig
     from flockmq_agent.core.interfaces.backend import TensorInfo
     from flockmq_agent.core.parts.events import ResultEvent
-    from flockmq_agent.world.values.floor_basis import FloorBasis
     from flockmq_broker.api.node import Node
 
-__all__ = ["Command", "Origin"]
+__all__ = ["Command"]
 
 REPEAT_NS: Final = 1_000_000_000
 """Longest time between two messages, and so how long a device that has just joined knows no command."""
@@ -52,14 +52,6 @@ START_NS_MAX: Final = 5_000_000_000
 """Longest wait for observers after a start, however large `age_max_ms` is: twice the usual lifetime of a report."""
 UNSTEADY: Final = "its evidence has lapsed repeatedly, and is not steady yet"
 _MS: Final = 1_000_000
-
-
-class Origin(NamedTuple):
-    """What a result rests on. The fields are those of `ResultEvent`."""
-
-    captured_ns: int
-    filled_ns: int
-    basis: FloorBasis | None
 
 
 class Command:
@@ -83,8 +75,10 @@ class Command:
         self._requirements = requirements
         self._node = node
         self._on_switch = on_switch
-        self.on_publish: Callable[[float], None] = lambda _: None
+        self.on_publish: list[Callable[[float], None]] = []
         """Called with each value that has been published."""
+        self.origin: Origin | None = None
+        """What the newest result rests on."""
         self._source = "the curve" if config.curve else "the model"
         self._age_max_ns = config.age_max_ms * _MS
         self._low = -math.inf if config.min is None else config.min
@@ -152,12 +146,16 @@ class Command:
         except OutputMismatchError as error:
             self.fall_back(str(error))
             return
-        self.on_value(value, Origin(result.captured_ns, result.filled_ns, result.basis))
+        self.on_value(
+            value,
+            Origin(result.captured_ns, result.filled_ns, result.basis, result.model, result.inputs),
+        )
 
     def on_value(self, value: float, result: Origin) -> None:
         """Publish the command for the number that its curve or model has given."""
         if self._timer is None:
             return
+        self.origin = result
         if not math.isfinite(value):
             self.fall_back(f"{self._source}'s result is not a finite number")
             return
@@ -288,7 +286,8 @@ class Command:
         )
         self._published_ns = now_ns
         self._advance_timer(now_ns)
-        self.on_publish(self._value)
+        for listener in self.on_publish:
+            listener(self._value)
 
     def _advance_timer(self, now_ns: int) -> None:
         """Bring the timer forward. A postponed one is only set again when it fires, which is cheaper."""

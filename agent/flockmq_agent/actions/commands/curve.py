@@ -48,7 +48,7 @@ class Curve:
             kinds = frozenset(map(kind_name, source.nearest))
             self._field, self.need = _DISTANCE, Need("", Sector(range_m, source.view_deg), kinds)
             self.input_name = f"distance to the nearest {' or '.join(sorted(kinds)) or 'object'}"
-        self.input_value: float | None = None
+        self.input_value = FAR_M
 
     def look(self, world: World, now_ns: int) -> FloorBasis:
         """Return the floor as it is now."""

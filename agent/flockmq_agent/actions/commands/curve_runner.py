@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from flockmq_agent.actions.commands.command import Origin
 from flockmq_agent.actions.commands.curve import Curve, NoInputError
+from flockmq_agent.core.parts.events import Origin
 from flockmq_agent.world.values.floor_trigger import FloorTrigger
 
 if TYPE_CHECKING:
@@ -29,7 +29,10 @@ class CurveRunner:
         now_ns = time.monotonic_ns()
         basis = self.curve.look(self._world, now_ns)
         try:
-            self._command.on_value(self.curve.result(basis), Origin(now_ns, now_ns, basis))
+            value = self.curve.result(basis)
         except NoInputError as error:
             self._command.fall_back(f"the curve has no input: {error}")
+        else:
+            inputs = {self.curve.input_name: [self.curve.input_value]}
+            self._command.on_value(value, Origin(now_ns, now_ns, basis, inputs=inputs))
         self.trigger.decided(basis)

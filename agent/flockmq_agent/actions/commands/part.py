@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -23,6 +24,7 @@ from flockmq_agent.contract.local_topics import RELEASE_TOPIC
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import (
     BatchEvent,
+    CommandPublishedEvent,
     NoResultEvent,
     ReleasedEvent,
     ResourcesChangedEvent,
@@ -79,6 +81,11 @@ class CommandsPart(Part):
         self._wills: list[HeldWill] = []
         self._curves = [_runner_for(each, context) for each in self._commands if each.config.curve]
         self._pausers = [_pauser_for(each, context) for each in self._commands if each.config.pause]
+        if config.history is not None:
+            pausers = iter(self._pausers)
+            for command in self._commands:
+                pauser = next(pausers) if command.config.pause else None
+                command.on_publish.append(partial(self._tell_history, command, pauser))
         self._of_model = [each for each in self._commands if not each.config.curve]
         if self._of_model:
             context.parts.get("inference").require_outputs(self._describe_misfit)
@@ -150,6 +157,16 @@ class CommandsPart(Part):
         for runner in self._curves:
             runner.trigger.hear()
 
+    def _tell_history(self, command: Command, pauser: Pauser | None, value: float) -> None:
+        config, why = command.config, command.status.why
+        stop_value = command.fallback.safest if config.safe else 0
+        is_stop = pauser.latch.is_wanted if pauser else value == stop_value
+        self._emit(
+            CommandPublishedEvent(
+                config.topic, value, why, is_stop, config.age_max_ms, command.origin
+            )
+        )
+
     def _on_release(self, _: ReleasedEvent) -> None:
         for command in self._commands:
             command.release()
@@ -201,7 +218,7 @@ def _pauser_for(command: Command, context: PartContext) -> Pauser:
     from flockmq_agent.actions.commands.pauser import Pauser  # noqa: PLC0415 - few devices need it
 
     pauser = Pauser(command.config, context.node, Path(context.config.state))
-    command.on_publish = pauser.on_value
+    command.on_publish.append(pauser.on_value)
     return pauser
 
 

@@ -226,7 +226,7 @@ class HttpConfig(ConfigTable, frozen=True):
 
 
 class HistoryConfig(ConfigTable, frozen=True):
-    """`[history]`: stores readings and events for the web page, across restarts."""
+    """`[history]`: stores readings, events and the stops of commands, across restarts."""
 
     days: Annotated[int, Meta(ge=1, le=3_650)] = 7
     """Retention period in days."""
@@ -234,6 +234,8 @@ class HistoryConfig(ConfigTable, frozen=True):
     """Disk quota. When it is reached, the oldest hours are deleted."""
     pictures_mb: Annotated[int, Meta(ge=1, le=1_000_000)] = 200
     """Disk quota for camera images, which are also kept for `days`. The default applies even without `[history]`."""
+    readings: bool = True
+    """Whether to record the fleet's readings and results. A robot needs only its stops."""
 
 
 class Config(ConfigTable, frozen=True):

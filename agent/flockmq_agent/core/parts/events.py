@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from flockmq_agent.core.interfaces.backend import Array, FloatArray, TensorInfo
     from flockmq_agent.core.interfaces.sensor import Observation
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "BatchEvent",
+    "CommandPublishedEvent",
     "CountEvent",
     "DecisionEvent",
     "ForecastScoredEvent",
@@ -26,6 +27,7 @@ __all__ = [
     "NoteEvent",
     "ObservationEvent",
     "ObstaclePublishedEvent",
+    "Origin",
     "ReleasedEvent",
     "ReportEvent",
     "ResourcesChangedEvent",
@@ -93,6 +95,34 @@ class ResultEvent(PartEvent, frozen=True):
     """When the model's input was taken from the world."""
     basis: FloorBasis | None = None
     """The evidence behind the model's floor inputs; None if it has none."""
+    model: str = ""
+    """The model's name and version."""
+    inputs: Mapping[str, Iterable[float]] = {}
+    """A copy of the first numbers of each input."""
+
+
+class Origin(msgspec.Struct, frozen=True):
+    """What the result of a model or a curve rests on. The fields are those of `ResultEvent`."""
+
+    captured_ns: int
+    filled_ns: int
+    basis: FloorBasis | None
+    model: str = ""
+    inputs: Mapping[str, Iterable[float]] = {}
+
+
+class CommandPublishedEvent(PartEvent, frozen=True):
+    """A command has published its value, which may be the same as before."""
+
+    topic: str
+    value: float
+    why: str
+    """Why the value is the fallback; empty if it is not."""
+    is_stop: bool
+    """Whether the value halts the machine."""
+    age_max_ms: int
+    result: Origin | None
+    """The newest result that the command was given."""
 
 
 class ReleasedEvent(PartEvent, frozen=True):

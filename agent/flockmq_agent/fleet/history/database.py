@@ -34,11 +34,12 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Container, Iterator, Mapping, Sequence
     from pathlib import Path
 
-__all__ = ["HOUR", "HistoryFile", "MinuteRecord", "StoredEvent"]
+__all__ = ["HOUR", "HistoryFile", "MinuteRecord", "StoredEvent", "StoredStop"]
 
 logger = get_logger(__name__)
 
 VERSION: Final = 1
+"""A new table needs no new version: earlier releases ignore it."""
 HOUR: Final = 60
 _SCHEMA: Final = f"""
 BEGIN;
@@ -48,6 +49,8 @@ CREATE TABLE IF NOT EXISTS minute (id INTEGER PRIMARY KEY, at INTEGER, content B
 CREATE TABLE IF NOT EXISTS block (id INTEGER PRIMARY KEY, low REAL, mean REAL, high REAL, content BLOB);
 CREATE TABLE IF NOT EXISTS event
     (id INTEGER PRIMARY KEY, hour INTEGER, at_ms INTEGER, kind TEXT, level TEXT, text TEXT);
+CREATE TABLE IF NOT EXISTS stop (id INTEGER PRIMARY KEY, hour INTEGER, at_ms INTEGER, content BLOB);
+CREATE INDEX IF NOT EXISTS stop_time ON stop (at_ms, hour);
 PRAGMA user_version = {VERSION};
 COMMIT;
 """
@@ -63,6 +66,13 @@ class StoredEvent(NamedTuple):
     text: str
 
 
+class StoredStop(NamedTuple):
+    """A `StopRecord` as it is stored: its time, and its JSON."""
+
+    at_ms: int
+    content: bytes
+
+
 class MinuteRecord(NamedTuple):
     """The values and events recorded in one minute."""
 
@@ -71,6 +81,7 @@ class MinuteRecord(NamedTuple):
     values: Mapping[str, ValueSummary]
     """The summary of each value, by path."""
     events: Sequence[StoredEvent]
+    stops: Sequence[StoredStop] = ()
 
 
 class HistoryFile:
@@ -186,6 +197,10 @@ class HistoryFile:
                 "INSERT INTO event (hour, at_ms, kind, level, text) VALUES (?, ?, ?, ?, ?)",
                 ((hour, *event) for event in minute.events),
             )
+            connection.executemany(
+                "INSERT INTO stop (hour, at_ms, content) VALUES (?, ?, ?)",
+                ((hour, *stop) for stop in minute.stops),
+            )
 
     def _with_slots(self, values: Mapping[str, ValueSummary], hour: int) -> dict[int, ValueSummary]:
         """Return the values keyed by slot. New values get a slot if one is free or can be freed."""
@@ -259,15 +274,21 @@ class HistoryFile:
                 break
 
     def _delete_oldest(self) -> bool:
-        """Delete the oldest hour, or the oldest minute if only one hour is left. Return False if there is none."""
+        """Delete the oldest hour, or the oldest stop or minute of the only hour. Return False if there is none."""
         with self._connection as connection:
             hours = connection.execute("SELECT id FROM hour ORDER BY id LIMIT 2").fetchall()
             if len(hours) < 2:
-                oldest = "DELETE FROM minute WHERE id = (SELECT min(id) FROM minute)"
-                return connection.execute(oldest).rowcount > 0
+                oldest = (
+                    "DELETE FROM stop WHERE id = (SELECT min(id) FROM stop)",
+                    "DELETE FROM minute WHERE id = (SELECT min(id) FROM minute)",
+                )
+                return any(connection.execute(each).rowcount for each in oldest)
             hour = hours[0][0]
             connection.execute("DELETE FROM block WHERE id < ?", ((hour + 1) * SLOTS,))
             connection.execute("DELETE FROM event WHERE hour <= ?", (hour,))
+            connection.execute(
+                "DELETE FROM stop WHERE id IN (SELECT id FROM stop WHERE hour <= ?)", (hour,)
+            )
             connection.execute("DELETE FROM value WHERE hour <= ?", (hour,))
             connection.execute("DELETE FROM hour WHERE id <= ?", (hour,))
         self._slots = dict(self._connection.execute("SELECT path, slot FROM value"))
@@ -322,6 +343,17 @@ class HistoryFile:
         """Return the newest events, in chronological order."""
         newest = "SELECT at_ms, kind, level, text FROM event ORDER BY id DESC LIMIT ?"
         return [StoredEvent(*row) for row in self._connection.execute(newest, (EVENTS_MAX,))][::-1]
+
+    def stops(self, before_ms: int, count: int) -> list[StoredStop]:
+        """Return the newest stops before a time, in chronological order."""
+        if not self._query_int("SELECT count(*) FROM sqlite_master WHERE name = 'stop'"):
+            return []  # the file of an earlier release, on a read-only disk
+        newest = (
+            "SELECT at_ms, content FROM stop WHERE at_ms < ? ORDER BY at_ms DESC, id DESC LIMIT ?"
+        )
+        return [StoredStop(*row) for row in self._connection.execute(newest, (before_ms, count))][
+            ::-1
+        ]
 
     def _minutes(
         self, wanted: Container[int] | None = None

@@ -1,4 +1,4 @@
-"""The part that keeps a device's history: events and latencies for the live page, and readings with `[history]`."""
+"""The part that keeps a device's history: events and latencies for the live page, and more with `[history]`."""
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
 
@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import NoteEvent, ReportEvent
+from flockmq_agent.core.parts.events import CommandPublishedEvent, NoteEvent, ReportEvent
 from flockmq_agent.fleet.history.recent_events import EventJournal
 from flockmq_agent.world.outcomes import Outcome
 from flockmq_broker.api.runtime import get_logger
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.fleet.history.recent_events import JournalEvent
     from flockmq_agent.fleet.history.recorder import HistoryRecorder
+    from flockmq_agent.fleet.history.stops.log import StopLog
     from flockmq_broker.api.topics import Delivered
 
 __all__ = ["HistoryPart"]
@@ -29,6 +30,7 @@ logger = get_logger(__name__)
 
 LOAD_S: Final = 5.0
 """Timeout for loading stored events, which limits how long a slow disk delays new ones. An estimate, not measured."""
+_RECORDED: Final = ("sensor", "inference")
 
 
 class HistoryPart(Part):
@@ -47,22 +49,32 @@ class HistoryPart(Part):
 
             days, mb = config.history.days, config.history.mb
             self.recorder = HistoryRecorder(Path(config.state), world, self._wall_ms, days, mb)
+        self._takes_readings = config.history is not None and config.history.readings
+        self._stops: StopLog | None = None
+        if self.recorder is not None and config.command:
+            from flockmq_agent.fleet.history.stops import log, records  # noqa: PLC0415 - as above
+
+            frame = config.floor.frame if config.floor else ""
+            self._stops = log.StopLog(world, frame, self.recorder, self._wall_ms)
+            context.calls.serve(records.SERVICE, self._stops.answer, binary=True)
 
     def listens(self) -> Listeners:
-        values = {kind: partial(self._on_value, kind) for kind in ("sensor", "inference")}
-        return {**values, NoteEvent: self._on_note, ReportEvent: self._on_report}
+        kinds = _RECORDED if self._takes_readings else ()
+        values = {kind: partial(self._on_value, kind) for kind in kinds}
+        stops = {CommandPublishedEvent: self._stops.on_command} if self._stops else {}
+        return {**values, **stops, NoteEvent: self._on_note, ReportEvent: self._on_report}
 
     def reads(self, topic: str) -> bool:
-        return self.recorder is not None and contract.classify(topic).name in {
-            "sensor",
-            "inference",
-        }
+        return self._takes_readings and contract.classify(topic).name in _RECORDED
 
     def runs(self) -> PartTasks:
-        return {} if self._is_loaded else {"history": self._load}
+        stops = {"stops": self._stops.run} if self._stops else {}
+        return stops if self._is_loaded else {**stops, "history": self._load}
 
     async def stop(self) -> None:
         """Flush unwritten history to the disk."""
+        if self._stops is not None:
+            self._stops.flush()
         if self.recorder is not None:
             await self.recorder.stop()
 
@@ -98,6 +110,8 @@ class HistoryPart(Part):
         if not self._is_loaded:
             return
         self.journal.update(self._world.snapshot(), reported.report)
+        if self._stops is not None:
+            self._stops.tick()
         if self.recorder is not None:
             self.recorder.tick()
 

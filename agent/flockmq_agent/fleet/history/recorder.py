@@ -22,7 +22,13 @@ from flockmq_agent.contract.messages import Inference, PayloadInvalid, decode, r
 from flockmq_agent.contract.text.written_values import is_id_field, value_of
 from flockmq_agent.core.reports.fields import HistoryStatus
 from flockmq_agent.fleet.history.blocks import ValueSummary, merged
-from flockmq_agent.fleet.history.database import HOUR, HistoryFile, MinuteRecord, StoredEvent
+from flockmq_agent.fleet.history.database import (
+    HOUR,
+    HistoryFile,
+    MinuteRecord,
+    StoredEvent,
+    StoredStop,
+)
 from flockmq_agent.fleet.history.limits import (
     EVENTS_MAX,
     ITEMS_UNTIL,
@@ -105,6 +111,8 @@ class HistoryRecorder:
         self._sums: dict[tuple[str, str, str], dict[str, _Aggregate]] = {}
         """The aggregates of the current minute, by (kind, device, name) and then by field."""
         self._events: deque[StoredEvent] = deque(maxlen=EVENTS_MAX)
+        self._stops: list[StoredStop] = []
+        """The stops of the current minute, which `StopLog` limits."""
         self._unwritten: deque[MinuteRecord] = deque(maxlen=WAITING_MAX)
         self._paths: set[str] = set()
         """The paths of the values that have a slot in the history."""
@@ -146,6 +154,19 @@ class HistoryRecorder:
     def add_event(self, kind: str, level: str, text: str) -> None:
         """Record an event with the current time."""
         self._events.append(StoredEvent(self._wall_ms(), kind, level, text))
+
+    def add_stop(self, stop: StoredStop) -> None:
+        """Record a stop."""
+        self._stops.append(stop)
+
+    async def read_stops(self, before_ms: int, count: int) -> list[StoredStop]:
+        """Return the newest stops before a time, also unwritten ones. Raise `OSError` if the file cannot be read."""
+        unwritten = [each for minute in self._unwritten for each in minute.stops] + self._stops
+        loop = asyncio.get_running_loop()
+        stored = await loop.run_in_executor(self._thread, self._read_stops, before_ms, count)
+        both = dict.fromkeys(stored + unwritten)  # a minute may have been written meanwhile
+        found = (each for each in both if each.at_ms < before_ms)
+        return sorted(found, key=lambda each: each.at_ms)[-count:]
 
     def tick(self) -> None:
         """Write the last minute if it has ended. Call about once a second."""
@@ -222,8 +243,11 @@ class HistoryRecorder:
             if self._claim_slot(path := f"hourly/{device}/{name}/count"):
                 values[path] = ValueSummary(hourly.count, hourly.count, hourly.count)
         self._sums = {}
-        if values or self._events:
-            self._unwritten.append(MinuteRecord(self._minute, values, tuple(self._events)))
+        if values or self._events or self._stops:
+            self._unwritten.append(
+                MinuteRecord(self._minute, values, tuple(self._events), self._stops)
+            )
+            self._stops = []
             self._events.clear()
 
     async def _write(self) -> None:
@@ -275,6 +299,13 @@ class HistoryRecorder:
         except (sqlite3.Error, OSError, ValueError) as error:
             self._fail(error)
             return {}
+
+    def _read_stops(self, before_ms: int, count: int) -> list[StoredStop]:
+        try:
+            return self._opened().stops(before_ms, count)
+        except (sqlite3.Error, OSError, ValueError) as error:
+            self._fail(error)
+            raise OSError(f"the history cannot be read: {self._problem}") from None
 
     def _reopen(self) -> None:
         """Check whether the disk can be written again."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from flockmq_agent.contract.local_topics import STATUS_TOPIC
+from flockmq_agent.contract.local_topics import EXPLAIN_TOPIC, EXPLAINED_TOPIC, STATUS_TOPIC
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ReportEvent
 from flockmq_agent.core.problems.device_problems import DeviceProblems, free_share
@@ -18,26 +18,33 @@ from flockmq_agent.core.reports.builder import device_report
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.messages import Resources
-    from flockmq_agent.core.parts.base import PartTasks
+    from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
+    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["StatusPart"]
 
 STATUS_S: Final = 1.0
 """Interval between two reports."""
+QUERIES_MAX: Final = 4
+"""Queries about stops that wait for their turn; further ones are dropped. People ask them by hand."""
 
 
 class StatusPart(Part):
-    """Collects and publishes the report of one device."""
+    """Collects and publishes the report of one device, and passes on its clients' queries about stops."""
 
     def __init__(self, context: PartContext) -> None:
         self._context = context
         self._created_s = time.monotonic()
         self.known = DeviceProblems(context.world)
         """The problems that the device knows of."""
+        self._queries: asyncio.Queue[bytes] = asyncio.Queue(QUERIES_MAX)
+
+    def listens(self) -> Listeners:
+        return {"local": self._on_local}
 
     def runs(self) -> PartTasks:
-        return {"status": self._publish}
+        return {"status": self._publish, "queries about stops": self._explain}
 
     def resources(self, resources: Resources) -> Resources:
         return msgspec.structs.replace(resources, problems=self.known.to_publish())
@@ -54,6 +61,21 @@ class StatusPart(Part):
             self.known.update(report, context.parts.problems())
         )
         return report
+
+    def _on_local(self, message: Delivered, _: object) -> None:
+        if message.topic == EXPLAIN_TOPIC and not self._queries.full():
+            self._queries.put_nowait(message.payload)
+
+    async def _explain(self) -> None:
+        while True:
+            query = await self._queries.get()
+            from flockmq_agent.fleet.history.stops.client import fetch_stops  # noqa: PLC0415 - few devices are asked
+
+            try:
+                answer: object = await fetch_stops(self._context.calls, query)
+            except (ValueError, RecursionError) as error:
+                answer = {"problem": f"the query is malformed: {error}"}
+            self._context.node.publish_nowait(EXPLAINED_TOPIC, msgspec.json.encode(answer))
 
     async def _publish(self) -> None:
         while True:

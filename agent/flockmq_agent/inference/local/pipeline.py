@@ -10,7 +10,10 @@ loop or the follower, the other is stopped too, and both start again as after a 
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
+
+import numpy as np
 
 from flockmq_agent.core.config.factories import call_factory
 from flockmq_agent.core.interfaces.features import (
@@ -65,6 +68,8 @@ __all__ = ["OwnModel"]
 
 logger = get_logger(__name__)
 
+KEPT_NUMBERS: Final = 64
+"""Numbers of each input that are kept to explain a stop: enough for eight nearest objects."""
 PUBLISHED_WITHIN_S: Final = 10.0
 """Time after start-up by which a device with a neighbour knows the published version."""
 
@@ -138,6 +143,7 @@ class OwnModel:
             )
         self.learner: Learner | None = None
         """The label learner, if `[learn]` is configured."""
+        self._first_inputs: dict[str, Any] = {}
         self._ended = ""
         """The unexpected exception that stopped inference; empty once inference has restarted."""
 
@@ -291,6 +297,11 @@ class OwnModel:
             raise
         except Exception as error:  # users' features may raise or return anything
             raise InputRefused(reason_of(error)) from error
+        arrays = into if isinstance(into, dict) else {"input": into}
+        with suppress(ValueError, TypeError):  # the client refuses such an input, and says why
+            self._first_inputs = {
+                name: np.asarray(each).flat[:KEPT_NUMBERS] for name, each in arrays.items()
+            }
         return self._filled.age
 
     def _describe(self, filled: tuple[Trigger, InputAge]) -> InputOrigin:
@@ -311,6 +322,8 @@ class OwnModel:
                     decision.captured_ns - decision.reading.travelled_ns,
                     filled.filled_ns,
                     filled.basis,
+                    f"{self._name} version {version}",
+                    self._first_inputs,
                 )
             )
         if self._scorer is not None:

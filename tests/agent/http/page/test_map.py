@@ -10,6 +10,7 @@ from flockmq_agent.core.config.tables.floor import PlanConfig
 from flockmq_agent.http.page.caption import CAPTION_TOPIC
 from flockmq_agent.http.page.plan import FloorPlan
 from flockmq_agent.world.floor.observing import POSE_REPORT
+from tests.agent.fleet.history.stopping import CAMERA, hall_after_a_stop
 from tests.agent.http.page.pages import (
     heartbeat,
     landmark,
@@ -113,3 +114,29 @@ def test_robot_shows_its_newest_command_and_why_it_falls_back(run, tmp_path):
         driving.cancel()
 
     run(story, tmp_path)
+
+
+def test_stop_of_another_device_is_shown_on_a_map_of_nav2(in_browser, tmp_path):
+    async def story(page):
+        errors = []
+        page.on("pageerror", lambda error: errors.append(error.message))
+        floor = CAMERA | {"plan": {"file": str(tmp_path / "map.yaml")}}
+        async with hall_after_a_stop(tmp_path, http={"port": 0}, floor=floor) as (_, gate):
+            await page.goto(f"http://127.0.0.1:{gate._parts.get('http').port}/")
+            await page.get_by_role("button", name="Show stops").click()
+            stop = page.locator("#stops li", has_text="r1 stopped").last
+            await stop.get_by_text("input x: 0.75").wait_for()
+            await stop.get_by_role("button").click()
+            await page.get_by_text("Not live").wait_for()
+            await page.locator("#map .placed").get_by_text("speed 1", exact=True).wait_for()
+            person = page.locator("#map .objects").get_by_role("button", name="person")
+            await person.click()
+            await page.get_by_text("seen by gate/door").wait_for()
+            await page.locator("#map img").wait_for()
+            await page.get_by_role("button", name="Back to now").click()
+            await person.wait_for(state="hidden")
+        assert not errors
+
+    (tmp_path / "map.pgm").write_bytes(b"P5 3 2 255\n\xcd\xfe\xfe\xfe\xfe\xfe")
+    (tmp_path / "map.yaml").write_text("{image: map.pgm, resolution: 6, origin: [-9, -6, 0]}")
+    in_browser(story)

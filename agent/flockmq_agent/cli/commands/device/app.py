@@ -302,6 +302,28 @@ def top(
 
 @device_app.command()
 @connects_to_device
+def stops(
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Id of the device with the command.")],
+    connection: ConnectionOptions,
+    at: Annotated[
+        str | None,
+        typer.Option(
+            help='A minute of local time: 14:02 or "2026-03-01 14:02". Default: the newest stops.'
+        ),
+    ] = None,
+    json: Json = False,
+) -> None:
+    """Show why a robot has stopped or fallen back.
+
+    The robot needs [history]. Ask any device of its site.
+    """
+    from flockmq_agent.cli.commands.device.stops import print_stops
+
+    run_async(print_stops(connection.target(), name, at, as_json=json))
+
+
+@device_app.command()
+@connects_to_device
 def remove(
     name: Annotated[
         str, typer.Argument(metavar="NAME", help="Id of the device that will not return.")

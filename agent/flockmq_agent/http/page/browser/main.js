@@ -18,6 +18,7 @@ import { Readings } from "./readings.js";
 import { Rules } from "./rules.js";
 import { Sheet } from "./sheet.js";
 import { Sites } from "./sites.js";
+import { Stops } from "./stops.js";
 import { Topics } from "./topics.js";
 
 const REVEAL_MS = 3000; // panels are shown after this time even without content; an estimate
@@ -49,7 +50,7 @@ const parts = [
   [{ update: ({ isAlone }) => document.body.classList.toggle("alone", isAlone) }, ["states"]],
   [verdict, [...DEVICE, "models"]],
   [new Caption(at("caption")), ["captions"]],
-  [map, ["objects", "observers", "places", "zones", "states", "agreement", "commands"]],
+  [new Stops(at("stops"), map), ["objects", "observers", "places", "zones", "states", "agreement", "commands"]],
   [new Mesh(at("mesh"), showDevice), ["states", "links", "seconds"]],
   [new Latency(at("latency")), ["seconds"]],
   [new Obstacles(at("obstacles")), ["obstacles"]],

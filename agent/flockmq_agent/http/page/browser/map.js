@@ -42,14 +42,21 @@ export class FloorMap {
     if (plan) this.canvas.before(this.image);
   }
 
-  update(fleet) {
+  /** Show another time, without gliding there. */
+  jumpTo(fleet, frame) {
+    this.floor &&= new Floor(this.floor.frame, this.floor.area);
+    this.chosen = null;
+    this.update(fleet, frame);
+  }
+
+  update(fleet, wanted = this.frames.value) {
     this.fleet = fleet;
     const records = [fleet.objects, fleet.observers, fleet.places, fleet.zones].flatMap((section) => [...section.values()]);
     const frames = [...new Set([this.plan?.frame, ...records.map(({ frame }) => frame).sort(), this.floor?.frame])].filter(Boolean);
     if (!frames.length) return;
     this.section.hidden = false;
     document.body.classList.add("mapped");
-    const frame = frames.includes(this.frames.value) ? this.frames.value : frames[0];
+    const frame = frames.includes(wanted) ? wanted : frames[0];
     show(this.frames, frames.sort(), (name) => name, (name) => h("option", { value: name, text: name }));
     if (this.frames.value !== frame) this.frames.value = frame; // an open menu must not lose its highlight
     this.frames.hidden = frames.length < 2;

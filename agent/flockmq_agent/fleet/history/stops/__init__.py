@@ -1,0 +1,1 @@
+"""The record of why a device's commands have stopped or fallen back."""
