@@ -11,15 +11,18 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from flockmq.testing import LocalFleet
+from flockmq_ros.device_link import DeviceLink
 from flockmq_ros.limiter import STILL, Limit, Limiter
 from flockmq_ros.reports import Reporter
 from flockmq_ros.settings import Settings
 from flockmq_ros.transforms import PlacementError
 from tests.agent.actions.commands.robots import controller
 from tests.support.paths import ROOT
+from tests.support.waiting import until
 
 LEASE = "0000500 000000006439671 0.2"
 MANUAL = (ROOT / "docs" / "ros2.md").read_text()
+DEVICE = re.search(r"```toml\n(.*?)```", MANUAL, re.DOTALL)[1]
 
 
 def header(frame, at_s):
@@ -148,11 +151,29 @@ def test_launch_file_and_manual_have_every_parameter():
     assert all(f"`{name}`" in MANUAL for name in defaults)
 
 
+@pytest.mark.slow
+async def test_link_reports_to_its_device_and_loses_the_limit_with_it(tmp_path):
+    def knows_the_surroundings():
+        link.send_pose({"x_m": 0, "y_m": 0, "heading_rad": 0})
+        link.send_scan("poses", [{"kind": "person", "x": 3, "y": 0}])
+        return link.objects
+
+    (tmp_path / "device.toml").write_text(DEVICE)
+    async with LocalFleet() as fleet:
+        robot = await fleet.add_device(tmp_path / "device.toml")
+        link = DeviceLink(Settings(port=robot.port))
+        try:
+            await until(knows_the_surroundings, "the person")
+            await fleet.kill("r1")
+            await until(lambda: (link.limit, link.objects) == (Limit(), None), "the link's end")
+        finally:
+            await asyncio.to_thread(link.close)
+
+
 @pytest.mark.virtual_time
 async def test_device_of_the_manual_follows_the_reports_of_the_node(tmp_path):
     view = re.search(r"`(observers\..*?)`", MANUAL)[1]
-    text = re.search(r"```toml\n(.*?)```", MANUAL, re.DOTALL)[1]
-    (tmp_path / "device.toml").write_text(text.replace("[floor]", f"[floor]\n{view}"))
+    (tmp_path / "device.toml").write_text(DEVICE.replace("[floor]", f"[floor]\n{view}"))
     reporter = Reporter(Settings())
 
     async def report(*poses):

@@ -164,7 +164,9 @@ def main() -> None:
     ending = threading.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: ending.set())
-    node, executor = rclpy.create_node("flockmq"), SingleThreadedExecutor()
+    # Parameters are read once, and each service would cost time before every velocity.
+    node = rclpy.create_node("flockmq", start_parameter_services=False)
+    executor = SingleThreadedExecutor()
     try:
         robot = Robot(node)
     except (ValueError, ParameterException) as error:

@@ -17,7 +17,7 @@ from tests.support.program import output_of
 from tests.support.users import written
 
 SHOWN = """
-run broker doctor demo sub pub trace status messages fleet model setting user
+run broker doctor demo sub pub trace status stops messages fleet model setting user
 messages: record replay map
 fleet: init invite enroll issue list renew revoke remove keep
 model: pack publish status rollback history detect teach labels
@@ -32,7 +32,7 @@ def shown(command):
 
 def test_few_commands_are_shown():
     whole = typer.main.get_command(program())
-    groups = [f"{name}: {' '.join(shown(whole.commands[name]))}" for name in shown(whole)[8:]]
+    groups = [f"{name}: {' '.join(shown(whole.commands[name]))}" for name in shown(whole)[9:]]
     assert [" ".join(shown(whole)), *groups] == SHOWN.strip().splitlines()
 
 

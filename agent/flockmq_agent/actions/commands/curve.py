@@ -70,7 +70,10 @@ class Curve:
             if why := undetected_kinds(kinds, moment.floor):
                 raise NoInputError(why)
             if self._field.measure == "distance_m":
-                return next((each.distance_m for each in moment.nearby(kinds, where)), FAR_M)
+                # Unrounded, a robot would approach the point at which it stops for ever.
+                return next(
+                    (round(each.distance_m, 3) for each in moment.nearby(kinds, where)), FAR_M
+                )
         if (value := moment.value(self._field)) is None:
             raise NoInputError(moment.explain(self._field))
         return float(value)

@@ -55,6 +55,8 @@ AGE_MARGIN: Final = 1.25
 """A suggested `age_max_ms` exceeds the usual age by this factor, for jitter."""
 ANNOUNCE_S: Final = 0.25
 """Minimum time between two `Resources` messages that a switch to or from a fallback causes."""
+STOP_SHARE: Final = 0.01
+"""The share of a command's range that the history counts as a stop. A model or a curve rarely gives exactly 0."""
 WILL_KEEP_ALIVE_S: Final = 1
 """The shortest that MQTT allows, so that neighbours publish the will as soon as they can."""
 
@@ -160,7 +162,8 @@ class CommandsPart(Part):
     def _tell_history(self, command: Command, pauser: Pauser | None, value: float) -> None:
         config, why = command.config, command.status.why
         stop_value = command.fallback.safest if config.safe else 0
-        is_stop = pauser.latch.is_wanted if pauser else value == stop_value
+        span = 0 if config.min is None or config.max is None else config.max - config.min
+        is_stop = pauser.latch.is_wanted if pauser else abs(value - stop_value) <= span * STOP_SHARE
         self._emit(
             CommandPublishedEvent(
                 config.topic, value, why, is_stop, config.age_max_ms, command.origin

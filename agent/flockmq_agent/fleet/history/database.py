@@ -15,6 +15,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections import defaultdict
+from contextlib import closing
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.fleet.history.blocks import ValueSummary, merged, pack, unpack
@@ -25,6 +26,7 @@ from flockmq_agent.fleet.history.limits import (
     SLOTS,
     SPARE_BYTES,
     STEP_VALUES,
+    STOPS_BYTES_MAX,
     VACUUM_PAGES,
     VALUES_MAX,
 )
@@ -345,15 +347,18 @@ class HistoryFile:
         return [StoredEvent(*row) for row in self._connection.execute(newest, (EVENTS_MAX,))][::-1]
 
     def stops(self, before_ms: int, count: int) -> list[StoredStop]:
-        """Return the newest stops before a time, in chronological order."""
+        """Return the newest stops before a time that fill a response, in chronological order."""
         if not self._query_int("SELECT count(*) FROM sqlite_master WHERE name = 'stop'"):
             return []  # the file of an earlier release, on a read-only disk
         newest = (
             "SELECT at_ms, content FROM stop WHERE at_ms < ? ORDER BY at_ms DESC, id DESC LIMIT ?"
         )
-        return [StoredStop(*row) for row in self._connection.execute(newest, (before_ms, count))][
-            ::-1
-        ]
+        found, size = [], 0
+        with closing(self._connection.execute(newest, (before_ms, count))) as rows:
+            while size < STOPS_BYTES_MAX and (row := rows.fetchone()):
+                found.append(StoredStop(*row))
+                size += len(found[-1].content)
+        return found[::-1]
 
     def _minutes(
         self, wanted: Container[int] | None = None

@@ -35,5 +35,7 @@ PATHS_MAX: Final = 200
 """Maximum number of values in one history query: the rows that the page shows."""
 MINUTES_MAX: Final = 3_650 * 24 * 60
 """Longest range of a history query, which is the maximum of `days`."""
+STOPS_BYTES_MAX: Final = 100_000
+"""Size of the stops in one response: two budgets of a minute, across which a minute of the clock can lie."""
 POINTS_MAX: Final = 500
 """Maximum number of points per value in one response: one for every two or three pixels."""

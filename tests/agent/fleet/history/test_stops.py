@@ -15,6 +15,7 @@ from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.parts.events import CommandPublishedEvent
 from flockmq_agent.fleet.history.blocks import ValueSummary
 from flockmq_agent.fleet.history.database import HistoryFile, MinuteRecord, StoredEvent, StoredStop
+from flockmq_agent.fleet.history.stops.client import fetch_stops
 from flockmq_agent.fleet.history.stops.log import MINUTE_BYTES_MAX, StopLog
 from flockmq_agent.fleet.history.stops.records import StopRecord
 from tests.agent.fleet.history.stopping import CAMERA, hall_after_a_stop
@@ -81,6 +82,38 @@ async def test_chattering_command_keeps_the_budget_and_its_last_state_and_counts
         log.tick()
     assert (records[-1].state, records[-1].is_brief) == ("stop", True)
     assert sum(1 + each.skipped for each in records) == 1_001
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("x", "more", "value"),
+    [
+        (1.0001, {}, 0),
+        (1.01, {}, 0.005),
+        (1.2, {"pause": {"topic": "p", "at": 0.2, "until": 0.3, "on": "1", "off": "0"}}, 0.1),
+    ],
+    ids=["a hair away", "creeping", "paused"],
+)
+async def test_stop_of_a_curve_and_the_loss_of_its_camera_outlast_a_kill(x, more, value):
+    curve = {"input": {"nearest": ["person"]}, "curve": [[1, 0], [3, 1]], "safe": "low"}
+    tables = {"command": [{"topic": "speed", "fallback": 0.2} | curve | more], "history": {}}
+    async with LocalFleet() as fleet:
+        gate = await fleet.add_device({"device": "gate", "floor": CAMERA})
+        await fleet.add_device({"device": "r1", "floor": {"pose": [2 - x, 0, 0]}} | tables)
+        for _ in range(10):
+            await gate.publish("local/flockmq/scan/door", '[{"kind": "person", "x": 2, "y": 0}]')
+            await asyncio.sleep(0.2)
+        await asyncio.sleep(70)
+        await fleet.restart("r1")
+        records = (await fetch_stops(gate._context.calls, b'{"device": "r1"}')).records
+    (stop,) = (each for each in records if each.state == "stop")
+    assert (stop.value, stop.inputs) == (value, {"distance to the nearest person": [round(x, 3)]})
+    lost = next(
+        each.scene
+        for each in records
+        if each.scene and any(one.is_lost for one in each.scene.objects)
+    )
+    assert [(each.name, each.flaw) for each in lost.observers] == [("gate/door", "failed")]
 
 
 def test_file_without_stops_opens_whole_and_keeps_the_version_of_earlier_releases(tmp_path):

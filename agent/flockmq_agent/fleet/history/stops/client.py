@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 __all__ = ["fetch_stops"]
 
 CALL_S: Final = 8.0
-"""Time for the largest answer at 250 kbit/s."""
+"""Time for the largest answer at 125 kbit/s."""
 
 
 async def fetch_stops(calls: Calls, request: bytes) -> StopsAnswer:

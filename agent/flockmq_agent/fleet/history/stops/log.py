@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from flockmq_agent.fleet.history.database import StoredStop
+from flockmq_agent.fleet.history.limits import STOPS_BYTES_MAX
 from flockmq_agent.fleet.history.stops.records import StopRecord, StopsQuery
 from flockmq_agent.fleet.history.stops.scene import scene_of
 from flockmq_agent.world.values.floor_values import FloorMoment
@@ -33,15 +34,13 @@ if TYPE_CHECKING:
 __all__ = ["StopLog"]
 
 MINUTE_BYTES_MAX: Final = 48_000
-"""The budget of a minute: 70 MB a day, which an SD card bears for years."""
+"""The budget of a minute. With SQLite's overhead it is 320 MB a day (measured), which an SD card bears for years."""
 DETAILED_BYTES_MAX: Final = 32_000
 """The part of the budget for records with inputs and scene: a stop every five seconds in a busy aisle."""
 PAUSE_S: Final = 0.02
 """The pause before each record is made, in which the node sends the command to other devices."""
 WAITING_MAX: Final = 64
 """Changes that wait for their record: eight of each command."""
-ANSWER_BYTES_MAX: Final = 200_000
-"""Size of an answer, below the 256 KiB that the clients of all releases get."""
 _NUMBERS: Final = re.compile(r"(?<![\w-])-?[\d.]+")
 """Ages and coordinates, whose change does not make another reason."""
 
@@ -118,7 +117,7 @@ class StopLog:
         found += [each for each in held if each.at_ms < query.before_ms]
         contents = deque((each.content for each in found), query.count)
         size = sum(map(len, contents))
-        while size > ANSWER_BYTES_MAX:
+        while size > STOPS_BYTES_MAX:
             size -= len(contents.popleft())
         return b"[%s]" % b",".join(contents)
 

@@ -10,7 +10,7 @@ __all__ = [
 ]  # fmt: skip
 
 SERVICE: Final = "flockmq-stops"
-COUNT_MAX: Final = 500
+COUNT_MAX: Final = 2_000
 """Most records in one answer: more than a minute can have."""
 
 State = Literal["stop", "fallback", "go"]
