@@ -122,6 +122,9 @@ class Node:
             earliest_ms=tls.trust.signed_ms if tls is not None else 0,
         )
         set_wall_clock(self._mesh)
+        self._problems.log_dropped_values(
+            self._mesh.statistics().counters.get("stored_values_dropped", 0)
+        )
         self.wishes = self._mesh.wishes
         """The latest values that this device wants from others."""
         self.datagram_sender = self._mesh.datagram_sender

@@ -139,6 +139,15 @@ class NodeProblems:
                 f"messages that neighbours may still need: {correction.own}"
             )
 
+    def log_dropped_values(self, count: int) -> None:
+        """Log the stored values that the fleet's rules forbid, as after a first identity. They need no remedy."""
+        if count:
+            logger.warning(
+                "%s: dropped stored values that the fleet does not permit, such as unsigned models: %d",
+                self._device,
+                count,
+            )
+
     def report_closed_link(self, closed: CloseLink) -> None:
         """Record why this device closed a link."""
         self.report(f"link to {closed.peer} closed: {closed.reason}")

@@ -7,6 +7,7 @@ import pytest
 from flockmq_broker.mesh.wire.control import Entries, Proofs
 from flockmq_broker.security.signing.strength import TagStrength
 from flockmq_broker.topics.contract import place
+from sim.network import Network
 from tests.broker.mesh.tagged_fleet import CONTROL, TaggedFleet
 
 BOTH = pytest.mark.parametrize("strength", list(TagStrength))
@@ -189,6 +190,35 @@ def test_incarnation_is_not_raised_beyond_the_limit(fleet):
     fleet.network.kill("b")
     fleet.network.restart("b")
     assert fleet.mesh("b").incarnation > 2**31 + 1
+
+
+@pytest.mark.parametrize("beside", [[], [("home/lamp", b"on")]])
+def test_what_a_first_identity_forbids_is_dropped_and_blamed_on_nobody(fleet, beside):
+    secured = set("b")
+    fleet.network = network = Network(
+        "ab",
+        [("a", "b")],
+        make_authenticator=lambda name: fleet.make_authenticator(name) if name in secured else None,
+    )
+    network.kill("b")
+    network.run(4_000)
+    for topic, payload in [(COUNT_OF_B, b"9"), *beside]:
+        fleet.mesh("a").publish(topic, payload, network.now_ns, qos=1, retained=topic == COUNT_OF_B)
+    network.turn("a")
+    network.run(1_000)
+    network.kill("a")
+    secured.add("a")
+    for name in "ab":
+        network.restart(name)
+    network.run(4_000)
+    fleet.mesh("a").publish("later", b"1", network.now_ns, qos=1)
+    network.turn("a")
+    network.run(4_000)
+    assert fleet.received() == [*beside, ("later", b"1")]
+    for name in "ab":
+        assert not fleet.mesh(name).statistics().refused_messages
+        assert not fleet.violations(name)
+        assert not network.retained(name)
 
 
 def test_forbidden_retained_value_from_neighbour_is_refused(fleet):

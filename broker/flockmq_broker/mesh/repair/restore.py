@@ -22,7 +22,12 @@ from flockmq_broker.mesh.limits import MS, RECALL_MESSAGES_MAX
 from flockmq_broker.mesh.retained.retained_map import retained_message
 from flockmq_broker.mesh.spread.large_messages import without_unfinished
 from flockmq_broker.mesh.spread.log import EncodedBundle
-from flockmq_broker.mesh.wire.bundle import InvalidBundleError, decode_body, decode_header
+from flockmq_broker.mesh.wire.bundle import (
+    InvalidBundleError,
+    decode_body,
+    decode_header,
+    encode_body,
+)
 from flockmq_broker.mesh.wire.frame import RESENT
 from flockmq_broker.mesh.wire.pieces import is_hidden
 from flockmq_broker.mesh.wire.tags import covered_bytes, with_tag
@@ -31,7 +36,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.spread.intake import BundleIntake
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.trust.guard import BundleGuard
-    from flockmq_broker.mesh.wire.bundle import Stream
+    from flockmq_broker.mesh.wire.bundle import Header, Stream
 
 __all__ = ["HistoryLoader", "restore"]
 
@@ -44,7 +49,12 @@ def restore(state: MeshState, guard: BundleGuard, restored: RestoredState, now_n
     # An incarnation that could not be stored at boot is added to the next commit.
     state.changes = MeshChanges(incarnation=None if restored.is_stored else restored.incarnation)
     for topic, entry in restored.retained.items():
-        if not guard.may_publish(entry.origin, topic, entry.payload, entry.rank):
+        if state.authenticator is not None and not state.authenticator.may_publish(
+            entry.origin, topic, entry.payload, entry.rank
+        ):
+            state.counters["stored_values_dropped"] += (
+                1  # nobody has sent it now, so nobody is blamed
+            )
             state.changes.retain(topic, None)
             continue
         if state.retained.merge(topic, entry) and entry.payload:
@@ -62,7 +72,7 @@ def restore(state: MeshState, guard: BundleGuard, restored: RestoredState, now_n
     if len(complete) < len(stored):
         state.changes.own_replaced, state.changes.own = True, complete
     for own in complete:
-        _restore_own(state, own, step_ms, now_ns)
+        _restore_own(state, guard, own, step_ms, now_ns)
     for lane in sorted({own.lane for own in complete}):
         state.log.lower_floor((state.device, lane))
     streams = {_restore_relayed(state, relayed, step_ms, now_ns) for relayed in restored.relayed}
@@ -107,7 +117,9 @@ def _restore_relayed(
     return header.stream
 
 
-def _restore_own(state: MeshState, own: OwnBundle, step_ms: int, now_ns: int) -> None:
+def _restore_own(
+    state: MeshState, guard: BundleGuard, own: OwnBundle, step_ms: int, now_ns: int
+) -> None:
     try:
         header = decode_header(own.head)
         if own.body:  # it is empty if the bundle had expired when it was given a new position
@@ -115,18 +127,33 @@ def _restore_own(state: MeshState, own: OwnBundle, step_ms: int, now_ns: int) ->
     except InvalidBundleError:
         state.counters["store_damaged"] += 1
         return
-    expires_ns = None if own.body else now_ns
-    if header.lifetime_ms and own.body:
+    head, body, authenticator = own.head, own.body, state.authenticator
+    if body and authenticator is not None and not authenticator.is_current(header):
+        if not header.tag_kind:
+            header, body = _without_forbidden(guard, header, body)
+        header, head = with_tag(header, body or own.body, authenticator)
+    expires_ns = None if body else now_ns
+    if header.lifetime_ms and body:
         age_ms = max(0, -state.clock.ahead_ms(header.clock, now_ns) - step_ms)
         expires_ns = now_ns + (header.lifetime_ms - age_ms) * MS
-    head, authenticator = own.head, state.authenticator
-    if own.body and authenticator is not None and not authenticator.is_current(header):
-        header, head = with_tag(header, own.body, authenticator)
-    stored = EncodedBundle(header, head, own.body, expires_ns, 0)
+    stored = EncodedBundle(header, head, body, expires_ns, 0)
     if header.stream not in state.kept:
         state.start_stream(header.stream, header.position)
     state.add_to_log(stored)
     state.kept[header.stream].accept(stored)
+
+
+def _without_forbidden(guard: BundleGuard, header: Header, body: bytes) -> tuple[Header, bytes]:
+    """Reduce a bundle from before the device's first identity to what it may sign. If that is nothing, it expires."""
+    messages = guard.permitted(header, decode_body(header, body))
+    if len(messages) == header.messages:
+        return header, body
+    if not messages:
+        return header._replace(lifetime_ms=1), b""
+    body, compressed = encode_body(messages)
+    return header._replace(
+        messages=len(messages), body_bytes=len(body), compressed=compressed
+    ), body
 
 
 class HistoryLoader:
