@@ -86,6 +86,16 @@ def test_model_runs_on_each_of_its_readings_and_on_no_other(desk):
     assert "is text" in third["problems"][0]
 
 
+def test_inputs_are_exported_without_a_model(desk):
+    desk.configure(f'{NEAREST}\ninputs.door = "sensor/robot/near/row"')
+    desk.record(at(0, pose(0, 0)), reading(0, 7), at(50, scan(thing(1, 5, 1))))
+    assert "--out" in run_cli("model", "try", "recording", cwd=desk.folder).err
+    result = run_cli("model", "try", "recording", "--out", "rows", cwd=desk.folder)
+    assert "left out 1 run" in result.out, result.err
+    row = json.loads((desk.folder / "rows").read_text())
+    assert (row["at_ms"], row["inputs"]) == (WALL_MS + 50, {"x": [5, 1, 0, 0], "door": [7]})
+
+
 def test_windows_and_ages_follow_the_clock_of_the_recording(desk):
     window = '{ last = 3, of = "sensor/robot/near/row" }'
     desk.configure(f'state_age_max_ms = 9000\ninputs.x = [{window}, "sensor/door/contact/open"]')

@@ -250,13 +250,19 @@ def verify(
 
 @model_app.command("try")
 def try_recording(
-    package: PackageName,
+    package: Annotated[
+        str,
+        typer.Argument(
+            metavar="[PACKAGE]",
+            help="Folder created by `flockmq model pack`. Leave it out to export inputs.",
+        ),
+    ],
     recording: Annotated[
-        Path,
+        Path | None,
         typer.Argument(
             parser=expanded, metavar="RECORDING", help="File created by `flockmq messages record`."
         ),
-    ],
+    ] = None,
     config: Annotated[
         Path, path_option(help="Configuration of the device whose model is tried.")
     ] = Path("device.toml"),
@@ -281,10 +287,19 @@ def try_recording(
     """Run a version on a recording, without a fleet.
 
     The recording passes through the world, inputs and model of one device, as fast as this machine can.
+    Without a package, --out gets the inputs alone, for training.
     """
+    from flockmq_agent.cli.commands.model.try_recording import export_inputs
     from flockmq_agent.cli.commands.model.try_recording import try_recording as run
     from flockmq_agent.cli.output.text import print_result
 
+    if recording is None:
+        if out is None or against is not None or tolerance is not None:
+            raise typer.BadParameter(
+                "name a package and a recording; or only a recording and --out, to export inputs"
+            )
+        print_result(lambda: export_inputs(expanded(package), config, out), as_json=json)
+        return
     packages = [package] if against is None else [package, against]
     print_result(lambda: run(packages, recording, config, tolerance, out), as_json=json)
 

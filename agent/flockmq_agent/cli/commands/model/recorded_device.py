@@ -55,6 +55,8 @@ class Moment(NamedTuple):
     """Seconds since the recording's first message."""
     decisions: list[Decision]
     """The decision of each version."""
+    at_ms: int = 0
+    """The recording's time, in milliseconds since 1970."""
 
 
 class RecordedDevice:
@@ -62,13 +64,13 @@ class RecordedDevice:
 
     Args:
         config: The device's configuration.
-        backends: The versions of its model, each with a name for messages.
+        backends: The versions of its model, each with a name for messages. None gives the inputs alone.
 
     Raises:
         ConfigError: The configuration names no inputs, or they do not fit a version.
     """
 
-    def __init__(self, config: Config, backends: Sequence[tuple[str, Backend]]) -> None:
+    def __init__(self, config: Config, backends: Sequence[tuple[str, Backend | None]]) -> None:
         if config.model is None or config.model.features != f"{make.__module__}:make":
             raise ConfigError(
                 f"a recording needs [model] with inputs, as in {EXAMPLE}; features in Python need a running device"
@@ -172,14 +174,17 @@ class RecordedDevice:
             except InferenceError as error:
                 decisions.append(Decision({}, {}, error.reason))
         self._run_ns, self._floors = now_ns, self._world.floors()
-        return Moment((now_ns - self._start_ns) / 1e9, decisions)
+        return Moment((now_ns - self._start_ns) / 1e9, decisions, now_ns // 1_000_000)
 
-    def _infer(self, fields: ValueFields, backend: Backend) -> Decision:
+    def _infer(self, fields: ValueFields, backend: Backend | None) -> Decision:
         """Run one version. Raises InferenceError."""
-        arrays = arrays_of(fields.inputs(), backend.inputs)
+        inputs = fields.inputs()
         age_max_ms = self._model.state_age_max_ms
         if fields.state_age_ns() > age_max_ms * 1_000_000:
             raise InputRefused(f"{fields.oldest} is older than state_age_max_ms, {age_max_ms} ms")
+        if backend is None:
+            return Decision({name: np.ravel(each) for name, each in inputs.items()}, {})
+        arrays = arrays_of(inputs, backend.inputs)
         outputs = backend.run(arrays)
         if not all(np.isfinite(each).all() for each in outputs if each.dtype.kind == "f"):
             raise OutputNotFinite("the output contains NaN or infinity")
@@ -189,9 +194,11 @@ class RecordedDevice:
         )
 
 
-def _fields_for(model: ModelConfig, device: str, name: str, backend: Backend) -> ValueFields:
+def _fields_for(model: ModelConfig, device: str, name: str, backend: Backend | None) -> ValueFields:
     """Return the inputs of `[model]`, fitted to one version. Raises ConfigError."""
     fields = make(device, model.options)
+    if backend is None:
+        return fields
     try:
         fields.fit(backend.inputs)
     except InputRefused as error:

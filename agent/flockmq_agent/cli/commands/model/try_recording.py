@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import math
+import sys
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.backend import Backend
     from flockmq_agent.inference.models.packages.package import Package
 
-__all__ = ["TrialReport", "try_recording"]
+__all__ = ["TrialReport", "export_inputs", "try_recording"]
 
 SHOWN_MAX: Final = 10
 """Number of differences that are printed as text, the largest ones. They fill a screen."""
@@ -108,6 +109,31 @@ def try_recording(
     return report
 
 
+def export_inputs(path: Path, config_path: Path, out: Path) -> TrialReport:
+    """Write the inputs of each run on a recording to a new file, without a model. Raises as `try_recording` does."""
+    config, summary = load_config(config_path), VersionSummary("", "")
+    report, device = TrialReport([summary], None), RecordedDevice(config, [("", None)])
+    with (
+        open_recording(path) as recording,
+        _writer(out) as write,
+        progress(lambda: (count_of(report.runs, "run"), recording.share), sys.stderr),
+    ):
+        for moment in device.run(recording):
+            report.add(moment)
+            if not moment.decisions[0].problem:
+                write(moment)
+    if not summary.results:
+        out.unlink()
+        raise RecordingError(f"{path} gives no inputs: {_why_no_result(report, device, config)}")
+    report.seconds = device.seconds
+    print_line(
+        f"{out} has the inputs of {count_of(summary.results, 'run')} in {report.seconds:.1f} s"
+    )
+    for reason, count in summary.no_result.items():
+        print_line(f"  left out {count_of(count, 'run')}: {printable(reason)}")
+    return report
+
+
 def _load(package: Package) -> Backend:
     """Load the file that a device would run on its CPU. Raises ModelUnusable."""
     kind = next((kind for kind in REFERENCES if kind in package.paths), None)
@@ -134,6 +160,7 @@ def _writer(path: Path | None) -> Iterator[Callable[[Moment], object]]:
 def _line_of(moment: Moment) -> bytes:
     line = {
         "at_s": moment.at_s,
+        "at_ms": moment.at_ms,
         "inputs": plain_values(next((each.inputs for each in moment.decisions if each.inputs), {})),
         "outputs": [plain_values(each.outputs) for each in moment.decisions],
         "problems": [each.problem for each in moment.decisions],
