@@ -3,19 +3,17 @@
 test_demo_doc.py runs the commands that watch the demo.
 """
 
-import json
 import re
 import shutil
 
 import pytest
 
-from tests.project.docs.pages import blocks, commands, invite, running_on, section, wait_for
+from tests.project.docs.pages import blocks, commands, running_on, section
 from tests.support.networks import two_machines
 from tests.support.paths import ROOT
 from tests.support.program import poll_until
 
 ROBOT = "Your own robot"
-HALL_MODEL = ROOT / "agent/flockmq_agent/apps/hall/devices/speed-1/speed.tflite"
 
 
 def lines(heading):
@@ -33,34 +31,16 @@ def test_every_command_belongs_to_a_tested_section():
 
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("ip") is None, reason="no iproute2")
-def test_robot_slows_down_for_a_person_whom_the_camera_sees(tmp_path):
-    _install, config, start, publish = blocks("README.md", ROBOT)
-    init, run = start.lines
-    (invitation,) = re.findall("`(flockmq fleet invite .*?)`", section("README.md", ROBOT))
-    (pose,) = re.findall(r"flock/v1/\S+", config.text)
-    repeated = "--repeat 100000 --repeat-delay 0.1"
-    odometry = f"""flockmq pub {pose} '{{"x_m": 0, "y_m": 0, "heading_rad": 0}}' {repeated}"""
-    view = [[-9, -9], [9, -9], [9, 9], [-9, 9]]
-    empty, occupied = (
-        f"flockmq pub local/flockmq/scan/a '{json.dumps({'objects': objects, 'covers': view})}' {repeated}"
-        for objects in ([], [{"kind": "person", "x": 1, "y": 0}])
-    )
-    speed = "flockmq sub robots/robot-1/speed -C 1 --payload-only"
-    with two_machines(tmp_path) as (robot, camera):
+def test_robot_changes_its_speed_and_has_a_page(tmp_path):
+    _install, config, run, stand_ins = blocks("README.md", ROBOT)
+    (page,) = re.findall(r"http://\S+", section("README.md", ROBOT))
+    with two_machines(tmp_path) as (robot, _):
         (robot.folder / "device.toml").write_text(config.text)
-        shutil.copy(HALL_MODEL, robot.folder)
-        robot.shell(init)
-        with running_on(robot, run), running_on(robot, odometry):
-            for line in publish.lines:
-                robot.shell(line)
-            assert robot.shell(speed) == "0.0\n"
-            invite(robot, invitation, camera)
-            with running_on(camera, run):
-                with running_on(camera, empty):
-                    poll_until(lambda: float(robot.shell(speed)), lambda mps: mps > 1)
-                with running_on(camera, occupied):
-                    poll_until(lambda: float(robot.shell(speed)), lambda mps: mps < 0.2)
-            poll_until(lambda: robot.shell("flockmq status"), lambda text: "is assumed at" in text)
-            assert float(robot.shell(speed)) < 0.2
-            robot.shell("flockmq pub local/flockmq/release now")
-            wait_for(robot, speed, "0.2\n")
+        (robot.folder / "terminal").write_text(stand_ins.text)
+        # `timeout` passes the final signal on to the jobs in the background.
+        with (
+            running_on(robot, run.text.strip()),
+            running_on(robot, "timeout 300 bash terminal") as shown,
+        ):
+            poll_until(shown, lambda text: re.search(r"(?s)1\.5\n.*0\.[3-9].*0\.0\n", text))
+            robot.shell(f"python -c \"import urllib.request as r; r.urlopen('{page}')\"")

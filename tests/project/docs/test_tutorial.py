@@ -50,6 +50,11 @@ def edit(path, old, new):
     path.write_text(path.read_text().replace(old, new))
 
 
+def replace_the_curve(path):
+    without = re.sub(r"(?m)^(input|curve) = .*\n", "", path.read_text())
+    path.write_text(f"{without}\n{blocks(PAGE, '4. Train a model')[0].text}")
+
+
 def wait_for_speed(drive, is_right):
     """Wait until the drive prints a further line whose speed is right."""
     before = len(drive())
@@ -73,18 +78,25 @@ def on_one_machine(machine):
     with ExitStack() as terminals:
         terminals.enter_context(running_on(machine, run_camera))
         with running_on(machine, run_detector):
+            with running_on(machine, run_robot):
+                drive = terminals.enter_context(running_on(machine, run_drive))
+                wait_for_speed(drive, lambda mps: 0.3 < mps < 1.4)
+                wait_for(machine, show_world, "camera/detector")
+            replace_the_curve(machine.folder / "robot.toml")
             robot_log = terminals.enter_context(running_on(machine, run_robot))
-            drive = terminals.enter_context(running_on(machine, run_drive))
             wait_for_speed(drive, lambda mps: mps == 0)
-            wait_for(machine, show_world, "camera/detector")
             for line in step("5. Publish the model"):
                 machine.shell(line)
-            wait_for_speed(drive, lambda mps: mps == 1.5)
             wait_for_speed(drive, lambda mps: 0.3 < mps < 0.7)
+            wait_for_speed(drive, lambda mps: mps == 1.5)
             assert "model speed version 1 runs" in robot_log()
             compare_with_the_topics_page(machine)
             follow_the_debugging_page(machine)
-        wait_for(machine, show_status, printed("6. Break things").partition("the ground")[0])
+        wait_for(
+            machine,
+            show_status,
+            printed("6. Break things").splitlines()[1].partition("the ground")[0],
+        )
         wait_for_speed(drive, lambda mps: mps == 0.2)
 
         edit(machine.folder / "detector.py", '"y": 2.0', '"y": 0.0')
@@ -119,10 +131,13 @@ def follow_the_debugging_page(machine):
 
 
 def on_two_machines(camera, robot):
-    init, invitation, *publish = step("8. Move the robot to its own machine")
+    heading = "8. Move the robot to its own machine"
+    init, invitation, *publish, show_status = step(heading)
+    edit(camera.folder / "detector.py", '"y": 0.0', '"y": 2.0')
     camera.shell(init)
     invite(camera, invitation, robot)
     save_files(robot)
+    replace_the_curve(robot.folder / "robot.toml")
     edit(robot.folder / "drive.py", "1884", "1883")
     edit(robot.folder / "robot.toml", "unsigned = true", "")
     _, floor, rest = (robot.folder / "robot.toml").read_text().partition("[floor]")
@@ -137,6 +152,10 @@ def on_two_machines(camera, robot):
         for line in publish:
             camera.shell(line)
         wait_for_speed(drive, lambda mps: mps > 0.2)
+        # An overloaded machine has problems of its own, so "All is well" cannot be required.
+        for machine in (camera, robot):
+            shown = machine.shell(show_status)
+            assert not re.search("refused|may not", shown), shown
 
 
 def test_real_camera_puts_a_person_in_the_aisle(tmp_path):

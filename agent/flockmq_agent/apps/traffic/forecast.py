@@ -137,7 +137,7 @@ def make(device: str, options: Mapping[str, Any]) -> TrafficFeatures:
     if junction not in rows:
         raise ModelMissing(
             f"{path} has no junction {junction}; set junction in [model.options] to one of: {', '.join(rows)}; a "
-            "model of your own needs features in [model]"
+            "model of your own needs inputs or features in [model]"
         )
     try:
         return TrafficFeatures(rows[junction])

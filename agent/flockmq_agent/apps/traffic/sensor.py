@@ -126,7 +126,8 @@ def _lines(directory: Path, junction: str) -> list[bytes]:
         there = sorted({p.name.partition(".jsonl")[0] for p in directory.glob("*.jsonl*")})
         raise SensorError(
             f"there is no trace {path}; set junction in [sensor.options] to one of: "
-            f"{', '.join(there) or 'none in that directory'}"
+            f"{', '.join(there) or 'none in that directory'}; a sensor of your own needs source (a camera), "
+            "readings (MQTT) or factory in [[sensor]]"
         ) from None
     except PermissionError as error:
         raise SensorError(

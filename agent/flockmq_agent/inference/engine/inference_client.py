@@ -50,7 +50,7 @@ from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs, arr
 from flockmq_agent.inference.engine.tensors.shared_arrays import SharedArrays
 from flockmq_agent.inference.engine.worker import protocol as wire
 from flockmq_agent.inference.engine.worker.fork_server.shared import SharedForkServer
-from flockmq_agent.inference.engine.worker.process import WorkerProcess
+from flockmq_agent.inference.engine.worker.process import CANCELLED, WorkerProcess
 from flockmq_agent.inference.engine.worker.process_exit import KILLED, LATE
 from flockmq_agent.inference.engine.worker.protocol import Verb
 from flockmq_agent.inference.engine.worker.settings import WorkerSettings
@@ -515,7 +515,7 @@ class InferenceClient:
         # Warn only once about a repeated loss: its cause may last for months.
         repeated = self._losses_in_row > 1 and reason == self._last_loss
         self._last_loss = reason
-        level = logging.DEBUG if repeated else logging.WARNING
+        level = logging.DEBUG if repeated or reason.startswith(CANCELLED) else logging.WARNING
         logger.log(
             level, "inference worker lost, loss %d in a row: %s", self._losses_in_row, reason
         )

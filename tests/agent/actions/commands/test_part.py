@@ -43,6 +43,7 @@ async def test_result_becomes_a_command_within_limits_between_fallbacks_at_start
         robot = await start_robot(fleet, tmp_path, template='{"v": {value}}', min=0.25, max=1.5)
         await motor.gets({"v": 0.2})
         assert f"command {TOPIC}: 0.2, the fallback: the model has given no result" in shown(robot)
+        assert "All is well" not in shown(robot)
         for gap, speed in ((0.09, 0.3), (9, 1.5), (0, 0.25)):
             await robot.publish(READING, {"m": gap})
             await motor.gets({"v": speed})

@@ -64,7 +64,7 @@ def test_forecaster_skips_readings_of_other_sensors():
     [
         (
             {"junction": "nowhere"},
-            r"has no junction .*; a model of your own needs features in \[model\]",
+            r"has no junction .*; a model of your own needs inputs or features in \[model\]",
         ),
         ({"network": "/nonexistent"}, "cannot be read"),
     ],

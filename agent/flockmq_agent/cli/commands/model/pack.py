@@ -192,6 +192,9 @@ def _print_created(draft: Draft, out: Path, onnx: bytes) -> None:
         f"created {out}: {draft.name} version {draft.version}, sample tolerance {sample.tolerance:.3g}"
     )
     print_line(f"to publish it to the fleet: flockmq model publish {shlex.quote(str(out))}")
+    print_line(
+        "in a fleet with certificates, add --identity with an operator's folder, such as identity-desk"
+    )
 
 
 def _categories_text(name: str, shape: tuple[int, ...], onnx: bytes) -> str:

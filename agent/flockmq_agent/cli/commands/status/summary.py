@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from rich.table import Table
+from rich.text import Text
 
 from flockmq_agent.cli.commands.status.backlogs import render_backlogs
 from flockmq_agent.cli.output.problem_text import health_verdict, in_full
@@ -46,14 +47,35 @@ ROUTINE: Final = frozenset({
 def render_problems(report: DeviceReport, console: Console) -> None:
     """Print the device's name, whether everything is fine, and each problem with its cause and remedy."""
     problems = report_problems(report)
-    console.print(f"{escaped(report.device)} reports:", health_verdict(problems))
+    verdict = health_verdict(problems)
+    if not problems and (fallen := sum(bool(each.why) for each in report.commands)):
+        # A fallback becomes a problem only after some seconds.
+        verdict = Text(
+            f"{count_of(fallen, 'command')} with {'its' if fallen == 1 else 'their'} fallback",
+            "bold yellow",
+        )
+    console.print(f"{escaped(report.device)} reports:", verdict)
     for each in problems:
         console.print(in_full(each))
+
+
+def _render_commands(report: DeviceReport, console: Console) -> None:
+    for command in report.commands:
+        why = f", [yellow]the fallback: {escaped(command.why)}[/yellow]" if command.why else ""
+        if command.age_ms is not None:
+            why += (
+                f"; its age is {command.age_ms} ms"
+                if why
+                else f", on {escaped(command.oldest)} of {command.age_ms} ms ago"
+            )
+        before = f" ({count_of(command.fallbacks, 'fallback')} so far)" if command.fallbacks else ""
+        console.print(f"command {escaped(command.topic)}: {command.value:g}{why}{before}")
 
 
 def render(report: DeviceReport, console: Console) -> None:
     """Print a report as text and tables."""
     render_problems(report, console)
+    _render_commands(report, console)
     kind = ", only a broker" if report.site is None else f" of site {escaped(report.site)}"
     console.print(f"[bold]{escaped(report.device)}[/bold]{kind}, up {duration(report.uptime_s)}")
     if report.identity is not None:
@@ -270,16 +292,6 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
         console.print(
             f"rule {escaped(name)}: on for {rule.on} of {count_of(rule.values, 'value')}; {role}"
         )
-    for command in report.commands:
-        why = f", [yellow]the fallback: {escaped(command.why)}[/yellow]" if command.why else ""
-        if command.age_ms is not None:
-            why += (
-                f"; its age is {command.age_ms} ms"
-                if why
-                else f", on {escaped(command.oldest)} of {command.age_ms} ms ago"
-            )
-        before = f" ({count_of(command.fallbacks, 'fallback')} so far)" if command.fallbacks else ""
-        console.print(f"command {escaped(command.topic)}: {command.value:g}{why}{before}")
     if report.hourly is not None:
         _render_hourly(report.hourly, console)
     _render_models(report, console)

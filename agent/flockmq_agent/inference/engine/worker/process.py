@@ -25,9 +25,11 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.engine.worker.fork_server.shared import SharedForkServer
     from flockmq_agent.inference.engine.worker.settings import WorkerSettings
 
-__all__ = ["WorkerProcess"]
+__all__ = ["CANCELLED", "WorkerProcess"]
 
 SOCKET_CLOSED: Final = "closed its socket"
+CANCELLED: Final = "was cancelled"
+"""The device has ended the worker itself, as when it stops during an inference."""
 
 
 class WorkerProcess:
@@ -174,7 +176,7 @@ class WorkerProcess:
         try:
             return await self._reply
         except asyncio.CancelledError:
-            self.kill("was cancelled")
+            self.kill(CANCELLED)
             raise
         finally:
             self._reply = None
