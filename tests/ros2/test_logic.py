@@ -110,12 +110,14 @@ def test_limit_ends_with_its_lease_and_returns_only_after_a_steady_second():
     assert limit.renewed(b"1", "0600000", 3).at(4.5) == 0
 
 
-@pytest.mark.parametrize(
-    ("payload", "lease"),
-    [(b"9", ""), *((each, LEASE) for each in (b"", b"nan", b"inf", b"-1", b"{}"))],
-)
-def test_message_that_is_no_speed_stops_the_robot(payload, lease):
-    limit = Limit(1, 0, 9).renewed(payload, lease, 1)
+def test_message_without_a_lease_only_lowers_the_limit_and_renews_nothing():
+    assert Limit(1, 0, 2).renewed(b"0.2", "", 1.9) == Limit(0.2, 0, 2)
+    assert Limit(1, 0, 2).renewed(b"9", "", 1.9) == Limit(1, 0, 2)
+
+
+@pytest.mark.parametrize("payload", [b"", b"nan", b"inf", b"-1", b"{}"])
+def test_message_that_is_no_speed_stops_the_robot(payload):
+    limit = Limit(1, 0, 9).renewed(payload, LEASE, 1)
     assert limit.flaw and limit.at(1) == 0
 
 

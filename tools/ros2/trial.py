@@ -103,6 +103,8 @@ class _Run:
         self.people = []
         self.until("full speed", lambda speed: speed == 1)
         frozen_ms = time.time() * 1e3
+        silences = (self.folder / "output").read_text().count("the device was silent")
+        assert silences == 1, "the node's watchdog has stopped the robot without a fault"
         self.device.send_signal(signal.SIGSTOP)
         frozen_s = self.until("stop for the frozen device", lambda speed: speed == 0, 1)
         self.device.send_signal(signal.SIGCONT)

@@ -81,7 +81,7 @@ class DeviceLink:
             return
         command = self._settings.command
         self._why_silent = (
-            f"sends nothing on {command}; check that it runs, and topic in [[command]]"
+            f"sends no command on {command}; check that it runs, and topic in [[command]]"
         )
         client.socket().setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         client.subscribe([(topic, 0) for topic in (DEVICE_TOPIC, AROUND_TOPICS, command)])

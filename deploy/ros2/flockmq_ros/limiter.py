@@ -35,12 +35,12 @@ class Limit(NamedTuple):
             speed_mps = float(payload)
         except ValueError:
             speed_mps = math.nan
-        if not left_ms.isdecimal():
-            return Limit(flaw="a message on the command's topic is no command; stop its publisher")
         if not 0 <= speed_mps < math.inf:
             return Limit(
                 flaw=f"{payload[:40]!r} is no speed; give [[command]] min = 0 and no template"
             )
+        if not left_ms.isdecimal():  # the broker's fallback at a lease's end, or another writer
+            return self._replace(speed_mps=min(speed_mps, self.speed_mps))
         from_s = self.from_s if self.is_heard(now_s) else now_s + SETTLE_S
         return Limit(speed_mps, from_s, now_s + min(int(left_ms) / 1e3 + GRACE_S, SILENCE_S_MAX))
 

@@ -60,6 +60,7 @@ class Robot:
         self._reporter = reporter = Reporter(settings)
         self._limiter = Limiter(settings.robot_radius_m)
         self._link = DeviceLink(settings)
+        self._logged_from_s = 0.0
         self._quiet_until_s: dict[str, float] = {}
 
         twist = TwistStamped if settings.stamped else Twist
@@ -114,6 +115,9 @@ class Robot:
             self._interrupt(velocity)
         if problem := self._link.problem:
             self._warn("the robot is stopped", problem)
+        elif (from_s := self._link.limit.from_s) != self._logged_from_s:
+            self._logged_from_s = from_s
+            self._node.get_logger().info("the device was silent; the robot waits for a second")
         try:
             if pose := self._reporter.pose(self._ros_time_s()):
                 self._link.send_pose(pose)

@@ -64,8 +64,8 @@ class _Link(NamedTuple):
             return self.samples[-1][1]
         if not self.samples[0][0] <= at_s <= self.newest_s:
             raise PlacementError(
-                f"tf has {self.parent} to {self.child} until {self.newest_s:.2f} s, but not for {at_s:.2f} s; "
-                "check its publisher, and use_sim_time of all nodes"
+                f"tf has {self.parent} to {self.child} from {self.samples[0][0]:.2f} until {self.newest_s:.2f} s, "
+                f"but not for {at_s:.2f} s; if that lasts, check its publisher, and use_sim_time of all nodes"
             )
         index = bisect_left(self.samples, at_s, lo=1, key=itemgetter(0))
         (before_s, before), (after_s, after) = self.samples[index - 1], self.samples[index]
