@@ -34,6 +34,7 @@ from sim.loop.settings import SENSOR, speed_for
 if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.parts.base import Listeners, PartTasks
+    from flockmq_agent.world.values.floor_basis import FloorBasis
     from sim.loop.mesh import StandInNode
     from sim.loop.plan import Plan
     from sim.loop.robot import Robot
@@ -57,11 +58,14 @@ class LoopDevice:
         stand_in: Any = node
         here = LocalDevice(stand_in, config.site)
         context = PartContext(config, stand_in, world, here, stand_in, None, {}, None, parts)
+        parts.add("settings", _NoSettings())
         for name, import_path, is_needed in PARTS:
             if name == "inference" and robot and is_needed(context):
                 parts.add(name, _FunctionModel(context, plan, robot, node))
             elif (part := REAL_PARTS.get(import_path.partition(":")[2])) and is_needed(context):
-                parts.add(name, part(context))
+                parts.add(name, made := part(context))
+                if robot and isinstance(made, CommandsPart) and made._curves:
+                    _record_results(made._curves[0].curve, robot, node)
         poses = parts.get("floor").poses
         self.observer = FloorObserver(context, SENSOR, ScanSensor.ttl_ms, poses, lambda *_: None)
         node.deliver, node.reads = parts.deliver, parts.reads
@@ -71,6 +75,28 @@ class LoopDevice:
         self.node.close()
         for name in self.parts._guards:
             self.parts.cancel(name)
+
+
+def _record_results(curve: Any, robot: Robot, node: StandInNode) -> None:
+    """Let the checks see each result of the product's curve, as they see those of a model."""
+    result, need = curve.result, curve.need
+
+    def recorded(basis: FloorBasis) -> float:
+        speed: float = result(basis)
+        near = next(basis.moments[need].nearby(need.kinds, need.where), None)
+        # The checks find a result by its time, and a curve can give several in one instant.
+        node.decided_s = max(now_s(), math.nextafter(node.decided_s or -math.inf, math.inf))
+        robot.note_result(node.decided_s, speed, [(near.ahead_m, near.left_m)] if near else [])
+        return speed
+
+    curve.result = recorded
+
+
+class _NoSettings(Part):
+    """Stands in for the settings part."""
+
+    def follow(self, *_: object) -> None:
+        """Do nothing, since no operator changes the simulated hall."""
 
 
 class _FunctionModel(Part):

@@ -48,7 +48,9 @@ def device_toml(plan: Plan, device: str) -> dict[str, Any]:
             floor["pose"] = "pose"
             if plan.has_guards:
                 floor["body"] = {"kind": "robot"}
-            tables |= _rule_tables(robot) if robot.control == "rule" else _model_tables(plan, robot)
+            tables |= (
+                _rule_tables(robot) if robot.control == "rule" else _command_tables(plan, robot)
+            )
     return tables
 
 
@@ -85,7 +87,14 @@ def _rule_tables(robot: RobotPlan) -> dict[str, Any]:
     return {"rule": [rule]}
 
 
-def _model_tables(plan: Plan, robot: RobotPlan) -> dict[str, Any]:
+def has_curve(plan: Plan, robot: RobotPlan) -> bool:
+    """Return whether a robot's command has a curve: in place of a quick model of one object that never fails."""
+    may_fail = any(each.kind.startswith("model-") for each in plan.faults)
+    is_simple = robot.control != "rule" and robot.rows == 1 and robot.inference_s < 0.05
+    return plan.has_guards and is_simple and not may_fail
+
+
+def _command_tables(plan: Plan, robot: RobotPlan) -> dict[str, Any]:
     sector = {"range_m": RANGE_M, "view_deg": robot.view_deg} if plan.has_guards else {}
     near = {
         "nearest": robot.rows,
@@ -106,5 +115,9 @@ def _model_tables(plan: Plan, robot: RobotPlan) -> dict[str, Any]:
     if robot.is_watched:
         is_detected = any(set(robot.kinds) <= set(each.kinds) for each in plan.observers)
         command["watched"] = sector if is_detected else {**sector, "kinds": ["person", "forklift"]}
+    if has_curve(plan, robot):
+        command["input"] = {"nearest": list(robot.kinds), "view_deg": robot.view_deg}
+        command["curve"] = [[STOP_M, 0], [SLOW_M, FULL_MPS], [RANGE_M, FULL_MPS]]
+        return {"command": [command]}
     model = {"name": "speed", "unsigned": True, "inputs": {"near": near}}
     return {"model": model, "command": [command]}
