@@ -55,6 +55,7 @@ NAMES: Final = (
     "walkers",
     "loop",
     "radio",
+    "warehouse",
 )
 REPLAYS: Final = ("tracker", "floor", "frames")
 """The benchmarks that replay recordings, which are not part of the project."""

@@ -1,0 +1,1 @@
+"""A warehouse of any size around one real device, for the benchmark `warehouse`."""
