@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 SOURCES: Final = (
     *(f"actions/commands/{name}" for name in ("command", "fallback", "lapses", "outputs", "requirements")),
     "actions/commands/watched_ground", "inference/local/floor_inputs", "inference/local/occupancy_grid",
-    "world/values/floor_values", "world/values/floor_basis",
+    "world/values/floor_values", "world/values/floor_basis", "world/values/floor_news", "world/floor/index",
     *(f"world/floor/{name}" for name in ("fusion", "cautious", "evidence", "ground", "raster", "own_body", "lost")),
 )  # fmt: skip
 TESTS: Final = (

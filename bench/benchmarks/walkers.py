@@ -26,8 +26,8 @@ from flockmq import Observation, Sighting
 from flockmq.testing import LocalFleet, until
 from flockmq.testing import run as run_on_virtual_time
 from flockmq_agent.contract.payloads.floor import Track, TrackReport
-from flockmq_agent.world.floor.observing import Observing
-from flockmq_agent.world.floor.view import Floor, FloorInputs
+from flockmq_agent.world.floor.state import FloorState
+from flockmq_agent.world.view import View
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -157,9 +157,10 @@ def _fusion_ms() -> float:
         for each in range(250)
     )
     report = TrackReport(frame="map", ttl_ms=2_500, period_ms=200, tracks=tracks)
-    floor = Floor(
-        "map", FloorInputs([Observing(name, "", report, 0) for name in OBSERVERS], [], {}, {})
-    )
+    state = FloorState(View(), View())
+    for name in OBSERVERS:
+        state.set_report((name, "sensor"), report)
+    floor = state.floors()["map"]
     began_s = time.process_time()
     objects = floor.objects
     assert len(objects) == len(tracks)

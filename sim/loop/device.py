@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
 import time
 from typing import TYPE_CHECKING, Any, Final
@@ -23,11 +22,11 @@ from flockmq_agent.device import PARTS
 from flockmq_agent.fleet.interest.part import InterestPart
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.local import field_inputs
-from flockmq_agent.inference.local.built_in_inputs import FLOOR_PERIOD_NS
 from flockmq_agent.sensors.floor.observer import FloorObserver
 from flockmq_agent.sensors.floor.part import FloorPart
 from flockmq_agent.sensors.floor.scans import ScanSensor
 from flockmq_agent.world.reducer import World
+from flockmq_agent.world.values.floor_trigger import FloorTrigger
 from sim.loop.clock import now_s
 from sim.loop.settings import SENSOR, speed_for
 
@@ -100,7 +99,7 @@ class _NoSettings(Part):
 
 
 class _FunctionModel(Part):
-    """Stands in for the inference part: runs `speed_for` on the product's inputs whenever the floor changes."""
+    """Stands in for the inference part: runs `speed_for` on the product's inputs, with its trigger."""
 
     def __init__(self, context: PartContext, plan: Plan, robot: Robot, node: StandInNode) -> None:
         assert context.config.model is not None
@@ -110,7 +109,7 @@ class _FunctionModel(Part):
         self._fields.fit([TensorInfo((robot.plan.rows, 3), "float32", name="near")])
         self._fields.look(self._world, time.monotonic_ns())
         self._changed = asyncio.Event()
-        self._floors: object = None
+        self._trigger = FloorTrigger(self._world, self._changed.set)
 
     def require_outputs(self, _: object) -> None:
         """Do nothing, since the function has the output that commands need."""
@@ -119,12 +118,10 @@ class _FunctionModel(Part):
         return {BatchEvent: self._on_batch}
 
     def runs(self) -> PartTasks:
-        return {"model": self._keep_deciding}
+        return {"model": self._keep_deciding, "trigger": self._trigger.run}
 
     def _on_batch(self, _: BatchEvent) -> None:
-        if (floors := self._world.floors()) is not self._floors:
-            self._floors = floors
-            self._changed.set()
+        self._trigger.hear()
 
     async def _keep_deciding(self) -> None:
         await asyncio.sleep(-now_s())
@@ -134,15 +131,14 @@ class _FunctionModel(Part):
                 await self._decide()
             except InputRefused as refusal:
                 self._emit(NoResultEvent(refusal.reason))
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(FLOOR_PERIOD_NS / 1e9 - self._robot.plan.inference_s):
-                    await self._changed.wait()
+            await self._changed.wait()
 
     async def _decide(self) -> None:
         fields, robot, at_s, at_ns = self._fields, self._robot, now_s(), time.monotonic_ns()
         assert fields.floor is not None
         fields.look(self._world, at_ns)
-        rows, basis = fields.inputs()["near"].tolist(), fields.floor.basis()
+        self._trigger.decided(basis := fields.floor.basis())
+        rows = fields.inputs()["near"].tolist()
         hang = self._plan.fault("model-hang", robot.name, at_s)
         await asyncio.sleep(robot.plan.inference_s + (hang.to_s - at_s if hang else 0))
         if error := self._plan.fault("model-error", robot.name, at_s):

@@ -32,7 +32,7 @@ def _returns(value: object) -> Any:
 
 
 def _only_the_map(_: Any) -> Any:
-    return property(lambda floor: [CautiousObject(each) for each in floor.objects.values()])
+    return lambda floor, key: [CautiousObject(each)] if (each := floor.mapped(key)) else []
 
 
 def _all_scans(original: Any) -> Any:
@@ -53,7 +53,7 @@ def _on_arrival(original: Any) -> Any:
 PLANTS: Final = {
     "tidy-map": PlantedBug(
         "decisions use the map, which lacks new, doubted and hidden tracks",
-        "none", Floor, "cautious", _only_the_map, seed=8,
+        "none", Floor, "_cautious_of", _only_the_map, seed=8,
     ),
     "no-sector": PlantedBug(
         "`nearest` ignores its sector, so that people behind the robot count",
@@ -65,7 +65,7 @@ PLANTS: Final = {
     ),
     "own-obstacle": PlantedBug(
         "a robot brakes for its own body",
-        "none", Floor, "others", lambda _: property(lambda floor: floor.cautious), seed=4,
+        "none", Floor, "without_body", lambda _: lambda _, objects: objects, seed=4,
     ),
     "forgets-the-lost": PlantedBug(
         "objects expire together with their observer",

@@ -349,8 +349,8 @@ CLASSES: Final[Mapping[str, MessageClass]] = {
     "obstacle": MessageClass(Obstacle, "obstacles", "expiring", 1280, is_user_written=True),
     # Three observers with the most tracks, or sixteen with 50 each
     "tracks": MessageClass(TrackReport, "", "expiring", 2048),
-    # The 1,000 landmarks of a floor
-    "landmark": MessageClass(Landmark, "", "kept", 2048),
+    # The 12,000 landmarks of a floor
+    "landmark": MessageClass(Landmark, "", "kept", 24_576),
     "floor": MessageClass(FloorLayout, "layouts", "kept", 512, path="FRAME/FIELD", deleted_with_device=True),
     "task": MessageClass(TaskSet, "tasks", "kept", 768, is_free_form=True, is_user_written=True),
     # Ten of the largest manifests

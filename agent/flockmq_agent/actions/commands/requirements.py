@@ -58,9 +58,13 @@ class Requirements:
         self._age_ms, self._age_ns = config.age_max_ms, config.age_max_ms * 1_000_000
         self._frame = None if floor is None else floor.frame
         self._pose = floor.pose_reading if floor else ""
+        required = world.floor_state.required
+        required.age_ns = min(required.age_ns, self._age_ns)
+        required.devices.update(name.partition("/")[0] for name in config.requires)
         self._ground = None
         if config.watched is not None and floor is not None:
             self._ground = WatchedGround(config.watched, floor, world.device)
+            required.range_m = max(required.range_m, config.watched.range_m)
         self._scanning: set[str] = set()
         """The entries of `requires` that have named an observer, in any frame. No reading satisfies them."""
         self._first_read_ns: dict[str, int] = {}

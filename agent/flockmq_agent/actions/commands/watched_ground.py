@@ -53,8 +53,9 @@ class WatchedGround:
         if self._body:
             open_cells &= ~self._body.cells(moment.pose, ground.window)
         kinds = self._kinds or _kinds_of(basis)
+        near = moment.floor.observers_near(ground.circle)
         for kind in sorted(kinds):
-            able = (each for each in moment.floor.observers if each.detects(kind))
+            able = (each for each in near if each.detects(kind))
             oldest, gaps = survey(ground, able, open_cells)
             if gaps:
                 x, y = ground.window.point_in(gaps)

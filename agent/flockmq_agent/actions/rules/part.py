@@ -25,6 +25,7 @@ from flockmq_agent.contract.messages import Alert, PayloadInvalid, encode
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import BatchEvent
 from flockmq_agent.core.reports.fields import RuleStatus
+from flockmq_agent.world.values.floor_news import FloorNews
 from flockmq_agent.world.values.floor_values import FloorMoment
 from flockmq_agent.world.values.paths import entries, missing_field_text
 from flockmq_broker.api.errors import NotBelieved, Refused
@@ -92,8 +93,7 @@ class RulesPart(Part):
             if rule.need is None
         ]
         self._watches_floor = any(rule.floor_field for rule in self._rules.values())
-        self._floors: object = None
-        """The floors that were last checked. The world hands out the same object until they change."""
+        self._news = FloorNews(self._world, None) if self._watches_floor else None
         self._webhooks: dict[str, Webhook] = {}
         for name, rule in self._rules.items():
             if rule.webhook:
@@ -183,10 +183,14 @@ class RulesPart(Part):
         return held is not None and self._engine.would_act(kind, key, held)
 
     def _floor_matters(self) -> bool:
-        if not self._watches_floor or (floors := self._world.floors()) is self._floors:
+        if self._news is None or not self._news.take():
             return False
-        self._floors = floors
-        return self._engine.would_act_on_floor(floors, time.monotonic_ns())
+        floors, now_ns, device = self._world.floors(), time.monotonic_ns(), self._here.device
+        needs = filter(None, (each.need for each in self._rules.values()))
+        self._news.decided(
+            {each: FloorMoment(floors, each.frame, device, now_ns) for each in needs}
+        )
+        return self._engine.would_act_on_floor(floors, now_ns)
 
     async def _save_periodically(self) -> None:
         while True:

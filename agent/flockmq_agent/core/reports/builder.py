@@ -135,7 +135,8 @@ def device_report(statistics: NodeStatistics, world: World, uptime_s: float) -> 
     return report | {
         "site": world.site,
         "peers": {name: name in alive for name in sorted(snapshot.peers)},
-        "obstacles": snapshot.object_count(),
+        "obstacles": len(snapshot.unplaced())
+        + sum(each.count_ids() for each in snapshot.floors.values()),
         "invalid": {
             name: outcomes[Outcome.INVALID]
             for name, outcomes in counted.outcomes.items()

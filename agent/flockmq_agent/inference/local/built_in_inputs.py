@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
 from flockmq_agent.inference.local.input_adapter import FilledInput, InputAdapter
 from flockmq_agent.inference.loop import InputAge
+from flockmq_agent.world.values.floor_trigger import FloorTrigger
 from flockmq_broker.api.runtime import reason_of
 
 if TYPE_CHECKING:
@@ -19,10 +19,7 @@ if TYPE_CHECKING:
     from flockmq_agent.inference.local.input_adapter import AdapterContext, Trigger
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["FLOOR_PERIOD_NS", "BuiltInInputs"]
-
-FLOOR_PERIOD_NS: Final = 100_000_000
-"""Longest time between two runs of a model with floor inputs, which change without messages as objects move on."""
+__all__ = ["BuiltInInputs"]
 
 
 class BuiltInInputs(InputAdapter):
@@ -34,24 +31,19 @@ class BuiltInInputs(InputAdapter):
         fields.look(
             context.world, time.monotonic_ns()
         )  # declares what is needed before the first scan
-        self._floors: object = None
-        """The floors that last triggered the model. The world hands out the same object until they change."""
+        self._floor_trigger = FloorTrigger(context.world, self._trigger) if fields.floor else None
         self._scan_ns = 0
         """The time of the newest scan that the model has been given."""
 
     async def run(self) -> None:
-        """Trigger a model with floor inputs whenever nothing else has for `FLOOR_PERIOD_NS`."""
-        while self._fields.floor is not None:
-            if time.monotonic_ns() - self._triggered_ns >= FLOOR_PERIOD_NS - 2_000_000:
-                self._trigger()  # the margin allows for timers, which are rounded to milliseconds
-            await asyncio.sleep((self._triggered_ns + FLOOR_PERIOD_NS - time.monotonic_ns()) / 1e9)
+        """Trigger a model with floor inputs at a steady rate."""
+        if self._floor_trigger is not None:
+            await self._floor_trigger.run()
 
     def hear(self, batch: BatchEvent) -> None:
-        """Trigger the model if a batch that the world has applied changes the floor, or one of its values."""
-        if self._fields.floor is not None:
-            before, self._floors = self._floors, self._context.world.floors()
-            if self._floors is not before:
-                self._trigger()
+        """Trigger the model if an applied batch is news on the floor, or changes one of its values."""
+        if self._floor_trigger is not None:
+            self._floor_trigger.hear()
         super().hear(batch)
 
     def _made_ns(self, message: Delivered) -> int:
@@ -90,11 +82,13 @@ class BuiltInInputs(InputAdapter):
         del running
         fields, now_ns = self._fields, time.monotonic_ns()
         fields.look(self._context.world, now_ns)
+        basis = None if fields.floor is None else fields.floor.basis()
+        if self._floor_trigger is not None and basis is not None:
+            self._floor_trigger.decided(basis)
         fields.fit(into.tensors)
         into.update(fields.inputs())
         captured_ns = trigger.observation.captured_ns
         age = InputAge(captured_ns, fields.state_age_ns(), fields.oldest)
-        basis = None if fields.floor is None else fields.floor.basis()
         return FilledInput(age, now_ns, self._latency_from_ns(captured_ns), basis)
 
     def _latency_from_ns(self, triggered_ns: int) -> int:

@@ -179,8 +179,13 @@ class FloorReader:
         return oldest
 
     def newest_scan_ns(self) -> int:
-        """Return when the newest scan was made; 0 if there is no observer."""
-        observers = (each for moment in self._moments.values() for each in moment.floor.observers)
+        """Return when the newest scan of the inputs' ground was made; 0 if there is none."""
+        observers = (
+            each
+            for need, moment in self._basis.moments.items()
+            if (ground := moment.ground(need.where))
+            for each in moment.floor.observers_near(ground.circle)
+        )
         return max((each.scanned_ns for each in observers), default=0)
 
 

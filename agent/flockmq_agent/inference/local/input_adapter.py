@@ -102,8 +102,6 @@ class InputAdapter(ABC):
         self._hearing = features if isinstance(features, HearsMessages) else None
         filters = dict.fromkeys(path.topic_filter(context.here.site) for path in paths)
         self._matchers = [topic_names.topic_matcher(each) for each in filters]
-        self._triggered_ns = 0
-        """When the world or a timer last triggered the model."""
         self._error = ""
         self._logged: set[str] = set()
 
@@ -171,7 +169,7 @@ class InputAdapter(ABC):
         return 0 if message.retained else message.made_ns
 
     def _trigger(self, made_ns: int = 0) -> None:
-        self._triggered_ns = now_ns = time.monotonic_ns()
+        now_ns = time.monotonic_ns()
         travelled_ns = now_ns - made_ns if made_ns else 0
         self._context.submit(Trigger(Observation(now_ns, None), travelled_ns=travelled_ns))
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import numpy as np
 
 from flockmq_agent.world.floor.ground import Sector
+from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.raster import filled
 
 if TYPE_CHECKING:
@@ -40,7 +41,8 @@ class OccupancyGrid(NamedTuple):
         assert moment.pose is not None
         rows, columns = self.shape
         cells, watched = rows * columns, 0
-        for coverage in moment.floor.coverages:
+        circle = Circle(moment.pose[:2], self.sector.range_m + self.cell_m)
+        for coverage in moment.floor.coverages_near(circle):
             if watched.bit_count() < cells and self._detects_kinds(coverage):
                 seen = self._filled(coverage.outline, moment.pose) & ~watched
                 for spot in coverage.blind if seen else ():
@@ -49,9 +51,7 @@ class OccupancyGrid(NamedTuple):
         packed = np.frombuffer(watched.to_bytes(cells // 8 + 1, "little"), np.uint8)
         bits = np.unpackbits(packed, count=cells, bitorder="little")
         grid: FloatArray = np.subtract(bits, 1, dtype=np.float32).reshape(self.shape)
-        for each in moment.places:
-            if self.kinds and each.source.object.kind not in self.kinds:
-                continue
+        for each in moment.places(self.kinds, circle.radius_m):
             row = rows / 2 - each.ahead_m / self.cell_m
             column = columns / 2 - each.left_m / self.cell_m
             if 0 <= row < rows and 0 <= column < columns:

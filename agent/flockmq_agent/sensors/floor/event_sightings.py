@@ -11,11 +11,12 @@ from flockmq_agent.contract.payloads.floor import ZONES_MAX
 from flockmq_agent.core.interfaces.sensor import Sighting
 from flockmq_agent.sensors.floor.placement import event_distance_m
 from flockmq_agent.world.floor.geometry import contains, depth_in
+from flockmq_agent.world.floor.index import Circle
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
+    from collections.abc import Collection, Iterable, Mapping
 
-    from flockmq_agent.contract.payloads.floor import Point, Track
+    from flockmq_agent.contract.payloads.floor import Point, Polygon, Track
     from flockmq_agent.sensors.floor.own_track import OwnTrack
     from flockmq_agent.sensors.floor.scan_placer import PlacedScan
     from flockmq_agent.world.floor.view import Floor
@@ -63,13 +64,21 @@ class EventSightings:
         by_obstacle = {each.obstacle: each for each in tracks}
         added = [_sighting(each.obstacle, each, scan) for each in numbered if each.obstacle]
         sightings = [*scan.sightings, *added]
+        places = [each.position for each in by_obstacle.values()]
+        places += [
+            (s.x_m, s.y_m) for s in scan.sightings if s.x_m is not None and s.y_m is not None
+        ]
+        ground, circles = Circle.around(places, ZONE_MARGIN_M), floor.layouts.circles
+        near = {
+            name: each for name, each in floor.outlines.items() if ground.touches(*circles[name])
+        }
         before, self._zones = self._zones, {}
         for index, sighting in enumerate(sightings):
             if not sighting.tracked or sighting.x_m is None or sighting.y_m is None:
                 continue
             track = by_obstacle.get(sighting.id)
             position = track.position if track else (sighting.x_m, sighting.y_m)
-            zones = _zones_at(position, before.get(sighting.id, ()), floor)
+            zones = _zones_at(position, before.get(sighting.id, ()), near)
             self._zones[sighting.id] = zones
             if zones:
                 zones = tuple(dict.fromkeys((*sighting.zones, *zones)))[:ZONES_MAX]
@@ -86,10 +95,12 @@ def _sighting(obstacle: str, track: Track, scan: PlacedScan) -> Sighting:
     return Sighting(obstacle, track.kind, "", distance_m, x_m, y_m, frame=scan.frame, tracked=True)
 
 
-def _zones_at(position: Point, was_in: Collection[str], floor: Floor) -> tuple[str, ...]:
+def _zones_at(
+    position: Point, was_in: Collection[str], outlines: Mapping[str, Polygon]
+) -> tuple[str, ...]:
     return tuple(
         name
-        for name, outline in floor.outlines.items()
+        for name, outline in outlines.items()
         if contains(outline, *position)
         or (name in was_in and depth_in(outline, *position) > -ZONE_MARGIN_M)
     )

@@ -21,9 +21,11 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.sensor import FloorDetection
     from flockmq_agent.sensors.floor.own_track import OwnTrack
     from flockmq_agent.world.floor.fusion import Estimate, Member
+    from flockmq_agent.world.floor.view import Floor
 
 __all__ = [
     "GATE",
+    "NEIGHBOURS_M",
     "Expected",
     "Views",
     "are_apart",
@@ -48,6 +50,8 @@ TRAIL_GATE: Final = 6.0
 """The squared Mahalanobis distance up to which three detections are in a line, as 95 % of those of a vehicle are."""
 REACH_M: Final = 3.0
 """No detection is compared with an object that is further away along an axis. This keeps the cost linear."""
+NEIGHBOURS_M: Final = 2 * REACH_M * math.sqrt(2)
+"""The greatest distance between points in neighbouring cells."""
 CELLS_MAX: Final = 1_024
 """Maximum cells of the spatial index (squares of REACH_M) whose neighbours are cached: 100 by 100 m, in 0.5 MB."""
 _ROWS: Final = 1e8
@@ -79,8 +83,15 @@ class Expected(msgspec.Struct, frozen=True, gc=False):
 class Views:
     """The coverage of each observer, by its name. An observer that states none may see any place."""
 
-    def __init__(self, coverages: Mapping[str, Coverage | None]) -> None:
-        self._coverages = coverages
+    def __init__(self, floor: Floor, me: str, covers: Coverage | None) -> None:
+        self._floor, self._coverages = floor, {me: covers}
+
+    def _coverage(self, name: str) -> Coverage | None:
+        if name not in self._coverages:
+            device, _, sensor = name.partition("/")
+            observer = self._floor.observer(device, sensor)
+            self._coverages[name] = observer.report.covers if observer else None
+        return self._coverages[name]
 
     def separate(self, observers: Collection[str], place: Point, other: Expected) -> bool:
         """Return whether what `observers` see at a place, and another object, lie outside each other's coverage."""
@@ -92,7 +103,7 @@ class Views:
 
     def exclude(self, observers: Collection[str], place: Point) -> bool:
         """Return whether there are observers, and a place is outside the coverage of each."""
-        coverages = map(self._coverages.get, observers)
+        coverages = map(self._coverage, observers)
         return bool(observers) and all(
             each and not covers_point(each, *place) for each in coverages
         )

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.payloads.floor import Landmark
 from flockmq_agent.world.floor.geometry import covers_point, depth_in
+from flockmq_agent.world.floor.index import Circle
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
@@ -21,8 +22,8 @@ if TYPE_CHECKING:
 
 __all__ = ["LANDMARKS_MAX", "LandmarkKeeper"]
 
-LANDMARKS_MAX: Final = 1_000
-"""Maximum landmarks in a frame. Reading the objects then takes about 3 ms on a desktop, and 15 ms on a Raspberry Pi."""
+LANDMARKS_MAX: Final = 12_000
+"""Maximum landmarks in a frame. They take 12,000 of the 20,000 retained topics that a fleet's programs share."""
 MOVED_M: Final = 0.5
 """How far an object must be from its landmark for a new write. Observers disagree by less than that."""
 STANDING_MPS: Final = 0.2
@@ -87,7 +88,9 @@ class LandmarkKeeper:
         """Yield the landmarks whose places look empty, and those whose objects are seen on their way elsewhere."""
         own = {each.object: each for each in tracks if each.state != "hidden"}
         absent: dict[str, int] = {}
-        for object_id, (landmark, _) in floor.landmarks.items():
+        near = floor.landmark_index.touching(Circle.around(covers.outline if covers else ()))
+        for object_id in sorted(near.union(each for each in own if each in floor.landmarks)):
+            landmark = floor.landmarks[object_id][0]
             if not self._may_change(object_id, landmark.kind):
                 continue
             if object_id in own:
@@ -104,7 +107,9 @@ class LandmarkKeeper:
 
 def _stands(track: Track, floor: Floor) -> bool:
     """Return whether a track is that of an object which is in sight and stands still."""
-    counts = track.state == "seen" or (track.state == "doubted" and track.object in floor.objects)
+    counts = track.state == "seen" or (
+        track.state == "doubted" and bool(floor.mapped(track.object))
+    )
     return counts and math.hypot(*track.velocity) < STANDING_MPS
 
 
@@ -116,4 +121,4 @@ def _is_in_view(landmark: Landmark, covers: Coverage | None) -> bool:
 
 
 def _is_seen(object_id: str, floor: Floor) -> bool:
-    return any(each.track.state != "hidden" for each in floor.tracks.get(object_id, ()))
+    return any(each.track.state != "hidden" for each in floor.track_index.members(object_id))

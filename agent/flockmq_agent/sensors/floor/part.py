@@ -177,7 +177,7 @@ class FloorPart(Part):
     def _zone_problems(self) -> Iterator[ProblemFinding]:
         """Yield each zone of this device that another defines differently, or that is not watched."""
         floor = self._world.floor(self._config.frame)
-        conflicts, zones = floor.disputed_zones, floor.zones
+        conflicts = floor.disputed_zones
         for name in self._zones:
             if name in conflicts:
                 yield ProblemFinding(
@@ -185,7 +185,7 @@ class FloorPart(Part):
                     "it counts as not watched until they agree",
                     "define it on one device only, or rename one of the zones", about=name,
                 )  # fmt: skip
-            elif name in zones and not zones[name].is_watched():
+            elif name in floor.outlines and not floor.zone(name).is_watched():
                 yield ProblemFinding(
                     "zone", f"the zone {name} is not watched", "living observers do not cover all of it",
                     "look at the map; an observer that is no camera needs range_m or covers in [floor.observers]",
@@ -239,13 +239,13 @@ class FloorPart(Part):
         device, now_ns = self._here.device, time.monotonic_ns()
         if is_wanted(topic := f"{prefix}objects"):
             yield topic, orjson.dumps(objects_summary(floor, device, now_ns))
-        if device in floor.poses and is_wanted(topic := f"{prefix}nearest"):
+        if floor.pose_of(device) and is_wanted(topic := f"{prefix}nearest"):
             yield topic, orjson.dumps(nearest_summary(floor, device, now_ns))
         if device in floor.poses and is_wanted(topic := f"{prefix}around"):
             yield topic, orjson.dumps(around_summary(floor, device, now_ns))
         for name in floor.outlines:
             if is_wanted(topic := f"{prefix}zone/{name}"):
-                yield topic, orjson.dumps(zone_summary(floor.zones[name]))
+                yield topic, orjson.dumps(zone_summary(floor.zone(name)))
 
 
 def _level(frame: str) -> str:

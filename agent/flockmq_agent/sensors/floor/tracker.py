@@ -31,6 +31,7 @@ from flockmq_agent.contract.payloads.floor import SPEED_MPS_MAX, TRACKS_MAX, Tra
 from flockmq_agent.contract.text.names import short_hash
 from flockmq_agent.sensors.floor.gating import (
     GATE,
+    NEIGHBOURS_M,
     Expected,
     Views,
     are_apart,
@@ -51,15 +52,16 @@ from flockmq_agent.sensors.tracking.assignment import assign
 from flockmq_agent.sensors.tracking.kalman import ConstantVelocityFilter
 from flockmq_agent.world.floor.fusion import Member, clusters
 from flockmq_agent.world.floor.geometry import covers_point
+from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.objects import seniority
-from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
+from flockmq_agent.world.floor.view import Floor
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Coverage, TrackState
     from flockmq_agent.core.interfaces.sensor import FloorDetection
-    from flockmq_agent.world.floor.view import Floor
 
 __all__ = ["FloorTracker", "TrackerSettings"]
 
@@ -134,7 +136,9 @@ class FloorTracker:
         self.jumped: list[FloorDetection] = []
         """The detections of the last scan that are too far from the last one with their id."""
         self._ended: deque[OwnTrack] = deque(maxlen=ENDED_MAX)
-        self._views = Views({})
+        self._views = Views(Floor(""), self._me, None)
+        self._witnesses: list[Observing] = []
+        """The observers that may cover a track of the last scan, if this one needs witnesses."""
         self._numbers = count(1)
         self._highest = 0
         """The highest number in any id that this observer has known."""
@@ -151,9 +155,7 @@ class FloorTracker:
         covers: Coverage | None = None,
     ) -> None:
         """Update the tracks with one scan of `covers`. `floor` is what this device knows from all observers."""
-        self._views = Views(
-            {each.name: each.report.covers for each in floor.observers} | {self._me: covers}
-        )
+        self._views = Views(floor, self._me, covers)
         at_ns = max(at_ns, self._at_ns)
         elapsed_s = (at_ns - self._at_ns) / 1e9
         self._gap_s = min(elapsed_s, GAP_S_MAX) if self._at_ns else GAP_S_MAX / 2
@@ -177,12 +179,15 @@ class FloorTracker:
                 self._ended.append(track)
         for detection in left:
             self._follow(detection, self._new_id(), None)
+        if self._settings.needs_witness:
+            places = [(each.filter.x, each.filter.y) for each in self.tracks.values()]
+            self._witnesses = floor.observers_near(Circle.around(places))
 
     def reported(self, track: OwnTrack, floor: Floor, obstacle: str | None) -> Track:
         """Return a track as it is published."""
         state: TrackState = "hidden" if track.is_confirmed else "new"
         if self._is_visible(track, floor):
-            state = "doubted" if self._has_witnesses(track, floor) else "seen"
+            state = "doubted" if self._has_witnesses(track) else "seen"
         return track.published(state, self._at_ns, obstacle)
 
     def _is_visible(self, track: OwnTrack, floor: Floor) -> bool:
@@ -197,7 +202,9 @@ class FloorTracker:
                 track.misses <= MISSES_MAX
                 and age_s <= KEEP_S
                 and not self._views.exclude([self._me], (track.filter.x, track.filter.y))
-                and all(each.observer == self._me for each in floor.tracks.get(track.object, ()))
+                and all(
+                    each.observer == self._me for each in floor.track_index.members(track.object)
+                )
             )
         )
 
@@ -209,14 +216,14 @@ class FloorTracker:
         exact = track.exact(state, self._at_ns)
         return Member(self._device, self._sensor, self._me, exact, self._at_ns, due_ns)
 
-    def _has_witnesses(self, track: OwnTrack, floor: Floor) -> bool:
+    def _has_witnesses(self, track: OwnTrack) -> bool:
         """Return whether enough other devices look at a track's place that one of them should see it too."""
         if not self._settings.needs_witness:
             return False
         x, y = track.filter.x, track.filter.y
         devices = {
             device
-            for device, _, report, *_ in floor.observers
+            for device, _, report, _, _ in self._witnesses
             if device != self._device
             and report.covers
             and not report.covers.is_nominal
@@ -237,15 +244,19 @@ class FloorTracker:
         self, detections: Sequence[FloorDetection], at_ns: int, floor: Floor
     ) -> dict[str, Expected]:
         """Return the objects within reach of this observer's detections and tracks, the senior ones first."""
-        newest = max((*floor.tracks, *floor.landmarks, *self.tracks), key=seniority, default="0-")
+        newest = max(
+            floor.track_index.newest_id, floor.landmark_index.newest_id, *self.tracks, key=seniority
+        )
         self._highest = max(self._highest, int(newest.partition("-")[0]))
-        cells = {cell_of(each.x_m, each.y_m) for each in detections}
-        cells |= {cell_of(each.filter.x, each.filter.y) for each in self.tracks.values()}
+        places = [(each.x_m, each.y_m) for each in detections]
+        places += [(each.filter.x, each.filter.y) for each in self.tracks.values()]
+        cells, ground = {cell_of(*each) for each in places}, Circle.around(places, NEIGHBOURS_M)
         near = set[float]().union(*map(cells_around, cells))
-        groups = self._tracks_of_others(floor, near)
+        groups = self._tracks_of_others(floor, ground, near)
         for object_id, track in self.tracks.items():
             groups.setdefault(object_id, []).append(self._as_member(track, at_ns))
-        for object_id, (landmark, _) in floor.landmarks.items():
+        for object_id in floor.landmark_index.touching(ground):
+            landmark = floor.landmarks[object_id][0]
             if not groups.get(object_id) and cell_of(*landmark.position) in near:
                 variance = landmark.error_m**2 + BIAS_M**2
                 standing = (variance, 0.0, variance, self._process_noise(landmark.kind))
@@ -281,24 +292,24 @@ class FloorTracker:
             [self._me], self._expect([mine], at_ns).place, self._expect(others, at_ns)
         )
 
-    def _tracks_of_others(self, floor: Floor, near: set[float]) -> dict[str, list[Member]]:
+    def _tracks_of_others(
+        self, floor: Floor, ground: Circle, near: set[float]
+    ) -> dict[str, list[Member]]:
         """Return other observers' tracks of the objects that this one follows, or that are in the cells `near`."""
-        groups: dict[str, list[Member]] = {}
-        crowds: dict[tuple[str, float], int] = {}
-        for object_id, members in floor.tracks.items():
-            others, spots, is_wanted = [], set(), object_id in self.tracks
-            for each in members:
-                if each.observer != self._me:
-                    others.append(each)
-                    if (cell := cell_of(*each.track.position)) in near:
-                        spots.add((each.device, cell))
-            for spot in spots:
-                is_wanted = is_wanted or crowds.get(spot, 0) < CROWD_MAX
-            if is_wanted:
-                groups[object_id] = others
-                for spot in spots:
-                    crowds[spot] = crowds.get(spot, 0) + 1
-        return groups
+        index, own = floor.track_index, floor.patch_of(self._device, self._sensor)
+        ids = set(self.tracks)
+        crowds: dict[tuple[str, float], set[str]] = {}
+        for patch in index.near(ground):
+            for object_id, (place, _, _) in patch.spots.items() if patch is not own else ():
+                if (cell := cell_of(*place)) in near:
+                    crowd = crowds.setdefault((patch.members[object_id].device, cell), set())
+                    if len(crowd) < CROWD_MAX:
+                        crowd.add(object_id)
+        groups = {
+            object_id: [each for each in index.members(object_id) if each.observer != self._me]
+            for object_id in ids.union(*crowds.values())
+        }
+        return {object_id: others for object_id, others in groups.items() if others}
 
     def _expect(self, members: list[Member], at_ns: int) -> Expected:
         """Predict one object from the tracks that have it in sight, or else from those that had it last."""

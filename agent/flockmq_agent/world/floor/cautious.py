@@ -12,16 +12,15 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.world.floor.fusion import clusters
+from flockmq_agent.world.floor.fusion import AGREEMENT_MAX, clusters
 from flockmq_agent.world.floor.geometry import contains
 from flockmq_agent.world.floor.objects import PREDICTION_S_MAX, FloorObject, object_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from flockmq_agent.contract.payloads.floor import Point, Polygon, Track
     from flockmq_agent.world.floor.fusion import Member
-    from flockmq_agent.world.floor.observing import Observing
 
 __all__ = [
     "MISSED_MS",
@@ -34,6 +33,7 @@ __all__ = [
     "from_tracks",
     "gap_m",
     "is_recent",
+    "reach_m",
 ]
 
 MISSED_MS: Final = 1_000
@@ -63,18 +63,25 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
     """Whether another observer that is believed still looks at a lost object's place, and will soon settle it."""
 
     def places(self, at_ns: int) -> list[Point]:
-        """Return where the object may be at a time. The first place is the best estimate."""
+        """Return where the object may be at a time. The best estimate comes first.
+
+        That estimate is left out if it is beyond the reach of all its tracks, as after seconds of extrapolation.
+        """
         places = [best := self.object.position_at(at_ns)]
+        is_backed = not (self.members and self.object.observers)
         for member in self.members:
             if member.track.age_ms or at_ns > min(member.due_ns, member.at_ns + TRUSTED_NS):
                 places.append(detected_place(member.track))
             if math.dist(predicted := _predicted(member, at_ns), best) > OWN_PLACE_M:
                 places.append(predicted)
+                is_backed |= math.dist(best, member.track.position) <= reach_m(member.track)
+            else:
+                is_backed = True
             if (
                 member.track.expected_at is not None
             ):  # the track's identity or its velocity is wrong
                 places += member.track.expected_at, detected_place(member.track)
-        return places
+        return places if is_backed else places[1:]
 
     def velocity_at(self, place: Point, at_ns: int) -> Point:
         """Return the velocity that goes with one of the `places`. To be still where it was detected, it has stopped."""
@@ -104,6 +111,17 @@ def detected_place(track: Track) -> Point:
     return track.detected_at or (x - vx * seconds, y - vy * seconds)
 
 
+def reach_m(track: Track) -> float:
+    """Return a distance from a track's position that contains all its places, and the estimates that agree with it."""
+    position, (xx, xy, yy, _) = track.position, track.variance
+    own_m = math.hypot(*track.velocity) * PREDICTION_S_MAX
+    if track.age_ms or track.detected_at:
+        own_m += math.dist(position, detected_place(track))
+    if track.expected_at:
+        own_m += math.dist(position, track.expected_at)
+    return own_m + OWN_PLACE_M + math.sqrt(AGREEMENT_MAX * (max(xx, yy) + abs(xy)))
+
+
 def gap_m(earlier: Member, later: Member) -> float:
     """Return how far a track is from an earlier detection, or was at the time of that detection if that is less."""
     place = detected_place(earlier.track)
@@ -118,28 +136,18 @@ def is_recent(track: Track, period_ms: float) -> bool:
 
 def cautious_objects(
     frame: str,
-    reports: Sequence[Observing],
-    groups: Mapping[str, Sequence[Member]],
-    mapped: Mapping[str, FloorObject],
+    members: Sequence[Member],
+    shown: FloorObject | None,
+    period_ms: Callable[[Member], float],
 ) -> list[CautiousObject]:
-    """Return the cautious view, from the reports of a frame, their tracks by id, and the map's objects."""
-    periods_ms = {each.name: each.report.period_ms for each in reports}
-    found = [
-        CautiousObject(each)
-        for each in mapped.values()
-        if not each.observers and each.id not in groups
-    ]
-    for object_id, members in groups.items():
-        shown = mapped.get(object_id)
-        if shown is not None and len(shown.observers) == len(members):
-            found.append(CautiousObject(shown, members))
-            continue
-        counted = [m for m in members if _counts(m, members, periods_ms.get(m.observer, 0))]
-        if shown is not None:
-            found.append(CautiousObject(shown, [m for m in counted if _belongs(m, shown)]))
-            counted = [m for m in counted if m not in found[-1].members]
-        found += from_tracks(frame, counted, is_id_taken=shown is not None)
-    return found
+    """Return the cautious view of one id, from its tracks, its object on the map, and their observers' periods."""
+    if shown is not None and len(shown.observers) == len(members):
+        return [CautiousObject(shown, members)]
+    found, counted = [], [m for m in members if _counts(m, members, period_ms(m))]
+    if shown is not None:
+        found.append(CautiousObject(shown, [m for m in counted if _belongs(m, shown)]))
+        counted = [m for m in counted if m not in found[0].members]
+    return [*found, *from_tracks(frame, counted, is_id_taken=shown is not None)]
 
 
 def from_tracks(

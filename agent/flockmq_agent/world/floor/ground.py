@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import math
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.raster import Window, bounds_of
 
 if TYPE_CHECKING:
@@ -13,7 +15,16 @@ if TYPE_CHECKING:
 
     from flockmq_agent.contract.payloads.floor import Point, Polygon, Pose
 
-__all__ = ["EVERYWHERE", "REACH_M", "Building", "Ground", "Need", "Sector", "zone_ground"]
+__all__ = [
+    "EVERYWHERE",
+    "REACH_M",
+    "Building",
+    "Ground",
+    "Need",
+    "Required",
+    "Sector",
+    "zone_ground",
+]
 
 REACH_M: Final = 10.0
 """The range in which an input or a rule without a range is taken to react. An indoor vehicle stops in half of it."""
@@ -28,6 +39,13 @@ class Ground(NamedTuple):
 
     window: Window
     cells: int
+
+    @property
+    def circle(self) -> Circle:
+        """A circle that contains the window."""
+        column, row, side, cell_m = self.window
+        centre = (column + side / 2) * cell_m, (row + side / 2) * cell_m
+        return Circle(centre, side * cell_m / math.sqrt(2))
 
 
 class Sector(NamedTuple):
@@ -84,6 +102,18 @@ class Need(NamedTuple):
     """Empty for objects of all kinds."""
     rows: int = 1
     """How many of the nearest objects are read, if the sector has no range."""
+
+
+@dataclass(slots=True)
+class Required:
+    """The scans on which a device's commands rest, besides those of their needs."""
+
+    age_ns: float = math.inf
+    """The least `age_max_ms`."""
+    devices: set[str] = field(default_factory=set)
+    """Those in `requires`."""
+    range_m: float = -math.inf
+    """The greatest range of `watched`."""
 
 
 class Building:

@@ -55,6 +55,8 @@ SAME_ID_M: Final = 1.0
 """How far two observers may disagree about an object that they follow under one id."""
 STANDING_MPS: Final = 0.3
 """The speed below which an object stands."""
+FAR_PERIOD_NS: Final = 1_000_000_000
+"""The time between the reports of a distant observer that are followed. Its last one always is."""
 LOST_MAX: Final = 512
 """Maximum lost tracks: those of two full observers. The oldest stay, since they may hold a robot already."""
 
@@ -163,6 +165,9 @@ class LostObjects:
         self._followed: dict[str, dict[str, _Followed]] = {}
         """By observer and object id."""
         self._lost: list[_Lost] = []
+        self._skipped: dict[str, Observing] = {}
+        """By distant observer: its newest report, unless that was followed."""
+        self._far: set[str] = set()
 
     @property
     def tracks(self) -> list[LostTrack]:
@@ -207,12 +212,29 @@ class LostObjects:
 
     def on_silence(self, observer: str) -> None:
         """Note that an observer's report has expired."""
+        if skipped := self._skipped.pop(observer, None):
+            self._apply(skipped)
+        self._far.discard(observer)
         self._scans = {name: each for name, each in self._scans.items() if name != observer}
         for each in self._followed.pop(observer, {}).values():
             self._lose(each)
 
-    def on_report(self, observer: Observing) -> None:
-        """Note a report."""
+    def on_report(self, observer: Observing, *, is_far: bool = False) -> None:
+        """Note a report. `is_far` says that none of its tracks could be lost now, or soon."""
+        name = observer.name
+        skipped = self._skipped.pop(name, None)
+        if not is_far:
+            self._far.discard(name)
+            if skipped is not None:
+                self._apply(skipped)
+        elif name not in self._far:
+            self._far.add(name)
+        elif observer.published_ns - self._scans[name].observer.published_ns < FAR_PERIOD_NS:
+            self._skipped[name] = observer
+            return
+        self._apply(observer)
+
+    def _apply(self, observer: Observing) -> None:
         name, period_ms, takes = observer.name, observer.report.period_ms, self._decider.takes
         recent = [
             each for each in observer.members() if is_recent(each.track, period_ms) and takes(each)
@@ -277,7 +299,10 @@ class LostObjects:
                 or any(detected_ns(each) > at_ns for each in begun.at_place_of(earlier))
             )
 
+        ids = set(sustained)
         for name, tracks in self._followed.items():
+            if not begun.members and ids.isdisjoint(tracks):
+                continue
             # The ids of an observer that still reports will merge, so only a late one's are looked up by place.
             other = self._scans[name].observer
             is_late = begun.members and (other.is_blind or observer.published_ns > other.due_ns)

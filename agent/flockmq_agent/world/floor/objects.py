@@ -21,7 +21,16 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Landmark
     from flockmq_agent.world.floor.fusion import Estimate, Member
 
-__all__ = ["PREDICTION_S_MAX", "FloorObject", "FusionCache", "object_of", "objects_of", "seniority"]
+__all__ = [
+    "PREDICTION_S_MAX",
+    "SAME_PLACE_M",
+    "FloorObject",
+    "FusionCache",
+    "fused_objects",
+    "object_of",
+    "objects_of",
+    "seniority",
+]
 
 SAME_PLACE_M: Final = 0.4
 """A landmark this near to another object of its kind is that object: half the width of a pallet."""
@@ -100,7 +109,7 @@ def objects_of(
     for object_id, members in groups.items():
         fused = before.get(object_id)
         if fused is None or fused[0] != members:
-            fused = members, _fuse(object_id, frame, members)
+            fused = members, fused_objects(object_id, frame, members)
         by_id[object_id] = fused
         objects |= fused[1]
     cache.by_id = by_id
@@ -109,7 +118,7 @@ def objects_of(
     return objects
 
 
-def _fuse(object_id: str, frame: str, members: Sequence[Member]) -> dict[str, FloorObject]:
+def fused_objects(object_id: str, frame: str, members: Sequence[Member]) -> dict[str, FloorObject]:
     """Return the objects that the tracks of one id make: usually one, and more if the tracks contradict each other."""
     objects: dict[str, FloorObject] = {}
     seen, at_ns, due_ns = _seen(members)

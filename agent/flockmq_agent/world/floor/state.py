@@ -7,10 +7,9 @@ Only the lost objects do (`lost.py`), and the memory of which observers have sta
 from __future__ import annotations
 
 import math
-from itertools import groupby, islice
-from operator import itemgetter
+from collections import defaultdict
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec.structs import replace
 
@@ -18,22 +17,24 @@ from flockmq_agent.contract.limits import SENSORS_MAX, TRACK_REPORTS_MAX
 from flockmq_agent.contract.payloads.floor import OWN_FRAME, Track
 from flockmq_agent.contract.text.names import UNNAMED, short_hash
 from flockmq_agent.world.floor.cautious import detected_place
+from flockmq_agent.world.floor.frame import FrameState
 from flockmq_agent.world.floor.fusion import Member
 from flockmq_agent.world.floor.geometry import contains
-from flockmq_agent.world.floor.ground import REACH_M
+from flockmq_agent.world.floor.ground import REACH_M, Required
+from flockmq_agent.world.floor.index import Circle, Patch
+from flockmq_agent.world.floor.layouts import Layouts
 from flockmq_agent.world.floor.lost import LostObjects
-from flockmq_agent.world.floor.objects import FusionCache
 from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
 from flockmq_agent.world.floor.own_body import OwnBody
-from flockmq_agent.world.floor.view import Floor, FloorInputs
+from flockmq_agent.world.floor.view import Floor, FloorInputs, report_key
 from flockmq_agent.world.view import Seen, View
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterable, Iterator, Mapping
+    from collections.abc import Container, Iterable, Mapping
 
     from flockmq_agent.contract.messages import Obstacle
     from flockmq_agent.contract.payloads.floor import FloorLayout, Landmark, TrackReport
-    from flockmq_agent.world.floor.ground import Need
+    from flockmq_agent.world.floor.ground import Need, Sector
     from flockmq_agent.world.floor.lost import LostTrack
     from flockmq_agent.world.floor.own_pose import OwnPose
 
@@ -46,6 +47,16 @@ UNTRACKED_DUE_NS: Final = 1_000_000_000
 """After this time, such an obstacle places its object only if nobody else sees it: it may have moved unannounced."""
 MARGIN_M: Final = 2.0
 """How far beyond an input's range an object still matters. Its prediction may reach that far."""
+APPROACH_M: Final = 4.0
+"""How far beyond that a report counts as near for lost objects. A robot needs two seconds for that way."""
+_NO_LAYOUTS: Final = Layouts({})
+
+
+class FloorWatcher(Protocol):
+    """Hears of each change of the floors."""
+
+    def on_change(self, patch: Patch | None) -> None:
+        """Note an observer's next report, or a landmark or an obstacle that comes or goes; None for anything else."""
 
 
 def kind_name(kind: str) -> str:
@@ -82,13 +93,20 @@ class FloorState:
         """By observer: the report that the view shows."""
         self._unshown: dict[_Key, int] = {}
         """By observer whose newest report the view does not show yet: that report's clock."""
-        self._untracked: dict[_Key, tuple[str, Member]] = {}
+        self._untracked: dict[_Key, tuple[str, Patch]] = {}
         """By (device, obstacle): the frame and stand-in track of an obstacle whose observer sends no reports."""
-        self._landmarks: dict[str, tuple[Landmark, int]] = {}
+        self._landmarks: dict[str, Landmark] = {}
         self._layouts = layouts
         self._floors: Mapping[str, Floor] | None = None
-        self._fusions: dict[str, FusionCache | None] = {}
-        """By frame of the last views."""
+        self._layouts_by_frame: dict[str, Layouts] | None = None
+        self._frames: defaultdict[str, FrameState] = defaultdict(FrameState)
+        self._patches: dict[_Key, Patch] = {}
+        """Those of `_reports`."""
+        self._surplus: set[_Key] = set()
+        """The reports beyond the first `SENSORS_MAX` of a device. Views lack them, which bounds the time of fusion."""
+        self.watchers: list[FloorWatcher] = []
+        self.required = Required()
+        """The commands add themselves."""
         self.next_expiry_ns: int | None = None
         """No report expires before this time; None if there is no report."""
         self.needs: set[Need] = set()
@@ -111,7 +129,7 @@ class FloorState:
         """Replace the robot's pose. The views get it with the next change, or at once if it has begun or ended."""
         before, self.own_pose = self.own_pose, own
         if before is None or own is None or before.problem != own.problem:
-            self._floors = None
+            self._change()
 
     def set_own_body(self, kind: str, radius_m: float) -> None:
         """Leave this robot out of its own decisions."""
@@ -128,7 +146,7 @@ class FloorState:
         if self._lost is not None:
             self._lost.release()
             self._dark.clear()
-            self._floors = None
+            self._change()
 
     def set_report(
         self, key: _Key, report: TrackReport | None, published_ns: int = 0, clock: int = 0
@@ -143,16 +161,57 @@ class FloorState:
                 self._lost.on_silence(ended.name)
             self._unshown.pop(key, None)
             self._show_report(key, None)
+            self._patches.pop(key, None)
         else:
             name = "" if sensor == UNNAMED else sensor
             observing = self._note_coverage(key, Observing(device, name, report, published_ns))
+            patch = self._patches[key] = Patch.of_report(observing, self._patches.get(key))
             if self._lost is not None:
-                self._lost.on_report(observing)
+                self._lost.on_report(observing, is_far=self._is_far(observing, patch))
             self._reports[key] = observing
             expires_ns = observing.expires_ns
             self.next_expiry_ns = min(self.next_expiry_ns or expires_ns, expires_ns)
             self._unshown[key] = clock
+        if before and report and before.report.frame == report.frame and key not in self._surplus:
+            self._frames[report.frame].set_patch(report_key(*key), self._patches[key])
+            self._change(self._patches[key])
+        elif before or report:
+            if before:
+                self._frames[before.report.frame].set_patch(report_key(*key), None)
+            self._surplus.discard(key)
+            self._index_reports_of(device)
+            self._change()
+
+    def _index_reports_of(self, device: str) -> None:
+        """Choose the reports of a device that count."""
+        keys = [key for key in self._reports if key[0] == device]
+        self._surplus.difference_update(keys)
+        self._surplus.update(sorted(key for key in keys if key[1] != POSE_REPORT)[SENSORS_MAX:])
+        for key in keys:
+            patch = None if key in self._surplus else self._patches[key]
+            self._frames[self._reports[key].report.frame].set_patch(report_key(*key), patch)
+
+    def _change(self, patch: Patch | None = None) -> None:
         self._floors = None
+        for watcher in self.watchers:
+            watcher.on_change(patch)
+
+    def _is_far(self, observer: Observing, patch: Patch) -> bool:
+        """Return whether all that a report says is well outside of the ground on which objects can be lost."""
+        if observer.device == self._device:
+            return False
+        frame = observer.report.frame
+        layouts = self._layouts_of(frame)
+        circles = (patch.bounds,) if observer.sensor == POSE_REPORT else (patch.view, patch.bounds)
+        for need in self.needs:
+            if isinstance(need.where, str):
+                area = None if need.where in layouts.disputed else layouts.circles.get(need.where)
+            else:
+                area = self._surroundings(frame, need.where)
+            for centre, radius_m in circles:
+                if area is None or area.touches(centre, radius_m + APPROACH_M):
+                    return False
+        return True
 
     def _note_coverage(self, key: _Key, observing: Observing) -> Observing:
         """Remember what an observer covers, and return it marked as blind if it no longer says so."""
@@ -180,29 +239,35 @@ class FloorState:
                 continue
             if isinstance(where, str):
                 outlines = [
-                    each.zones[where] for _, each in self._layouts_of(frame) if where in each.zones
+                    each.zones[where]
+                    for each in self._layouts_of(frame).by_device.values()
+                    if where in each.zones
                 ]
                 # After a start, the zone or the pose may not be known yet.
                 if not outlines or any(contains(outline, *place) for outline in outlines):
                     return True
-            elif (
-                self._distance_m(frame, place)
-                <= max(where.limited(REACH_M).range_m, REACH_M) + MARGIN_M
-            ):
+            elif (area := self._surroundings(frame, where)) is None or area.touches(place, 0):
                 return True
         return False
 
-    def _distance_m(self, frame: str, place: tuple[float, float]) -> float:
-        """Return the distance from this device to a place; 0 while its pose is unknown."""
+    def _surroundings(self, frame: str, sector: Sector) -> Circle | None:
+        """Return the ground on which a sector keeps lost objects; None while this device's pose is unknown."""
+        range_m = max(sector.range_m if sector.range_m < math.inf else 0, REACH_M) + MARGIN_M
         if (own := self.own_pose) is not None and not own.problem:
-            return math.dist(own.pose[:2], place) if own.frame == frame else math.inf
-        fixed = (each.pose for device, each in self._layouts_of(frame) if device == self._device)
-        return math.dist((next(fixed, None) or place)[:2], place)
+            return Circle(own.pose[:2], range_m if own.frame == frame else -math.inf)
+        fixed = self._layouts_of(frame).poses.get(self._device)
+        return fixed and Circle(fixed[:2], range_m)
 
-    def _layouts_of(self, frame: str) -> Iterator[tuple[str, FloorLayout]]:
-        for (device, _), layout in self._layouts.frozen().items():
-            if layout.frame == frame:
-                yield device, layout
+    def _layouts_of(self, frame: str) -> Layouts:
+        return self._all_layouts().get(frame, _NO_LAYOUTS)
+
+    def _all_layouts(self) -> Mapping[str, Layouts]:
+        if self._layouts_by_frame is None:
+            frames: dict[str, dict[str, FloorLayout]] = {}
+            for (device, _), layout in sorted(self._layouts.frozen().items()):
+                frames.setdefault(layout.frame, {})[device] = layout
+            self._layouts_by_frame = {name: Layouts(each) for name, each in frames.items()}
+        return self._layouts_by_frame
 
     def show_moves(self) -> None:
         """Move the obstacles in the view to their newest tracks. Most reports are replaced before anybody reads it."""
@@ -244,11 +309,14 @@ class FloorState:
         else:
             self._events.pop(key, None)
             self._obstacles.set(key, seen)
+        if before := self._untracked.pop(key, None):
+            self._frames[before[0]].set_patch(("stand-in", *key), None)
+            self._change(before[1])
         if seen is not None and not seen.event.tracked and is_on_floor(seen.event):
-            self._untracked[key] = seen.event.frame, _stand_in(seen, published_ns)
-        elif self._untracked.pop(key, None) is None:
-            return
-        self._floors = None
+            patch = Patch.of_stand_in(_stand_in(seen, published_ns))
+            self._untracked[key] = seen.event.frame, patch
+            self._frames[seen.event.frame].set_patch(("stand-in", *key), patch)
+            self._change(patch)
 
     def _show(self, key: _Key) -> None:
         """Put a tracked obstacle into the view, at its track's position if that is newer than its event."""
@@ -262,15 +330,19 @@ class FloorState:
 
     def set_landmark(self, object_id: str, landmark: Landmark | None, now_ns: int = 0) -> None:
         """Replace a landmark, or remove it."""
-        self._landmarks.pop(object_id, None)
+        if before := self._landmarks.pop(object_id, None):
+            self._frames[before.frame].remove_landmark(object_id, before)
+            self._change(Patch.of_landmarks({object_id: before}))
         if landmark is not None:
-            self._landmarks[object_id] = landmark, now_ns
-        self._floors = None
+            self._landmarks[object_id] = landmark
+            self._frames[landmark.frame].add_landmark(object_id, landmark, now_ns)
+            self._change(Patch.of_landmarks({object_id: landmark}))
 
     def set_layout(self, key: _Key, layout: FloorLayout | None) -> None:
         """Replace the layout of a (device, name), or remove it."""
         self._layouts.set(key, layout)
-        self._floors = None
+        self._layouts_by_frame = None
+        self._change()
 
     def remove_devices(self, devices: Container[str]) -> None:
         """Remove all that these devices have said under their own names."""
@@ -285,40 +357,22 @@ class FloorState:
         """Return a view of each frame by its name. The views are the same objects until something changes."""
         if self._floors is None:
             frames = self._by_frame()
-            self._fusions = {name: each.fusions for name, each in frames.items()}
             self._floors = MappingProxyType(
                 {name: Floor(name, frames[name]) for name in sorted(frames)}
             )
         return self._floors
 
-    def _counted_reports(self) -> Iterator[Observing]:
-        """Yield the reports by observer. A device counts with at most SENSORS_MAX, which bounds the time of fusion."""
-        for device, keys in groupby(sorted(self._reports), key=itemgetter(0)):
-            for key in islice((key for key in keys if key[1] != POSE_REPORT), SENSORS_MAX):
-                yield self._reports[key]
-            if pose := self._reports.get((device, POSE_REPORT)):
-                yield pose
-
     def _by_frame(self) -> dict[str, FloorInputs]:
         frames: dict[str, FloorInputs] = {}
-
-        def of(frame: str) -> FloorInputs:
-            if frame not in frames:
-                frames[frame] = FloorInputs(
-                    [], [], {}, {}, self._fusions.get(frame) or FusionCache()
-                )
-            return frames[frame]
-
-        for each in self._counted_reports():
-            of(each.report.frame).reports.append(each)
-        for _, (frame, member) in sorted(self._untracked.items()):
-            of(frame).untracked.append(member)
-        for object_id, held in self._landmarks.items():
-            of(held[0].frame).landmarks[object_id] = held
-        for (device, _), layout in sorted(self._layouts.frozen().items()):
-            of(layout.frame).layouts[device] = layout
+        for name, state in list(self._frames.items()):
+            if (inputs := state.inputs()) is None:
+                del self._frames[name]
+            else:
+                frames[name] = inputs
+        for name, layouts in self._all_layouts().items():
+            frames[name] = (frames.get(name) or FloorInputs())._replace(layouts=layouts)
         for lost in self._lost.objects() if self._lost else ():
-            inputs = of(lost.object.frame)
+            inputs = frames.get(lost.object.frame) or FloorInputs()
             frames[lost.object.frame] = inputs._replace(lost=[*inputs.lost, lost])
         for each in self._dark.values():
             if (known := frames.get(each.report.frame)) is not None:

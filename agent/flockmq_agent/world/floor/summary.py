@@ -55,7 +55,9 @@ def objects_summary(floor: Floor, device: str, now_ns: int) -> list[dict[str, An
 def nearest_summary(floor: Floor, device: str, now_ns: int) -> dict[str, dict[str, Any]]:
     """Return the nearest object of each kind in the cautious view of a device with a pose."""
     pose = floor.poses[device]
-    nearest = {each.kind: each for each in reversed(floor.nearest(*pose[:2], len(floor.others)))}
+    nearest = {
+        kind: each for kind in sorted(floor.kinds) for each in floor.nearest(*pose[:2], 1, [kind])
+    }
     return {kind: _object_summary(each, pose, now_ns) for kind, each in nearest.items()}
 
 

@@ -1,56 +1,68 @@
 """`Floor`: an immutable view of one coordinate frame, with the queries that programs, rules and models use.
 
-Everything is computed when it is first read, so a device that only relays reports spends no time on fusion.
+Everything is computed when it is first read, so a device that only relays reports spends no time on fusion. A query
+about some ground fuses only the ids that the spatial index finds there. Only `objects`, `cautious` and `tracks` take
+the whole floor.
 """
 
 from __future__ import annotations
 
 import heapq
 import math
+from bisect import insort
 from collections import Counter
 from functools import cached_property
 from types import MappingProxyType
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
+from flockmq_agent.contract.text.names import UNNAMED
 from flockmq_agent.world.floor.cautious import cautious_objects
-from flockmq_agent.world.floor.geometry import covers_point, covers_zone
-from flockmq_agent.world.floor.objects import FusionCache, objects_of
+from flockmq_agent.world.floor.geometry import GAP_M, covers_point, covers_zone
+from flockmq_agent.world.floor.index import Circle, SpatialIndex
+from flockmq_agent.world.floor.layouts import Layouts
+from flockmq_agent.world.floor.objects import SAME_PLACE_M, FusionCache, fused_objects, objects_of
 from flockmq_agent.world.floor.observing import POSE_REPORT
-from flockmq_agent.world.floor.zone_conflicts import zone_conflicts
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping, Sequence
+    from collections.abc import Collection, Iterator, Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import (
         Coverage,
-        FloorLayout,
         Landmark,
         Polygon,
         Pose,
     )
     from flockmq_agent.world.floor.cautious import CautiousObject
     from flockmq_agent.world.floor.fusion import Member
+    from flockmq_agent.world.floor.index import Patch, PatchKey
     from flockmq_agent.world.floor.objects import FloorObject
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.floor.own_body import OwnBody
     from flockmq_agent.world.floor.own_pose import OwnPose
 
-__all__ = ["Floor", "FloorInputs", "Zone"]
+__all__ = ["Floor", "FloorInputs", "Zone", "report_key"]
+
+HUDDLE_MAX: Final = 32
+"""Maximum landmarks that hide each other and are compared in pairs. For more, the whole map is cheaper."""
+
+
+def report_key(device: str, sensor: str) -> PatchKey:
+    """Return a report's key in the index. A device's pose follows its scans, and stand-ins follow all reports."""
+    return "report", device, sensor == POSE_REPORT, sensor or UNNAMED
 
 
 class FloorInputs(NamedTuple):
     """Everything that the reducer holds about one frame."""
 
-    reports: list[Observing]
-    untracked: list[Member]
-    """Obstacles with coordinates whose observer sends no reports, such as a device of an earlier release."""
-    landmarks: dict[str, tuple[Landmark, int]]
-    layouts: dict[str, FloorLayout]
-    """By device."""
+    tracks: SpatialIndex = SpatialIndex()
+    remembered: SpatialIndex = SpatialIndex()
+    """The index of `landmarks`."""
+    landmarks: Mapping[str, tuple[Landmark, int]] = MappingProxyType({})
     fusions: FusionCache | None = None
     """The cache of fused objects, which the successive views of the frame share."""
+    layouts: Layouts = Layouts({})
     lost: Sequence[CautiousObject] = ()
     dark: Sequence[Observing] = ()
     """The last usable reports of fixed observers that have failed, on a device that keeps lost objects."""
@@ -68,6 +80,8 @@ class Zone(msgspec.Struct, frozen=True):
     """The objects that are known to be inside. There may be more unless the zone is watched."""
     coverages: tuple[Coverage, ...]
     """The areas that the floor's living observers cover."""
+    _near: tuple[Coverage, ...] | None = None
+    """Those of them that may touch the zone, if that is known."""
 
     def is_watched(self, kind: str = "") -> bool:
         """Return whether living observers would detect a kind in all of the zone; without one, at least one kind."""
@@ -82,16 +96,22 @@ class Zone(msgspec.Struct, frozen=True):
             return None
         # Kinds that the same observers detect have the same answer, and a camera may list 80.
         by_observers: dict[tuple[bool, ...], list[str]] = {}
-        for kind in {kind for each in self.coverages for kind in each.kinds}:
-            detects = tuple([kind in each.kinds for each in self.coverages])
+        for kind in {kind for each in self._nearby for kind in each.kinds}:
+            detects = tuple([kind in each.kinds for each in self._nearby])
             by_observers.setdefault(detects, []).append(kind)
         watched = (kinds for kinds in by_observers.values() if self._is_watched_for(kinds[0]))
         return tuple(sorted(kind for kinds in watched for kind in kinds))
 
+    @property
+    def _nearby(self) -> tuple[Coverage, ...]:
+        return self.coverages if self._near is None else self._near
+
     def _is_watched_for(self, kind: str) -> bool:
         """Return whether the observers that list a kind, and those that detect all kinds, cover the zone."""
-        able = tuple(each for each in self.coverages if not each.kinds or kind in each.kinds)
-        return covers_zone(able, self.outline)
+        able = tuple(each for each in self._nearby if not each.kinds or kind in each.kinds)
+        # The answer for one fixed observer stays cached while others move.
+        tries = (*[(each,) for each in able], able)
+        return any(covers_zone(each, self.outline) for each in tries)
 
     def count(self, kind: str = "") -> int | None:
         """Return the number of objects inside, of one kind or of all; None, never 0, if the zone is not watched."""
@@ -116,8 +136,11 @@ class Floor:
 
     def __init__(self, frame: str, inputs: FloorInputs | None = None) -> None:
         self.frame = frame
-        self._inputs = inputs = inputs or FloorInputs([], [], {}, {})
-        self.own_pose, self.dark, self.untracked = inputs.own, inputs.dark, inputs.untracked
+        self._inputs = inputs = inputs or FloorInputs()
+        self.own_pose, self.dark, self.layouts = inputs.own, inputs.dark, inputs.layouts
+        self.track_index, self.landmark_index = inputs.tracks, inputs.remembered
+        self._by_id: dict[str, list[CautiousObject]] = {}
+        self._zones: dict[tuple[str, bool], Zone] = {}
 
     @cached_property
     def objects(self) -> Mapping[str, FloorObject]:
@@ -128,91 +151,207 @@ class Floor:
     @cached_property
     def cautious(self) -> Sequence[CautiousObject]:
         """Everything that may be there, also if it is new, doubted, missed lately, or lost. Decisions use this view."""
-        inputs = self._inputs
+        found: list[CautiousObject] = []
+        for each in {**self.landmarks, **self.tracks}:
+            members, shown = self.tracks.get(each, []), self.objects.get(each)
+            found += cautious_objects(self.frame, members, shown, self._period_ms)
+        return [*found, *self._inputs.lost]
+
+    def without_body(self, objects: Sequence[CautiousObject]) -> Sequence[CautiousObject]:
+        """Return objects without the body of the device whose view this is."""
+        own, body = self.own_pose, self._inputs.body
+        return list(body.others(objects, own)) if own and body else objects
+
+    def cautious_in(self, circle: Circle, kinds: Collection[str] = ()) -> list[CautiousObject]:
+        """Return a part of the cautious view with every object of these kinds, or of all, that may be in a circle."""
+        ids = self.track_index.touching(circle, kinds) | self.landmark_index.touching(circle, kinds)
+        found = [each for object_id in sorted(ids) for each in self._cautious_of(object_id)]
+        return _of_kinds([*found, *self._inputs.lost], kinds)
+
+    def outward(
+        self, circle: Circle, kinds: Collection[str]
+    ) -> Iterator[tuple[Sequence[CautiousObject], float]]:
+        """Yield the objects of `cautious_in` without the own body, a few at a time from the centre outwards.
+
+        Each step comes with a distance within which no later object has a place.
+        """
+        spots = self.track_index.outward(circle.centre, kinds)
+        if self.landmarks:
+            spots = heapq.merge(spots, self.landmark_index.outward(circle.centre, kinds))
+        found: Sequence[CautiousObject] = _of_kinds(self._inputs.lost, kinds)
+        done = set()
+        for gap_m, object_id in spots:
+            if gap_m > circle.radius_m:
+                break
+            if object_id not in done:
+                yield found, gap_m
+                done.add(object_id)
+                found = self.without_body(_of_kinds(self._cautious_of(object_id), kinds))
+        yield found, math.inf
+
+    def mapped(self, object_id: str) -> FloorObject | None:
+        """Return what `objects` has under the id of a track or a landmark."""
+        return self._mapped(object_id, self.track_index.members(object_id))
+
+    def _mapped(self, object_id: str, members: Sequence[Member]) -> FloorObject | None:
+        seen = fused_objects(object_id, self.frame, members).get(object_id)
+        if seen is not None or object_id not in self.landmarks:
+            return seen
+        # A landmark yields to an object at its place, which may be a landmark that yields to another.
+        huddle, tracked = [object_id], set()
+        for each in huddle:
+            landmark = self.landmarks[each][0]
+            place, kinds = Circle(landmark.position, SAME_PLACE_M), (landmark.kind,)
+            tracked |= {each} | self.track_index.touching(place, kinds)
+            huddle += self.landmark_index.touching(place, kinds).difference(huddle)
+            if len(huddle) > HUDDLE_MAX:
+                return self.objects.get(object_id)
+        groups = {each: self.track_index.members(each) for each in tracked}
+        landmarks = {each: self.landmarks[each] for each in huddle}
+        return objects_of(self.frame, groups, landmarks, FusionCache()).get(object_id)
+
+    def _cautious_of(self, object_id: str) -> list[CautiousObject]:
+        if object_id not in self._by_id:
+            members = self.track_index.members(object_id)
+            shown = self._mapped(object_id, members)
+            self._by_id[object_id] = cautious_objects(self.frame, members, shown, self._period_ms)
+        return self._by_id[object_id]
+
+    def _period_ms(self, member: Member) -> float:
+        observer = self.observer(member.device, member.sensor)
+        return observer.report.period_ms if observer else 0
+
+    def patch_of(self, device: str, sensor: str) -> Patch | None:
+        """Return the patch of an observer's report; None if it has none on this floor."""
+        return self.track_index.patches.get(report_key(device, sensor))
+
+    def observer(self, device: str, sensor: str) -> Observing | None:
+        """Return a living observer; None if there is no such observer on this floor."""
+        patch = self.patch_of(device, sensor)
+        return patch.observer if patch else None
+
+    def observers_near(self, circle: Circle) -> list[Observing]:
+        """Return the living observers that may cover a part of a circle, or that do not say what they cover."""
+        (centre, radius_m), dist = circle, math.dist
         return [
-            *cautious_objects(self.frame, inputs.reports, self.tracks, self.objects),
-            *inputs.lost,
+            each.observer
+            for each in self.track_index.patches.values()
+            if dist(centre, each.view[0]) <= radius_m + each.view[1]
+            and each.observer
+            and each.observer.sensor != POSE_REPORT
         ]
 
-    @cached_property
-    def others(self) -> Sequence[CautiousObject]:
-        """The cautious view without the body of the device whose view this is."""
-        own, body = self.own_pose, self._inputs.body
-        return list(body.others(self.cautious, own)) if own and body else self.cautious
+    @property
+    def kinds(self) -> set[str]:
+        """The kinds of all tracks, landmarks and lost objects."""
+        patches = *self.track_index.patches.values(), *self.landmark_index.patches.values()
+        lost = {each.object.kind for each in self._inputs.lost}
+        return lost.union(*(each.kinds for each in patches))
+
+    def count_ids(self) -> int:
+        """Return the number of objects without fusing any. Unlike `objects`, it believes that each id is one object."""
+        counted, doubted = {each.track.object for each in self.untracked}, set()
+        for patch in self.track_index.patches.values():
+            for track in patch.observer.report.tracks if patch.observer else ():
+                if track.state == "seen" or (track.state == "doubted" and track.object in doubted):
+                    counted.add(track.object)
+                elif track.state == "doubted":
+                    doubted.add(track.object)
+        return len(self.landmarks) + sum(each not in self.landmarks for each in counted)
 
     @property
     def is_observed(self) -> bool:
         """Whether anybody reports on this floor, or has lost an object on it."""
-        return bool(self.observers or self._inputs.untracked or self._inputs.lost)
+        return bool(self.observers or self.untracked or self._inputs.lost)
+
+    @cached_property
+    def untracked(self) -> list[Member]:
+        """Obstacles with coordinates whose observer sends no reports, such as a device of an earlier release."""
+        patches = self.track_index.patches.values()
+        return [one for each in patches if not each.observer for one in each.members.values()]
 
     @cached_property
     def observers(self) -> tuple[Observing, ...]:
         """The living observers, sorted by name."""
-        return tuple(each for each in self._inputs.reports if each.sensor != POSE_REPORT)
+        reports = [each.observer for each in self.track_index.patches.values()]
+        return tuple([each for each in reports if each and each.sensor != POSE_REPORT])
 
     @cached_property
     def poses(self) -> Mapping[str, Pose]:
         """By device: its x, y and heading, for fixed devices and for robots whose pose is current."""
-        poses = {device: each.pose for device, each in self._inputs.layouts.items() if each.pose}
-        for each in self._inputs.reports:
-            if each.sensor == POSE_REPORT and each.report.pose:
+        poses = dict(self.layouts.poses)
+        for patch in self.track_index.patches.values():
+            if (each := patch.observer) and each.sensor == POSE_REPORT and each.report.pose:
                 poses[each.device] = each.report.pose
         return MappingProxyType(poses)
 
+    def pose_of(self, device: str) -> Pose | None:
+        """Return one of `poses`."""
+        robot = self.observer(device, POSE_REPORT)
+        return (robot.report.pose if robot else None) or self.layouts.poses.get(device)
+
     def reported_ns(self, device: str) -> int | None:
         """Return when a robot had the pose that it reported; None for a fixed device, or one without a pose."""
-        poses = (each for each in self._inputs.reports if each.sensor == POSE_REPORT)
-        return next((each.scanned_ns for each in poses if each.device == device), None)
+        robot = self.observer(device, POSE_REPORT)
+        return robot.scanned_ns if robot else None
 
-    @cached_property
+    @property
     def outlines(self) -> Mapping[str, Polygon]:
         """By name: the zones that any device defines. Of two with one name, that of the first device by id counts."""
-        layouts = sorted(self._inputs.layouts.items(), reverse=True)
-        outlines = {name: outline for _, each in layouts for name, outline in each.zones.items()}
-        return MappingProxyType(dict(sorted(outlines.items())))
+        return self.layouts.outlines
 
     @cached_property
     def zones(self) -> Mapping[str, Zone]:
         """By name: each zone with the objects in it."""
-        return MappingProxyType(
-            {name: self.zone_with(name, self.cautious) for name in self.outlines}
-        )
+        return MappingProxyType({name: self.zone(name) for name in self.outlines})
 
-    @cached_property
+    @property
     def disputed_zones(self) -> Mapping[str, tuple[str, ...]]:
         """By name of each zone that devices define differently: those devices. Such a zone is never watched."""
-        return zone_conflicts(self._inputs.layouts)
+        return self.layouts.disputed
 
-    def zone_with(self, name: str, candidates: Iterable[CautiousObject]) -> Zone:
-        """Return a zone with those of some objects that may be in it."""
-        outline = self.outlines[name]
-        inside = tuple(each.object for each in candidates if each.may_be_in(outline))
-        return Zone(name, outline, inside, () if name in self.disputed_zones else self.coverages)
+    def zone(self, name: str, *, counts_body: bool = True) -> Zone:
+        """Return one of `zones`, with or without the body of the device whose view this is."""
+        if (name, counts_body) not in self._zones:
+            outline, circle = self.outlines[name], self.layouts.circles[name]
+            found = self.cautious_in(circle)
+            candidates = found if counts_body else self.without_body(found)
+            inside = tuple([each.object for each in candidates if each.may_be_in(outline)])
+            near = self.coverages_near(Circle(circle.centre, circle.radius_m + GAP_M))
+            coverages = ((), ()) if name in self.disputed_zones else (self.coverages, near)
+            self._zones[name, counts_body] = Zone(name, outline, inside, *coverages)
+        return self._zones[name, counts_body]
+
+    def coverages_near(self, circle: Circle) -> tuple[Coverage, ...]:
+        """Return the `coverages` that may touch a circle."""
+        return tuple([o.report.covers for o in self.observers_near(circle) if o.report.covers])
 
     @cached_property
     def coverages(self) -> tuple[Coverage, ...]:
         """The areas that the living observers cover."""
-        return tuple(each.report.covers for each in self.observers if each.report.covers)
+        return tuple([each.report.covers for each in self.observers if each.report.covers])
 
     def is_watched(self, x_m: float, y_m: float, kind: str = "") -> bool:
         """Return whether a living observer would detect an object at a point; with a kind, an object of that kind."""
-        return any(covers_point(each, x_m, y_m, kind.lower()) for each in self.coverages)
+        near = self.coverages_near(Circle((x_m, y_m), 0))
+        return any(covers_point(each, x_m, y_m, kind.lower()) for each in near)
 
     def nearest(
         self, x_m: float, y_m: float, count: int = 1, kinds: Collection[str] = ()
     ) -> list[FloorObject]:
         """Return up to `count` objects of the cautious view, the nearest to a point first; with `kinds`, only these."""
         wanted = {each.lower() for each in ([kinds] if isinstance(kinds, str) else kinds)}
-        candidates = (
-            each.nearest_to(x_m, y_m)
-            for each in self.others
-            if not kinds or each.object.kind in wanted
-        )
-        return heapq.nsmallest(
-            count,
-            candidates,
-            key=lambda each: (math.hypot(each.x_m - x_m, each.y_m - y_m), each.id),
-        )
+        found: list[FloorObject] = []
+
+        def order(each: FloorObject) -> tuple[float, str]:
+            return math.hypot(each.x_m - x_m, each.y_m - y_m), each.id
+
+        for objects, clear_m in self.outward(Circle((x_m, y_m), math.inf), wanted):
+            for each in objects:
+                insort(found, each.nearest_to(x_m, y_m), key=order)
+            if count < 1 or (len(found) >= count and order(found[count - 1])[0] < clear_m):
+                break
+        return found[: max(count, 0)]
 
     @property
     def landmarks(self) -> Mapping[str, tuple[Landmark, int]]:
@@ -221,11 +360,13 @@ class Floor:
 
     @cached_property
     def tracks(self) -> Mapping[str, list[Member]]:
-        """By object id: the tracks of all observers, sorted by observer. Observers use it; programs want `objects`."""
+        """By object id: the tracks of all observers, sorted by observer. Programs want `objects`."""
         groups: dict[str, list[Member]] = {}
-        for each in self._inputs.reports:
-            for member in each.members():
-                groups.setdefault(member.track.object, []).append(member)
-        for member in self._inputs.untracked:
-            groups.setdefault(member.track.object, []).append(member)
+        for patch in self.track_index.patches.values():
+            for object_id, member in patch.members.items():
+                groups.setdefault(object_id, []).append(member)
         return groups
+
+
+def _of_kinds(objects: Sequence[CautiousObject], kinds: Collection[str]) -> list[CautiousObject]:
+    return [each for each in objects if not kinds or each.object.kind in kinds]

@@ -70,8 +70,9 @@ class FloorBasis:
             or not (ground := moment.ground(_near(need)))
         ):
             return
+        near = moment.floor.observers_near(ground.circle)
         for kind in need.kinds or ("",):
-            gaps = ground._replace(cells=survey(ground, _able(moment.floor.observers, kind)).gaps)
+            gaps = ground._replace(cells=survey(ground, _able(near, kind)).gaps)
             for each in _able(moment.floor.dark, kind):
                 if may_see(each, gaps):
                     yield Evidence.missing(
@@ -103,7 +104,7 @@ def object_evidence(
 def other_kinds_hint(moment: FloorMoment, where: Sector | str, kinds: Collection[str]) -> str:
     """Return a clause about an observer of some ground that lists none of these kinds; empty if there is none."""
     ground = moment.ground(where)
-    for each in moment.floor.observers:
+    for each in moment.floor.observers_near(ground.circle) if ground else ():
         if ground and each.kinds and set(kinds).isdisjoint(each.kinds) and may_see(each, ground):
             return f"; {each.name} detects only {', '.join(each.kinds):.80}"
     return ""
@@ -111,13 +112,15 @@ def other_kinds_hint(moment: FloorMoment, where: Sector | str, kinds: Collection
 
 def undetected_kinds(kinds: frozenset[str], floor: Floor) -> str:
     """Return a complaint if every observer lists the kinds that it detects, and no wanted kind is detected or known."""
-    coverages = floor.coverages
-    if kinds and len(coverages) == len(floor.observers) and all(each.kinds for each in coverages):
-        detected = {kind for each in coverages for kind in each.kinds}
-        if detected and kinds.isdisjoint(detected | {each.object.kind for each in floor.others}):
-            wanted, known = " or ".join(sorted(kinds)), ", ".join(sorted(detected))
-            return f"no observer detects {wanted}; they detect {known:.200}"
-    return ""
+    detected: set[str] = set()
+    for each in floor.observers:
+        if not (kinds and each.report.covers and each.kinds and kinds.isdisjoint(each.kinds)):
+            return ""
+        detected.update(each.kinds)
+    if not detected or floor.nearest(0, 0, 1, kinds):
+        return ""
+    wanted, known = " or ".join(sorted(kinds)), ", ".join(sorted(detected))
+    return f"no observer detects {wanted}; they detect {known:.200}"
 
 
 def _near(need: Need) -> Sector | str:
@@ -144,11 +147,11 @@ def _oldest_scan(need: Need, moment: FloorMoment) -> Evidence:
 
 def _oldest_for(kind: str, where: Sector | str, moment: FloorMoment) -> Evidence | None:
     """Return the evidence about one kind. Observers without a coverage count only if no other covers the ground."""
-    able = _able(moment.floor.observers, kind)
     tried = [where]
     if isinstance(where, Sector) and where.range_m == math.inf:
         tried = [where.limited(NEAR_M), where.limited(REACH_M)]
     for ground in filter(None, map(moment.ground, tried)):
+        able = _able(moment.floor.observers_near(ground.circle), kind)
         if oldest := survey(ground, able).oldest:
             return oldest
         unstated = [each for each in able if not (each.report.covers or each.is_blind)]

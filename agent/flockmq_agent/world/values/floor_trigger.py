@@ -6,38 +6,44 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.world.values.floor_news import FloorNews
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq_agent.world.reducer import World
     from flockmq_agent.world.values.floor_basis import FloorBasis
 
-__all__ = ["FLOOR_PERIOD_NS", "FloorTrigger"]
+__all__ = ["FLOOR_PERIOD_NS", "RENEW_AHEAD_NS", "FloorTrigger"]
 
 FLOOR_PERIOD_NS: Final = 100_000_000
 """Longest time between two decisions. Their inputs change without messages, as objects move on."""
+RENEW_AHEAD_NS: Final = 2 * FLOOR_PERIOD_NS
+"""A scan that will be too old within this time is replaced at once. The next steady decision may be a period away, and
+the inference and the command's way to its controller may take another."""
 
 
 class FloorTrigger:
-    """Calls `decide` when the floor changes, and at a steady rate while it does not."""
+    """Calls `decide` at once for news (`floor_news.py`), and otherwise at a steady rate."""
 
     def __init__(self, world: World, decide: Callable[[], None]) -> None:
-        self._world, self._decide = world, decide
-        self._floors: object = None
+        self._news, self._decide = FloorNews(world, RENEW_AHEAD_NS), decide
         self._due_ns = 0
 
     def decided(self, basis: FloorBasis) -> None:
         """Note the floor on which a decision has just been made."""
-        self._floors, self._due_ns = basis.floors, time.monotonic_ns() + FLOOR_PERIOD_NS
+        self._news.decided(basis.moments)
+        self._due_ns = time.monotonic_ns() + FLOOR_PERIOD_NS
 
     def hear(self) -> None:
-        """Decide if the messages that the world has applied have changed the floor."""
-        if self._world.floors() is not self._floors:
+        """Decide if the messages that the world has applied are news."""
+        if self._news.take():
             self._decide()
 
     async def run(self) -> None:
         """Decide whenever nothing else has caused a decision for `FLOOR_PERIOD_NS`."""
         while True:
             if self._due_ns - time.monotonic_ns() < 2_000_000:  # timers are rounded
+                self._due_ns = time.monotonic_ns() + FLOOR_PERIOD_NS
                 self._decide()
             await asyncio.sleep((self._due_ns - time.monotonic_ns()) / 1e9)

@@ -12,7 +12,7 @@ All values come from the cautious view (`floor/cautious.py`). This module does n
 from __future__ import annotations
 
 import math
-from functools import cached_property
+from bisect import insort
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -20,6 +20,7 @@ import msgspec
 
 from flockmq_agent.contract.text.names import as_id
 from flockmq_agent.world.floor.ground import EVERYWHERE, REACH_M, Ground, Need, Sector, zone_ground
+from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.own_pose import POSE_LIFETIME_NS, OwnPose
 from flockmq_agent.world.floor.state import kind_name
 from flockmq_agent.world.floor.view import Floor
@@ -124,46 +125,44 @@ class FloorMoment:
             self.pose, at_ns = own.at(now_ns) if now_ns <= own.expires_ns else None, own.at_ns
         else:
             at_ns = floor.reported_ns(device) or now_ns
-            self.pose = floor.poses.get(device) if now_ns - at_ns <= POSE_LIFETIME_NS else None
+            self.pose = floor.pose_of(device) if now_ns - at_ns <= POSE_LIFETIME_NS else None
         self.pose_age_ns = max(now_ns - at_ns, 0)
 
-    @cached_property
-    def places(self) -> list[Nearby]:
-        """Every place at which another object may be, the nearest first. The device must have a pose."""
+    def places(self, kinds: Collection[str], range_m: float) -> Iterator[Nearby]:
+        """Yield every place within a range at which another object of these kinds, or of any, may be.
+
+        The nearest comes first, and objects beyond the last one that is read are not fused. The device needs a pose.
+        """
         assert self.pose is not None
         own_x, own_y, heading = self.pose
-        cos, sin, found = math.cos(heading), math.sin(heading), []
-        for each in self.floor.others:
-            for x, y in each.places(self.now_ns):
-                dx, dy = x - own_x, y - own_y
-                found.append(
-                    Nearby(
-                        math.hypot(dx, dy), dx * cos + dy * sin, dy * cos - dx * sin, (x, y), each
-                    )
-                )
-        found.sort(key=_nearest_first)
-        return found
+        cos, sin = math.cos(heading), math.sin(heading)
+        found: list[Nearby] = []
+        for objects, clear_m in self.floor.outward(Circle((own_x, own_y), range_m), kinds):
+            for each in objects:
+                for x, y in each.places(self.now_ns):
+                    dx, dy = x - own_x, y - own_y
+                    if (distance_m := math.hypot(dx, dy)) <= range_m:
+                        ahead_m, left_m = dx * cos + dy * sin, dy * cos - dx * sin
+                        near = Nearby(distance_m, ahead_m, left_m, (x, y), each)
+                        insort(found, near, key=_nearest_first)
+            while found and found[0].distance_m < clear_m:
+                yield found.pop(0)
 
     def nearby(self, kinds: Collection[str] = (), sector: Sector = EVERYWHERE) -> Iterator[Nearby]:
         """Yield each object of these kinds, or of all, at its nearest place in a sector; the nearest first."""
-        done: set[int] = set()
-        for near in self.places:
-            if near.distance_m > sector.range_m:
-                return
-            is_wanted = not kinds or near.source.object.kind in kinds
-            if (
-                is_wanted
-                and id(near.source) not in done
-                and sector.faces(near.ahead_m, near.left_m)
-            ):
-                done.add(id(near.source))
+        done: dict[int, Nearby] = {}  # the value keeps the object, and so its `id`, alive
+        for near in self.places(kinds, sector.range_m):
+            if id(near.source) not in done and sector.faces(near.ahead_m, near.left_m):
+                done[id(near.source)] = near
                 yield near
 
     def objects_on(self, where: Sector | str, kinds: Collection[str]) -> list[CautiousObject]:
         """Return the other objects of these kinds, or of all, in a sector or a zone."""
         if isinstance(where, Sector):
             return [near.source for near in self.nearby(kinds, where)]
-        wanted = (each for each in self.floor.others if not kinds or each.object.kind in kinds)
+        wanted = self.floor.without_body(
+            self.floor.cautious_in(self.floor.layouts.circles[where], kinds)
+        )
         return [each for each in wanted if each.may_be_in(self.floor.outlines[where])]
 
     def ground(self, where: Sector | str) -> Ground | None:
@@ -178,9 +177,7 @@ class FloorMoment:
         if field.zone:
             if field.zone not in floor.outlines:
                 return None
-            zone = floor.zone_with(
-                field.zone, floor.cautious if self._counts_itself else floor.others
-            )
+            zone = floor.zone(field.zone, counts_body=self._counts_itself)
             if field.measure == "watched":
                 return zone.is_watched(field.kind)
             return zone.count(field.kind) if field.measure == "count" else zone.at_least(field.kind)
@@ -217,6 +214,6 @@ def _floor_of(floors: Mapping[str, Floor], frame: str, device: str) -> Floor:
     if frame in floors:
         return floors[frame]
     for name, floor in floors.items():
-        if as_id(name) == frame if frame else device in floor.poses:
+        if as_id(name) == frame if frame else floor.pose_of(device):
             return floor
     return Floor(frame)

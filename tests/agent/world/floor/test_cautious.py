@@ -84,7 +84,9 @@ def test_robot_is_the_own_body_only_where_no_second_one_fits(sensor, owner, x, c
     world = world_of(own, report("b", track(body_id(owner), x, 7, "robot"), sensor=sensor))
     world.floor_state.set_own_body("robot", 0.4)
     world.own_pose = OwnPose(FRAME, NOW_NS, (5, 7, 0))
-    assert places(world.floor(FRAME).others) == [{(x, 7)}] * count
+    assert (
+        places(world.floor(FRAME).without_body(world.floor(FRAME).cautious)) == [{(x, 7)}] * count
+    )
 
 
 def test_query_takes_the_place_that_matters_to_it_with_its_velocity():
@@ -105,4 +107,4 @@ def test_own_body_hides_no_person(body):
     world = world_of(report("a", SEEN, track("2-a", 9, 9)))
     world.floor_state.set_own_body(body, 0.4)
     world.own_pose = OwnPose(FRAME, NOW_NS, (5, 7, 0))
-    assert len(world.floor(FRAME).others) == 2
+    assert len(world.floor(FRAME).without_body(world.floor(FRAME).cautious)) == 2

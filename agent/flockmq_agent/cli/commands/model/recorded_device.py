@@ -17,10 +17,10 @@ from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.backend import InferenceError, OutputNotFinite
 from flockmq_agent.inference.engine.results import InputRefused
 from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of
-from flockmq_agent.inference.local.built_in_inputs import FLOOR_PERIOD_NS
 from flockmq_agent.inference.local.field_inputs import EXAMPLE, ValueFields, WindowFields, make
 from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.world.reducer import Outcome, World
+from flockmq_agent.world.values.floor_trigger import FLOOR_PERIOD_NS
 from flockmq_broker.api.node import LOGICAL_BITS
 from flockmq_broker.api.topics import Delivered, parse, topic_names
 

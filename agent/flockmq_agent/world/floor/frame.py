@@ -1,0 +1,69 @@
+"""`FrameState`: the tracks and landmarks of one frame. Its indices catch up when they are read. It does no I/O."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.world.floor.index import Patch, SpatialIndex
+from flockmq_agent.world.floor.objects import FusionCache
+from flockmq_agent.world.floor.view import FloorInputs
+from flockmq_agent.world.view import View
+
+if TYPE_CHECKING:
+    from flockmq_agent.contract.payloads.floor import Landmark
+    from flockmq_agent.world.floor.index import PatchKey
+
+__all__ = ["FrameState"]
+
+TILE_M: Final = 16.0
+"""The side of a tile. A hall of 200 by 100 m with 10,000 landmarks has about 100 tiles with 100 each."""
+
+
+class FrameState:
+    """The tracks and landmarks of one frame."""
+
+    def __init__(self) -> None:
+        self._tracks = self._remembered = SpatialIndex()
+        self._changes: dict[PatchKey, Patch | None] = {}
+        self._landmarks: View[str, tuple[Landmark, int]] = View()
+        self._tiles: dict[PatchKey, dict[str, Landmark]] = {}
+        self._changed_tiles: set[PatchKey] = set()
+        self._fusions = FusionCache()
+
+    def set_patch(self, key: PatchKey, patch: Patch | None) -> None:
+        """Replace some tracks, or remove them."""
+        self._changes[key] = patch
+        if patch is None and key not in self._tracks.patches:
+            del self._changes[key]
+
+    def add_landmark(self, object_id: str, landmark: Landmark, now_ns: int) -> None:
+        """Add a landmark that the frame does not have."""
+        self._landmarks.set(object_id, (landmark, now_ns))
+        self._tiles.setdefault(tile := _tile_of(landmark), {})[object_id] = landmark
+        self._changed_tiles.add(tile)
+
+    def remove_landmark(self, object_id: str, landmark: Landmark) -> None:
+        """Remove a landmark that the frame has."""
+        tile = _tile_of(landmark)
+        self._landmarks.set(object_id, None)
+        del self._tiles[tile][object_id]
+        if not self._tiles[tile]:
+            del self._tiles[tile]
+        self._changed_tiles.add(tile)
+
+    def inputs(self) -> FloorInputs | None:
+        """Return an immutable copy; None if the frame is empty."""
+        tiles = {
+            each: Patch.of_landmarks(self._tiles[each]) if each in self._tiles else None
+            for each in self._changed_tiles
+        }
+        self._tracks = self._tracks.updated(self._changes)
+        self._remembered = self._remembered.updated(tiles)
+        self._changes, self._changed_tiles = {}, set()
+        if not (self._tracks.patches or self._tiles):
+            return None
+        return FloorInputs(self._tracks, self._remembered, self._landmarks.frozen(), self._fusions)
+
+
+def _tile_of(landmark: Landmark) -> PatchKey:
+    return landmark.position[0] // TILE_M, landmark.position[1] // TILE_M

@@ -1,0 +1,183 @@
+"""The spatial index of a floor, through which a query reads only what can touch its ground.
+
+It is a bounding volume hierarchy with two levels of circles. A *patch* holds the tracks of one report, or the landmarks
+of one tile, and each of them has a circle around all its places. A new report replaces one patch, and a distant patch
+costs a query one comparison. An index is immutable, so views can share it. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+from functools import cached_property
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.world.floor.cautious import reach_m
+from flockmq_agent.world.floor.objects import seniority
+from flockmq_agent.world.floor.raster import bounds_of
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator, Mapping, Sequence
+
+    from flockmq_agent.contract.payloads.floor import Landmark, Point, Track
+    from flockmq_agent.world.floor.fusion import Member
+    from flockmq_agent.world.floor.observing import Observing
+
+    PatchKey = tuple[str | float, ...]
+    _Spot = tuple[Point, float, str]
+    """The centre and the radius of a track's or a landmark's circle, and its kind."""
+
+__all__ = ["Circle", "Patch", "SpatialIndex"]
+
+ROUNDING_M: Final = 1e-6
+"""Each circle is this much wider, so that no rounding error leaves out what is on its edge."""
+
+
+class Circle(NamedTuple):
+    """A circle on the floor."""
+
+    centre: Point
+    radius_m: float
+
+    @classmethod
+    def around(cls, points: Sequence[Point], margin_m: float = ROUNDING_M) -> Circle:
+        """Return a circle that contains some points with a margin. Without points, it touches nothing."""
+        if not points:
+            return cls((0.0, 0.0), -math.inf)
+        left, bottom, right, top = bounds_of(points)
+        centre = (left + right) / 2, (bottom + top) / 2
+        return cls(centre, max([math.dist(centre, each) for each in points]) + margin_m)
+
+    def touches(self, centre: Point, radius_m: float) -> bool:
+        """Return whether the circle has a point in common with another."""
+        return math.dist(self.centre, centre) <= self.radius_m + radius_m
+
+
+class Patch:
+    """Tracks or landmarks that are replaced together.
+
+    Attributes:
+        spots: Their circles and kinds, by object id.
+        bounds: Contains all those circles.
+        observer: The observer whose report this is, if it is one.
+        view: Contains what that observer covers; the whole floor if it does not say.
+    """
+
+    def __init__(self, spots: Mapping[str, _Spot], observer: Observing | None = None) -> None:
+        self.spots, self.observer = spots, observer
+        centres, radii_m, kinds = zip(*spots.values(), strict=True) if spots else ((), (0.0,), ())
+        self.bounds, self.kinds = Circle.around(centres, max(radii_m)), set(kinds)
+        self.view = _EVERYWHERE
+
+    @classmethod
+    def of_report(cls, observer: Observing, before: Patch | None = None) -> Patch:
+        """Return the patch of a report. `before` is that of the observer's previous one."""
+        patch, covers = cls(_spots(observer.report.tracks), observer), observer.report.covers
+        if before and before.observer and before.observer.report.covers == covers:
+            patch.view = before.view
+        elif covers is not None:
+            patch.view = Circle.around(covers.outline)
+        return patch
+
+    @classmethod
+    def of_stand_in(cls, member: Member) -> Patch:
+        """Return the patch of a track that is in no report."""
+        patch = cls(_spots([member.track]))
+        patch.members = {member.track.object: member}
+        return patch
+
+    @classmethod
+    def of_landmarks(cls, landmarks: Mapping[str, Landmark]) -> Patch:
+        """Return the patch of some landmarks by object id."""
+        return cls({key: (each.position, ROUNDING_M, each.kind) for key, each in landmarks.items()})
+
+    @cached_property
+    def members(self) -> Mapping[str, Member]:
+        """The tracks by object id."""
+        members = self.observer.members() if self.observer else ()
+        return {each.track.object: each for each in members}
+
+    def touching(self, circle: Circle, kinds: Collection[str] = ()) -> list[str]:
+        """Return the ids of these kinds, or of all, that may have a place in a circle."""
+        centre, radius_m = circle
+        return [
+            object_id
+            for object_id, (place, spot_m, kind) in self.spots.items()
+            if (not kinds or kind in kinds) and math.dist(centre, place) <= radius_m + spot_m
+        ]
+
+
+class SpatialIndex:
+    """The patches of one frame.
+
+    Attributes:
+        patches: By key, sorted.
+        holders: By object id: the keys of the patches that have it, sorted.
+        newest_id: The most junior id that this index or an earlier version has had.
+    """
+
+    def __init__(self) -> None:
+        self.patches: dict[PatchKey, Patch] = {}
+        self.holders: dict[str, tuple[PatchKey, ...]] = {}
+        self.newest_id = "0-"
+
+    def updated(self, changes: Mapping[PatchKey, Patch | None]) -> SpatialIndex:
+        """Return an index in which some patches are replaced, or removed for None."""
+        if not changes:
+            return self
+        new = SpatialIndex()
+        new.patches, new.holders, new.newest_id = self.patches.copy(), self.holders, self.newest_id
+        for key, patch in changes.items():
+            before = self.patches[key].spots if key in self.patches else {}
+            if patch is None:
+                new.patches.pop(key, None)
+            else:
+                new.patches[key] = patch
+            for object_id in before.keys() ^ (patch.spots.keys() if patch else set()):
+                if new.holders is self.holders:
+                    new.holders = self.holders.copy()
+                if keys := {*new.holders.pop(object_id, ())} ^ {key}:
+                    new.holders[object_id] = tuple(sorted(keys))
+                    new.newest_id = max(new.newest_id, object_id, key=seniority)
+        if not changes.keys() <= self.patches.keys():
+            new.patches = dict(sorted(new.patches.items()))
+        return new
+
+    def members(self, object_id: str) -> list[Member]:
+        """Return the tracks with an id, wherever they are."""
+        return [self.patches[key].members[object_id] for key in self.holders.get(object_id, ())]
+
+    def near(self, circle: Circle) -> list[Patch]:
+        """Return the patches that may have a place in a circle."""
+        (centre, radius_m), dist = circle, math.dist
+        return [
+            each
+            for each in self.patches.values()
+            if dist(centre, each.bounds[0]) <= radius_m + each.bounds[1]
+        ]
+
+    def touching(self, circle: Circle, kinds: Collection[str] = ()) -> set[str]:
+        """Return the ids of these kinds, or of all, that may have a place in a circle."""
+        return {each for patch in self.near(circle) for each in patch.touching(circle, kinds)}
+
+    def outward(self, centre: Point, kinds: Collection[str]) -> Iterator[tuple[float, str]]:
+        """Yield the distance and the id of each circle of these kinds, or of all; the nearest to a point first."""
+        patches = [
+            each for each in self.patches.values() if not (kinds and each.kinds.isdisjoint(kinds))
+        ]
+        gaps_m = [math.dist(centre, each.bounds[0]) - each.bounds[1] for each in patches]
+        spots: list[tuple[float, str]] = []
+        for number in sorted(range(len(patches)), key=gaps_m.__getitem__):
+            while spots and spots[0][0] <= gaps_m[number]:
+                yield heapq.heappop(spots)
+            for object_id, (place, spot_m, kind) in patches[number].spots.items():
+                if not kinds or kind in kinds:
+                    heapq.heappush(spots, (math.dist(centre, place) - spot_m, object_id))
+        yield from sorted(spots)
+
+
+_EVERYWHERE: Final = Circle((0.0, 0.0), math.inf)
+
+
+def _spots(tracks: Sequence[Track]) -> dict[str, _Spot]:
+    return {each.object: (each.position, reach_m(each) + ROUNDING_M, each.kind) for each in tracks}

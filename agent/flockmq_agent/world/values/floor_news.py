@@ -1,0 +1,172 @@
+"""`FloorNews`: notices the changes of the floor that can change a decision.
+
+A report is compared with the one from which the decision was made, so small steps add up. It is news if, on the ground
+and for the kinds of a need, a track begins, ends, crosses a zone's edge or leaves its predicted course; if the observer
+goes blind or sees again; or if it renews a scan that would soon be too old. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+import math
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.world.floor.cautious import detected_place
+from flockmq_agent.world.floor.geometry import contains
+from flockmq_agent.world.floor.ground import REACH_M
+from flockmq_agent.world.floor.index import Circle
+from flockmq_agent.world.floor.observing import POSE_REPORT
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from flockmq_agent.contract.payloads.floor import Point, Polygon, Track
+    from flockmq_agent.world.floor.fusion import Member
+    from flockmq_agent.world.floor.ground import Need
+    from flockmq_agent.world.floor.index import Patch
+    from flockmq_agent.world.floor.observing import Observing
+    from flockmq_agent.world.reducer import World
+    from flockmq_agent.world.values.floor_values import FloorMoment
+
+__all__ = ["FloorNews"]
+
+OFF_COURSE_M: Final = 0.2
+"""How far a track or the device must be from its predicted place: less than half the width of a person, and more than
+the noise of a filtered track."""
+OFF_COURSE_MPS: Final = 1.0
+"""The same for a track's velocity: somebody has started or stopped."""
+TURN_RAD: Final = 0.1
+"""The same for the device's heading. It moves an object at 2 m by `OFF_COURSE_M`."""
+
+
+class _Area(NamedTuple):
+    """What one need has read."""
+
+    moment: FloorMoment
+    kinds: frozenset[str]
+    objects: Circle
+    ground: Circle
+    zone: Polygon | None = None
+
+
+class FloorNews:
+    """Watches the floor for one decision. Before the first decision, every change is news.
+
+    Args:
+        world: The device's world.
+        ahead_ns: How long before a scan becomes too old for a command its successor is news. With None, every
+            report about the needs' ground is.
+    """
+
+    def __init__(self, world: World, ahead_ns: int | None) -> None:
+        self._state, self._device, self._ahead_ns = world.floor_state, world.device, ahead_ns
+        self._moments: Mapping[Need, FloorMoment] = {}
+        self._areas: list[_Area] | None = None
+        self._has_news = True
+        self._state.watchers.append(self)
+
+    def decided(self, moments: Mapping[Need, FloorMoment]) -> None:
+        """Note the views from which a decision has just been made."""
+        self._moments, self._areas, self._has_news = moments, None, False
+
+    def take(self) -> bool:
+        """Return whether there has been news since the last call, and since the last decision."""
+        has_news, self._has_news = self._has_news, False
+        return has_news
+
+    def on_change(self, patch: Patch | None) -> None:
+        """See `FloorWatcher.on_change`."""
+        if self._has_news or patch is None or not self._moments:
+            self._has_news = True
+            return
+        if self._areas is None:
+            self._areas = list(self._read_areas())
+        for area in self._areas:
+            if self._is_news(patch, area):
+                self._has_news = True
+                return
+
+    def _read_areas(self) -> Iterator[_Area]:
+        for need, moment in self._moments.items():
+            where, floor = need.where, moment.floor
+            if isinstance(where, str) and where in floor.outlines:
+                circle = floor.layouts.circles[where]
+                yield _Area(moment, need.kinds, circle, circle, floor.outlines[where])
+            elif isinstance(where, str) or moment.pose is None:
+                yield _Area(moment, need.kinds, Circle.around(()), Circle.around(()))
+            else:
+                range_m, place = where.range_m, moment.pose[:2]
+                if range_m == math.inf:
+                    last = islice(moment.nearby(need.kinds, where), need.rows - 1, None)
+                    range_m = next((each.distance_m for each in last), math.inf)
+                ground = Circle(place, where.limited(REACH_M).range_m)
+                yield _Area(moment, need.kinds, Circle(place, range_m), ground)
+
+    def _is_news(self, patch: Patch, area: _Area) -> bool:
+        new = patch.observer
+        if new is None:
+            return bool(patch.touching(area.objects, area.kinds))
+        if new.sensor == POSE_REPORT and new.device == self._device and area.moment.pose is None:
+            return area.zone is None
+        before = area.moment.floor.patch_of(new.device, new.sensor)
+        if before is None or (old := before.observer) is None:
+            return False  # it is of another frame, since the first report of an observer is news anyway
+        ids: set[str] = set()
+        for each in (patch, before):
+            if area.objects.touches(*each.bounds):
+                ids.update(each.touching(area.objects, area.kinds))
+        if new.sensor == POSE_REPORT and new.device == self._device:
+            return self._is_ageing(old, new) or _has_jumped(new, area.moment)
+        if (ids or self._is_evidence(new, patch, area)) and (
+            self._is_ageing(old, new) or (old.is_blind, old.kinds) != (new.is_blind, new.kinds)
+        ):
+            return True
+        return any(_differs(before.members.get(i), patch.members.get(i), area.zone) for i in ids)
+
+    def _is_evidence(self, observer: Observing, patch: Patch, area: _Area) -> bool:
+        """Return whether a command may rest on a scan, whatever is in it."""
+        required, pose = self._state.required, area.moment.pose
+        return observer.sensor != POSE_REPORT and (
+            patch.view.touches(*area.ground)
+            or observer.device in required.devices
+            or (pose is not None and patch.view.touches(pose[:2], required.range_m))
+        )
+
+    def _is_ageing(self, old: Observing, new: Observing) -> bool:
+        if self._ahead_ns is None:
+            return True
+        return new.published_ns + self._ahead_ns > old.scanned_ns + self._state.required.age_ns
+
+
+def _has_jumped(own: Observing, moment: FloorMoment) -> bool:
+    old, new = moment.pose, own.report.pose
+    if old is None or new is None:
+        return old != new
+    turn = math.remainder(new[2] - old[2], math.tau)
+    return math.dist(old[:2], new[:2]) > OFF_COURSE_M or abs(turn) > TURN_RAD
+
+
+def _differs(before: Member | None, now: Member | None, zone: Polygon | None) -> bool:
+    """Return whether a track is not what a decision has made of its earlier version."""
+    if before is None or now is None:
+        return True
+    old, new = before.track, now.track
+    (x, y), (vx, vy), seconds = old.position, old.velocity, (now.at_ns - before.at_ns) / 1e9
+    predicted = x + vx * seconds, y + vy * seconds
+    return (
+        (old.kind, old.state) != (new.kind, new.state)
+        or math.dist(old.velocity, new.velocity) > OFF_COURSE_MPS
+        or any(
+            math.dist(predicted, each) > OFF_COURSE_M
+            for each in ([new.position] if new.age_ms > seconds * 1e3 else _places(new))
+        )
+        or (zone is not None and _is_in(zone, old) != _is_in(zone, new))
+    )
+
+
+def _places(track: Track) -> tuple[Point, ...]:
+    return track.position, detected_place(track), track.expected_at or track.position
+
+
+def _is_in(zone: Polygon, track: Track) -> list[bool]:
+    return [contains(zone, *each) for each in _places(track)]

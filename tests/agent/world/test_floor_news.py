@@ -1,0 +1,89 @@
+"""Which changes of the floor cause a decision at once."""
+
+import pytest
+from msgspec.structs import replace
+
+from flockmq_agent.contract.payloads.floor import Coverage
+from flockmq_agent.world.floor.ground import Need, Required, Sector
+from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.values.floor_news import FloorNews
+from flockmq_agent.world.values.floor_trigger import RENEW_AHEAD_NS
+from flockmq_agent.world.values.floor_values import FloorMoment
+from tests.agent.world.floor.reports import FRAME, NOW_NS, landmark, layout, report, track, world_of
+
+MS = 1_000_000
+PEOPLE = Need("", Sector(), frozenset(["person"]))
+WALKER = track("1-a", 3.9, 0, velocity=(1, 0))
+ON_COURSE = replace(WALKER, position=(4.15, 0))
+PRESS = ((4, -1), (6, -1), (6, 1), (4, 1))
+
+
+def scan(x_m, *tracks, at=250, **fields):
+    covers = Coverage(((x_m - 9, -9), (x_m + 9, -9), (x_m + 9, 9), (x_m - 9, 9)))
+    return report(f"at-{x_m}", *tracks, covers=covers, at=at, made_ns=NOW_NS + at * MS, **fields)
+
+
+def pose(*place, at=1):
+    return report("reader", sensor=POSE_REPORT, pose=place, at=at)
+
+
+def is_news(*messages, need=PEOPLE, **required):
+    world = world_of(
+        pose(0, 0, 0, at=0), layout(press=PRESS), scan(0, WALKER, at=0), scan(30, at=0)
+    )
+    world.floor_state.required = Required(**required)
+    news = FloorNews(world, RENEW_AHEAD_NS)
+    news.decided({need: FloorMoment(world.floors(), FRAME, "reader", NOW_NS)})
+    world.apply_batch(messages, NOW_NS)
+    return news.take()
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        scan(0, ON_COURSE, track("2-a", 2, 0, state="new")),
+        scan(30, track("2-a", 2, 0)),
+        scan(0),
+        scan(0, WALKER),
+        scan(0, replace(ON_COURSE, detected_at=(3.5, 0))),
+        scan(0, replace(ON_COURSE, velocity=(-1, 0))),
+        scan(0, ON_COURSE, is_partial=True),
+        scan(1),
+        pose(0.5, 0, 0),
+        pose(0, 0, 0.5),
+    ],
+)
+def test_what_can_change_the_nearest_person_is_news(message):
+    assert is_news(message)
+
+
+def test_what_is_predicted_distant_or_of_another_kind_is_no_news():
+    near = scan(0, ON_COURSE, track("2-a", 1, 0, "pallet"), track("3-a", 8, 0))
+    far = scan(30, track("4-a", 30, 0), is_partial=True)
+
+    assert not is_news(near, far, landmark("5-a", 1, 1), pose(0.1, 0, 0))
+
+
+def test_distant_person_is_news_for_a_row_that_is_empty():
+    assert is_news(scan(30, track("2-a", 30, 0)), need=PEOPLE._replace(rows=2))
+
+
+def test_small_steps_add_up():
+    steps = [scan(0, replace(WALKER, position=(3.9, 0.15 * n)), at=n) for n in (1, 2)]
+
+    assert (is_news(steps[0]), is_news(*steps)) == (False, True)
+
+
+def test_predicted_step_into_a_zone_is_news_and_so_is_a_landmark_in_it():
+    zone = Need(FRAME, "press", frozenset())
+
+    assert is_news(scan(0, ON_COURSE), need=zone)
+    assert is_news(landmark("2-a", 5, 0), need=zone)
+
+
+def test_scan_is_news_if_a_command_rests_on_one_that_will_soon_be_too_old():
+    assert is_news(scan(0, ON_COURSE), age_ns=400 * MS)
+    assert not is_news(scan(0, ON_COURSE), age_ns=500 * MS)
+    assert not is_news(scan(30), age_ns=400 * MS)
+    assert is_news(scan(30), age_ns=400 * MS, devices={"at-30"})
+    assert is_news(scan(30), age_ns=400 * MS, range_m=25)
