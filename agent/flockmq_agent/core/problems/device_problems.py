@@ -11,9 +11,11 @@ import msgspec
 
 from flockmq_agent.contract.payloads.problem import PROBLEMS_SENT_MAX, Problem
 from flockmq_agent.core.problems.fleet_problems import fleet_problems
+from flockmq_agent.core.problems.overload import blame_cpu, overload_problems
 from flockmq_agent.core.problems.own_problems import own_problems
 from flockmq_agent.core.problems.problem_list import ProblemList
 from flockmq_agent.core.reports.fields import DeviceReport
+from flockmq_agent.core.reports.process_usage import IDLE, LoopLoad
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -43,18 +45,18 @@ class DeviceProblems:
         """Keys of the problems that only this device can detect."""
 
     def update(
-        self, report: dict[str, Any], of_parts: Iterable[ProblemFinding] = ()
+        self, report: dict[str, Any], of_parts: Iterable[ProblemFinding] = (), load: LoopLoad = IDLE
     ) -> tuple[Problem, ...]:
         """Check for problems and return them, worst first, including those that parts report in `of_parts`."""
         fields = msgspec.convert(report, DeviceReport)
         world, now_ns = self._world.snapshot(), self._clock()
         self._was_linked |= any(link.established for link in fields.links)
         own = own_problems(fields, world.states(now_ns), was_linked=self._was_linked)
-        named = [each._replace(device=each.device or world.device) for each in (*own, *of_parts)]
+        found = *own, *overload_problems(fields, load), *of_parts
+        named = [each._replace(device=each.device or world.device) for each in found]
         self._own = frozenset((each.kind, each.device, each.about) for each in named)
-        self.now = self._list.update(
-            [*fleet_problems(world, now_ns, without=world.device), *named], now_ns / 1e9
-        )
+        findings = blame_cpu([*fleet_problems(world, now_ns, without=world.device), *named])
+        self.now = self._list.update(list(findings), now_ns / 1e9)
         return self.now
 
     def to_publish(self) -> tuple[Problem, ...]:

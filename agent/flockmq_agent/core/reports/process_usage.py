@@ -5,12 +5,24 @@ from __future__ import annotations
 import os
 import time
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
-__all__ = ["CpuMeter", "battery_percent", "memory_free_mb", "rss_mb", "temperature_c"]
+__all__ = [
+    "IDLE",
+    "CpuMeter",
+    "LoopLoad",
+    "LoopMeter",
+    "battery_percent",
+    "memory_free_mb",
+    "rss_mb",
+    "temperature_c",
+]
 
 _PAGE_MB: Final = os.sysconf("SC_PAGE_SIZE") / 1e6
 _POWER: Final = Path("/sys/class/power_supply")
+_SCHEDULER: Final = Path("/proc/thread-self/schedstat")
+LOAD_NS_MIN: Final = 500_000_000
+"""The least time over which a load is measured. Any loop is busy for a moment."""
 _ZONE: Final = Path("/sys/class/thermal/thermal_zone0/temp")
 
 
@@ -55,6 +67,39 @@ def temperature_c(zone: Path = _ZONE) -> float | None:
     except (OSError, ValueError):
         return None
     return celsius if -100 <= celsius <= 200 else None
+
+
+class LoopLoad(NamedTuple):
+    """The shares of the time in which a thread has run, and in which it has waited for a core."""
+
+    running: float
+    waiting: float
+
+
+IDLE: Final = LoopLoad(0.0, 0.0)
+
+
+class LoopMeter:
+    """Measures the load of the calling thread. The process's CPU time would include cameras' threads."""
+
+    def __init__(self, now_ns: int, path: Path = _SCHEDULER) -> None:
+        self._path, self._load = path, IDLE
+        self._before = now_ns, *self._counters_ns()
+
+    def load(self, now_ns: int) -> LoopLoad:
+        """Return the load since the last measurement, or that measurement if it is recent."""
+        since_ns, ran_ns, waited_ns = self._before
+        if (passed_ns := now_ns - since_ns) >= LOAD_NS_MIN:
+            self._before = now = now_ns, *self._counters_ns()
+            self._load = LoopLoad((now[1] - ran_ns) / passed_ns, (now[2] - waited_ns) / passed_ns)
+        return self._load
+
+    def _counters_ns(self) -> tuple[int, int]:
+        try:
+            ran, waited, *_ = self._path.read_text().split()
+            return int(ran), int(waited)
+        except (OSError, ValueError):
+            return time.thread_time_ns(), 0
 
 
 class CpuMeter:

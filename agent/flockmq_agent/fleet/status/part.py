@@ -15,6 +15,7 @@ from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ReportEvent
 from flockmq_agent.core.problems.device_problems import DeviceProblems, free_share
 from flockmq_agent.core.reports.builder import device_report
+from flockmq_agent.core.reports.process_usage import LoopMeter
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.messages import Resources
@@ -36,6 +37,7 @@ class StatusPart(Part):
     def __init__(self, context: PartContext) -> None:
         self._context = context
         self._created_s = time.monotonic()
+        self._meter = LoopMeter(time.monotonic_ns())
         self.known = DeviceProblems(context.world)
         """The problems that the device knows of."""
         self._queries: asyncio.Queue[bytes] = asyncio.Queue(QUERIES_MAX)
@@ -58,7 +60,9 @@ class StatusPart(Part):
         report = msgspec.to_builtins(report, enc_hook=str)
         report["disk_free"] = free_share(context.config.state)
         report["problems"] = msgspec.to_builtins(
-            self.known.update(report, context.parts.problems())
+            self.known.update(
+                report, context.parts.problems(), self._meter.load(time.monotonic_ns())
+            )
         )
         return report
 

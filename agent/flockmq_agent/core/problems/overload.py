@@ -1,0 +1,42 @@
+"""Names the CPU as the cause when a device cannot keep up. Its symptoms look like those of a poor network."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.core.problems.finding import ProblemFinding
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from flockmq_agent.core.reports.fields import DeviceReport
+    from flockmq_agent.core.reports.process_usage import LoopLoad
+
+__all__ = ["blame_cpu", "overload_problems"]
+
+BUSY_SHARE: Final = 0.9
+"""The share of the time in which an event loop that cannot keep up runs, or waits for a core. An estimate."""
+LATE_MS: Final = 100.0
+"""The round trip at which a busy device is a whole scan behind."""
+LASTS_S: Final = 8.0
+"""How long an overload must last. It is listed before the slow links that it causes would be."""
+
+
+def overload_problems(report: DeviceReport, load: LoopLoad) -> Iterator[ProblemFinding]:
+    """Yield a problem if the event loop is never idle, and a link is late or a command has its fallback."""
+    is_late = any(each.established and (each.rtt_ms or 0) > LATE_MS for each in report.links)
+    if sum(load) >= BUSY_SHARE and (is_late or any(each.why for each in report.commands)):
+        do = "use a faster board, scan less often, or move subscribers and programs to another device"
+        if load.waiting > load.running:
+            do = "stop other programs on this machine, or give flockmq a core of its own"
+        why = f"flockmq computes for {load.running:.0%} of the time, and waits for a core for {load.waiting:.0%}"
+        yield ProblemFinding("cpu", "the CPU cannot keep up", why, do, after_s=LASTS_S)
+
+
+def blame_cpu(findings: Sequence[ProblemFinding]) -> Iterator[ProblemFinding]:
+    """Yield the findings without the slow links of overloaded devices, whichever end has found them."""
+    overloaded = {each.device for each in findings if each.kind == "cpu"}
+    for each in findings:
+        is_slow_link = each.kind == "link" and each.what.endswith("is slow")
+        if not (is_slow_link and overloaded & {each.device, each.about}):
+            yield each
