@@ -148,6 +148,7 @@ class PublishingSensor:
         )
         # Commands wait for the track report, so its turn ends before anything else is made of the scan.
         await asyncio.sleep(0)
+        await asyncio.sleep(0)  # that turn may have woken the own model, which starts first
         return tuple(self._observer.follow_up(scan))
 
 

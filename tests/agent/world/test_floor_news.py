@@ -1,13 +1,16 @@
 """Which changes of the floor cause a decision at once."""
 
+import asyncio
+
 import pytest
 from msgspec.structs import replace
 
 from flockmq_agent.contract.payloads.floor import Coverage
 from flockmq_agent.world.floor.ground import Need, Required, Sector
 from flockmq_agent.world.floor.observing import POSE_REPORT
+from flockmq_agent.world.values.floor_basis import FloorBasis
 from flockmq_agent.world.values.floor_news import FloorNews
-from flockmq_agent.world.values.floor_trigger import RENEW_AHEAD_NS
+from flockmq_agent.world.values.floor_trigger import RENEW_AHEAD_NS, FloorTrigger
 from flockmq_agent.world.values.floor_values import FloorMoment
 from tests.agent.world.floor.reports import FRAME, NOW_NS, landmark, layout, report, track, world_of
 
@@ -87,3 +90,21 @@ def test_scan_is_news_if_a_command_rests_on_one_that_will_soon_be_too_old():
     assert not is_news(scan(30), age_ns=400 * MS)
     assert is_news(scan(30), age_ns=400 * MS, devices={"at-30"})
     assert is_news(scan(30), age_ns=400 * MS, range_m=25)
+
+
+@pytest.mark.virtual_time
+async def test_steady_decisions_follow_near_scans_and_no_distant_ones():
+    world, decided_ms = world_of(layout("reader", (0, 0, 0)), scan(0, at=0), scan(30, at=0)), []
+
+    def decide():
+        decided_ms.append(at_ms)
+        moments = {PEOPLE: FloorMoment(world.floors(), FRAME, "reader", NOW_NS)}
+        trigger.decided(FloorBasis(world.floors(), None, moments, tells_blindness=False))
+
+    trigger = FloorTrigger(world, decide)
+    for at_ms in range(30, 600, 30):
+        await asyncio.sleep(0.03)
+        world.apply(scan(0 if at_ms < 300 else 30, at=at_ms), NOW_NS)
+        trigger.hear()
+
+    assert decided_ms == [30, 120, 210]

@@ -91,6 +91,16 @@ class OwnTrack:
         is_steady = self.hits > 1 and self.misses == 1
         self.expected_at = (round(x, 2), round(y, 2)) if is_far and is_steady else None
 
+    def place_after(self, seconds: float) -> Point:
+        """Return where the filter expects the object after some time."""
+        return self.filter.x + self.filter.vx * seconds, self.filter.y + self.filter.vy * seconds
+
+    def is_on_course(self, detection: FloorDetection, seconds: float) -> bool:
+        """Return whether the track is established, and the next scan's detection is where it was expected."""
+        is_steady = self.is_confirmed and self.hits >= VELOCITY_HITS and not self.misses
+        off_m = math.dist(self.place_after(seconds), (detection.x_m, detection.y_m))
+        return is_steady and off_m <= SURPRISE_M
+
     def is_over(self, at_ns: int) -> bool:
         """Return whether the track is to be dropped.
 

@@ -8,6 +8,9 @@ For each scan, the observer
 3. assigns its detections to objects (global nearest neighbour), and starts a new object for each that is left;
 4. updates its own tracks. A track filters only this observer's detections, so readers count nothing twice.
 
+A quick sensor with ids of its own has done step 3 for the objects that are on course. Only the surroundings of its
+other detections are predicted before its report, and the splits and merges follow in `settle`.
+
 Each detection that is not weak ends in a track, or is counted in `skipped`.
 
 Other observers' tracks thus choose the id, but never move this observer's estimate. Observers that first see an object
@@ -58,9 +61,9 @@ from flockmq_agent.world.floor.observing import POSE_REPORT, Observing
 from flockmq_agent.world.floor.view import Floor
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
-    from flockmq_agent.contract.payloads.floor import Coverage, TrackState
+    from flockmq_agent.contract.payloads.floor import Coverage, Point, TrackState
     from flockmq_agent.core.interfaces.sensor import FloorDetection
 
 __all__ = ["FloorTracker", "TrackerSettings"]
@@ -93,6 +96,8 @@ ENDED_MAX: Final = 64
 """Maximum ended tracks that each new one is compared with: those of ten seconds at a busy gate."""
 GAP_S_MAX: Final = 1.0
 """The longest time for which the uncertainty of an object in sight is assumed to have grown."""
+QUICK_S: Final = 0.25
+"""The longest time between scans at which merges wait until after the report, and so show one scan later."""
 NUMBER_MAX: Final = 10**12 - 1
 """The highest number of an id. Only a faulty observer gets there; hashes still tell ids apart."""
 ACCELERATION_MPS2: Final = 0.5
@@ -144,6 +149,7 @@ class FloorTracker:
         """The highest number in any id that this observer has known."""
         self._at_ns = 0
         """The time of the last scan, for which the tracks hold."""
+        self._is_settled = True
         self._gap_s = 0.0
         """The time between the last two scans."""
 
@@ -159,8 +165,15 @@ class FloorTracker:
         at_ns = max(at_ns, self._at_ns)
         elapsed_s = (at_ns - self._at_ns) / 1e9
         self._gap_s = min(elapsed_s, GAP_S_MAX) if self._at_ns else GAP_S_MAX / 2
-        expected = self._predict(detections, at_ns, floor)
-        self._merge(expected, at_ns)
+        if (
+            self._is_settled
+            and elapsed_s <= QUICK_S
+            and all(each.is_tracked for each in detections)
+        ):
+            expected = self._predict_surprises(detections, at_ns, floor)
+            self._is_settled = False
+        else:
+            expected = self._regroup(detections, at_ns, floor)
         for track in self.tracks.values():
             track.filter.predict(elapsed_s, self._process_noise(track.kind))
             track.misses += 1
@@ -182,6 +195,11 @@ class FloorTracker:
         if self._settings.needs_witness:
             places = [(each.filter.x, each.filter.y) for each in self.tracks.values()]
             self._witnesses = floor.observers_near(Circle.around(places))
+
+    def settle(self, floor: Floor) -> None:
+        """Split and merge objects if the last scan has put that off. Otherwise the next scan does it first."""
+        if not self._is_settled:
+            self._regroup((), self._at_ns, floor)
 
     def reported(self, track: OwnTrack, floor: Floor, obstacle: str | None) -> Track:
         """Return a track as it is published."""
@@ -240,21 +258,58 @@ class FloorTracker:
 
     # Step 1: prediction
 
-    def _predict(
+    def _regroup(
         self, detections: Sequence[FloorDetection], at_ns: int, floor: Floor
     ) -> dict[str, Expected]:
-        """Return the objects within reach of this observer's detections and tracks, the senior ones first."""
+        """Return the objects within reach of this observer's detections and tracks, after splits and merges."""
+        places = [(each.x_m, each.y_m) for each in detections]
+        places += [(each.filter.x, each.filter.y) for each in self.tracks.values()]
+        expected = self._predict(places, self.tracks, at_ns, floor)
+        for object_id in [
+            each for each in self.tracks if self._must_split(each, expected[each], at_ns)
+        ]:
+            # Others follow something else under this id, so the track becomes an object of its own.
+            expected[object_id] = self._expect(expected[object_id].members[:-1], at_ns)
+            self._set_apart(self.tracks.pop(object_id), expected, at_ns)
+        self._merge(expected, at_ns)
+        self._is_settled = True
+        return expected
+
+    def _predict_surprises(
+        self, detections: Sequence[FloorDetection], at_ns: int, floor: Floor
+    ) -> dict[str, Expected]:
+        """Return the objects within reach of the detections that do not simply continue the track with their id."""
+        by_id = {(each.detection.id, each.kind): each for each in self.tracks.values()}
+        seconds, places, ids = (at_ns - self._at_ns) / 1e9, [], []
+        for each in detections:
+            track = by_id.pop((each.id, each.kind), None)
+            if track is None or not track.is_on_course(each, seconds):
+                places.append((each.x_m, each.y_m))
+                ids += [track.object] if track else []
+        return self._predict(places, ids, at_ns, floor) if places else {}
+
+    def _predict(
+        self, places: Sequence[Point], own_ids: Iterable[str], at_ns: int, floor: Floor
+    ) -> dict[str, Expected]:
+        """Return the objects within reach of some places, and those of some own tracks; the senior ones first."""
         newest = max(
             floor.track_index.newest_id, floor.landmark_index.newest_id, *self.tracks, key=seniority
         )
         self._highest = max(self._highest, int(newest.partition("-")[0]))
-        places = [(each.x_m, each.y_m) for each in detections]
-        places += [(each.filter.x, each.filter.y) for each in self.tracks.values()]
         cells, ground = {cell_of(*each) for each in places}, Circle.around(places, NEIGHBOURS_M)
         near = set[float]().union(*map(cells_around, cells))
-        groups = self._tracks_of_others(floor, ground, near)
+        seconds, ids = (at_ns - self._at_ns) / 1e9, self._ids_of_others(floor, ground, near)
+        ids.update(own_ids)
         for object_id, track in self.tracks.items():
-            groups.setdefault(object_id, []).append(self._as_member(track, at_ns))
+            if object_id not in ids and cell_of(*track.place_after(seconds)) in near:
+                ids.add(object_id)
+        groups: dict[str, list[Member]] = {}
+        for object_id in ids:
+            members = [m for m in floor.track_index.members(object_id) if m.observer != self._me]
+            if object_id in self.tracks:
+                members.append(self._as_member(self.tracks[object_id], at_ns))
+            if members:
+                groups[object_id] = members
         for object_id in floor.landmark_index.touching(ground):
             landmark = floor.landmarks[object_id][0]
             if not groups.get(object_id) and cell_of(*landmark.position) in near:
@@ -264,15 +319,7 @@ class FloorTracker:
                     object_id, landmark.kind, landmark.position, (0, 0), standing, "hidden"
                 )
                 groups[object_id] = [Member("", "", "", stand_in, at_ns, at_ns)]
-        ids = sorted(groups, key=seniority)
-        expected = {object_id: self._expect(groups[object_id], at_ns) for object_id in ids}
-        for object_id in [
-            each for each in self.tracks if self._must_split(each, expected[each], at_ns)
-        ]:
-            # Others follow something else under this id, so the track becomes an object of its own.
-            expected[object_id] = self._expect(groups[object_id][:-1], at_ns)
-            self._set_apart(self.tracks.pop(object_id), expected, at_ns)
-        return expected
+        return {each: self._expect(groups[each], at_ns) for each in sorted(groups, key=seniority)}
 
     def _must_split(self, object_id: str, known: Expected, at_ns: int) -> bool:
         """Return whether an own track is not the object that others see under its id, and count its scans apart."""
@@ -292,12 +339,9 @@ class FloorTracker:
             [self._me], self._expect([mine], at_ns).place, self._expect(others, at_ns)
         )
 
-    def _tracks_of_others(
-        self, floor: Floor, ground: Circle, near: set[float]
-    ) -> dict[str, list[Member]]:
-        """Return other observers' tracks of the objects that this one follows, or that are in the cells `near`."""
+    def _ids_of_others(self, floor: Floor, ground: Circle, near: set[float]) -> set[str]:
+        """Return the ids of other observers' tracks in the cells `near`, which lie within `ground`."""
         index, own = floor.track_index, floor.patch_of(self._device, self._sensor)
-        ids = set(self.tracks)
         crowds: dict[tuple[str, float], set[str]] = {}
         for patch in index.near(ground):
             for object_id, (place, _, _) in patch.spots.items() if patch is not own else ():
@@ -305,11 +349,7 @@ class FloorTracker:
                     crowd = crowds.setdefault((patch.members[object_id].device, cell), set())
                     if len(crowd) < CROWD_MAX:
                         crowd.add(object_id)
-        groups = {
-            object_id: [each for each in index.members(object_id) if each.observer != self._me]
-            for object_id in ids.union(*crowds.values())
-        }
-        return {object_id: others for object_id, others in groups.items() if others}
+        return set[str]().union(*crowds.values())
 
     def _expect(self, members: list[Member], at_ns: int) -> Expected:
         """Predict one object from the tracks that have it in sight, or else from those that had it last."""

@@ -9,6 +9,7 @@ import msgspec
 
 from flockmq_agent.world.floor.geometry import to_pose
 from flockmq_agent.world.floor.ground import REACH_M
+from flockmq_agent.world.floor.index import Circle
 
 if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Pose
@@ -64,9 +65,10 @@ def nearest_summary(floor: Floor, device: str, now_ns: int) -> dict[str, dict[st
 def around_summary(floor: Floor, device: str, now_ns: int) -> list[dict[str, Any]]:
     """Return the other objects of the cautious view within `REACH_M` of a device with a pose, the nearest first."""
     pose = floor.poses[device]
+    count = len(floor.without_body(floor.cautious_in(Circle(pose[:2], REACH_M))))
     return [
         _object_summary(each, pose, now_ns)
-        for each in floor.nearest(*pose[:2], len(floor.others))
+        for each in floor.nearest(*pose[:2], count)
         if math.dist(pose[:2], (each.x_m, each.y_m)) <= REACH_M
     ]
 

@@ -63,11 +63,14 @@ class FloorNews:
         self._moments: Mapping[Need, FloorMoment] = {}
         self._areas: list[_Area] | None = None
         self._has_news = True
+        self.has_scan = False
+        """Whether a report about the needs' ground has come since the decision, be it news or not."""
         self._state.watchers.append(self)
 
     def decided(self, moments: Mapping[Need, FloorMoment]) -> None:
         """Note the views from which a decision has just been made."""
-        self._moments, self._areas, self._has_news = moments, None, False
+        self._moments, self._areas = moments, None
+        self._has_news = self.has_scan = False
 
     def take(self) -> bool:
         """Return whether there has been news since the last call, and since the last decision."""
@@ -117,9 +120,10 @@ class FloorNews:
                 ids.update(each.touching(area.objects, area.kinds))
         if new.sensor == POSE_REPORT and new.device == self._device:
             return self._is_ageing(old, new) or _has_jumped(new, area.moment)
-        if (ids or self._is_evidence(new, patch, area)) and (
-            self._is_ageing(old, new) or (old.is_blind, old.kinds) != (new.is_blind, new.kinds)
-        ):
+        if not (ids or self._is_evidence(new, patch, area)):
+            return False
+        self.has_scan = True
+        if self._is_ageing(old, new) or (old.is_blind, old.kinds) != (new.is_blind, new.kinds):
             return True
         return any(_differs(before.members.get(i), patch.members.get(i), area.zone) for i in ids)
 

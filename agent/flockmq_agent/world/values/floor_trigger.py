@@ -18,6 +18,9 @@ __all__ = ["FLOOR_PERIOD_NS", "RENEW_AHEAD_NS", "FloorTrigger"]
 
 FLOOR_PERIOD_NS: Final = 100_000_000
 """Longest time between two decisions. Their inputs change without messages, as objects move on."""
+SCAN_PERIOD_NS: Final = 80_000_000
+"""A near scan causes a decision if no message has for this long. Steady decisions thus fall in step with an observer
+that scans ten times a second, instead of leaving its scans waiting."""
 RENEW_AHEAD_NS: Final = 2 * FLOOR_PERIOD_NS
 """A scan that will be too old within this time is replaced at once. The next steady decision may be a period away, and
 the inference and the command's way to its controller may take another."""
@@ -28,7 +31,7 @@ class FloorTrigger:
 
     def __init__(self, world: World, decide: Callable[[], None]) -> None:
         self._news, self._decide = FloorNews(world, RENEW_AHEAD_NS), decide
-        self._due_ns = 0
+        self._due_ns = self._scan_due_ns = 0
 
     def decided(self, basis: FloorBasis) -> None:
         """Note the floor on which a decision has just been made."""
@@ -36,8 +39,10 @@ class FloorTrigger:
         self._due_ns = time.monotonic_ns() + FLOOR_PERIOD_NS
 
     def hear(self) -> None:
-        """Decide if the messages that the world has applied are news."""
-        if self._news.take():
+        """Decide if the messages that the world has applied are news, or a scan for which it is time."""
+        has_scan, self._news.has_scan = self._news.has_scan, False
+        if self._news.take() or (has_scan and time.monotonic_ns() >= self._scan_due_ns):
+            self._scan_due_ns = time.monotonic_ns() + SCAN_PERIOD_NS
             self._decide()
 
     async def run(self) -> None:
