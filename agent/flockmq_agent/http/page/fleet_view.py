@@ -12,13 +12,14 @@ from flockmq_agent.core.interfaces.sensor import silent_sensors
 from flockmq_agent.http.page import floor_records
 from flockmq_agent.http.page.caption import read_caption
 from flockmq_agent.http.page.commands import command_records
-from flockmq_agent.http.page.limits import OBSTACLES_MAX
+from flockmq_agent.http.page.limits import OBSTACLES_MAX, QUIET_S
 from flockmq_agent.world.agreement import AgreementCheck
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from flockmq_agent.contract.messages import Inference, Link, Model, ModelStatus, Resources
+    from flockmq_agent.http.page.steps import Steps
     from flockmq_agent.world.snapshot import Heard, Seen, Snapshot
 
 __all__ = ["Changes", "FleetView"]
@@ -55,7 +56,7 @@ class ViewSection(Generic[KeyT, ValueT]):
         """The number of values that have no record because of `records_max`."""
         return len(self._source) - len(self.records)
 
-    def update(self, source: Mapping[KeyT, ValueT]) -> dict[str, Any]:
+    def update(self, source: Mapping[KeyT, ValueT]) -> Steps[dict[str, Any]]:
         """Return the records that have changed."""
         before, self._source = self._source, source
         if source is before:
@@ -66,6 +67,7 @@ class ViewSection(Generic[KeyT, ValueT]):
             name, _ = self._describe(key, before[key])
             if records.pop(name, None) is not None:
                 changed[name] = None
+            yield
         # Reconsider values that were left out, once there is capacity again.
         readmits = self._records_max is not None and len(records) < self._records_max < len(before)
         for key, value in source.items():
@@ -76,6 +78,7 @@ class ViewSection(Generic[KeyT, ValueT]):
             is_full = known is None and len(records) == self._records_max
             if known != record and not is_full:
                 records[name] = changed[name] = record
+            yield
         return changed
 
 
@@ -100,11 +103,12 @@ class FleetView:
         self._clock_ms = 0.0
         """The offset of the hybrid clock from monotonic time."""
         self._agreement = AgreementCheck()
+        self._floors = floor_records.FloorSources()
         self._sections: dict[str, ViewSection[Any, Any]] = {
             "resources": ViewSection(self._resources),
             "links": ViewSection(_link),
             "obstacles": ViewSection(_obstacle, OBSTACLES_MAX),
-            "objects": ViewSection(floor_records.object_record, OBSTACLES_MAX),
+            "objects": ViewSection(floor_records.object_record),
             "observers": ViewSection(floor_records.observer_record),
             "zones": ViewSection(floor_records.zone_record),
             "places": ViewSection(floor_records.place_record),
@@ -120,9 +124,9 @@ class FleetView:
     @property
     def left_out(self) -> dict[str, int]:
         """By section: the number of obstacles and objects that are not sent to the page."""
-        return {name: self._sections[name].left_out for name in ("obstacles", "objects")}
+        return {"obstacles": self._sections["obstacles"].left_out, "objects": self._floors.left_out}
 
-    def update(self, world: Snapshot, now_ns: int, clock_ms: int) -> Changes:
+    def update(self, world: Snapshot, now_ns: int, clock_ms: int) -> Steps[Changes]:
         """Return the records that have changed since the last call.
 
         Args:
@@ -137,17 +141,22 @@ class FleetView:
             "resources": world.resources,
             "links": world.links,
             "obstacles": {(each.device, each.obstacle): each for each in world.unplaced()},
-            **floor_records.floor_sources(world),
+            **(yield from self._floors.update(world)),
             "agreement": self._agreement.update(world, now_ns) if world.device else {},
             "captions": {"demo": caption} if (caption := self._caption()) else {},
             "commands": command_records(world, self._live_payload),
             "models": world.models,
             "running": world.model_status,
-            "decisions": world.inferences,
+            "decisions": {
+                key: each
+                for key, each in world.inferences.items()
+                if now_ns - each.heard_ns < QUIET_S * 1e9
+            },
             "readings": world.all_readings,
         }
         for name, source in sources.items():
-            changes[name] = self._sections[name].update(source)
+            yield
+            changes[name] = yield from self._sections[name].update(source)
         return {name: changed for name, changed in changes.items() if changed}
 
     def everything(self) -> Changes:

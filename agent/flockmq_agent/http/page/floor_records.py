@@ -5,20 +5,24 @@ Each record names its frame. Lengths are metres, rounded to centimetres.
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from flockmq_agent.http.page.limits import OBJECTS_MAX
+from flockmq_agent.http.page.map_objects import MapObjects, Objects
 from flockmq_agent.world.floor.own_pose import body_id
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from flockmq_agent.contract.payloads.floor import Polygon, Pose
+    from flockmq_agent.http.page.steps import Steps
     from flockmq_agent.world.floor.objects import FloorObject
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.floor.view import Zone
     from flockmq_agent.world.snapshot import Snapshot
 
-__all__ = ["floor_sources", "object_record", "observer_record", "place_record", "zone_record"]
+__all__ = ["FloorSources", "object_record", "observer_record", "place_record", "zone_record"]
 
 _Key = tuple[str, str]
 """A frame, and a name in it."""
@@ -29,27 +33,52 @@ class _Place(NamedTuple):
     is_fixed: bool
 
 
-def floor_sources(world: Snapshot) -> dict[str, Mapping[_Key, Any]]:
-    """Return the values of the map's sections, by section and key."""
-    fixed = {(each.frame, device) for (device, _), each in world.layouts.items() if each.pose}
-    floors = world.floors.items()
-    # A robot is drawn once: as a place, with its name and heading.
-    bodies = {(at, body_id(device)) for at, floor in floors for device in floor.poses}
-    return {
-        "objects": {
-            (at, key): each
-            for at, floor in floors
-            for key, each in floor.objects.items()
-            if (at, key) not in bodies
-        },
-        "observers": {(at, each.name): each for at, floor in floors for each in floor.observers},
-        "zones": {(at, key): each for at, floor in floors for key, each in floor.zones.items()},
-        "places": {
-            (at, device): _Place(pose, (at, device) in fixed)
-            for at, floor in floors
-            for device, pose in floor.poses.items()
-        },
-    }
+class FloorSources:
+    """Finds the values of the map's sections."""
+
+    def __init__(self) -> None:
+        self._frames: dict[str, MapObjects] = {}
+        self.left_out = 0
+        """The number of objects beyond `OBJECTS_MAX`."""
+
+    def update(self, world: Snapshot) -> Steps[dict[str, Mapping[_Key, Any]]]:
+        """Return the values by section and key."""
+        fixed = {(each.frame, device) for (device, _), each in world.layouts.items() if each.pose}
+        floors, zones = world.floors.items(), {}
+        for at, floor in floors:
+            for name in floor.outlines:
+                zones[at, name] = floor.zones[name]
+                yield
+        return {
+            "objects": (yield from self._objects(world)),
+            "observers": {
+                (at, each.name): each for at, floor in floors for each in floor.observers
+            },
+            "zones": zones,
+            "places": {
+                (at, device): _Place(pose, (at, device) in fixed)
+                for at, floor in floors
+                for device, pose in floor.poses.items()
+            },
+        }
+
+    def _objects(self, world: Snapshot) -> Steps[Objects]:
+        """Return the objects for which there is room: people first, then all else in sight, then remembered ones."""
+        self._frames = {at: self._frames.get(at) or MapObjects(at) for at in world.floors}
+        all_seen: Objects = {}
+        all_remembered: Objects = {}
+        for at, floor in world.floors.items():
+            seen, remembered = yield from self._frames[at].update(floor)
+            for (
+                device
+            ) in floor.poses:  # a robot is drawn once: as a place, with its name and heading
+                seen.pop((at, body_id(device)), None)
+            all_seen |= seen
+            all_remembered |= remembered
+        people = {key: each for key, each in all_seen.items() if each.kind == "person"}
+        objects = people | all_seen | all_remembered
+        self.left_out = max(len(objects) - OBJECTS_MAX, 0)
+        return dict(islice(objects.items(), OBJECTS_MAX)) if self.left_out else objects
 
 
 def object_record(key: _Key, found: FloorObject) -> tuple[str, Any]:

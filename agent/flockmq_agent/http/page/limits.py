@@ -10,6 +10,8 @@ CPU_SHARE_MAX: Final = 0.03
 """CPU budget for updating all pages, as a fraction of one core. If it is exceeded, updates become less frequent."""
 UPDATE_S_MAX: Final = 2.0
 """Maximum interval between updates. A page that receives nothing for five seconds reconnects."""
+SLICE_S: Final = 0.002
+"""CPU time after which an update lets the rest of the device run: less than a report takes to become a command."""
 PAGES_MAX: Final = 64
 """Maximum number of open pages: half of the HTTP server's connections."""
 SITES_MAX: Final = 8
@@ -23,7 +25,9 @@ TICKET_S: Final = 10.0
 """Lifetime of a ticket for the live feed. A page usually redeems its ticket within one round trip."""
 
 OBSTACLES_MAX: Final = 1_000
-"""Maximum number of objects on maps, and of obstacles without a place, sent to the page; more cannot be told apart."""
+"""Maximum number of obstacles without a place that are sent to the page; more cannot be told apart."""
+OBJECTS_MAX: Final = 20_000
+"""Maximum number of objects on maps: twice a hall with 10,000 landmarks. Their full frame has 2.5 MB."""
 PLAN_BYTES_MAX: Final = 8 * MIB
 """Size limit of a floor plan, which is held in memory while it is sent. A drawing usually has under 1 MiB."""
 CAPTION_BYTES_MAX: Final = KIB

@@ -10,7 +10,7 @@ A frame is JSON and is encoded once, however many pages are open. It holds the c
     full      true if the frame replaces all earlier state
 
 A page that reads too slowly gets no more changes; it gets a full frame once it has caught up. Nothing runs while no
-page is open.
+page is open. Updates are made in slices (`steps.py`), so that a large hall does not hold up a command.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from flockmq_agent.http.page.limits import (
     UPDATE_S,
     UPDATE_S_MAX,
 )
+from flockmq_agent.http.page.steps import in_slices
 from flockmq_agent.world.reducer import World
 from flockmq_broker.api.node import wall_ms_of
 from flockmq_broker.api.runtime import start_task
@@ -76,7 +77,7 @@ class LiveFeed:
         clock: Returns the hybrid clock.
         journal: The site's recent events and latencies.
         on_watched: Called with True when the first page opens, and with False when the last one closes.
-        new_view: Returns an empty view, when the first page opens.
+        new_view: Returns an empty view.
     """
 
     def __init__(
@@ -138,25 +139,23 @@ class LiveFeed:
     def _open(self, page: _PageQueue) -> None:
         if not self._pages:
             self._on_watched(True)  # noqa: FBT003 - the callback is called by position
-            self._view = self._new_view()
             self._task = start_task(self._run(), "live pages")
         self._pages[page] = None
-        self._update()  # bring the view up to date for the full frame
-        page.ready.set()
 
     def _close(self, page: _PageQueue) -> None:
         del self._pages[page]
         if not self._pages and self._task is not None:
             self._task.cancel()
-            self._full = None
+            self._view, self._full = self._new_view(), None
             self._on_watched(False)  # noqa: FBT003 - the callback is called by position
 
     async def _run(self) -> None:
         while True:
-            await asyncio.sleep(min(max(UPDATE_S, self._spent_s / CPU_SHARE_MAX), UPDATE_S_MAX))
-            self._spent_s = -time.thread_time()
-            self._update()
-            self._spent_s += time.thread_time()
+            await self._update()
+            for page in self._pages:  # a new page has waited for this update
+                page.ready.set()
+            spent_s, self._spent_s = self._spent_s, 0.0
+            await asyncio.sleep(min(max(UPDATE_S, spent_s / CPU_SHARE_MAX), UPDATE_S_MAX))
 
     async def _send(self, socket: web.WebSocketResponse, page: _PageQueue) -> None:
         try:
@@ -175,7 +174,7 @@ class LiveFeed:
         except ConnectionError:
             return  # `serve` ends as well
 
-    def _update(self) -> None:
+    async def _update(self) -> None:
         """Queue a frame with the latest changes for all pages."""
         now_ns, journal = time.monotonic_ns(), self._journal
         events = [event for event in journal.events if event.number > self._event]
@@ -186,13 +185,16 @@ class LiveFeed:
         else:
             shown_ns = self._world.shown_ns(now_ns)
             clock_ms -= (now_ns - shown_ns) // 1_000_000
-        changes = self._view.update(self._world.snapshot(), shown_ns, clock_ms)
+        changes, spent_s = await in_slices(
+            self._view.update(self._world.snapshot(), shown_ns, clock_ms)
+        )
+        self._spent_s += spent_s
         if not (events or seconds or changes):
             return
         self._full = None
         self._event = events[-1].number if events else self._event
         self._second_ms = seconds[-1].at_ms if seconds else self._second_ms
-        frame = self._frame(changes, events, seconds, now_ns)
+        frame = self._frame(changes, events, seconds, time.monotonic_ns())
         for page in self._pages:
             page.add(frame)
 

@@ -159,3 +159,12 @@ async def frame_with(feed, section):
         frame = await feed.receive_json(timeout=DEADLINE_S)
         if frame["fleet"].get(section):
             return frame
+
+
+def finished(steps):
+    """Return the result of work that could pause."""
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        return end.value

@@ -135,3 +135,21 @@ def test_hall_has_its_plan_robots_with_their_speeds_and_devices_that_agree(hall,
         slow.wait_for()
     page.screenshot(path=picture, clip={"x": 0, "y": 0, "width": 1440, "height": 865})
     assert picture.stat().st_size <= PICTURE_BYTES_MAX
+
+
+def test_ages_count_on_while_no_answer_comes(run, tmp_path):
+    async def story(here, page):
+        await here.node.publish("flock/v1/town/sensor/a/pose", b'{"x_m": 1}')
+        await page.goto("/")
+        await page.locator("#readings .star").click()
+        await page.locator("#chosen .ageing").wait_for()
+        await page.evaluate("""() => {
+            const before = Date.now;
+            fetch = () => new Promise(() => {});
+            Date.now = () => before() + 7_200_000;
+        }""")
+        for panel in ("#readings", "#chosen"):
+            await page.locator(panel).get_by_text("2 h ago").wait_for()
+            await page.locator(f"{panel} h2[data-overdue*='2 h ago']").wait_for()
+
+    run(story, tmp_path)

@@ -4,6 +4,7 @@ from flockmq_agent.contract.messages import ModelStatus
 from flockmq_agent.http.page.fleet_view import FleetView, ViewSection
 from flockmq_agent.world.reducer import World
 from flockmq_broker.topics.topic_names import model_status_topic
+from tests.agent.http.page.pages import finished
 from tests.agent.world import world_inputs as inputs
 from tests.agent.world.world_inputs import SITE, WALL_MS, S
 
@@ -11,13 +12,13 @@ from tests.agent.world.world_inputs import SITE, WALL_MS, S
 def test_values_that_were_left_out_come_when_there_is_room():
     section = ViewSection(lambda key, value: (key, value), 2)
     first = {"a": "1", "b": "2", "c": "3", "d": "4"}
-    assert section.update(first) == {"a": "1", "b": "2"}
+    assert finished(section.update(first)) == {"a": "1", "b": "2"}
     assert section.left_out == 2
     second = {key: first[key] for key in "bcd"}
-    assert section.update(second) == {"a": None, "c": "3"}
+    assert finished(section.update(second)) == {"a": None, "c": "3"}
     assert section.left_out == 1
-    assert section.update(dict(second)) == {}
-    assert section.update({"d": "4"}) == {"b": None, "c": None, "d": "4"}
+    assert finished(section.update(dict(second))) == {}
+    assert finished(section.update({"d": "4"})) == {"b": None, "c": None, "d": "4"}
     assert section.left_out == 0
 
 
@@ -37,10 +38,15 @@ def test_models_results_and_readings_become_records_that_change_only_with_what_i
         ],
         S,
     )
-    changes = view.update(world.snapshot(), S, WALL_MS)
+    changes = finished(view.update(world.snapshot(), S, WALL_MS))
     assert changes["models"] == {"forecast": "1.2"}
     assert changes["running"] == {"j-2 forecast": ["failed", "1.2", "1.1", "too slow", {}]}
     assert changes["decisions"] == {"j-2 forecaster": 1.0}
     assert changes["readings"] == {"j-2 pose": 1}
     world.apply_batch([inputs.inference(at=1), inputs.measurement(at=1, x_m=2.0)], S)
-    assert not view.update(world.snapshot(), S, WALL_MS).keys() & {"decisions", "readings"}
+    assert not finished(view.update(world.snapshot(), S, WALL_MS)).keys() & {
+        "decisions",
+        "readings",
+    }
+    later = finished(view.update(world.snapshot(), 100 * S, WALL_MS))
+    assert later["decisions"] == {"j-2 forecaster": None}

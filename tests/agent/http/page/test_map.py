@@ -62,6 +62,10 @@ def test_map_is_on_the_first_screen_and_a_click_says_who_sees_an_object(
         assert (await canvas.bounding_box())["y"] < height - 200
         await canvas.click()
         await page.get_by_text("seen by camera and robot/lidar").wait_for()
+        await page.get_by_label("Follow a robot").select_option("robot")
+        await page.evaluate("new Promise(requestAnimationFrame)")
+        await canvas.click()
+        await page.locator("#sheet h2", has_text="robot").wait_for()
         assert await page.evaluate("document.documentElement.scrollWidth <= innerWidth")
         assert not errors
 

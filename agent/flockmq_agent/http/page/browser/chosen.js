@@ -1,10 +1,11 @@
 // Panel of the readings that the user has pinned. The selection is kept in the browser's local storage.
 
-import { ago, h, show, write } from "./dom.js";
+import { writeAge } from "./ages.js";
+import { h, show, write } from "./dom.js";
 import { ask } from "./feed.js";
 import { CHARTS, small } from "./history.js";
 import { Polled } from "./polled.js";
-import { nameOf, textOf } from "./readings.js";
+import { dated, nameOf, textOf } from "./readings.js";
 
 const EVERY_MS = 2000;
 const CHARTS_MS = 60_000; // a new point comes each minute
@@ -16,7 +17,7 @@ export class Chosen extends Polled {
     super(section, "readings", EVERY_MS);
     this.list = section.querySelector("ul");
     this.onOpen = onOpen;
-    this.known = new Map(); // value and age by path
+    this.known = new Map(); // see `dated`
     this.records = false;
     this.charted = 0;
     try {
@@ -51,13 +52,13 @@ export class Chosen extends Polled {
     if (this.paths.length) await super.refresh();
   }
 
-  async draw({ rows, units }) {
+  async draw({ rows, units }, askedAt) {
     write(this.about, ""); // clear an earlier error
-    this.known = new Map(rows.map(([path, now, age]) => [path, [now, age, units[path]]]));
+    this.known = dated(rows, units, askedAt);
     show(this.list, this.paths, (path) => path, (path) => this.make(path), (item, path) => {
-      const [now, age, unit] = this.known.get(path) ?? [];
+      const [now, at, unit] = this.known.get(path) ?? [];
       write(item.querySelector("b"), textOf(now, unit));
-      write(item.querySelector("small"), now == null ? "not heard yet" : age == null ? "" : ago(age));
+      writeAge(item.querySelector("small"), at, now == null ? "not heard yet" : "");
     });
     if (!this.records || Date.now() - this.charted < CHARTS_MS) return;
     this.charted = Date.now();

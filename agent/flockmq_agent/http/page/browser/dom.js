@@ -101,7 +101,7 @@ const DAY = new Intl.DateTimeFormat(undefined, { day: "numeric", month: "short" 
 const fixed = (number, digits) => number.toFixed(digits).replace(".", POINT); // Intl takes ten times as long
 
 /** Format a measured value with all significant digits. */
-export const value = (number) => (Number.isInteger(number) ? NUMBER : VALUE).format(number);
+export const value = (number) => (Number.isInteger(number) ? NUMBER : VALUE).format(number + 0); // the sum turns -0 into 0
 
 /** Format a mean or an axis limit, with a precision that suits the range of all values. */
 export function rounded(number, range) {
@@ -134,8 +134,8 @@ export function span(ms) {
   return seconds < 129600 ? `${Math.round(seconds / 3600)} h` : `${whole(seconds / 86400)} days`;
 }
 
-/** Return how long ago something was. */
-export const ago = (ms) => (ms < 1500 ? "now" : `${span(ms)} ago`);
+/** Return how long ago something was. A steady value stays "now" from one poll to the next. */
+export const ago = (ms) => (ms < 3000 ? "now" : `${span(ms)} ago`);
 
 export function bytes(number) {
   if (number < 1024) return count(number, "byte");
@@ -148,6 +148,16 @@ export function names(list, most = 4) {
   if (shown.length < list.length) shown.push(`${list.length - shown.length} more`);
   const last = shown.pop() ?? "";
   return shown.length ? `${shown.join(", ")} and ${last}` : last;
+}
+
+/** Merge the items that have the same `key(item)`. Each result has the `devices` of all. */
+export function byDevices(items, key) {
+  const groups = new Map();
+  for (const item of items) {
+    if (!groups.has(key(item))) groups.set(key(item), { ...item, devices: [] });
+    groups.get(key(item)).devices.push(item.device);
+  }
+  return [...groups.values()];
 }
 
 /** Return "6 × pallet and 1 × person" for a list of kinds, the most frequent first. */

@@ -3,6 +3,8 @@
 const CHECK_MS = 1000;
 const CHECKS = { connecting: 15, live: 5 }; // checks without a frame until the connection is considered lost; the device sends a frame every second
 const SLEPT_MS = 30_000; // a longer gap between two checks means that the computer slept and lost its connections
+const LATE_MS = 5000; // a frame that took this much longer than the quickest one is not live
+const DRIFT = 0.001; // by how much the rates of two clocks may differ
 const RETRY_MS = [500, 1000, 2000, 4000, 8000];
 const ANSWER_MS = 20_000; // request timeout; checking a password may take some seconds
 
@@ -29,7 +31,7 @@ export async function ask(path, question = {}, answerMs = ANSWER_MS) {
 /**
  * Keep the live feed open, reconnecting with back-off.
  *
- * `onFrame(frame)` gets each change, `onState(state, words)` the connection state ("live", "wait" or "lost"), and
+ * `onFrame(frame)` gets each change, `onState(state, words)` the connection state ("live", "late", "wait" or "lost"), and
  * `onEnter(reader)` the user's identity and rights.
  */
 export function follow({ onEnter, onFrame, onState }) {
@@ -60,12 +62,16 @@ export function follow({ onEnter, onFrame, onState }) {
     const live = socket;
     [checked, checksLeft] = [Date.now(), CHECKS.connecting];
     checking = setInterval(check, CHECK_MS);
+    let quickest = Infinity;
     live.onmessage = ({ data }) => {
       if (live !== socket) return;
       checksLeft = CHECKS.live;
       attempts = 0;
-      onState("live", "Live");
-      onFrame(JSON.parse(data));
+      const frame = JSON.parse(data);
+      const transit = performance.now() * (1 - DRIFT) - frame.now; // plus the unknown offset between the clocks
+      quickest = Math.min(quickest, transit);
+      onState(transit - quickest > LATE_MS ? "late" : "live");
+      onFrame(frame);
     };
     live.onclose = () => live === socket && fail("The device does not answer.");
   }

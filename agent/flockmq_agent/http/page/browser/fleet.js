@@ -1,6 +1,6 @@
 // The page's model of the fleet: the state from the live feed, and views derived from it.
 
-import { count, moment, names, rounded } from "./dom.js";
+import { byDevices, count, moment, names, rounded } from "./dom.js";
 import { deviceOf } from "./floor.js";
 
 const SECTIONS = ["states", "since", "resources", "links", "obstacles", "objects", "observers", "zones", "places", "agreement", "captions", "commands", "models", "running", "decisions", "readings"];
@@ -188,7 +188,7 @@ export class Fleet {
     const { other } = this.reader;
     if (this.silent != null) return { level: "bad", title: `${other} is lost`, text: this.silence(devices.length) };
     if (other && !devices.length) return { level: "note", title: `Asking ${other}`, text: "Its state arrives within a few seconds." };
-    const [worst, ...others] = (this.figures.problems ?? []).map(inWords);
+    const [worst, ...others] = byDevices(this.figures.problems ?? [], sameProblem).map(inWords);
     if (worst) return { ...worst, others };
     const up = devices.filter((device) => device.state === "up").length;
     const expected = devices.filter((device) => device.state !== "stopped").length;
@@ -210,12 +210,15 @@ export class Fleet {
   }
 }
 
+/** Return a key that is equal for the same problem on several devices. A device's own state is a sentence about it alone. */
+const sameProblem = ({ kind, device, what, why, do: remedy }) => JSON.stringify([kind === "device" ? device : !device, what, why, remedy]);
+
 /** Format a problem for display. */
-function inWords({ kind, device, what, level = "bad", why, do: remedy, for_s: seconds = 0 }) {
+function inWords({ kind, device, devices, what, level = "bad", why, do: remedy, for_s: seconds = 0 }) {
   const since = seconds >= 1 && `since ${moment(Date.now() - 1000 * seconds)}`;
   const sentences = [why, remedy, since].filter(Boolean).map((text) => `${capital(text)}.`);
   const separator = kind === "device" ? " " : ": "; // the device is the subject, as in "cellar is lost"
-  return { level: level === "note" ? "note" : "bad", title: device ? device + separator + what : capital(what), text: sentences.join(" ") };
+  return { level: level === "note" ? "note" : "bad", title: device ? names(devices) + separator + what : capital(what), text: sentences.join(" ") };
 }
 
 const capital = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}`;

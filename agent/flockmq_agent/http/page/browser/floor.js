@@ -14,6 +14,9 @@ export class Floor {
     this.frame = frame;
     this.area = area;
     this.objects = new Map();
+    this.seen = []; // the objects in sight, people first
+    this.remembered = []; // the others, which do not move
+    this.sides = new Map(); // by label: on which side of its mark it was last written
     this.observers = new Map();
     this.places = new Map();
     this.zones = new Map();
@@ -29,6 +32,10 @@ export class Floor {
       object.glide.aim(position, now, velocity, at + fleet.offset);
       extend(object.trail, [now, ...object.glide.at(now)]);
     });
+    const objects = [...this.objects.values()];
+    const order = ({ kind, name }) => `${kind === "person" ? "" : kind} ${name}`;
+    this.seen = objects.filter(({ observers }) => observers.length).sort((a, b) => (order(a) < order(b) ? -1 : 1));
+    this.remembered = objects.filter(({ observers }) => !observers.length);
     this.follow(this.observers, fleet.observers, ({ glide }, { outline }) => glide.aim(outline, now));
     this.follow(this.places, fleet.places, ({ glide }, { pose: [x, y, heading] }) => glide.aim([x, y, Math.cos(heading), Math.sin(heading)], now));
     this.follow(this.zones, fleet.zones, () => {});
@@ -82,7 +89,7 @@ export class Floor {
 
   /** Return whether anything still moves at a time. */
   moves(now) {
-    const items = [...this.objects.values(), ...this.places.values(), ...this.observers.values()];
+    const items = [...this.seen, ...this.places.values(), ...this.observers.values()];
     return this.extent.moves(now) || items.some(({ glide }) => glide.moves(now));
   }
 }

@@ -1,5 +1,6 @@
 // Entry point of the page: connects the live feed to the panels.
 
+import { countOn } from "./ages.js";
 import { Backlogs } from "./backlogs.js";
 import { CameraDialog } from "./camera.js";
 import { Chosen } from "./chosen.js";
@@ -28,7 +29,7 @@ const fleet = new Fleet();
 const sheet = new Sheet(at("sheet"), fleet, {
   findTopics: (text) => topics.find(text),
   findReadings: (device) => readings.filter(device),
-  reading: (path) => readings.known.get(path) ?? chosen.known.get(path),
+  reading: (path) => chosen.known.get(path) ?? readings.known.get(path),
 });
 const cameraDialog = new CameraDialog(at("camera"), fleet);
 const pictures = new Pictures(at("pictures"), (camera) => cameraDialog.open(camera));
@@ -78,7 +79,7 @@ function draw() {
 function onFrame(frame) {
   if (!changed.size) requestAnimationFrame(draw);
   for (const name of fleet.apply(frame)) changed.add(name);
-  document.body.classList.toggle("old", fleet.silent != null);
+  document.body.classList.toggle("old", fleet.silent != null || at("feed").dataset.state === "late");
 }
 
 /** For a remote site, show its name and explain which actions are unavailable. */
@@ -116,9 +117,9 @@ function onState(state, words) {
   const feed = at("feed");
   if (feed.dataset.state === state) return;
   feed.dataset.state = state;
-  write(feed.lastElementChild, { live: "Live", wait: "Paused", lost: "No connection" }[state]);
+  write(feed.lastElementChild, { live: "Live", late: "Delayed", wait: "Paused", lost: "No connection" }[state]);
   document.body.classList.toggle("old", state !== "live");
-  const isPaused = state !== "live";
+  const isPaused = state === "wait" || state === "lost";
   topics.pause(isPaused);
   const isElsewhere = Boolean(fleet.reader.other);
   const asked = [readings, chosen, sites].map((part) => part.pause(isPaused));
@@ -131,3 +132,7 @@ function onState(state, words) {
 }
 
 follow({ onEnter, onFrame, onState });
+setInterval(() => {
+  countOn();
+  sheet.update();
+}, 1000);

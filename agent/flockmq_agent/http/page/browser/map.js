@@ -5,9 +5,11 @@ import { count, fill, h, names, rounded, show, sign, tally, whole, write, writeA
 import { STATES } from "./fleet.js";
 import { Floor, deviceOf, zoneWords } from "./floor.js";
 import { Scene } from "./scene.js";
+import { Viewport } from "./viewport.js";
 
 const REACH = 24; // pixels from a mark within which a click or a finger means it
-const ROWS_MAX = 50;
+const OBJECTS_LISTED = 50;
+const byName = new Intl.Collator(undefined, { numeric: true }).compare;
 const SETTLED_MS = 250; // with reduced motion, the map is drawn for a time at which all gliding has ended
 
 export class FloorMap {
@@ -18,11 +20,18 @@ export class FloorMap {
     this.canvas = section.querySelector("canvas");
     this.frames = section.querySelector("select");
     this.surface = new Surface(this.canvas, () => this.draw());
+    this.viewport = new Viewport(this.canvas, () => {
+      this.part("follow").value = this.viewport.followed;
+      this.surface.draw();
+    });
+    this.part("follow").addEventListener("change", ({ target }) => this.viewport.follow(target.value));
+    for (const button of section.querySelectorAll(".steer button")) button.addEventListener("click", () => this.viewport.press(button.value));
     this.targets = [];
     this.chosen = null; // the id of the object whose observers are shown
     this.frames.addEventListener("change", () => this.update(this.fleet));
     this.canvas.addEventListener("pointermove", (event) => this.canvas.classList.toggle("aimed", Boolean(this.targetAt(event))));
     this.canvas.addEventListener("click", (event) => {
+      if (this.viewport.hasDragged) return;
       const target = this.targetAt(event);
       if (target?.device) onDevice(target.device);
       else this.choose(target?.object ?? null);
@@ -42,17 +51,19 @@ export class FloorMap {
     if (plan) this.canvas.before(this.image);
   }
 
-  /** Show another time, without gliding there. */
-  jumpTo(fleet, frame) {
+  /** Show another time, without gliding there. A past moment is centred on its robot. */
+  jumpTo(fleet, frame, isPast) {
     this.floor &&= new Floor(this.floor.frame, this.floor.area);
     this.chosen = null;
     this.update(fleet, frame);
+    this.viewport.set(null);
+    if (isPast) this.viewport.follow([...fleet.places.keys()][0] ?? "");
   }
 
   update(fleet, wanted = this.frames.value) {
     this.fleet = fleet;
     const records = [fleet.objects, fleet.observers, fleet.places, fleet.zones].flatMap((section) => [...section.values()]);
-    const frames = [...new Set([this.plan?.frame, ...records.map(({ frame }) => frame).sort(), this.floor?.frame])].filter(Boolean);
+    const frames = [...new Set([this.plan?.frame, ...[...new Set(records.map(({ frame }) => frame))].sort(), this.floor?.frame])].filter(Boolean);
     if (!frames.length) return;
     this.section.hidden = false;
     document.body.classList.add("mapped");
@@ -60,22 +71,33 @@ export class FloorMap {
     show(this.frames, frames.sort(), (name) => name, (name) => h("option", { value: name, text: name }));
     if (this.frames.value !== frame) this.frames.value = frame; // an open menu must not lose its highlight
     this.frames.hidden = frames.length < 2;
+    if (this.floor && this.floor.frame !== frame) this.viewport.set(null);
     if (this.floor?.frame !== frame) this.floor = new Floor(frame, this.plan?.frame === frame ? this.plan.area : null);
     this.floor.update(fleet, Date.now());
     const [left, bottom, right, top] = this.floor.shown(Date.now() + SETTLED_MS);
     this.section.style.setProperty("--shape", ((right - left) / (top - bottom)).toFixed(1));
+    this.offerRobots();
     this.describe();
     this.surface.draw();
   }
 
+  offerRobots() {
+    const robots = [...this.floor.places.values()].filter(({ fixed }) => !fixed).map(({ name }) => name);
+    const all = [...new Set(["", this.viewport.followed, ...robots])].sort(byName);
+    show(this.part("follow"), all, (name) => name, (name) => h("option", { value: name, text: `Follow ${name || "no robot"}` }));
+    this.part("follow").hidden = all.length < 2;
+  }
+
   choose(id) {
     this.chosen = id;
+    const [x, y] = this.floor.objects.get(id)?.position ?? [];
+    if (x != null && this.viewport.chosen && !this.targets.some(({ object }) => object === id)) this.viewport.set({ ...this.viewport.chosen, x, y });
     this.describe();
     this.surface.draw();
   }
 
   targetAt({ offsetX, offsetY }) {
-    const away = ({ x, y }) => Math.hypot(x - offsetX, y - offsetY);
+    const away = ({ x, y, isMinor }) => Math.hypot(x - offsetX, y - offsetY) + (isMinor ? REACH / 3 : 0);
     return this.targets.filter((target) => away(target) < REACH).sort((a, b) => away(a) - away(b))[0];
   }
 
@@ -83,7 +105,7 @@ export class FloorMap {
     const { floor, image } = this;
     if (!floor || !this.isInView) return false;
     const now = Date.now() + (moves() ? 0 : SETTLED_MS);
-    const scene = new Scene(this.surface, floor, now, floor.objects.get(this.chosen));
+    const scene = new Scene(this.surface, floor, this.viewport, now, floor.objects.get(this.chosen));
     scene.draw((device) => this.noteOn(device));
     this.targets = scene.targets;
     if (image) image.hidden = !floor.area || !image.naturalWidth;
@@ -109,7 +131,7 @@ export class FloorMap {
   /** Write what the map shows, also for those who cannot see it. */
   describe() {
     const { floor, fleet } = this;
-    const objects = [...floor.objects.values()].sort((a, b) => a.kind.localeCompare(b.kind) || a.name.localeCompare(b.name));
+    const objects = [...floor.objects.values()];
     const left = fleet.more.objects ? `; ${whole(fleet.more.objects)} more are left out` : "";
     const seen = objects.length ? tally(objects.map(({ kind }) => kind)) : floor.observers.size ? "nothing in sight" : "nothing is known";
     const summary = `${seen}${left}; ${count(floor.observers.size, "observer")}`;
@@ -119,13 +141,15 @@ export class FloorMap {
     fill(this.part("agreed"), ...(agreement ? [sign(agreement.level), agreement.text] : []));
 
     const devices = new Set([...floor.places.keys(), ...[...floor.observers.keys()].map(deviceOf)]);
-    this.list("placed", [...devices].sort(), (name) => {
-      const sees = objects.filter(({ observers }) => observers.some((each) => deviceOf(each) === name)).length;
+    this.list("placed", [...devices].sort(byName).sort((a, b) => fleet.commands.has(b) - fleet.commands.has(a)), (name) => {
+      const sees = floor.seen.filter(({ observers }) => observers.some((each) => deviceOf(each) === name)).length;
       const observes = [...floor.observers.keys()].some((each) => deviceOf(each) === name);
       return { title: name, ...(this.noteOn(name) ?? { text: observes ? `sees ${sees}` : "does not observe" }) };
     }, this.onDevice);
     this.list("zones", [...floor.zones.keys()].sort(), (name) => ({ title: name, text: zoneWords(floor.zones.get(name)) }));
-    this.list("objects", objects.map(({ name }) => name), (id) => {
+    const listed = [...floor.seen, ...floor.remembered].slice(0, OBJECTS_LISTED);
+    write(this.part("objects h3"), `${listed.length < objects.length ? `${listed.length} of the objects` : "Objects"}, and who sees them`);
+    this.list("objects", listed.map(({ name }) => name), (id) => {
       const { kind, observers } = floor.objects.get(id);
       return { title: kind, text: observers.length ? names([...new Set(observers.map(deviceOf))], 2) : "remembered" };
     }, (id) => this.choose(id === this.chosen ? null : id));
@@ -137,7 +161,7 @@ export class FloorMap {
     const element = this.part(part);
     element.hidden = !all.length;
     const make = (name) => h("li", {}, onChoose ? h("button", { class: "plain", onclick: () => onChoose(name) }) : h("b"), h("span"), h("small"));
-    show(element.querySelector("ul"), all.slice(0, ROWS_MAX), (name) => name, make, (item, name) => {
+    show(element.querySelector("ul"), all, (name) => name, make, (item, name) => {
       const { title, text, why = "", isBad } = row(name);
       writeAll(item.children, [title, text, why]);
       item.className = isBad ? "bad" : name === this.chosen ? "current" : "";

@@ -1,9 +1,10 @@
 // The text panels: devices, models and events.
 
-import { count, duration, h, moment, show, sign, whole, write, writeAll } from "./dom.js";
+import { byDevices, count, duration, h, moment, names, show, sign, whole, write, writeAll } from "./dom.js";
 import { STATES } from "./fleet.js";
 
 const ROWS_MAX = 250;
+const RECENT_S = 60; // for how long an inference's duration is shown, as in the table of devices
 const STEPS = { runs: ["up", "runs it"], waits: ["unheard", "waits for it"], failed: ["lost", "does not run it"] };
 
 /** Return what a device's model runs on. */
@@ -85,10 +86,11 @@ export class Models {
       });
       bar.setAttribute("aria-label", Object.entries(STEPS).map(([step, [, words]]) => `${of(step).length} ${words}`).join(", "));
       const others = devices.filter(({ step }) => step !== "runs").sort((a, b) => (a.device < b.device ? -1 : 1));
-      show(rest, others.slice(0, 5), ({ device }) => device, () => h("li"), (item, { device, state, running, reason, step }) => {
+      const alike = byDevices(others, ({ state, running, reason }) => `${state} ${running} ${reason}`);
+      show(rest, alike.slice(0, 5), ({ device }) => device, () => h("li"), (item, { devices: those, state, running, reason, step }) => {
         const still = running ? `still runs ${running}` : "";
         const what = step === "failed" ? [version, state, still].filter(Boolean).join(", ") : [still, `waits for ${version}`].filter(Boolean).join(", ");
-        const words = `${device}: ${what}${reason ? `. ${reason}` : ""}`;
+        const words = `${names(those)}: ${what}${reason ? `. ${reason}` : ""}`;
         if (item.textContent !== words) item.replaceChildren(sign(STEPS[step][0]), words);
       });
     });
@@ -145,7 +147,7 @@ export class Verdict {
     });
     const devices = [...fleet.states.values()];
     const up = devices.filter((state) => state === "up").length;
-    const decision = fleet.seconds.findLast?.((one) => one[1] != null) ?? second;
+    const decision = fleet.seconds.slice(-RECENT_S).findLast((one) => one[1] != null) ?? second;
     const figures = [
       ["Devices", `${up}/${devices.filter((state) => state !== "stopped").length}`],
       ["Links", whole(fleet.pairs().filter(([, , state]) => state === "up").length)],

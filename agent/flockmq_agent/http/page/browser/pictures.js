@@ -1,5 +1,6 @@
 // Panel of camera images: each camera, and the best image of each object that this device's cameras have seen.
 
+import { writeAge } from "./ages.js";
 import { count, h, moment, show, write } from "./dom.js";
 import { Polled } from "./polled.js";
 import { CameraView } from "./view.js";
@@ -18,10 +19,11 @@ export class Pictures extends Polled {
     });
   }
 
-  draw({ cameras, kept }) {
+  draw({ cameras, kept }, askedAt) {
     this.section.hidden = !cameras.length && !kept.length;
     write(this.about, `${count(cameras.length, "camera")}${kept.length ? `, the newest ${count(kept.length, "object")}` : ""}`);
     show(this.cameras, cameras, ({ device, sensor }) => `${device}/${sensor}`, (camera) => this.tile(camera), (item, { device, sensor, age, own }) => {
+      writeAge(item.querySelector("small"), own || age == null ? null : askedAt - age);
       const taken = Math.floor((Date.now() - age) / EVERY_MS);
       if (own || item.taken === taken) return;
       item.taken = taken;
@@ -37,7 +39,7 @@ export class Pictures extends Polled {
   tile(camera) {
     const view = camera.own && new CameraView(camera, TILE_MS, true);
     const item = h("li", {}, h("button", { onclick: () => this.openCamera(camera) },
-      h("div", { class: "stage" }, view ? view.element : h("img", { alt: "" })), h("b", { text: `${camera.sensor} of ${camera.device}` }), h("span", { text: "Watch and draw" })));
+      h("div", { class: "stage" }, view ? view.element : h("img", { alt: "" })), h("b", { text: `${camera.sensor} of ${camera.device}` }), h("small", { class: "soft" }), h("span", { text: "Watch and draw" })));
     item.view = view;
     if (view) this.onScreen.observe(item);
     return item;

@@ -1,10 +1,11 @@
 // Base class of panels that poll the device for their content while the page is visible.
 
+import { renewed } from "./ages.js";
 import { write } from "./dom.js";
 import { ask } from "./feed.js";
 
 export class Polled {
-  /** `asked` is the API path to poll every `everyMs`. The subclass's `draw(answer)` shows the answer. */
+  /** `asked` is the API path to poll every `everyMs`. The subclass's `draw(answer, askedAt)` shows the answer. */
   constructor(section, asked, everyMs) {
     this.section = section;
     this.about = section.querySelector(".about");
@@ -30,7 +31,10 @@ export class Polled {
     clearTimeout(this.timer);
     if (document.hidden || this.isPaused) return;
     try {
-      await this.draw(await ask(this.asked, this.question()));
+      const askedAt = Date.now();
+      const answer = await ask(this.asked, this.question());
+      renewed(this.section, askedAt, this.everyMs);
+      await this.draw(answer, askedAt);
     } catch (error) {
       write(this.about, error.message);
     }

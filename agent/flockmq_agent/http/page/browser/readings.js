@@ -1,6 +1,7 @@
 // Table of the readings of all devices, one row per value. Searches run on the device, so any fleet size works.
 
-import { count, h, show, span, value, whole, write } from "./dom.js";
+import { renewed, writeAge } from "./ages.js";
+import { count, h, show, value, whole, write } from "./dom.js";
 import { ask } from "./feed.js";
 import { CHARTS, small } from "./history.js";
 
@@ -8,6 +9,7 @@ const ROWS = 50;
 const ROWS_MAX = 1000;
 const EVERY_MS = 1000;
 const PAUSE = 5; // polling pause, as a multiple of the device's last response time
+const PAUSE_MS_MAX = 5000; // one slow answer must not halt the panel
 const CHARTS_MS = 60_000; // a new point comes each minute
 const CHARTS_MAX = 200; // maximum number of values in one history query
 const QUIET_MS = 60_000;
@@ -15,10 +17,14 @@ const QUIET_MS = 60_000;
 /** Return the display name of a value, and its device. */
 export function nameOf(path) {
   const [kind, device, name, ...field] = path.split("/");
-  const shown = `${name ?? ""} ${field.join("/")}`.trim(); // a field such as l/min may have slashes
-  if (kind === "inference") return [shown.replace(" outputs.", " ").replace(/\.0(?=\.|$)/g, ""), device]; // drop the indices of single-item arrays
-  return kind === "count" ? [`${device}, total`, "all"] : [shown, device];
+  if (kind === "count") return [`${device}, total`, "all"];
+  let shown = field.join("/"); // a field such as l/min may have slashes
+  if (kind === "inference") shown = shown.replace(/^outputs\./, "").replace(/\.0(?=\.|$)/g, ""); // drop the indices of single-item arrays
+  return [shown === name ? name : `${name ?? ""} ${shown}`.trim(), device];
 }
+
+/** Return `[value, time, unit]` by path. The time is that of the browser's clock, or null if it is unknown. */
+export const dated = (rows, units, askedAt) => new Map(rows.map(([path, now, age]) => [path, [now, age == null ? null : askedAt - age, units[path]]]));
 
 /** Format a value. null means that it has only a history, and was not received since the device started. */
 export const textOf = (now, unit = "") => (typeof now === "number" ? `${value(now)}${unit && ` ${unit}`}` : String(now ?? "–"));
@@ -34,7 +40,7 @@ export class Readings {
     this.more = section.querySelector(".more");
     this.onOpen = onOpen;
     this.chosen = chosen;
-    this.known = new Map(); // value and age by path
+    this.known = new Map(); // see `dated`
     this.rows = ROWS;
     this.records = false;
     this.isPaused = true;
@@ -83,20 +89,21 @@ export class Readings {
   async ask() {
     const isNeeded = this.isSeen || !this.known.size; // load the first rows before the user scrolls to them
     if (!isNeeded || document.hidden || this.isPaused) return; // refresh() is called when this changes
-    const began = performance.now();
+    const askedAt = Date.now();
     const question = { find: this.search.value.trim(), device: this.device.value, only: this.only.value, rows: this.rows };
     try {
-      this.draw(await ask("readings", question), question);
+      this.draw(await ask("readings", question), question, askedAt);
+      renewed(this.section, askedAt, EVERY_MS);
       await this.chart();
     } catch (error) {
       write(this.about, error.message);
     }
-    this.refresh(Math.max(EVERY_MS, (performance.now() - began) * PAUSE));
+    this.refresh(Math.max(EVERY_MS, Math.min((Date.now() - askedAt) * PAUSE, PAUSE_MS_MAX)));
   }
 
-  draw({ rows, units, more, devices }, { find, device, only }) {
+  draw({ rows, units, more, devices }, { find, device, only }, askedAt) {
     this.offer(devices);
-    this.known = new Map(rows.map(([path, now, age]) => [path, [now, age, units[path]]]));
+    this.known = dated(rows, units, askedAt);
     const total = rows.length + more;
     const isFiltered = find || device || only;
     write(this.about, total ? `${count(total, "value")}${isFiltered ? " found" : ` from ${count(devices.length, "device")}`}` : isFiltered ? "no value matches" : "no readings yet");
@@ -105,7 +112,7 @@ export class Readings {
       row.querySelector(".star").setAttribute("aria-pressed", this.chosen.has(path));
       write(row.cells[2], text);
       row.cells[2].title = text.length > 20 ? text : "";
-      write(row.cells[4], now === null ? "not yet" : age == null ? "" : age < 5000 ? "now" : `${span(age)} ago`);
+      writeAge(row.cells[4], this.known.get(path)[1], now === null ? "not yet" : "");
       row.cells[4].title = now === null ? "Not since this device started" : "";
       row.classList.toggle("quiet", now === null || age > QUIET_MS);
     });

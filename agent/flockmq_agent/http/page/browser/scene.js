@@ -4,21 +4,23 @@ import { nice } from "./canvas.js";
 import { TRAIL_MS, bounds, deviceOf, zoneWords } from "./floor.js";
 
 const HATCH = 9; // pixels between the lines on unwatched ground
-const CROWD = 150; // with more objects than this, they are small and have no trails
+const CROWD = 150; // with more objects than this in view, they are small and have no trails
+const LABELS_MAX = 24; // with more than this in view, only the followed robot and devices in trouble have a label
+const SIDES = [[0, 1], [0, -1], [1, 0], [-1, 0], [1, 1], [-1, 1], [1, -1], [-1, -1]];
 const NARROW = 520; // pixels; on a narrower map, labels are smaller and give no reasons
 const WHY_MAX = 48; // characters of a reason on the map; the list beside it has all
 const TURN = 2 * Math.PI;
 
 export class Scene {
   /** `now` is the moment; `chosen` is the object whose observers are shown, if any. */
-  constructor(surface, floor, now, chosen) {
-    Object.assign(this, { surface, floor, now, chosen, context: surface.context, colours: surface.colours });
-    const [left, bottom, right, top] = floor.shown(now);
-    this.scale = Math.min(surface.width / (right - left), surface.height / (top - bottom)); // pixels per metre
-    this.origin = [surface.width / 2 - (this.scale * (left + right)) / 2, surface.height / 2 + (this.scale * (bottom + top)) / 2];
-    this.unit = Math.min(Math.max(this.scale * 0.22, 4.5), 8); // the radius of an object's mark
+  constructor(surface, floor, viewport, now, chosen) {
+    Object.assign(this, { surface, floor, now, chosen, followed: viewport.followed, context: surface.context, colours: surface.colours });
+    const { x, y, scale } = viewport.at(floor, now, surface);
+    this.scale = scale; // pixels per metre
+    this.origin = [surface.width / 2 - scale * x, surface.height / 2 + scale * y];
+    this.unit = Math.min(Math.max(this.scale * 0.22, Math.min(2 + scale / 2, 4.5)), 8); // the radius of an object's mark
     this.font = surface.width < NARROW ? 10.5 : 12;
-    this.labels = []; // `{x, y, reach, lines}`: the middle and half the size of a mark, and its text
+    this.labels = []; // `{key, x, y, reach, lines, isUrgent}`: the middle and half the size of a mark, and its text
     this.targets = []; // what can be clicked: `{x, y}` with `object` or `device`
   }
 
@@ -32,20 +34,33 @@ export class Scene {
     return [...this.pixel([left, top]), (right - left) * this.scale, (top - bottom) * this.scale];
   }
 
+  /** Return whether a mark at a pixel, with half this width and height, reaches into the canvas. */
+  shows([x, y], [across, along] = [this.unit, this.unit]) {
+    return x > -across && y > -along && x < this.surface.width + across && y < this.surface.height + along;
+  }
+
   /** Draw everything. `describe(device)` returns the `{text, why, isBad}` to write below a device's name, if any. */
   draw(describe) {
     const { floor } = this;
+    const [seen, remembered] = [floor.seen, floor.remembered].map((all) => all.filter(({ position }) => this.shows(this.pixel(position))));
+    const isCrowded = seen.length > CROWD;
+    const people = seen.filter(({ kind }) => kind === "person");
+    const small = Math.min(Math.max(this.scale * 0.25, 0.5), this.unit);
     this.drawGround();
+    if (remembered.length > CROWD) this.drawStock(remembered, small);
+    else for (const object of remembered) this.drawObject(object, this.unit);
     for (const zone of floor.zones.values()) this.drawZone(zone);
     if (this.chosen) this.drawSightLines(this.chosen);
-    if (floor.objects.size <= CROWD) for (const object of floor.objects.values()) this.drawTrail(object);
+    if (!isCrowded) for (const object of seen) this.drawTrail(object);
+    for (const object of seen.slice(people.length)) this.drawObject(object, isCrowded ? small + 0.5 : this.unit);
     for (const place of floor.places.values()) this.drawDevice(place.name, place.glide.at(this.now), place, describe(place.name));
     for (const { name, pose } of floor.observers.values()) {
       const device = deviceOf(name);
       if (pose && !floor.places.has(device)) this.drawDevice(name, [pose[0], pose[1], Math.cos(pose[2]), Math.sin(pose[2])], { fixed: true }, describe(device));
     }
-    this.writeLabels();
-    for (const object of floor.objects.values()) this.drawObject(object); // last, so that nothing hides a person
+    this.writeLabels(people);
+    for (const object of people) this.drawObject(object, isCrowded ? 0.75 * this.unit : this.unit); // last, so that nothing hides a person
+    if (this.chosen) this.drawObject(this.chosen, this.unit);
     this.drawScale();
   }
 
@@ -102,7 +117,7 @@ export class Scene {
     context.setLineDash([]);
     const [x, y, width, height] = this.box(bounds(zone.outline));
     const count = isWatched || !zone.least ? zoneWords(zone) : `≥ ${zone.least}`;
-    this.labels.push({ x: x + width / 2, y: y + height / 2, reach: [width / 2, height / 2], lines: [[`${zone.name}: ${count}`, colours.note, 600]] });
+    this.labels.push({ key: `zone ${zone.name}`, x: x + width / 2, y: y + height / 2, reach: [width / 2, height / 2], lines: [[`${zone.name}: ${count}`, colours.note, 600]] });
   }
 
   /** Join an object with those who see it. */
@@ -118,11 +133,22 @@ export class Scene {
     context.setLineDash([]);
   }
 
+  /** Draw many remembered objects as pale squares, which is quick enough for thousands. */
+  drawStock(objects, radius) {
+    const { context } = this;
+    Object.assign(context, { fillStyle: this.colours.soft, globalAlpha: 0.3 });
+    for (const { name, position } of objects) {
+      const [x, y] = this.pixel(position);
+      context.fillRect(x - radius, y - radius, 2 * radius, 2 * radius);
+      this.targets.push({ x, y, object: name, isMinor: true });
+    }
+    context.globalAlpha = 1;
+  }
+
   /** Draw a person as a disc and anything else as a square, which is hollow if the object is only remembered. */
-  drawObject(object) {
+  drawObject(object, radius) {
     const { context, colours } = this;
     const [x, y] = this.pixel(object.glide.at(this.now));
-    const radius = this.floor.objects.size > CROWD ? 3.5 : this.unit;
     if (object === this.chosen) {
       this.disc(x, y, Math.max(2 * object.error * this.scale, radius + 5)); // two standard deviations
       this.fill(colours.accent, 0.15);
@@ -174,23 +200,33 @@ export class Scene {
     const lines = [[name, colours.text, 600]];
     if (note) lines.push([note.text, note.isBad ? colours.bad : colours.good, 600]);
     if (note?.why && this.surface.width >= NARROW) lines.push([note.why.length > WHY_MAX ? `${note.why.slice(0, WHY_MAX - 1)}…` : note.why, colours.bad, 400]);
-    this.labels.push({ x, y, reach: [1.9 * unit, 1.5 * unit], lines });
+    this.labels.push({ key: name, x, y, reach: [1.9 * unit, 1.5 * unit], lines, isUrgent: note?.isBad || name === this.followed });
     this.targets.push({ x, y, device: deviceOf(name) });
   }
 
-  /** Write each label on the first side of its mark where it covers no other label, and if possible no device. */
-  writeLabels() {
-    const { context, surface, font: size } = this;
-    const written = [];
-    const marks = this.targets.map(({ x, y }) => [x, y, 2 * this.unit, 2 * this.unit]);
-    for (const { x, y, reach: [across, along], lines } of this.labels.toReversed()) {
+  /** Write each label beside its mark, clear of other labels and of people. It keeps its side while that is free. */
+  writeLabels(people) {
+    const { context, surface, floor, font: size } = this;
+    const [written, before] = [[], floor.sides];
+    floor.sides = new Map();
+    const around = ([x, y]) => [x, y, 2 * this.unit, 2 * this.unit];
+    const walkers = people.map(({ glide }) => around(this.pixel(glide.at(this.now))));
+    const marks = this.targets.filter(({ isMinor }) => !isMinor).map(({ x, y }) => around([x, y]));
+    const inView = this.labels.filter(({ x, y, reach }) => this.shows([x, y], reach)).reverse();
+    const labels = [...inView.filter(({ isUrgent }) => isUrgent), ...inView.filter(({ isUrgent }) => !isUrgent && inView.length <= LABELS_MAX)];
+    for (const { key, x, y, reach: [across, along], lines } of labels) {
       const width = Math.max(...lines.map(([text, , weight]) => surface.measure(text, { size, weight }))) + 10;
       const height = lines.length * (size + 2) + 4;
       const [right, down] = [across + width / 2 + 2, along + height / 2 + 2];
-      const sides = [[0, down], [0, -down], [right, 0], [-right, 0]].map(([east, south]) =>
-        [within(x + east, width, surface.width), within(y + south, height, surface.height), width, height]);
-      const free = sides.filter((side) => !written.some((other) => overlap(side, other)));
-      const box = free.find((side) => !marks.some((mark) => overlap(side, mark))) ?? free[0] ?? sides[0];
+      const sides = SIDES.map(([east, south]) => [within(x + east * right, width, surface.width), within(y + south * down, height, surface.height), width, height]);
+      const costs = sides.map((side, at) => {
+        const covers = (others) => others.some((other) => overlap(side, other));
+        return covers(written) ? Infinity : 4 * covers(walkers) + 2 * covers(marks) + (at !== before.get(key));
+      });
+      const best = costs.indexOf(Math.min(...costs));
+      if (costs[best] === Infinity) continue; // the list beside the map has the same words
+      const box = sides[best];
+      floor.sides.set(key, best);
       written.push(box);
       const top = box[1] - height / 2;
       context.beginPath();

@@ -51,9 +51,12 @@ export class Sheet {
     const models = device.models.map(({ name, running, state, reason }) =>
       `${name} ${running ?? "(none)"}, ${state}${reason ? `: ${reason}` : ""}`);
     const facts = [
-      ["State", `${stateOf(device)}${isSelf ? "; this page comes from it" : ""}`],
+      ["State", `${stateOf(device)}${isSelf ? "; this page comes from it" : ""}${device.state === "up" ? "" : "; what follows is its last known state"}`],
       ["Does", role(device)],
-      ...this.fleet.commandsOf(device.name).map(({ topic, text, why, age }) => ["Command", `${topic}: ${text}${why && `, the fallback, because ${why}`}${age ? `; oldest evidence at its last report: ${age}` : ""}`]),
+      ...this.fleet.commandsOf(device.name).flatMap(({ topic, text, why, age }) => [
+        ["Command", `${topic}: ${text}${why && `, the fallback, because ${why}`}`],
+        ["Oldest evidence", age && `${age} at the last report`],
+      ]),
       ["Sensors", Object.entries(device.sensors ?? {}).map(([name, state]) => `${name}: ${state === "away" ? "silent" : state}`).join(", ")],
       ["Release", device.release],
       ["Model", models.join("; ")],
@@ -108,10 +111,10 @@ export class Sheet {
     const history = records ? new History(path, this.page.reading(path)?.[2]) : null;
     const missing = h("p", { class: "soft" }, ...(other ? [`Devices of ${other} show how it changed.`] : ["Nothing is recorded. To see how values change, add ", h("code", { text: "[history]" }), " to the device.toml of this device."]));
     this.open(() => {
-      const [now, age, unit] = this.page.reading(path) ?? [];
+      const [now, at, unit] = this.page.reading(path) ?? [];
       const facts = [
-        ["Now", now === undefined ? "not in the list" : textOf(now, unit)],
-        ["Heard", now === null ? "not since this device started" : age == null ? "" : ago(age)],
+        ["Value", now === undefined ? "not in the list" : textOf(now, unit)],
+        ["Heard", now === null ? "not since this device started" : at == null ? "" : ago(Date.now() - at)],
         ["Device", device],
         ["Path", path],
       ];

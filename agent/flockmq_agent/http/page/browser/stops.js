@@ -49,7 +49,7 @@ export class Stops {
 
   showOnMap(fleet, frame) {
     this.banner.hidden = fleet === this.fleet;
-    this.map.jumpTo(fleet, frame);
+    this.map.jumpTo(fleet, frame, fleet !== this.fleet);
   }
 }
 

@@ -1,15 +1,18 @@
 // The tree of topics. Branches and values are polled while they are visible; searches run on the device.
 
-import { ago, bytes, count, h, names, show, sign, whole, write } from "./dom.js";
+import { renewed, writeAge } from "./ages.js";
+import { bytes, count, h, names, show, sign, whole, write } from "./dom.js";
 import { ask } from "./feed.js";
 
 const ROWS = 100;
 const ROWS_MAX = 1000;
 const EVERY_MS = 1000;
 const PAUSE = 5; // polling pause, as a multiple of the device's last response time
+const PAUSE_MS_MAX = 5000; // one slow answer must not halt the panel
 
 export class Topics {
   constructor(section, onPublish) {
+    this.section = section;
     this.about = section.querySelector(".about");
     this.search = section.querySelector("input");
     this.tree = section.querySelector("#tree");
@@ -49,17 +52,18 @@ export class Topics {
 
   async ask() {
     if (!this.isSeen || document.hidden || this.isPaused) return; // refresh() is called when this changes
-    const began = performance.now();
+    const askedAt = Date.now();
     const find = this.search.value.trim();
     const below = ["", ...this.open].slice(0, 32);
     try {
       const levels = await ask("topics", find ? { find, rows: this.rows } : { below, rows: this.rows });
       if (find === this.search.value.trim()) this.draw(levels, find ? null : below);
+      renewed(this.section, askedAt, EVERY_MS);
       if (this.topic !== null) await this.load();
     } catch (error) {
       write(this.about, error.message);
     }
-    this.refresh(Math.max(EVERY_MS, (performance.now() - began) * PAUSE));
+    this.refresh(Math.max(EVERY_MS, Math.min((Date.now() - askedAt) * PAUSE, PAUSE_MS_MAX)));
   }
 
   draw(levels, below) {
@@ -155,7 +159,7 @@ export class Topics {
   }
 
   async load() {
-    const topic = this.topic;
+    const [topic, askedAt] = [this.topic, Date.now()];
     const value = await ask("value", { topic, whole: this.isWhole });
     if (topic !== this.topic) return;
     const content = value?.text ?? value?.hex;
@@ -167,8 +171,9 @@ export class Topics {
       rest.hidden = true;
       return;
     }
-    const when = value.age == null ? "before this page was opened" : ago(value.age);
-    write(about, [bytes(value.bytes), sender(value), when, value.retained && "retained"].filter(Boolean).join(" · "));
+    const when = h("span");
+    writeAge(when, value.age == null ? null : askedAt - value.age, "before this page was opened");
+    about.replaceChildren([bytes(value.bytes), sender(value)].filter(Boolean).join(" · "), " · ", when, value.retained ? " · retained" : "");
     if (this.shown.content !== content) {
       this.shown.content = content;
       write(text, value.text == null ? hexadecimal(content) : readable(content));

@@ -38,12 +38,14 @@ export class CameraView {
     this.heard = performance.now();
     while (mine && this.watching === mine) {
       let pause = this.everyMs;
+      const overdue = setTimeout(() => (this.note.textContent = "Waiting for the camera"), SILENT_MS);
       try {
         if (!document.hidden && !this.isCovered) await this.next(mine);
       } catch (error) {
         this.note.textContent = error.message;
         pause = RETRY_MS;
       }
+      clearTimeout(overdue);
       await new Promise((done) => setTimeout(done, pause));
     }
   }

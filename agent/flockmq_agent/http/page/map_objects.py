@@ -1,0 +1,89 @@
+"""Lists the objects of a floor for the map, in short steps, and without going through all landmarks each time.
+
+`Floor.objects` has the same objects. With 10,000 landmarks it would halt a robot's event loop at each update.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+from flockmq_agent.world.floor.objects import (
+    SAME_PLACE_M,
+    FloorObject,
+    FusionCache,
+    objects_of,
+    seniority,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from flockmq_agent.contract.payloads.floor import Landmark
+    from flockmq_agent.http.page.steps import Steps
+    from flockmq_agent.world.floor.view import Floor
+
+__all__ = ["MapObjects", "Objects"]
+
+Objects = dict[tuple[str, str], FloorObject]
+"""By frame and id."""
+
+
+class MapObjects:
+    """The objects of one frame, from update to update."""
+
+    def __init__(self, frame: str) -> None:
+        self._frame = frame
+        self._landmarks: Mapping[str, tuple[Landmark, int]] = {}
+        self._remembered: Objects = {}
+        self._cells: dict[tuple[float, float], list[FloorObject]] = {}
+        self._crowded: set[str] = set()
+        """The landmarks that have had another one at their place."""
+
+    def update(self, floor: Floor) -> Steps[tuple[Objects, Objects]]:
+        """Return the objects that are in sight, and those that are only remembered."""
+        if floor.landmarks is not self._landmarks:
+            yield from self._follow(floor.landmarks)
+        frame, seen, remembered = self._frame, {}, self._remembered.copy()
+        for object_id, members in floor.tracks.items():
+            for each in objects_of(frame, {object_id: members}, {}, FusionCache()).values():
+                seen[frame, each.id] = each
+                for same in (each, *self._at_place_of(each)):
+                    remembered.pop((frame, same.id), None)
+            yield
+        for object_id in sorted(self._crowded, key=seniority):
+            if senior := remembered.get((frame, object_id)):
+                for same in self._at_place_of(senior):
+                    remembered.pop((frame, same.id), None)
+            yield
+        return seen, remembered
+
+    def _follow(self, landmarks: Mapping[str, tuple[Landmark, int]]) -> Steps[None]:
+        before, self._landmarks = self._landmarks, landmarks
+        for object_id in [key for key, each in before.items() if landmarks.get(key) is not each]:
+            gone = self._remembered.pop((self._frame, object_id))
+            self._crowded.discard(object_id)
+            self._cells[cell := (gone.x_m // 1, gone.y_m // 1)].remove(gone)
+            if not self._cells[cell]:
+                del self._cells[cell]
+            yield
+        for object_id in [key for key, each in landmarks.items() if before.get(key) is not each]:
+            landmark, at_ns = landmarks[object_id]
+            x, y = landmark.position
+            new = FloorObject(
+                object_id, landmark.kind, self._frame, x, y, 0.0, 0.0, landmark.error_m, (), at_ns
+            )
+            for same in self._at_place_of(new):
+                self._crowded |= {object_id, same.id}
+            self._remembered[self._frame, object_id] = new
+            self._cells.setdefault((x // 1, y // 1), []).append(new)
+            yield
+
+    def _at_place_of(self, found: FloorObject) -> Iterator[FloorObject]:
+        """Yield the landmarks that are an object under another id."""
+        place = found.x_m, found.y_m
+        columns, rows = ({(each - SAME_PLACE_M) // 1, (each + SAME_PLACE_M) // 1} for each in place)
+        for each in (each for i in columns for j in rows for each in self._cells.get((i, j), ())):
+            is_alike = each.kind == found.kind and each.id != found.id
+            if is_alike and math.dist(place, (each.x_m, each.y_m)) <= SAME_PLACE_M:
+                yield each

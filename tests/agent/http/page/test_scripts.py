@@ -1,0 +1,76 @@
+"""The page's words, ages and viewport, without a browser."""
+
+import shutil
+
+import pytest
+
+from tests.agent.http.page.scripts import run_script
+
+pytestmark = pytest.mark.skipif(shutil.which("node") is None, reason="needs Node.js")
+
+BROWSER = """
+const nothing = () => {};
+let now = 1e6;
+Date.now = performance.now = () => now;
+Object.assign(globalThis, {
+  location: { search: "", href: "http://127.0.0.1/" }, document: { addEventListener: nothing },
+  addEventListener: nothing,
+  matchMedia: nothing, setInterval: nothing, fetch: async () => ({ ok: true, json: () => ({}) }),
+});
+const print = (value) => console.log(JSON.stringify(value));
+"""
+
+
+def test_page_repeats_neither_names_nor_problems_and_has_no_negative_zero(tmp_path):
+    program = """
+    const { nameOf, textOf } = await import("./readings.js");
+    const fleet = new (await import("./fleet.js")).Fleet();
+    fleet.figures.problems = [..."abc"].map((device) =>
+      ({ kind: "model", device, what: "refused", why: device < "c" ? "x" : "y" }));
+    const { title, others } = fleet.verdict();
+    print([nameOf("inference/a/speed/outputs.speed.0.0")[0], textOf(-0), title, others.length]);
+    """
+    assert run_script(tmp_path, BROWSER + program) == ["speed", "0", "a and b: refused", 1]
+
+
+def test_feed_whose_frames_have_waited_is_not_live(tmp_path):
+    program = """
+    const { follow } = await import("./feed.js");
+    const states = [];
+    const socket = await new Promise((opened) => {
+      globalThis.WebSocket = function () { opened(this); };
+      follow({ onEnter: nothing, onFrame: nothing, onState: (state) => states.push(state) });
+    });
+    for (const sent of [0, 1000, 2000, 12000]) {
+      socket.onmessage({ data: JSON.stringify({ now: sent }) });
+      now += 4000;
+    }
+    print(states);
+    """
+    assert run_script(tmp_path, BROWSER + program) == ["live", "live", "late", "live"]
+
+
+def test_viewport_follows_fingers_keys_and_a_robot(tmp_path):
+    program = """
+    const on = {}, views = [], size = { width: 400, height: 200 };
+    const canvas = { clientWidth: 400, clientHeight: 200, classList: { toggle: nothing }, setPointerCapture: nothing };
+    canvas.addEventListener = (type, handle) => { on[type] = handle; };
+    const viewport = new (await import("./viewport.js")).Viewport(canvas, nothing);
+    const floor = { shown: () => [0, 0, 200, 100], places: new Map([["r", { glide: { at: (time) => [time, 5] } }]]) };
+    const look = (time) => views.push(Object.values(viewport.at(floor, time, size)));
+    const finger = (type, pointerId, offsetX) => on[`pointer${type}`]({ pointerId, offsetX, offsetY: 100 });
+    look();
+    finger("down", 1, 100); finger("down", 2, 120); finger("move", 2, 200); look();
+    finger("up", 2); finger("move", 1, 150); look();
+    finger("move", 1, 9000); look();
+    viewport.follow("r"); look(7); look(8);
+    viewport.press("ArrowUp"); look(9);
+    viewport.press("0"); look();
+    print(views);
+    """
+    whole, pinched, dragged, at_the_edge, *followed, panned, reset = run_script(
+        tmp_path, BROWSER + program
+    )
+    assert whole == reset == [100, 50, 2]
+    assert (pinched, dragged, at_the_edge) == ([60, 50, 10], [55, 50, 10], [0, 50, 10])
+    assert (followed, panned) == ([[7, 5, 10], [8, 5, 10]], [8, 11, 10])
