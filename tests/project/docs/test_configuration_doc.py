@@ -42,7 +42,7 @@ def test_page_shows_every_key_and_its_example_is_valid(tmp_path):
     for table in set(shown) - {"device", "site", "state", *repeated}:
         assert set(shown[table]) == set(getattr(config, table).__struct_encode_fields__)
     for table in repeated:
-        assert set(shown[table][0]) == set(getattr(config, table)[0].__struct_encode_fields__)
+        assert set().union(*shown[table]) == set(getattr(config, table)[0].__struct_encode_fields__)
     assert set(shown["rule"][0]["publish"][0]) == set(CommandConfig.__struct_fields__)
     assert set(shown["bridge"][0]["out"][0]) == set(CrossingConfig.__struct_fields__)
     assert set(shown["bridge"][0]["in"][0]) == {"filter", "qos"}
