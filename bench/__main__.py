@@ -17,6 +17,7 @@ from typing import Any, Final
 from rich.console import Console
 
 from bench.common.processes import BenchFailed
+from bench.common.progress import show_steps
 from bench.common.result import BenchResult, show
 from flockmq_broker.base.runtime.event_loop import loop_factory
 
@@ -32,7 +33,6 @@ NAMES: Final = (
     "memory",
     "writers",
     "watched",
-    "placement",
     "durability",
     "backlog",
     "outage",
@@ -59,6 +59,11 @@ NAMES: Final = (
 )
 REPLAYS: Final = ("tracker", "floor", "frames")
 """The benchmarks that replay recordings, which are not part of the project."""
+SUITES_OF_MOSQUITTO: Final = ("clients", "broker", "mqtt5")
+CONCLUDED: Final = {
+    "placement": "a decision took 1.3 ms on the device, and 13 ms in a central server at a network delay of 5 ms"
+}
+"""Finished experiments, with their conclusions."""
 
 
 async def _run(name: str, options: dict[str, Any]) -> BenchResult:
@@ -74,15 +79,19 @@ async def _run(name: str, options: dict[str, Any]) -> BenchResult:
 
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stop)
+    if name in SUITES_OF_MOSQUITTO:
+        name, options = "mosquitto", options | {"suite": name}
     benchmark = importlib.import_module(f"bench.benchmarks.{name}")
+    showing = asyncio.create_task(show_steps())
     result: BenchResult = await benchmark.run(**options)
+    showing.cancel()
     return result
 
 
 def main() -> int:
     """Run the benchmark named on the command line; return the exit status."""
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
-    parser.add_argument("name", choices=NAMES + REPLAYS)
+    parser.add_argument("name", choices=(*NAMES, *REPLAYS, *CONCLUDED))
     parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
     parser.add_argument(
         "--quick",
@@ -96,6 +105,8 @@ def main() -> int:
     )
     parser.add_argument("--seed", type=int, help="for floor: decides the delays and ids; default 0")
     arguments = parser.parse_args()
+    if conclusion := CONCLUDED.get(arguments.name):
+        parser.exit(0, f"{arguments.name} is a finished experiment: {conclusion}\n")
     options = {"quick": arguments.quick, "only": arguments.only}
     if arguments.name in REPLAYS:
         options["data"] = arguments.data or parser.error(f"{arguments.name} needs --data FOLDER")

@@ -10,9 +10,8 @@ import json
 import re
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from bench.bare.variants import VARIANTS
 from bench.common.result import text
 from bench.common.targets import TARGETS
 
@@ -34,20 +33,6 @@ def _key(benchmark: str, ratio: str) -> str:
     return f"| {benchmark} | `{ratio}` |"
 
 
-def _with_variants(page: str, benchmark: str, ratio: str, systems: dict[str, Any]) -> str:
-    """Put a ratio of the bare programs into its row, if it has one. Those that meet the target are bold."""
-    found = re.search(rf"^\| `{ratio}` \| {benchmark} \|.*", page, re.MULTILINE)
-    if found is None:
-        return page
-    target = TARGETS[benchmark][ratio]
-    cells = [cell.strip() for cell in found[0].split("|")[4:-1]]
-    for column, name in enumerate(VARIANTS):
-        if (value := systems.get(name, {}).get(ratio)) is not None:
-            cells[column] = f"**{text(value)}**" if target.is_met(value) else text(value)
-    line = " | ".join([f"`{ratio}`", benchmark, target.judge(None), *cells])
-    return page.replace(found[0], f"| {line} |")
-
-
 def main() -> int:
     """Put the results that the command line names into the page."""
     page = PAGE.read_text()
@@ -60,7 +45,6 @@ def main() -> int:
         for ratio in TARGETS.get(name, {}):
             if (value := result["ratios"].get(ratio)) is not None:
                 page = re.sub(re.escape(_key(name, ratio)) + ".*", row(name, ratio, value), page)
-            page = _with_variants(page, name, ratio, result["systems"])
     PAGE.write_text(page)
     return 0
 

@@ -10,11 +10,11 @@ included, and varies least on a busy machine.
 
 Why the median latency misses its target: after a pause of 5 ms, publishing, finishing the bundle and filling a frame
 takes 150 to 190 us instead of 25 us warm, and three processes do this in turn. Most of it is Python with cold caches,
-which a broker in C suffers less from. Bare programs (`bench/bare/row.py`), which do for an update what devices promise
-in as little Python as possible, take a quarter of the time.
+which a broker in C suffers less from.
 
-Why the throughput misses its target: the bare programs only just reach it. They spend 5 us on an update, and devices 9
-to 11 us. Of these the publisher takes 48 % for the topic contract and the bundle, the relay 13 % to check the bundle,
+Why the throughput misses its target: a minimal Python program with the same guarantees only just reaches it. A device
+spends 9 to 11 us on an update.
+Of these the publisher takes 48 % for the topic contract and the bundle, the relay 13 % to check the bundle,
 and the reducer 39 %, mostly to validate the JSON and to update the world. None of these steps stands out.
 """
 
@@ -24,8 +24,6 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from bench.bare.row import Bare
-from bench.bare.variants import BARE, VARIANTS
 from bench.common.figures import median, percentile, ratio
 from bench.common.processes import BenchFailed, Processes
 from bench.common.result import BenchResult
@@ -42,8 +40,6 @@ __all__ = ["QUICK", "RATES", "ChainPlan", "MeasuredSystem", "measure", "run"]
 
 RATES: Final = (200, 2_000)
 _WARM_UP: Final = 4_000
-THROUGHPUT_ONLY: Final = [name for name, each in VARIANTS.items() if not (each.syncs or each.polls)]
-"""The bare variants that are measured only for throughput, since they meet the latency targets anyway."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,15 +103,12 @@ def systems() -> list[System]:
         Mosquitto(),
         Zenoh(),
         Nats(),
-        *map(Bare, (BARE, *THROUGHPUT_ONLY)),
     ]
 
 
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
-    """Measure all systems, or those in `only`, where BARE includes its variants."""
+    """Measure all systems, or those in `only`."""
     result = BenchResult("chain")
-    if only and BARE in only:
-        only = [*only, *THROUGHPUT_ONLY]
     chosen = [system for system in systems() if not only or system.name in only]
     await measure(chosen, QUICK if quick else ChainPlan(), result)
     _compare(result)
@@ -176,10 +169,9 @@ async def _measure(candidates: list[MeasuredSystem], plan: ChainPlan) -> None:
         for candidate in candidates[:: -1 if window % 2 else 1]:
             speed = await candidate.window(counts[candidate.system.name], None)
             candidate.throughput.append(speed)
-    paced = [each for each in candidates if each.system.name not in THROUGHPUT_ONLY]
     for rate in RATES:
         for window in range(plan.windows):
-            for candidate in paced[:: -1 if window % 2 else 1]:
+            for candidate in candidates[:: -1 if window % 2 else 1]:
                 await candidate.window(max(1, int(rate * plan.latency_s)), rate)
 
 
@@ -209,11 +201,6 @@ def _compare(result: BenchResult) -> None:
         for prefix, row in (("", ours), ("compiled_", compiled)):
             name = f"{prefix}updates_per_s_vs_{peer}"
             result.ratios[name] = ratio(_number(row, "updates_per_s"), other)
-    zenoh = _number(result.systems.get("zenoh", {}), "updates_per_s")
-    for name in VARIANTS.keys() & result.systems.keys():
-        speed = _number(result.systems[name], "updates_per_s")
-        if (over := ratio(speed, zenoh)) is not None:
-            result.add(name, updates_per_s_vs_zenoh=over)
     theirs = result.systems.get("mosquitto", {})
     for rate in RATES:
         for name in ("p50", "p99"):

@@ -1,90 +1,135 @@
-"""`mosquitto`: the README's comparison of one device with Mosquitto, in three rows.
+"""`mosquitto`: compares devices with Mosquitto as brokers for MQTT clients. `SUITES` has four sets of rows.
 
-Publishers send payloads of 130 bytes at QoS 1 and at full speed, each to a subscriber of its own, and leave at most 20
-messages unacknowledged. The rows are one publisher, a hundred, and a hundred with `durability = "process"`. That
-setting is the nearest to Mosquitto, which acknowledges from memory; the device still writes each message first.
+- `mosquitto` has the README's rows: publishers at QoS 1 and full speed, each with a subscriber of its own.
+- `clients` uses paho and Mosquitto's own clients, at one broker and across three in a row, where Mosquitto bridges.
+- `broker` and `mqtt5` use minimal clients, so that the broker sets the pace. `broker` includes amqtt and machine code.
 
-The device is `flockmq run` with default settings. Mosquitto has no persistence and no queue limits. It keeps Nagle's
-algorithm, its default, without which it carries a third less here. Each row has brokers of its own, whose windows
-alternate, and figures are medians over the windows. Lost, duplicated and reordered messages fail the run. Put the
-directory for temporary files on a real disk.
+Payloads have 120 to 130 bytes. A device is `flockmq run` with default settings, so it syncs its disk before it
+acknowledges; put the directory for temporary files on a real disk. Mosquitto has no persistence and no queue limits.
+Each row has brokers of its own, whose windows alternate, and figures are medians over the windows. Lost, duplicated and
+reordered messages fail the run. docs/developers/benchmarks.md explains why targets are missed.
 """
 
 from __future__ import annotations
 
-import sys
-from typing import Final, NamedTuple
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from bench.brokers.brokers import PlainBroker, start_mosquitto
-from bench.brokers.measured_broker import MeasuredBroker
-from bench.common.figures import median, ratio
-from bench.common.processes import BenchFailed, Processes, free_port
+from bench.brokers.default_brokers import Setup, start_brokers
+from bench.brokers.workloads import c_clients, client_pairs, paho, raw_client
+from bench.common.figures import median
+from bench.common.processes import BenchFailed, Processes
 from bench.common.result import BenchResult
 
-__all__ = ["ROWS", "run"]
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from bench.brokers.default_brokers import Ends
+    from bench.brokers.workloads import Window
+
+__all__ = ["SUITES", "run"]
 
 WINDOWS: Final = 5
 QUICK_MESSAGES: Final = 200
+_FEWER: Final = {"amqtt": 20}
+"""Factor by which a slow broker gets fewer messages, so that its windows are no longer than the others'."""
 
 
 class Row(NamedTuple):
     """One row of the comparison."""
 
-    publishers: int
-    durability: str
+    workload: Callable[[Processes, Ends], Awaitable[Window]]
     messages: int
     """Of all publishers together, in one window."""
+    setup: Setup = Setup()
+    systems: tuple[str, ...] = ("flockmq", "mosquitto")
 
 
-ROWS: Final = {
-    "one client": Row(1, "power", 20_000),
-    "a hundred clients": Row(100, "power", 50_000),
-    'a hundred clients, durability = "process"': Row(100, "process", 50_000),
+_THREE: Final = Setup(length=3)
+_ALL: Final = ("flockmq", "mosquitto", "amqtt", "flockmq, compiled")
+_MQTT5: Final = partial(raw_client, mqtt5=True)
+SUITES: Final = {
+    "mosquitto": {
+        "one_client": Row(partial(client_pairs, publishers=1), 20_000),
+        "hundred_clients": Row(partial(client_pairs, publishers=100), 50_000),
+        "hundred_clients_unsynced": Row(
+            partial(client_pairs, publishers=100), 50_000, Setup(durability="process")
+        ),
+    },
+    "clients": {
+        "one_p50": Row(partial(paho, rate=200), 300),
+        "row_p50": Row(partial(paho, rate=200), 300, _THREE),
+        "one_paho": Row(paho, 3_000),
+        "row_paho": Row(paho, 3_000, _THREE),
+        "row_paho_250": Row(partial(paho, unacknowledged_max=250), 3_000, _THREE),
+        "one_websocket": Row(
+            partial(paho, transport="websockets"), 3_000, Setup(has_websocket=True)
+        ),
+        "one_c_clients": Row(c_clients, 10_000),
+        "row_c_clients": Row(c_clients, 10_000, _THREE),
+    },
+    "broker": {
+        "qos0": Row(partial(raw_client, qos=0), 100_000, systems=_ALL),
+        "qos1": Row(partial(raw_client, qos=1), 50_000, systems=_ALL),
+        "fanout10": Row(partial(raw_client, qos=1, subscribers=10), 12_000, systems=_ALL),
+        # More topics than any broker caches, so that each message is matched again.
+        "many_filters": Row(
+            partial(raw_client, qos=0, topics=20_000, subscriptions=10_000), 60_000
+        ),
+    },
+    "mqtt5": {
+        "qos0": Row(partial(_MQTT5, qos=0), 100_000),
+        "qos1": Row(partial(_MQTT5, qos=1), 50_000),
+        "qos1_properties": Row(partial(_MQTT5, qos=1, user_properties=True), 20_000),
+    },
 }
 
 
-async def _flockmq(processes: Processes, row: Row) -> PlainBroker:
-    port, config = free_port(), processes.directory("flockmq") / "device.toml"
-    config.write_text(
-        f'device = "bench"\n[broker]\nport = {port}\n[store]\ndurability = "{row.durability}"\n'
-    )
-    command = [sys.executable, "-P", "-m", "flockmq", "run", "--config", str(config)]
-    return PlainBroker(await processes.start_program("flockmq", command, port), port)
-
-
-async def _mosquitto(processes: Processes, _row: Row) -> PlainBroker:
-    broker = await start_mosquitto(processes, no_delay=False)
-    if isinstance(broker, str):
-        raise BenchFailed(broker)
-    return broker
-
-
-_BROKERS: Final = {"flockmq": _flockmq, "mosquitto": _mosquitto}
-
-
-async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
-    """Measure each row for both brokers, or for those in `only`."""
-    result = BenchResult("mosquitto")
-    names = [name for name in _BROKERS if not only or name in only]
-    for title, row in ROWS.items():
-        count, windows = (QUICK_MESSAGES, 1) if quick else (row.messages, WINDOWS)
+async def run(
+    *, quick: bool = False, only: list[str] | None = None, suite: str = "mosquitto"
+) -> BenchResult:
+    """Measure each row of a suite for all its brokers, or for those in `only`."""
+    result = BenchResult(suite)
+    for title, row in SUITES[suite].items():
         async with Processes() as processes:
-            brokers = [await _start(processes, name, row) for name in names]
-            for window in range(windows + 1):  # the first warms up
-                for each in brokers[:: -1 if window % 2 else 1]:
-                    await each.full_speed(result, each.name, warm=not window, count=count)
-        figures = {name: median(all_) for each in brokers for name, all_ in each.figures.items()}
-        result.add(title, **figures)
-        result.ratios[title] = ratio(figures.get("flockmq_per_s"), figures.get("mosquitto_per_s"))
+            windows = {}
+            for name in (each for each in row.systems if not only or each in only):
+                ends = await start_brokers(processes, name, row.setup)
+                if isinstance(ends, str):
+                    result.add(name, missing=ends)
+                else:
+                    windows[name] = await row.workload(processes, ends)
+            try:
+                measured = await _alternate(
+                    windows, *((QUICK_MESSAGES, 1) if quick else (row.messages, WINDOWS))
+                )
+            except BenchFailed as error:
+                result.problems.append(f"{title}, {error}")
+            else:
+                _report(result, title, measured)
     return result
 
 
-async def _start(processes: Processes, name: str, row: Row) -> MeasuredBroker:
-    broker = await _BROKERS[name](processes, row)
-    clients = await processes.start_role(
-        f"clients of {name}",
-        "bench.brokers.client_pairs:ClientPairs",
-        port=broker.port,
-        publishers=row.publishers,
-    )
-    return MeasuredBroker(name, broker, clients)
+async def _alternate(
+    windows: dict[str, Window], count: int, rounds: int
+) -> dict[str, dict[str, float]]:
+    """Return the medians of each system's figures. One more round warms up."""
+    measured: dict[str, list[dict[str, float]]] = {name: [] for name in windows}
+    for number in range(rounds + 1):
+        for name in list(windows)[:: -1 if number % 2 else 1]:
+            try:
+                measured[name].append(await windows[name](count // _FEWER.get(name, 1)))
+            except BenchFailed as error:
+                raise BenchFailed(f"{name}: {error}") from None
+    return {
+        name: {key: median([each[key] for each in rest]) for key in first}
+        for name, (first, *rest) in measured.items()
+    }
+
+
+def _report(result: BenchResult, title: str, measured: dict[str, dict[str, float]]) -> None:
+    for name, figures in measured.items():
+        result.add(name, **{f"{title}_{key}": value for key, value in figures.items()})
+        if "flockmq" in measured and not name.startswith("flockmq"):
+            key = next(iter(figures))
+            result.ratios[f"{title}_vs_{name}"] = measured["flockmq"][key] / figures[key]

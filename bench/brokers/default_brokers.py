@@ -1,7 +1,7 @@
 """Starts brokers as users do: with their commands and default settings, alone or three in a row.
 
-Mosquitto gets one setting more, an unlimited queue, because by default it drops what a subscriber has not read after
-1,000 messages.
+Mosquitto gets unlimited queues, because by default it drops what a subscriber has not read after 1,000 messages. It
+keeps Nagle's algorithm, its default, without which it carries a third less.
 """
 
 from __future__ import annotations
@@ -12,23 +12,17 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import aiomqtt
 
-from bench.bare.variants import BARE
+from bench.brokers.brokers import start_mosquitto
+from bench.common.compiled import COMPILED, ROOT, missing
 from bench.common.processes import BenchFailed, Processes, free_port, program
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
+    from pathlib import Path
 
-    from bench.common.processes import RoleProcess
+__all__ = ["Ends", "Setup", "start_brokers", "wait_until_joined"]
 
-__all__ = ["BROKERS", "SLOW_DISK", "Ends", "wait_until_joined"]
-
-_MOSQUITTO: Final = """\
-listener {port} 127.0.0.1
-listener {websocket_port} 127.0.0.1
-protocol websockets
-allow_anonymous true
-max_queued_messages 0
-"""
+_WEBSOCKET: Final = "listener {port} 127.0.0.1\nprotocol websockets\n"
 _BRIDGE: Final = "connection {name}\naddress 127.0.0.1:{to}\ntopic # out 1\n"
 _DEVICE: Final = """\
 device = "{name}"
@@ -36,11 +30,12 @@ site = "bench"
 [broker]
 port = {port}
 websocket_port = {websocket_port}
+[store]
+durability = "{durability}"
 """
 _NEIGHBOUR: Final = '[[neighbour]]\nname = "{name}"\nhost = "127.0.0.1"\nport = {to}\n'
 _NAMES: Final = "cba"
 """Broker names in start order: each dials the one before it."""
-SLOW_DISK: Final = "flockmq, 20 ms more for each sync"
 PROBE_S: Final = 60.0
 
 
@@ -51,8 +46,31 @@ class Ends(NamedTuple):
     far: int
     near_websocket: int
     far_websocket: int
-    bare: tuple[RoleProcess, ...] = ()
-    """The brokers' processes, if they are bare brokers."""
+
+
+class Setup(NamedTuple):
+    """How the brokers of a comparison run."""
+
+    length: int = 1
+    durability: str = "power"
+    has_websocket: bool = False
+
+
+async def start_brokers(processes: Processes, system: str, setup: Setup) -> Ends | str:
+    """Start a system's brokers and return their ends, or return why it cannot take part."""
+    match system:
+        case "mosquitto":
+            return (
+                await _mosquitto(processes, setup)
+                if program(system)
+                else "mosquitto is not installed"
+            )
+        case "amqtt":
+            port = (await processes.start_role(system, "bench.brokers.brokers:AmqttBroker")).opened
+            return Ends(port, port, 0, 0)
+        case "flockmq, compiled":
+            return missing() or await _flockmq(processes, setup, COMPILED)
+    return await _flockmq(processes, setup, ROOT)
 
 
 async def _row(length: int, start: Callable[[str, int, int, int], Awaitable[None]]) -> Ends:
@@ -87,53 +105,24 @@ async def wait_until_joined(near: int, far: int) -> None:
         raise BenchFailed(f"nothing passes the row after {PROBE_S:g} s") from None
 
 
-async def _mosquitto(processes: Processes, length: int) -> Ends:
-    path = program("mosquitto")
-    assert path is not None
-
+async def _mosquitto(processes: Processes, setup: Setup) -> Ends:
     async def start(name: str, port: int, websocket_port: int, to: int) -> None:
-        config = processes.directory(f"mosquitto-{name}") / "mosquitto.conf"
-        text = _MOSQUITTO.format(port=port, websocket_port=websocket_port)
-        config.write_text(text + (_BRIDGE.format(name=name, to=to) if to else ""))
-        await processes.start_program(f"mosquitto-{name}", [path, "-c", str(config)], port)
+        more = _WEBSOCKET.format(port=websocket_port) if setup.has_websocket else ""
+        more += _BRIDGE.format(name=name, to=to) if to else ""
+        await start_mosquitto(processes, port, no_delay=False, more=more)
 
-    return await _row(length, start)
+    return await _row(setup.length, start)
 
 
-async def _flockmq(processes: Processes, length: int, module: str = "flockmq") -> Ends:
+async def _flockmq(processes: Processes, setup: Setup, source: Path) -> Ends:
     async def start(name: str, port: int, websocket_port: int, to: int) -> None:
         config = processes.directory(f"flockmq-{name}") / "device.toml"
-        text = _DEVICE.format(name=name, port=port, websocket_port=websocket_port)
+        text = _DEVICE.format(
+            name=name, port=port, websocket_port=websocket_port, durability=setup.durability
+        )
         before = _NAMES[_NAMES.index(name) - 1]
         config.write_text(text + (_NEIGHBOUR.format(name=before, to=to) if to else ""))
-        command = [sys.executable, "-P", "-m", module, "run", "--config", str(config)]
-        await processes.start_program(f"flockmq-{name}", command, port)
+        command = [sys.executable, "-P", "-m", "flockmq", "run", "--config", str(config)]
+        await processes.start_program(f"flockmq-{name}", command, port, source=source)
 
-    return await _row(length, start)
-
-
-async def _bare(processes: Processes, length: int) -> Ends:
-    roles: list[RoleProcess] = []
-    for name in _NAMES[:length]:
-        role = await processes.start_role(
-            f"{BARE}-{name}",
-            "bench.bare.broker:BareBroker",
-            file=str(processes.directory("bare") / "messages"),
-            to=roles[-1].opened[-1] if roles else 0,
-        )
-        roles.append(role)
-    near, far = roles[-1].opened, roles[0].opened
-    return Ends(near[0], far[0], near[1], far[1], tuple(roles))
-
-
-async def _flockmq_on_slow_disk(processes: Processes, length: int) -> Ends:
-    return await _flockmq(processes, length, "bench.brokers.slow_disk")
-
-
-BROKERS: Final = {
-    "flockmq": _flockmq,
-    SLOW_DISK: _flockmq_on_slow_disk,
-    "mosquitto": _mosquitto,
-    BARE: _bare,
-}
-"""By name, a function that starts a row of this length and returns its ends."""
+    return await _row(setup.length, start)

@@ -1,8 +1,7 @@
 """Loads a broker through raw sockets: publisher and subscribers in one process, without asyncio.
 
 At full speed, at most WINDOW messages are on their way to the slowest subscriber, and as many unacknowledged, so no
-queue grows without bound. At a rate, each message is sent on time, and its latency is the time until it was read.
-Everything that arrives is counted and checked for order and duplicates.
+queue grows without bound. Everything that arrives is counted and checked for order and duplicates.
 
 Expects a broker on loopback. Messages that are missing after STALLED_S count as lost and are reported.
 """
@@ -13,10 +12,8 @@ import select
 import time
 from typing import TYPE_CHECKING, Any, Final
 
-import numpy as np
-
 from bench.brokers.packet_table import Received, publishes
-from bench.brokers.raw_client import PACED_READ_BYTES, READ_BYTES, STALLED_S, RawClient
+from bench.brokers.raw_client import READ_BYTES, STALLED_S, RawClient
 from bench.common.processes import BenchFailed
 from bench.common.role import BenchRole
 
@@ -47,10 +44,6 @@ class Load(BenchRole):
         self._named += 1
         return RawClient(self._port, f"load-{self._named}", mqtt5=mqtt5)
 
-    async def idle_clients(self, *, count: int, mqtt5: bool) -> None:
-        """Connect clients that do nothing."""
-        self._idle += [self._client(mqtt5=mqtt5) for _ in range(count)]
-
     async def subscriptions(self, *, count: int) -> None:
         """Let idle clients subscribe to filters that match none of the published topics."""
         for first in range(0, count, FILTERS_PER_SESSION):
@@ -80,39 +73,6 @@ class Load(BenchRole):
             run.close()
         problems = {problem for each in run.received if (problem := each.problem(count))}
         return {"taken_s": taken_s, "problem": "; ".join(sorted(problems)) or None}
-
-    async def paced(self, *, qos: int, count: int, rate: float) -> dict[str, Any]:
-        """Publish at a rate; return milliseconds from sent to read, and what went wrong."""
-        publisher, subscriber = self._client(), self._client()
-        subscriber.subscribe(["load/#"], qos)
-        table = publishes(["load/000000"], qos, count)
-        received = Received(table, qos)
-        sent_s, read_s = np.zeros(count), np.zeros(count)
-        started_s = time.perf_counter() + 0.01
-        sent = 0
-        while received.count < count:
-            wait_s = started_s + sent / rate - time.perf_counter() if sent < count else STALLED_S
-            if wait_s > 0:
-                ready, _, _ = select.select([subscriber.raw, publisher.raw], [], [], wait_s)
-                if not ready and sent == count:
-                    break
-                if subscriber.raw in ready:
-                    before, data = received.count, subscriber.raw.recv(PACED_READ_BYTES)
-                    now_s = time.perf_counter()
-                    answers = received.add(data)
-                    read_s[before : received.count] = now_s
-                    if answers:
-                        subscriber.raw.sendall(answers)
-                if publisher.raw in ready:
-                    publisher.raw.recv(PACED_READ_BYTES)
-            else:
-                sent_s[sent] = time.perf_counter()
-                publisher.raw.sendall(table[sent].tobytes())
-                sent += 1
-        for each in (publisher, subscriber):
-            each.raw.close()
-        latencies = ((read_s - sent_s)[: received.count] * 1e3).tolist()
-        return {"latencies_ms": latencies, "problem": received.problem(count)}
 
     async def close(self) -> None:
         """Close the idle clients."""

@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from bench.common.compiled import COMPILED, ROOT
+from bench.common.progress import note_step
 from flockmq_agent.apps.demo.measure.procfs import cpu_s, family
 
 if TYPE_CHECKING:
@@ -118,6 +119,7 @@ class RoleProcess:
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         line = b""
+        note_step(f"{self.name}: {verb}")
         async with self._lock:
             try:
                 self._process.stdin.write(json.dumps([verb, arguments]).encode() + b"\n")

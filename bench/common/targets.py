@@ -50,14 +50,6 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
             "one broker: median latency over Mosquitto's, 200/s", 0.9
         ),
         "row_p50_vs_mosquitto": RatioTarget("three in a row: the same over its bridges", 1.3),
-        "one_p50_slow_disk_vs_mosquitto": RatioTarget(
-            "one broker whose disk takes 20 ms longer for each sync", 1.2
-        ),
-        "row_p50_slow_disk_vs_mosquitto": RatioTarget("three in a row with such disks", 1.2),
-        "acknowledged_vs_sync": RatioTarget(
-            "time until the acknowledgement over that of one sync", 1.5
-        ),
-        "acknowledged_vs_sync_slow_disk": RatioTarget("the same on the slow disk", 1.5),
         "row_paho_vs_mosquitto": RatioTarget(
             "three in a row: throughput over Mosquitto's bridges, paho", 0.95, at_least=True
         ),
@@ -180,25 +172,12 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         "qos1_vs_mosquitto": RatioTarget("QoS 1 throughput over Mosquitto's", 1.5, at_least=True),
         "fanout10_vs_mosquitto": RatioTarget("the same, to ten subscribers", 1.5, at_least=True),
         "qos0_vs_amqtt": RatioTarget("QoS 0 throughput over amqtt's", 15, at_least=True),
-        "trie_10000_vs_10": RatioTarget("cost per message with 10,000 subscriptions over 10", 1.5),
-        "p50_vs_mosquitto_500": RatioTarget("median latency over Mosquitto's, 500/s", 1.2),
     },
     "mqtt5": {
-        "qos0_vs_mqtt311": RatioTarget(
-            "MQTT 5 throughput over MQTT 3.1.1, QoS 0", 0.95, at_least=True
-        ),
-        "qos1_vs_mqtt311": RatioTarget("the same, QoS 1", 0.95, at_least=True),
-        "qos0_properties_vs_mqtt311": RatioTarget(
-            "the same with five user properties, QoS 0", 0.6, at_least=True
-        ),
-        "qos1_properties_vs_mqtt311": RatioTarget("the same, QoS 1", 0.6, at_least=True),
         "qos0_vs_mosquitto": RatioTarget(
             "MQTT 5 throughput over Mosquitto's, QoS 0", 1.5, at_least=True
         ),
         "qos1_vs_mosquitto": RatioTarget("the same, QoS 1", 1.3, at_least=True),
-        "idle_clients_vs_mqtt311": RatioTarget(
-            "memory of 500 idle MQTT 5 clients over that of MQTT 3.1.1 clients", 1.1
-        ),
     },
     "together": {
         "round_trip_p50_vs_grpc": RatioTarget(
@@ -335,7 +314,7 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         ),
     },
 }
-"""The targets by benchmark and ratio. `durability`, `path`, `placement` and `writers` have none."""
+"""The targets by benchmark and ratio. `durability`, `path` and `writers` have none."""
 
 
 def verdict(benchmark: str, ratio: str, value: Figure) -> str:

@@ -1,1 +1,1 @@
-"""Devices that run inference, for `infer` and `placement`."""
+"""Devices that run inference, for `infer`."""

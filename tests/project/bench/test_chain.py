@@ -2,7 +2,6 @@
 
 import pytest
 
-from bench.bare.variants import VARIANTS
 from bench.benchmarks import chain
 from bench.common.obstacle_updates import updates, versions_problem
 from bench.systems.nats import Nats
@@ -43,10 +42,7 @@ async def test_every_installed_system_delivers_every_update_in_order():
         if system.missing() is not None:
             assert figures == {"missing": system.missing()}
         else:
-            expected = THROUGHPUT if system.name in chain.THROUGHPUT_ONLY else FIGURES
-            if system.name in VARIANTS and Zenoh().missing() is None:
-                expected = expected | {"updates_per_s_vs_zenoh"}
-            assert set(figures) == expected
+            assert set(figures) == FIGURES
             # A window this short may end within one tick of the processor clock.
             assert all(value > 0 or name.startswith("cpu") for name, value in figures.items())
 

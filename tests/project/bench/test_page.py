@@ -3,7 +3,6 @@
 import json
 
 from bench import page
-from bench.bare.variants import VARIANTS
 from bench.common.targets import TARGETS, verdict
 
 HEAL = {
@@ -32,20 +31,14 @@ def test_results_replace_their_own_rows_only(tmp_path, monkeypatch):
 
 def test_figures_that_were_not_measured_stay(tmp_path, monkeypatch):
     kept = page.row("chain", "updates_per_s_vs_mosquitto", 30.0)
-    bare = "| `updates_per_s_vs_zenoh` | chain | at least 3 | {} | 2.5 | {} | - | - |"
     target, result = tmp_path / "bench.md", tmp_path / "chain.json"
-    target.write_text("\n".join([kept, bare.format("**3.1**", "-")]))
-    systems = {"bare": {"updates_per_s_vs_zenoh": 2.0}, "no store": {"updates_per_s_vs_zenoh": 3.0}}
+    target.write_text(kept)
     ratios = {"updates_per_s_vs_mosquitto": None}
-    result.write_text(json.dumps({"name": "chain", "systems": systems, "ratios": ratios}))
+    result.write_text(json.dumps({"name": "chain", "systems": {}, "ratios": ratios}))
     monkeypatch.setattr(page, "PAGE", target)
     monkeypatch.setattr("sys.argv", ["page", str(result)])
     assert page.main() == 0
-    assert target.read_text().splitlines() == [kept, bare.format("2", "**3**")]
-
-
-def test_page_has_a_column_for_every_variant_of_the_bare_programs():
-    assert f"| target | {' | '.join(VARIANTS)} |\n" in page.PAGE.read_text()
+    assert target.read_text() == kept
 
 
 def test_ratio_without_a_value_is_neither_met_nor_missed():

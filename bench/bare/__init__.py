@@ -1,1 +1,0 @@
-"""Minimal Python programs that give an upper bound for flockmq's performance."""

@@ -1,0 +1,48 @@
+"""The messages of the minimal clients, and that a loss among them is detected."""
+
+import pytest
+
+from bench.brokers.packet_table import PAYLOAD_BYTES, USER_PROPERTIES, Received, publishes
+from bench.common.processes import BenchFailed
+from flockmq_broker.mqtt import packets
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+def test_messages_differ_in_their_trace_id(qos):
+    table = publishes(["a/b"], qos, 300, mqtt5=True, user_properties=True)
+    frames = [row.tobytes() for row in table]
+    blocks = set()
+    for frame in frames:
+        _, topic_field, _, content = packets.split_publish(frame)
+        assert topic_field == packets.string_field("a/b")
+        blocks.add(content[:-PAYLOAD_BYTES])
+        assert all(value.encode() in content for value in list(USER_PROPERTIES.values())[1:])
+    assert len(blocks) == 300
+    assert b"0000012b-00f067aa0ba902b7" in frames[299]
+    received = Received(table, qos)
+    answers = received.add(b"".join(frames))
+    assert received.problem(300) is None
+    assert answers[-4:] == (b"\x40\2\x01\x2c" if qos else b"")
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+def test_lost_duplicated_and_reordered_messages_are_detected(qos):
+    table = publishes(["a/b", "a/c"], qos, 10)
+
+    def judged(order):
+        received = Received(table, qos)
+        stream = b"".join(table[number].tobytes() for number in order)
+        answers = b"".join(received.add(stream[i : i + 100]) for i in range(0, len(stream), 100))
+        assert len(answers) == (4 * len(order) if qos else 0)
+        return received.problem(10)
+
+    assert judged(range(10)) is None
+    assert "1 were lost and 0 duplicated" in judged(range(9))
+    assert "0 were lost and 1 duplicated" in judged([*range(10), 9])
+    assert "order" in judged([1, 0, *range(2, 10)])
+
+
+def test_unexpected_packet_is_rejected():
+    received = Received(publishes(["t"], 0, 2), 0)
+    with pytest.raises(BenchFailed):
+        received.add(bytes(2 * (PAYLOAD_BYTES + 6)))
