@@ -72,7 +72,7 @@ class Robot:
             (node.create_publisher(MarkerArray, "~/markers", 1), markers_of),
         )
         latched = QoSProfile(depth=TF_DEPTH, durability=DurabilityPolicy.TRANSIENT_LOCAL)
-        node.create_subscription(TFMessage, "/tf", reporter.add_transforms, TF_DEPTH)
+        self._tf = node.create_subscription(TFMessage, "/tf", self._on_transforms, TF_DEPTH)
         add_static = partial(reporter.add_transforms, is_static=True)
         node.create_subscription(TFMessage, "/tf_static", add_static, latched)
         for kind, topic, convert in (
@@ -90,6 +90,15 @@ class Robot:
         """Stop the drive, and leave the device."""
         self._interrupt(STILL)
         self._link.close()
+
+    def _on_transforms(self, message: Any) -> None:
+        """Take all that wait. rclpy gives one in each round, with which a busy computer falls seconds behind."""
+        self._reporter.add_transforms(message)
+        with self._tf.handle:
+            for _ in range(TF_DEPTH):
+                if not (taken := self._tf.handle.take_message(TFMessage, self._tf.raw)):
+                    break
+                self._reporter.add_transforms(taken[0])
 
     def _on_wish(self, message: Any) -> None:
         self._last, now_s = message, time.monotonic()

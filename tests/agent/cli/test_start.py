@@ -101,7 +101,7 @@ def test_numpy_starts_no_threads():
 @pytest.mark.parametrize(
     ("typed", "completed"),
     [
-        ("flockmq st", "status"),
+        ("flockmq sta", "status"),
         ("flockmq model pub", "publish"),
         ("flockmq status --watch --pass", "--password-file"),
         ("flockmq sub --retained o", "only"),
