@@ -46,6 +46,7 @@ NAMES: Final = (
     "attacks",
     "infer",
     "cameras",
+    "lenses",
     "models",
     "together",
     "results",
@@ -57,7 +58,7 @@ NAMES: Final = (
     "radio",
     "warehouse",
 )
-REPLAYS: Final = ("tracker", "floor", "frames")
+REPLAYS: Final = ("tracker", "floor", "calibration", "frames")
 """The benchmarks that replay recordings, which are not part of the project."""
 SUITES_OF_MOSQUITTO: Final = ("clients", "broker", "mqtt5")
 CONCLUDED: Final = {

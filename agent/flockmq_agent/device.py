@@ -31,6 +31,7 @@ from flockmq_agent.fleet.network.node_factory import (
     users_from,
 )
 from flockmq_agent.inference.learning.part import NO_LEARNING
+from flockmq_agent.sensors.capabilities import SeesBoxes
 from flockmq_agent.sensors.factory import make_sensors
 from flockmq_agent.world.current_values import current_values
 from flockmq_agent.world.reducer import World
@@ -125,6 +126,11 @@ PARTS: Final = (
     _PartSpec("floor", "sensors.floor:FloorPart"),
     _PartSpec("interest", "fleet.interest:InterestPart"),
     _PartSpec("sensors", "sensors:SensorsPart"),
+    _PartSpec(
+        "calibration",
+        "sensors.calibration:CalibrationPart",
+        lambda context: any(isinstance(each, SeesBoxes) for each in context.sensors.values()),
+    ),
 )
 """All parts in start order. A part may use the parts above it."""
 

@@ -31,7 +31,7 @@ from flockmq.testing import LocalFleet
 from flockmq.testing import run as run_on_virtual_time
 from flockmq_agent.contract.text.names import as_id
 from flockmq_agent.sensors.camera.detection.detections import Detection
-from flockmq_agent.sensors.camera.options import read_camera_options
+from flockmq_agent.sensors.camera.options import Options, read_camera_options
 from flockmq_agent.sensors.camera.scene import Scene
 from flockmq_agent.sensors.camera.tracking.lens import Lens
 from flockmq_agent.sensors.camera.tracking.tracker import WEAK_SHARE
@@ -48,11 +48,12 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Coverage, Point
     from flockmq_agent.core.interfaces.sensor import FloorDetection
     from flockmq_agent.sensors.floor.tracker import TrackerSettings
+    from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.floor.view import Floor
 
     Observe = Callable[[Scan, int], Iterable[Observation]]
 
-__all__ = ["Replayed", "replay", "run"]
+__all__ = ["Replayed", "camera_options", "device_of", "replay", "run"]
 
 READ_S: Final = 0.02
 DETECTION_S: Final = 0.015
@@ -72,6 +73,8 @@ class Replayed(NamedTuple):
     mapped: View
     cautious: View
     detections: list[Scans]
+    reports: list[Observing]
+    """The reports at each step, with times from the recording's start."""
 
 
 async def run(
@@ -107,8 +110,19 @@ async def run(
             **_lapses(recording, replayed),
         )
     else:
-        result.add(name, rows=len(rows))
+        result.add(name, rows=len(rows), **_fallen(recording, replayed))
     return result
+
+
+def _fallen(recording: Recording, replayed: Replayed) -> dict[str, int]:
+    """Return how often somebody lies on the ground, and how often each view then has an object within a metre."""
+    figures = {"fallen": len(recording.fallen)}
+    for name, view in (("found", replayed.cautious), ("map_found", replayed.mapped)):
+        figures[name] = sum(
+            any(math.dist(each, place) <= 1 for places in view.get(at_s, ()) for each in places)
+            for at_s, _, place in recording.fallen
+        )
+    return figures if recording.fallen else {}
 
 
 def _lapses(recording: Recording, replayed: Replayed) -> dict[str, float]:
@@ -140,12 +154,10 @@ async def replay(recording: Recording, detection_s: float, seed: int = 0) -> Rep
             observe = _camera(calibration) if "pairs" in calibration else _robot
             delays = random.Random(f"{seed} {name}")
             sensor = _Replay(recording.scans[name], observe, started, delays, detection_s)
-            await fleet.add_device(
-                {"device": f"observer-{as_id(name, 20)}", "floor": floor}, sensor=sensor
-            )
+            await fleet.add_device({"device": device_of(name), "floor": floor}, sensor=sensor)
         started.set_result(start_ns := time.monotonic_ns() + 10**9)
         rows: list[Row] = []
-        mapped, cautious = {}, {}
+        mapped, cautious, reports = {}, {}, []
         detections: list[Scans] = []
         with mock.patch.object(
             observer, "FloorTracker", _tapped_tracker(seed, start_ns, detections)
@@ -161,7 +173,22 @@ async def replay(recording: Recording, detection_s: float, seed: int = 0) -> Rep
                 ]
                 mapped[step_s] = [[each] for each in places.values()]
                 cautious[step_s] = [each.places(at_ns) for each in view.cautious]
-        return Replayed(rows, mapped, cautious, detections)
+                reports += [
+                    each._replace(published_ns=each.published_ns - start_ns)
+                    for each in view.observers
+                ]
+        return Replayed(rows, mapped, cautious, detections, reports)
+
+
+def device_of(name: str) -> str:
+    """Return the device that replays an observer."""
+    return f"observer-{as_id(name, 20)}"
+
+
+def camera_options(calibration: dict[str, Any]) -> Options:
+    """Return the options of a recorded camera."""
+    floor = [(*pair["picture"], *pair["floor"]) for pair in calibration["pairs"]]
+    return read_camera_options({**CAMERA, "floor": floor})
 
 
 @asynccontextmanager
@@ -231,8 +258,7 @@ class _Replay:
 
 
 def _camera(calibration: dict[str, Any]) -> Observe:
-    pairs = [(*pair["picture"], *pair["floor"]) for pair in calibration["pairs"]]
-    options = read_camera_options({**CAMERA, "floor": pairs})
+    options = camera_options(calibration)
     scene, lens = Scene(options), Lens(options.view_deg, {}, options.approaches)
     width, height = calibration["size"]
 

@@ -44,6 +44,8 @@ class Recording(NamedTuple):
     area: tuple[float, float, float, float]
     """The least x and y, then the greatest, of the ground for which there is a truth."""
     truth: list[Row]
+    fallen: tuple[Row, ...] = ()
+    """Where people lie on the ground, from `on_the_ground.csv`."""
 
     def is_scored(self, place: tuple[float, float]) -> bool:
         """Return whether a place is in the area."""
@@ -68,9 +70,9 @@ def read_recording(folder: Path) -> Recording:
 def _read(folder: Path) -> Recording:
     about = json.loads((folder / "calibration.json").read_text())
     sightings = _rows(folder / "sightings.csv.gz")
-    truth, poses = (
+    truth, poses, fallen = (
         _rows(path) if path.exists() else []
-        for path in (folder / "truth.csv.gz", folder / "poses.csv.gz")
+        for path in (folder / "truth.csv.gz", folder / "poses.csv.gz", folder / "on_the_ground.csv")
     )
     end_s = max(float(row["time"]) for row in (*sightings, *truth, *poses))
     scans: dict[str, dict[int, Scan]] = {name: {} for name in about["cameras"]}
@@ -94,6 +96,7 @@ def _read(folder: Path) -> Recording:
         _steps(about.get("truth_per_s", about["frames_per_s"]), end_s),
         tuple(about["area"]),
         [(float(row["time"]), row["id"], (float(row["x"]), float(row["y"]))) for row in truth],
+        tuple((float(row["time"]), "", (float(row["x"]), float(row["y"]))) for row in fallen),
     )
 
 
@@ -102,5 +105,7 @@ def _steps(per_s: float, end_s: float) -> list[float]:
 
 
 def _rows(path: Path) -> list[dict[str, str]]:
-    with gzip.open(path, "rt", newline="") as file:
+    with (
+        gzip.open(path, "rt", newline="") if path.suffix == ".gz" else path.open(newline="") as file
+    ):
         return list(csv.DictReader(file))

@@ -28,7 +28,7 @@ _GROUPS: Final = {
     }),
     "fleet": ("Manage the fleet's members and their certificates.", {
         "init": "ca", "invite": "ca", "enroll": "device", "issue": "ca", "list": "ca", "renew": "ca", "revoke": "ca",
-        "remove": "device", "keep": "ca",
+        "remove": "device", "keep": "ca", "calibrate": "device",
     }),
     "model": ("Publish models to a fleet, and inspect their state.", {
         "pack": "model", "publish": "model", "status": "model", "rollback": "model", "history": "model",

@@ -96,7 +96,8 @@ class Track(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     detected_at: Point | None = None
     """Where the last detection was, if `position`, moved back along `velocity` by `age_ms`, is not near that place."""
     expected_at: Point | None = None
-    """Where the object was expected, if this scan's detection is so far from there that it may be of a neighbour."""
+    """Where else the object may be: the other place of an ambiguous box, or where it was expected, if this scan's
+    detection is so far from there that it may be of a neighbour."""
 
     def __post_init__(self) -> None:
         """Reject a covariance that cannot be inverted."""

@@ -39,7 +39,13 @@ _PATHS: Final = frozenset(
 """Keys with the path of a file or folder, besides those that end in `_file`."""
 _PATH_OPTIONS: Final = {
     **default_application.PATH_OPTIONS,
-    "flockmq_agent.sensors.camera.sensor:make": ("source", "model", "edge_tpu_model", "labels"),
+    "flockmq_agent.sensors.camera.sensor:make": (
+        "source",
+        "model",
+        "edge_tpu_model",
+        "labels",
+        "lens",
+    ),
 }
 """The options of each factory that are paths of files or folders."""
 _NOT_A_PATH: Final = re.compile(r".*://|picamera(:|$)|\s*\d{1,3}\s*$")

@@ -2,7 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol, TypeAlias, runtime_checkable
+from typing import (
+    TYPE_CHECKING,
+    Annotated,
+    Literal,
+    NamedTuple,
+    Protocol,
+    TypeAlias,
+    runtime_checkable,
+)
 
 import msgspec
 
@@ -19,6 +27,7 @@ __all__ = [
     "Geometry",
     "ImageAccess",
     "ImageProvider",
+    "Intrinsics",
     "Renderer",
     "SeenObject",
     "SensorImages",
@@ -41,6 +50,18 @@ class BestImage(NamedTuple):
 
 
 Points: TypeAlias = tuple[tuple[float, float], ...]
+_Focal: TypeAlias = Annotated[float, msgspec.Meta(ge=0.05, le=50)]
+_Share: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=1)]
+_Term: TypeAlias = Annotated[float, msgspec.Meta(ge=-1e4, le=1e4)]
+
+
+class Intrinsics(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A camera's lens. Pairs are shares of the image's width and of its height."""
+
+    focal: tuple[_Focal, _Focal]
+    centre: tuple[_Share, _Share] = (0.5, 0.5)
+    bend: Annotated[tuple[_Term, ...], msgspec.Meta(max_length=3)] = ()
+    """The radial distortion; see `sensors/camera/geometry/camera.py`."""
 
 
 class Geometry(msgspec.Struct, frozen=True):
@@ -50,6 +71,7 @@ class Geometry(msgspec.Struct, frozen=True):
     lines: dict[str, Points] = {}
     masks: tuple[Points, ...] = ()
     floor: tuple[tuple[float, float, float, float], ...] = ()
+    lens: Intrinsics | None = None
 
 
 class SeenObject(msgspec.Struct, frozen=True):

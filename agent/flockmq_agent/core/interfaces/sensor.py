@@ -21,6 +21,7 @@ __all__ = [
     "UNNAMED",
     "ChecksModel",
     "FloorDetection",
+    "FloorPlace",
     "FloorScan",
     "KnowsName",
     "Observation",
@@ -79,6 +80,14 @@ class Sighting(NamedTuple):
     """Set by the device, for a sighting that it has put on the floor."""
 
 
+class FloorPlace(NamedTuple):
+    """A position with its error, as in `FloorDetection`."""
+
+    x_m: float
+    y_m: float
+    covariance: tuple[float, float, float]
+
+
 class FloorDetection(NamedTuple):
     """One detection of one scan, in floor coordinates."""
 
@@ -93,6 +102,8 @@ class FloorDetection(NamedTuple):
     """Whether the same `id` is certain to be the same object."""
     is_weak: bool = False
     """Whether its score is so low that it may only continue an object."""
+    other: FloorPlace | None = None
+    """Where else the object may be, if its box is ambiguous."""
 
 
 class FloorScan(NamedTuple):
@@ -115,6 +126,8 @@ class FloorScan(NamedTuple):
     held_ms: float = 0.0
     """For a scan that repeats earlier measurements: how long before `captured_ns` the oldest was made. Its objects stay
     on the floor, but it is evidence of that age."""
+    moves_with_device: bool = False
+    """Whether a camera's coordinates are relative to its mount if the device is a robot."""
 
 
 class Observation(NamedTuple):

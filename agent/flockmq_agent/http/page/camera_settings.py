@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
 from aiohttp import web
@@ -24,22 +24,27 @@ if TYPE_CHECKING:
 __all__ = ["send_camera_settings"]
 
 
+class _Frames(msgspec.Struct):
+    aspect: Annotated[float, msgspec.Meta(ge=0.01, le=100)] | None = None
+
+
 async def send_camera_settings(request: web.Request) -> web.Response:
-    """Answer with `toml` and the floor's `grid`, or with a `problem`."""
-    drawn = read_query(request, Geometry)
-    return web.json_response(await asyncio.to_thread(_settings, drawn))
+    """Answer with `toml` and the floor's `grid` and `fit`, or with a `problem`."""
+    drawn, frames = read_query(request, Geometry), read_query(request, _Frames)
+    return web.json_response(await asyncio.to_thread(_settings, drawn, frames.aspect))
 
 
-def _settings(drawn: Geometry) -> dict[str, Any]:
+def _settings(drawn: Geometry, aspect: float | None = None) -> dict[str, Any]:
     """Check a drawing, which may take a tenth of a second."""
-    from flockmq_agent.sensors.camera.geometry.homography import floor_grid  # noqa: PLC0415 - devices without a camera need not load numpy
+    from flockmq_agent.sensors.camera.geometry.description import described  # noqa: PLC0415 - devices without a camera need not load numpy
     from flockmq_agent.sensors.camera.options import Options, check_geometry  # noqa: PLC0415 - devices without a camera need not load numpy
 
     try:
         check_geometry(Options(source=0, **msgspec.structs.asdict(drawn)))
     except SensorError as error:
         return {"problem": str(error).replace(" in [sensor]", "", 1)}
-    return {"toml": "".join(_toml(drawn)), "grid": floor_grid(drawn.floor) if drawn.floor else []}
+    floor = described(drawn.floor, drawn.lens, aspect) if drawn.floor else {"grid": []}
+    return {"toml": "".join(_toml(drawn)), **floor}
 
 
 def _toml(drawn: Geometry) -> Iterator[str]:

@@ -23,6 +23,7 @@ from aiohttp import web
 from flockmq_agent.core.config.addresses import AddressError, parse_address
 from flockmq_agent.core.interfaces.http_routes import RouteAccess
 from flockmq_agent.http.client import client_of
+from flockmq_agent.http.page.calibrating import send_calibration
 from flockmq_agent.http.page.camera_settings import send_camera_settings
 from flockmq_agent.http.page.requests import check_reader, read_query
 from flockmq_agent.sensors.images.limits import HEARD_MAX, SENT_BYTES_MAX, SENT_SIDE_MAX, SIDE_MAX
@@ -94,6 +95,12 @@ class ImageRoutes:
         routes.add("POST", "/page/pictures", self._list, access=RouteAccess.READ)
         routes.add("POST", "/page/camera", self._send_live, access=RouteAccess.READ)
         routes.add("POST", "/page/camera-settings", send_camera_settings, access=RouteAccess.READ)
+        routes.add(
+            "POST",
+            "/page/calibrate",
+            partial(send_calibration, self._calls),
+            access=RouteAccess.ACT,
+        )
 
     async def _send_newest(self, request: web.Request) -> web.Response:
         sensor = request.match_info["sensor"]

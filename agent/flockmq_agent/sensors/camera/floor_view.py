@@ -2,23 +2,39 @@
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.core.interfaces.sensor import FloorDetection, FloorScan
-from flockmq_agent.sensors.camera.geometry.homography import FloorCamera
+from flockmq_agent.sensors.camera.geometry.bodies import BoxLocator
+from flockmq_agent.sensors.camera.geometry.fitting import fit_camera, may_be_squeezed
+from flockmq_agent.sensors.camera.geometry.ground import covered_ground, masked_ground
+from flockmq_agent.sensors.camera.geometry.point_checks import calibration_doubt
+from flockmq_agent.sensors.camera.tracking.lens import HEIGHT_M
 from flockmq_agent.world.floor.state import kind_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
+    from flockmq_agent.core.interfaces.sensor import FloorPlace
     from flockmq_agent.sensors.camera.detection.detections import Box, Detection
     from flockmq_agent.sensors.camera.options import Options
     from flockmq_agent.sensors.camera.tracking.tracker import Track
 
-__all__ = ["FloorView"]
+__all__ = ["FloorView", "heights_of"]
 
 HEIGHTS_M: Final = {"person": 1.7}
 """Heights that need no setting. Only a kind with a height can be placed by its top while its foot is hidden."""
+SIDE_MIN: Final = 1e-4
+"""A box that is thinner than this share of the image has no pixel, as when it was clipped to the border."""
+REACH: Final = 1.25
+"""The camera covers the floor up to this multiple of the distance to its furthest point pair."""
+TOO_SMALL: Final = "lies where objects are too small for the detector; use a larger model input, or a narrower lens"
+
+
+def heights_of(options: Options) -> dict[str, float]:
+    """Return the heights that are known, by the floor's name of each kind."""
+    return HEIGHTS_M | {kind_name(kind): each for kind, each in options.heights_m.items()}
 
 
 class FloorView:
@@ -27,35 +43,62 @@ class FloorView:
     Args:
         options: The camera's options, with `floor`.
         aspect: Aspect ratio (width / height) of the camera's frames.
+        pixels: Width and height of a frame in the detector's input, if they are known.
+
+    Attributes:
+        doubt: What is questionable about `floor`, as the end of a sentence with the remedy; empty if nothing is.
     """
 
-    def __init__(self, options: Options, aspect: float) -> None:
-        self.aspect = aspect
+    def __init__(
+        self, options: Options, aspect: float, pixels: tuple[int, int] | None = None
+    ) -> None:
+        self.shape = aspect, pixels
         self._score_min = options.score_min
-        self._heights_m = HEIGHTS_M | {
-            kind_name(kind): each for kind, each in options.heights_m.items()
-        }
-        self._camera = camera = FloorCamera(options.floor, aspect)
-        blind = tuple(filter(None, map(camera.area, options.masks)))
-        self._scan = FloorScan(camera.pose, camera.outline or None, blind)
+        self._heights_m = heights_of(options)
+        self.camera = camera = fit_camera(options.floor, options.lens, aspect).camera
+        reach_m = REACH * max(math.dist(camera.position[:2], each[2:]) for each in options.floor)
+        self._locator = BoxLocator(
+            camera, 2 * reach_m, may_be_squeezed=options.lens is None and may_be_squeezed(aspect)
+        )
+        height_m = min(
+            self._heights_m.get(kind_name(each), HEIGHT_M) for each in options.kinds or HEIGHTS_M
+        )
+        covers = covered_ground(camera, reach_m, height_m, pixels)
+        blind = tuple(
+            filter(None, (masked_ground(camera, reach_m, each) for each in options.masks))
+        )
+        self.doubt = calibration_doubt(options.floor, camera) if covers else TOO_SMALL
+        self._scan = FloorScan(
+            camera.pose, covers or None, blind, is_whole=bool(covers), moves_with_device=True
+        )
+        self._scanned: dict[tuple[str, Box], list[FloorPlace]] = {}
+        """The places of the last scan's boxes."""
 
     def place(self, kind: str, box: Box) -> tuple[float, float] | tuple[None, None]:
-        """Return x and y of a box on the floor, in centimetres' precision; two None if it does not stand on it."""
-        located = self._camera.locate(box, self._heights_m.get(kind_name(kind)))
-        return (round(located[0], 2), round(located[1], 2)) if located else (None, None)
+        """Return the likeliest x and y of a box, in centimetres' precision; two None if it is not on the floor."""
+        places = self._scanned.get((kind, box)) or self._locate(kind_name(kind), box, ())
+        return (round(places[0].x_m, 2), round(places[0].y_m, 2)) if places else (None, None)
 
     def scan(
-        self, detections: Iterable[Detection], tracks: Iterable[Track], kinds: Sequence[str]
+        self, detections: Sequence[Detection], tracks: Iterable[Track], kinds: Sequence[str]
     ) -> FloorScan:
         """Return a frame's detections on the floor, each with the id of the image's track that it has continued."""
         ids = {track.box: track.id for track in tracks if not track.missed}
-        placed = []
+        boxes, placed, self._scanned = [each.box for each in detections], [], {}
         for kind, score, box in detections:
-            name = kind_name(kind)
-            if located := self._camera.locate(box, self._heights_m.get(name)):
+            name, is_weak = kind_name(kind), score < self._score_min
+            places = self._scanned[kind, box] = self._locate(name, box, boxes)
+            if places:
+                other = places[1] if len(places) > 1 else None
                 placed.append(
-                    FloorDetection(
-                        name, *located, ids.get(box, ""), is_weak=score < self._score_min
-                    )
+                    FloorDetection(name, *places[0], ids.get(box, ""), is_weak=is_weak, other=other)
                 )
         return self._scan._replace(detections=tuple(placed), kinds=tuple(kinds))
+
+    def _locate(self, kind: str, box: Box, others: Sequence[Box]) -> list[FloorPlace]:
+        top, left, bottom, right = box
+        if min(bottom - top, right - left) < SIDE_MIN:
+            return []
+        if kind == "person":
+            return self._locator.person(box, self._heights_m[kind], others)
+        return self._locator.thing(box, self._heights_m.get(kind), others)

@@ -10,14 +10,15 @@ from msgspec import Meta
 from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.config.sensor_options import read_options
 from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS
-from flockmq_agent.sensors.camera.geometry.homography import calibration_flaw
+from flockmq_agent.core.interfaces.images import Intrinsics  # noqa: TC001 - msgspec reads the annotations
+from flockmq_agent.sensors.camera.geometry.point_checks import calibration_flaw
 from flockmq_agent.sensors.camera.geometry.polygons import image_flaw_of
 from flockmq_broker.api.topics import is_id
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["Options", "check_geometry", "read_camera_options"]
+__all__ = ["Options", "check_geometry", "read_camera_options", "read_with_lens"]
 
 Part = Annotated[float, Meta(ge=0, le=1)]
 Side = Annotated[int, Meta(ge=32, le=4096)]
@@ -98,6 +99,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """Polygons that are blacked out, both for the model and in saved images."""
     floor: tuple[tuple[float, float, float, float], ...] = ()
     """Four or more points on the floor, each as x and y in the image, then x and y in metres. They place the camera."""
+    lens: Intrinsics | None = None
+    """The lens; default: fitted to `floor`. device.toml may instead name a calibration file of OpenCV or ROS."""
     pictures: Literal["off", "device", "fleet"] = "off"
     """Whether the best image of each object is kept. `device`: no image leaves the device; `fleet`: images may leave
     it."""
@@ -127,7 +130,7 @@ def read_camera_options(options: Mapping[str, Any]) -> Options:
     Raises:
         SensorError: An option is invalid.
     """
-    chosen = read_options(options, Options, "docs/camera.md")
+    chosen = read_with_lens(options, "docs/camera.md")
     if not chosen.model and chosen.detector is None:
         raise SensorError(
             "[sensor]: set model to a file, or detector to a model that other devices share; see docs/camera.md"
@@ -136,13 +139,23 @@ def read_camera_options(options: Mapping[str, Any]) -> Options:
     return chosen
 
 
+def read_with_lens(options: Mapping[str, Any], page: str) -> Options:
+    """Parse options from device.toml, and the file that `lens` may name. Raises SensorError, which refers to `page`."""
+    if not isinstance(path := options.get("lens"), str):
+        return read_options(options, Options, page)
+    from flockmq_agent.sensors.camera.geometry.lens_file import read_lens  # noqa: PLC0415 - few cameras need YAML
+
+    chosen = read_options({**options, "lens": None}, Options, page)
+    return msgspec.structs.replace(chosen, lens=read_lens(path, chosen.rotate))
+
+
 def check_geometry(options: Options) -> None:
     """Raise SensorError if the zones, lines, masks or floor points of a camera cannot be used."""
     _check_regions("zones", options.zones)
     _check_regions("lines", options.lines)
     _check_regions("masks", {str(number): each for number, each in enumerate(options.masks, 1)})
-    if options.floor and (flaw := calibration_flaw(options.floor)):
-        raise SensorError(f"floor in [sensor] {flaw}; see docs/floor.md")
+    if options.floor and (flaw := calibration_flaw(options.floor, options.lens)):
+        raise SensorError(f"floor in [sensor] {flaw}; see docs/calibration.md")
 
 
 def _check_regions(option: str, regions: Mapping[str, Points]) -> None:

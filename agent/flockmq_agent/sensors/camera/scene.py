@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq_agent.contract.text.names import ID_CHARACTERS_MAX, as_id, shortened
 from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, Observation, Sighting
@@ -28,12 +28,22 @@ if TYPE_CHECKING:
     from flockmq_agent.sensors.camera.tracking.lens import Lens
     from flockmq_agent.sensors.camera.tracking.tracker import Track
 
-__all__ = ["Scene"]
+__all__ = ["FrameBoxes", "Scene"]
 
 OBJECTS_NAME: Final = "objects"
 """The name of the reading that counts kinds, for an unnamed camera."""
 KINDS_MAX: Final = 100
 """Maximum kinds that a reading counts; COCO has 80. With more classes, kinds that are no longer seen are evicted."""
+
+
+class FrameBoxes(NamedTuple):
+    """The detections of a frame, with the options and the calibration that were in force."""
+
+    captured_ns: int
+    detections: Sequence[Detection]
+    aspect: float
+    options: Options
+    floor: FloorView | None
 
 
 class Scene:
@@ -64,6 +74,7 @@ class Scene:
         """The kinds that readings count, including kinds that were seen earlier."""
         self._frames = 0
         self._floor: FloorView | None = None
+        self.newest: FrameBoxes | None = None
         self.objects: list[Track] = []
         """The confirmed objects, including lost ones: these stay obstacles until they are gone, but do not count."""
         self.name = ""
@@ -75,7 +86,12 @@ class Scene:
         self._regions.redraw(options.zones, options.lines)
 
     def see(
-        self, detections: Sequence[Detection], lens: Lens, captured_ns: int, aspect: float
+        self,
+        detections: Sequence[Detection],
+        lens: Lens,
+        captured_ns: int,
+        aspect: float,
+        pixels: tuple[int, int] | None = None,
     ) -> list[Observation]:
         """Return the observations of a frame.
 
@@ -86,13 +102,16 @@ class Scene:
             lens: The camera's geometry.
             captured_ns: When the frame was captured.
             aspect: Aspect ratio (width / height) of the camera's frames.
+            pixels: Width and height of a frame in the detector's input, if they are known.
         """
         tracks = self.objects = self._tracker.see(detections, captured_ns)
         crossed = self._regions.see(self._tracker.tracks, captured_ns)
         self.crossed.update((line, direction) for line, direction, _ in crossed)
         self._crossed_by_kind.update(crossed)
-        if self._options.floor and (self._floor is None or self._floor.aspect != aspect):
-            self._floor = FloorView(self._options, aspect)
+        if self._options.floor and (self._floor is None or self._floor.shape != (aspect, pixels)):
+            self._floor = FloorView(self._options, aspect, pixels)
+        self.newest = FrameBoxes(captured_ns, detections, aspect, self._options, self._floor)
+        scan = self._floor.scan(detections, tracks, self._wanted) if self._floor else None
         sightings = tuple(self._sighting(track, lens) for track in tracks)
         self._approaches.track(self._tracker.tracks, lens, aspect)
         self._frames += 1
@@ -108,7 +127,6 @@ class Scene:
         observations = [
             Observation(captured_ns, reading, name=name) for name, reading in readings.items()
         ] or [Observation(captured_ns, None)]
-        scan = self._floor.scan(detections, tracks, self._wanted) if self._floor else None
         observations[0] = observations[0]._replace(
             sightings=sightings, counts=tuple(self._increments(crossed)), floor=scan
         )

@@ -38,7 +38,7 @@ from flockmq_agent.sensors.camera.detection.remote_detector import SharedDetecto
 from flockmq_agent.sensors.camera.frame_rate import FrameRate
 from flockmq_agent.sensors.camera.motion_gate import MotionGate
 from flockmq_agent.sensors.camera.options import Options, read_camera_options
-from flockmq_agent.sensors.camera.scene import OBJECTS_NAME, Scene
+from flockmq_agent.sensors.camera.scene import OBJECTS_NAME, FrameBoxes, Scene
 from flockmq_agent.sensors.camera.setting import overridden
 from flockmq_agent.sensors.camera.sight.check import SightCheck
 from flockmq_agent.sensors.camera.sight.view_file import ViewFile
@@ -226,6 +226,10 @@ class CameraSensor:
         if self.pictures is not None:
             self.pictures.configure(options, tuple(sorted(values)))
 
+    def newest_boxes(self) -> FrameBoxes | None:
+        """See `SeesBoxes.newest_boxes`."""
+        return self._scene.newest
+
     def counting_reading(self) -> str:
         """See `CountsObjects.counting_reading`."""
         return self._scene.name or OBJECTS_NAME
@@ -374,7 +378,10 @@ class CameraSensor:
         # A setting may raise `delay_ms`, and time must not run backwards for the trackers.
         self._exposed_ns = max(exposed_ns, self._exposed_ns + 1_000)
         frame = frame._replace(captured_ns=self._exposed_ns)
-        observations = self._scene.see(self._detections, lens, frame.captured_ns, frame.aspect)
+        height, width = frame.picture.shape[:2]
+        observations = self._scene.see(
+            self._detections, lens, frame.captured_ns, frame.aspect, (width, height)
+        )
         self._newest = self._sight.credible(observations)
         if self.pictures is not None:
             self.pictures.fault = self._sight.fault.state if self._sight.fault else ""

@@ -149,6 +149,12 @@ class OwnTrack:
             self.object, self.kind, (own.x, own.y), (own.vx, own.vy), _variance(own), state, age_ms
         )
 
+    def _second_place(self) -> Point | None:
+        """Return `Track.expected_at`."""
+        if other := self.detection.other:
+            return round(other.x_m, 2), round(other.y_m, 2)
+        return None if self.misses else self.expected_at
+
     def published(self, state: TrackState, at_ns: int, obstacle: str | None) -> Track:
         """Return the track after the scan at `at_ns`, rounded to centimetres."""
         own = self.filter
@@ -172,7 +178,7 @@ class OwnTrack:
             age_ms,
             None if self.has_lost_id else obstacle,
             (round(x * 100) / 100, round(y * 100) / 100) if off_m > DETECTION_OFF_M else None,
-            None if self.misses else self.expected_at,
+            self._second_place(),
         )  # fmt: skip
 
 

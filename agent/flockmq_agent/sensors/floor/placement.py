@@ -16,7 +16,7 @@ from flockmq_agent.contract.payloads.floor import (
     Coverage,
 )
 from flockmq_agent.core.config.tables.floor import place_problem, wrapped
-from flockmq_agent.core.interfaces.sensor import FloorDetection
+from flockmq_agent.core.interfaces.sensor import FloorDetection, FloorPlace
 from flockmq_agent.sensors.floor.position_keys import PlacementError
 from flockmq_agent.world.floor.geometry import depth_in, from_pose
 from flockmq_agent.world.floor.state import kind_name
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from flockmq_agent.world.floor.visibility import Occluders
 
 __all__ = [
+    "carried",
     "check_polygon",
     "coverage_of",
     "detection_of",
@@ -112,6 +113,31 @@ def with_pose_error(detection: FloorDetection, pose: Pose, gap_s: float) -> Floo
     dx, dy = (pose[1] - detection.y_m) * turn, (detection.x_m - pose[0]) * turn
     shift = (SPEED_ERROR_MPS * gap_s) ** 2
     return detection._replace(covariance=(xx + shift + dx * dx, xy + dx * dy, yy + shift + dy * dy))
+
+
+def carried(scan: FloorScan, mount: Pose, gap_s: float) -> FloorScan:
+    """Return the scan of a robot's camera on the floor, given the pose of its mount and that pose's gap in time."""
+    cos, sin = math.cos(2 * mount[2]), math.sin(2 * mount[2])
+
+    def place(each: FloorDetection | FloorPlace) -> FloorPlace:
+        xx, xy, yy = each.covariance
+        mean, excess = (xx + yy) / 2, (xx - yy) / 2
+        excess, xy = excess * cos - xy * sin, excess * sin + xy * cos
+        return FloorPlace(*from_pose(mount, each.x_m, each.y_m), (mean + excess, xy, mean - excess))
+
+    def polygon(points: Polygon) -> Polygon:
+        return tuple(from_pose(mount, x, y) for x, y in points)
+
+    moved = (
+        each._replace(**place(each)._asdict(), other=each.other and place(each.other))
+        for each in scan.detections or ()
+    )
+    return scan._replace(
+        pose=mounted(mount, scan.pose),
+        covers=scan.covers and polygon(scan.covers),
+        blind=tuple(map(polygon, scan.blind)),
+        detections=tuple(with_pose_error(each, mount, gap_s) for each in moved),
+    )
 
 
 def pixel_problem(detection: FloorDetection, covers: Coverage, range_m: float | None) -> str:

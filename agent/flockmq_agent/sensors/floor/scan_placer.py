@@ -12,6 +12,7 @@ from flockmq_agent.contract.payloads.floor import KINDS_MAX, OWN_FRAME
 from flockmq_agent.core.config.tables.floor import FloorConfig, place_problem
 from flockmq_agent.core.interfaces.sensor import FloorScan
 from flockmq_agent.sensors.floor.placement import (
+    carried,
     coverage_of,
     detection_of,
     mounted,
@@ -21,6 +22,7 @@ from flockmq_agent.sensors.floor.placement import (
 )
 from flockmq_agent.sensors.floor.poses import PoseReader
 from flockmq_agent.sensors.floor.position_keys import PlacementError
+from flockmq_agent.world.floor.geometry import from_pose
 from flockmq_agent.world.floor.state import kind_name
 from flockmq_agent.world.floor.visibility import Occluders
 
@@ -111,7 +113,10 @@ class ScanPlacer:
         is_strict = self._is_configured or scan is not None
         sightings, scan = self._in_fleet_words(sightings, scan or FloorScan())
         self._frame = self._frame or self._first_frame(sightings, scan)
-        viewpoint = self._viewpoint(scan, at_ns)
+        if scan.moves_with_device and self._floor.pose_reading:
+            sightings, scan, viewpoint = self._from_robot(sightings, scan, at_ns)
+        else:
+            viewpoint = self._viewpoint(scan, at_ns)
         covers, is_view_known = self._coverage(scan, viewpoint)
         if scan.detections is not None:  # a camera has placed both itself
             detections = [each for each in scan.detections if self._is_within_extent(each)]
@@ -139,6 +144,21 @@ class ScanPlacer:
             scan.kinds,
             scan.held_ms,
         )
+
+    def _from_robot(
+        self, sightings: Sequence[Sighting], scan: FloorScan, at_ns: int
+    ) -> tuple[Sequence[Sighting], FloorScan, _Viewpoint]:
+        """Move what a robot's camera has placed onto the floor. Without a pose, nothing has a place."""
+        mount, moved = self._viewpoint(FloorScan(), at_ns), []
+        for each in sightings:
+            x_m = y_m = None
+            if mount.pose and each.x_m is not None and each.y_m is not None:
+                x_m, y_m = from_pose(mount.pose, each.x_m, each.y_m)
+            moved.append(each._replace(x_m=x_m, y_m=y_m))
+        if mount.pose is None:
+            return moved, scan._replace(detections=()), mount
+        scan = carried(scan, mount.pose, mount.gap_s)
+        return moved, scan, mount._replace(pose=scan.pose)
 
     def _in_fleet_words(
         self, sightings: Sequence[Sighting], scan: FloorScan

@@ -32,6 +32,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.payloads.floor import SPEED_MPS_MAX, TRACKS_MAX, Track
 from flockmq_agent.contract.text.names import short_hash
+from flockmq_agent.sensors.floor.ambiguity import resolved
 from flockmq_agent.sensors.floor.gating import (
     GATE,
     NEIGHBOURS_M,
@@ -174,6 +175,7 @@ class FloorTracker:
             self._is_settled = False
         else:
             expected = self._regroup(detections, at_ns, floor)
+        detections = resolved(detections, expected.values())
         for track in self.tracks.values():
             track.filter.predict(elapsed_s, self._process_noise(track.kind))
             track.misses += 1

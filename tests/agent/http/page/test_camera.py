@@ -6,6 +6,8 @@ import numpy as np
 import pytest
 
 from flockmq_agent.core.config.device_config import load
+from flockmq_agent.sensors.calibration import watch
+from flockmq_agent.sensors.calibration.service import Proposal
 from flockmq_agent.sensors.camera.options import read_camera_options
 from flockmq_agent.sensors.images import part as device_pictures
 from tests.support.waiting import until
@@ -137,6 +139,23 @@ def test_shapes_of_the_camera_are_changed_and_mistakes_are_named(in_browser, tmp
 
             await user.press("Reset")
             await page.get_by_text("The camera runs with these lines.").wait_for()
+
+    in_browser(story)
+
+
+def test_proposal_of_a_self_calibration_is_shown_and_saved_only_on_request(
+    in_browser, tmp_path, monkeypatch
+):
+    async def story(page):
+        async with fleet(tmp_path, "device") as (shop, _, _), opened(page, shop) as user:
+            await user.press("Calibrate from the fleet")
+            await user.dialog.get_by_text("no other observer reports anybody").wait_for()
+            monkeypatch.setattr(watch, "propose", lambda *_: Proposal(FLOOR, 120, 0.1, (2, -4, 3)))
+            monkeypatch.setattr(watch, "ROUND_S", 0)
+            await user.dialog.get_by_text("The floor points are off by 0.0").wait_for()
+            assert shop.setting("flockmq-camera-door") is None
+            await user.press("Save")
+            await page.get_by_text("In force: the saved delay_ms, floor").wait_for()
 
     in_browser(story)
 

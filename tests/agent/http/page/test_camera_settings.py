@@ -42,8 +42,8 @@ def test_drawing_that_a_camera_would_refuse_gives_no_lines(drawn, problem):
 
 @pytest.mark.parametrize("scale", [1, 1_000])
 def test_grid_of_the_floor_passes_through_its_points(scale):
-    grid = np.array(settings(floor=[[u, v, x * scale, y * scale] for u, v, x, y in FLOOR])["grid"])
-    assert len(grid) < 70
+    answer = settings(floor=[[u, v, x * scale, y * scale] for u, v, x, y in FLOOR])
+    assert len(answer["grid"]) < 70
+    assert "off by " in answer["fit"]
     for point in np.array(FLOOR)[:, :2]:
-        (ax, ay), (bx, by) = (grid[:, 0] - point).T, (grid[:, 1] - point).T
-        assert (abs(ax * by - ay * bx) < 1e-3).sum() == 2
+        assert sum(abs(line - point).sum(axis=1).min() < 5e-3 for line in answer["grid"]) == 2

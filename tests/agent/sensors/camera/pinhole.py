@@ -32,8 +32,14 @@ class Pinhole(NamedTuple):
     def pairs(self, places):
         return [(*self.image_point(x, y), x, y) for x, y in places]
 
-    def person(self, x, y):
+    def person(self, x, y, height_m=1.7):
         """Return the top, left, bottom and right of a person's box."""
-        (middle, bottom), (_, top) = self.image_point(x, y), self.image_point(x, y, 1.7)
-        half_width = (bottom - top) / 6 / ASPECT
-        return top, middle - half_width, bottom, middle + half_width
+        points = [
+            self.image_point(
+                x + radius * math.cos(step / 2), y + radius * math.sin(step / 2), share * height_m
+            )
+            for share, radius in ((0, 0.12), (0.82, 0.22), (1, 0.08))
+            for step in range(13)
+        ]
+        us, vs = zip(*points, strict=True)
+        return min(vs), min(us), max(vs), max(us)

@@ -52,10 +52,11 @@ def test_error_is_longest_along_the_line_of_sight_and_grows_with_distance():
     assert near.kind == "person"
 
 
-def test_person_whose_feet_are_hidden_is_placed_by_the_head():
+def test_person_whose_feet_another_box_hides_is_placed_by_the_head():
     top, left, bottom, right = CAMERA.person(7, 0)
     upper_half = top, left, (top + bottom) / 2, right
-    assert view_of().place("person", upper_half) == pytest.approx((7, 0), abs=0.3)
+    both = [Detection("person", 0.9, each) for each in (upper_half, CAMERA.person(5.8, 0))]
+    assert view_of().scan(both, [], ()).detections[0][1:3] == pytest.approx((7, 0), abs=0.3)
 
 
 def test_box_above_the_horizon_has_no_place():
@@ -67,7 +68,9 @@ def test_camera_that_looks_straight_down_needs_no_perspective():
     above = Pinhole(height_m=8, tilt=math.pi / 2)
     view = view_of(above.pairs([(-2, -2), (-2, 2), (2, 2), (2, -2)]))
     u, v = above.image_point(1, -1)
-    assert view.place("box", (v - 0.05, u - 0.02, v, u + 0.02)) == pytest.approx((1, -1), abs=0.02)
+    assert view.place("box", (v - 0.05, u - 0.02, v + 0.05, u + 0.02)) == pytest.approx(
+        (1, -1), abs=0.02
+    )
     assert (covers(view, 1, -1), covers(view, 5, 0)) == (True, False)
 
 

@@ -14,7 +14,12 @@ from flockmq_agent.cli.arguments import (
     number_option,
     path_option,
 )
-from flockmq_agent.cli.connection.options import ConnectionOptions, connects_to_device, run_async
+from flockmq_agent.cli.connection.options import (
+    ConnectionOptions,
+    connects_to_any_device,
+    connects_to_device,
+    run_async,
+)
 from flockmq_agent.contract.text.typed_values import expanded
 
 __all__ = ["device_app"]
@@ -117,6 +122,27 @@ def run(
     from flockmq_agent.cli.commands.device.serve import run_device
 
     run_device(config)
+
+
+@device_app.command()
+@connects_to_any_device
+def calibrate(
+    camera: Annotated[
+        str, typer.Argument(help="DEVICE, or DEVICE/SENSOR if it has several cameras.")
+    ],
+    connection: ConnectionOptions,
+    save: Annotated[bool, typer.Option("--save", help="Save the result without asking.")] = False,
+) -> None:
+    """Let a camera calibrate itself from the other observers.
+
+    Walk a wide figure of eight through its view for 30 s, on ground that another observer covers. See
+    docs/calibration.md.
+    """
+    import asyncio
+
+    from flockmq_agent.cli.commands.device.calibrate import calibrate as do_calibrate
+
+    asyncio.run(do_calibrate(connection.target(), camera, saves=save))
 
 
 @device_app.command()

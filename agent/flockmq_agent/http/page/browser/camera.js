@@ -1,5 +1,6 @@
 // The dialog of one camera: its live view, the tools that draw into it, and the resulting lines for device.toml.
 
+import { Calibrating } from "./calibrating.js";
 import { h, show, tally, write } from "./dom.js";
 import { Editor } from "./editor.js";
 import { ask } from "./feed.js";
@@ -12,7 +13,7 @@ const HINTS = {
   zone: "Click the corners of the area in which feet count, then the first corner again.",
   line: "Click both ends. Whoever follows the arrow comes in.",
   mask: "Click the corners of what nobody should see, then the first corner again.",
-  floor: "Click four or more points on the floor, far apart, and enter where each is.",
+  floor: "Click four or more points on the floor, better nine, far apart, and enter where each is.",
   chosen: "Drag a point or the whole shape. Drag a small dot to add a point; Delete removes one.",
   none: "Choose what to draw, or click a shape to change it.",
 };
@@ -20,8 +21,12 @@ const HINTS = {
 export class CameraDialog {
   constructor(dialog, fleet) {
     this.saving = new CameraSaving(dialog.querySelector(".saving"), fleet);
-    this.dialog = dialog;
-    for (const name of ["stage", "about", "hint", "shapes", "toml", "verdict", "copy", "undo", "reset", "hold"]) this[name] = dialog.querySelector(`.${name}`);
+    this.calibrating = new Calibrating(dialog.querySelector(".calibrating"), (proposal) => {
+      this.proposal = proposal;
+      this.editor.load({ ...geometryOf(this.editor.shapes), floor: proposal.floor });
+    });
+    [this.dialog, this.fleet] = [dialog, fleet];
+    for (const name of ["stage", "about", "hint", "shapes", "fit", "toml", "verdict", "copy", "undo", "reset", "hold"]) this[name] = dialog.querySelector(`.${name}`);
     this.tools = [...dialog.querySelectorAll("[data-tool]")];
     this.editors = new Map(); // by camera, so that a drawing survives the dialog
     for (const button of this.tools) button.onclick = () => this.editor.use(this.editor.tool === button.dataset.tool ? null : button.dataset.tool);
@@ -48,6 +53,7 @@ export class CameraDialog {
     write(this.dialog.querySelector("h2"), `${camera.sensor} of ${camera.device}`);
     write(this.about, "");
     this.saving.open(camera);
+    this.calibrating.open(camera, this.fleet.reader.acts);
     this.stage.replaceChildren(this.editor.view.element);
     this.dialog.showModal();
     this.watch(true);
@@ -93,7 +99,7 @@ export class CameraDialog {
     this.copy.disabled = true;
     this.saving.offer();
     const mine = setTimeout(async () => {
-      const answer = await settingsOf(shapes);
+      const answer = await settingsOf(shapes, view);
       if (mine === this.timer) this.showSettings(answer);
     }, CHECK_MS);
     this.timer = mine;
@@ -119,13 +125,16 @@ export class CameraDialog {
       h("button", { text: "✕", title: "Remove", "aria-label": `Remove the ${shape.type}`, onclick: () => editor.remove(shape, null) }));
   }
 
-  showSettings({ toml = "", grid = [], problem }) {
+  showSettings({ toml = "", grid = [], fit = "", problem }) {
     const { editor, camera } = this;
     const running = editor.view.seen && shapesOf(editor.view.seen.geometry);
     const isRunning = !running || JSON.stringify(geometryOf(running)) === JSON.stringify(geometryOf(editor.shapes));
     const todo = `This drawing is not in force. Without a setting, ${toml ? "put these lines in place of" : "remove"} zones, lines, masks and floor of ${camera.sensor} in device.toml, and restart ${camera.device}.`;
-    if (running && !problem) this.saving.offer(geometryOf(editor.shapes), geometryOf(running));
-    write(this.toml, toml);
+    const drawn = geometryOf(editor.shapes);
+    if (JSON.stringify(drawn.floor) === JSON.stringify(this.proposal?.floor) && !isRunning) drawn.delay_ms = this.proposal.delay_ms;
+    if (running && !problem) this.saving.offer(drawn, geometryOf(running));
+    write(this.fit, fit);
+    write(this.toml, toml && "delay_ms" in drawn ? `${toml}delay_ms = ${drawn.delay_ms}\n` : toml);
     write(this.verdict, problem ?? (isRunning ? toml && "The camera runs with these lines." : todo));
     write(this.copy, "Copy");
     this.verdict.classList.toggle("bad", Boolean(problem));
@@ -148,11 +157,11 @@ function geometryOf(shapes) {
 }
 
 /** Return the device's answer about shapes: `toml` and the floor's `grid`, or a `problem`. */
-async function settingsOf(shapes) {
+async function settingsOf(shapes, { seen, element }) {
   const twice = shapes.find((shape, at) => shape.name && shapes.slice(0, at).some(({ type, name }) => type === shape.type && name === shape.name));
   if (twice) return { problem: `Two ${twice.type}s are called ${twice.name}; rename one.` };
   const geometry = geometryOf(shapes);
   const open = geometry.floor.findIndex((pair) => pair.includes(null));
   if (open >= 0) return { problem: `Enter x and y of floor point ${open + 1}, in metres.` };
-  return ask("camera-settings", geometry).catch((error) => ({ problem: error.message }));
+  return ask("camera-settings", { ...geometry, lens: seen?.geometry.lens, aspect: element.clientWidth / element.clientHeight || null }).catch((error) => ({ problem: error.message }));
 }

@@ -55,9 +55,17 @@ class DeviceCalls:
         client: The connection.
         access: The connected device, for messages and progress.
         fleet: The retained values of that device.
+        failure: What it says about a device that its service fails.
     """
 
-    def __init__(self, client: Connection, access: FleetAccess, fleet: FleetSnapshot) -> None:
+    def __init__(
+        self,
+        client: Connection,
+        access: FleetAccess,
+        fleet: FleetSnapshot,
+        failure: str = "cannot store models",
+    ) -> None:
+        self._failure = failure
         self._client = client
         self._access = access
         self.fleet = fleet
@@ -78,7 +86,7 @@ class DeviceCalls:
             async with asyncio.timeout(ANSWER_S):
                 async for message in self._client.messages:
                     if parse(message.topic).get("id") == call:
-                        return _decode_reply(to, message.payload, answer_type)
+                        return _decode_reply(to, message.payload, answer_type, self._failure)
         except TimeoutError:
             pass
         raise NoDevice(
@@ -157,12 +165,12 @@ def _is_result(payload: bytes) -> bool:
         return False
 
 
-def _decode_reply(device: str, payload: bytes, answer_type: type[_T]) -> _T:
+def _decode_reply(device: str, payload: bytes, answer_type: type[_T], failure: str) -> _T:
     try:
         reply = msgspec.json.decode(payload, type=_CallReply)
         if reply.error:
             reason = printable(reply.error.get("text", ""))
-            raise NoDevice(f"{device} cannot store models: {reason}")
+            raise NoDevice(f"{device} {failure}: {reason}")
         return msgspec.json.decode(reply.result, type=answer_type)
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
         raise NoDevice(f"{device} sent an invalid answer: {error}") from None

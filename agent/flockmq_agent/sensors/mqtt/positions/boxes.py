@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 __all__ = ["BoxPlacer"]
 
-KEYS: Final = ("pixels", "floor", "masks", "heights_m")
+KEYS: Final = ("pixels", "floor", "lens", "masks", "heights_m")
 """The keys of `camera`. All but the first are those of a camera's `[sensor]`."""
 OVERHANG: Final = 0.05
 """By which share of the image a box may exceed it, as an unclipped one does (an estimate)."""

@@ -1,0 +1,125 @@
+"""Checks the floor points of a calibration, and names the one that is wrong. This module does no I/O."""
+
+from __future__ import annotations
+
+import math
+from itertools import combinations
+from typing import TYPE_CHECKING, Final
+
+import numpy as np
+
+from flockmq_agent.sensors.camera.geometry.fitting import (
+    fit_camera,
+    homography,
+    is_mirrored,
+    real_camera,
+)
+from flockmq_agent.world.floor.geometry import cross_product
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from flockmq_agent.contract.payloads.floor import Point
+    from flockmq_agent.core.interfaces.images import Intrinsics
+    from flockmq_agent.sensors.camera.geometry.camera import Array, Camera
+    from flockmq_agent.sensors.camera.geometry.fitting import Pairs
+
+__all__ = ["calibration_doubt", "calibration_flaw", "misfits_m"]
+
+PAIRS_MAX: Final = 32
+"""Maximum point pairs. More than a dozen add little."""
+THIN: Final = 0.02
+"""Three points are in a line if their triangle's height is less than this share of its longest side."""
+MISFIT: Final = 0.05
+"""The largest distance, as a share of the image, between a pair's point and where all pairs together put it."""
+MISFIT_M: Final = 0.5
+"""A point that is further than this from where the others put it matters: it is the width of a person."""
+TYPO_COST: Final = 14.0
+"""By how much a fit must improve without one pair for that to be wrong. Chance does so once in a thousand times."""
+TYPO_SHARE: Final = 0.8
+"""The share of all misfit that a wrong pair causes. Points that are all a little off share it more evenly."""
+SUSPECTS_MAX: Final = 8
+"""Maximum pairs that are left out in turn, the worst first. Each takes about 5 ms."""
+MIRRORED: Final = (
+    "is mirrored, which puts people on the wrong side of robots; "
+    "seen from above, y must point to the left of x, so negate y or swap x and y"
+)
+
+
+def calibration_flaw(pairs: Pairs, lens: Intrinsics | None) -> str:
+    """Return why point pairs give no camera, as the end of a sentence with the remedy; empty if they give one."""
+    if not 4 <= len(pairs) <= PAIRS_MAX:
+        return f"has {len(pairs)} point pairs; give 4 to {PAIRS_MAX}, each as [x, y in the image, x, y in metres]"
+    for pair in pairs:
+        if not all(abs(each) < 1e12 for each in pair):
+            return f"has the pair {list(pair)}; give finite numbers"
+        if not (0 <= pair[0] <= 1 and 0 <= pair[1] <= 1):
+            return (
+                f"has the image point {list(pair[:2])}, which looks like pixels or metres; begin each pair with x and "
+                "y as shares from 0 to 1: divide pixels by the image's width and height"
+            )
+    image, floor = [(u, v) for u, v, _, _ in pairs], [(x, y) for _, _, x, y in pairs]
+    for where, places in (("in the image", image), ("on the floor", floor)):
+        if not _has_quadrilateral(places):
+            return f"has its points in a line {where}; choose four of which no three are in a line, far apart"
+    points = np.array(pairs, np.float64)
+    camera, cost = fit_camera(pairs, lens)
+    if cost > TYPO_COST and len(pairs) > 4 and (typo := _typo(points, lens, camera, cost)):
+        return typo
+    off = np.hypot(*(camera.project(points[:, 2:]) - points[:, :2]).T)
+    if off.max() > MISFIT:
+        if (np.c_[points[:, 2:], np.ones(len(pairs))] @ homography(points)[2]).min() <= 0:
+            return "has pairs that no camera can see like this; two of the floor's points are probably swapped"
+        worst = int(off.argmax())
+        return (
+            f"has pairs that contradict each other{' or lens' if lens else ''}, the worst by "
+            f"{misfits_m(points, camera)[worst]:.1f} m: {list(pairs[worst])}; measure them again, on the floor itself"
+        )
+    # Release 0.5.0 promised to check only five points or more, and the four in its manual are mirrored.
+    return MIRRORED if len(pairs) > 4 and is_mirrored(points) else ""
+
+
+def calibration_doubt(pairs: Pairs, camera: Camera) -> str:
+    """Return what is questionable about pairs that have no flaw, in the same form."""
+    points = np.array(pairs, np.float64)
+    if is_mirrored(points):
+        return MIRRORED
+    misfits = misfits_m(points, camera)
+    if misfits.max() <= MISFIT_M:
+        return ""
+    return f"misses its point {misfits.argmax() + 1} by {misfits.max():.1f} m; measure the points again, or add more"
+
+
+def misfits_m(points: Array, camera: Camera) -> Array:
+    """Return how far each pair's place is from where a camera puts its image point."""
+    return np.asarray(np.hypot(*(camera.on_floor(points[:, :2]) - points[:, 2:]).T))
+
+
+def _typo(points: Array, lens: Intrinsics | None, camera: Camera, cost: float) -> str:
+    """Return the flaw of the one pair without which all others agree; empty if there is none."""
+    fits = {}
+    for index in np.argsort(-misfits_m(points, camera))[:SUSPECTS_MAX]:
+        others = np.delete(points, index, axis=0)
+        if _has_quadrilateral(others[:, 2:].tolist()):
+            fits[index] = real_camera(others, lens)
+    index = min(fits, key=lambda each: fits[each].cost)
+    camera, rest = fits[index]
+    misfit_m = misfits_m(points, camera)[index]
+    if cost - rest < max(TYPO_COST, TYPO_SHARE * cost) or misfit_m <= MISFIT_M:
+        return ""
+    x, y = camera.on_floor(points[index, :2])
+    return (
+        f"has pairs that contradict each other: the others put point {index + 1}, {points[index].round(4).tolist()}, "
+        f"{misfit_m:.1f} m away at [{x:.1f}, {y:.1f}]; measure that one again first, on the floor itself"
+    )
+
+
+def _has_quadrilateral(points: Sequence[Point]) -> bool:
+    def is_triangle(a: Point, b: Point, c: Point) -> bool:
+        longest = max(math.dist(a, b), math.dist(b, c), math.dist(a, c))
+        return abs(cross_product(a, b, c)) > THIN * longest * longest
+
+    return any(
+        all(is_triangle(*three) for three in combinations(four, 3))
+        for four in combinations(points, 4)
+    )
