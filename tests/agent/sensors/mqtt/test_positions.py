@@ -268,3 +268,12 @@ async def test_held_sighting_does_not_travel_with_a_robot():
             await asyncio.sleep(0.1)
         assert places(robot) == [("person", 1, 4)]
         assert "a pose that moves" in robot.report()["sensors"]["eye"]["last_problem"]
+
+
+async def test_camera_stays_in_place_on_the_device_of_a_vehicle():
+    config = {"device": "robot", "sensor": {"scan": table(CAMERA)}, "floor": {"pose": "pose"}}
+    async with LocalFleet() as fleet:
+        robot = await fleet.add_device(config)
+        await robot.publish("in", json.dumps([{"kind": "person", "box": [590, 95, 690, 338]}]))
+        await asyncio.sleep(0.1)
+        assert places(robot) == [("person", pytest.approx(5, abs=0.3), 2)]

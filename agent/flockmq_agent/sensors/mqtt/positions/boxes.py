@@ -14,11 +14,14 @@ from flockmq_agent.sensors.camera.floor_view import FloorView
 from flockmq_agent.sensors.camera.options import Options, check_geometry
 from flockmq_agent.sensors.floor.position_keys import PlacementError, read_text
 from flockmq_agent.sensors.mqtt.positions.options import PAGE
+from flockmq_broker.api.runtime import get_logger
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
 __all__ = ["BoxPlacer"]
+
+logger = get_logger(__name__)
 
 KEYS: Final = ("pixels", "floor", "lens", "masks", "heights_m")
 """The keys of `camera`. All but the first are those of a camera's `[sensor]`."""
@@ -28,7 +31,7 @@ _Side = Annotated[int, msgspec.Meta(ge=32, le=65_535)]
 
 
 class BoxPlacer:
-    """A foreign camera on the floor. Raises SensorError if `camera` of `[sensor.scan]` is invalid.
+    """A fixed foreign camera on the floor. Raises SensorError if `camera` of `[sensor.scan]` is invalid.
 
     Attributes:
         view: The camera's pose and coverage.
@@ -49,7 +52,9 @@ class BoxPlacer:
             raise SensorError(f"camera has no calibration; add floor, and see {PAGE}")
         check_geometry(options)
         self._floor = FloorView(options, self._pixels[0] / self._pixels[1])
-        self.view = self._floor.scan((), (), ())
+        self.view = self._floor.scan((), (), ())._replace(moves_with_device=False)
+        if self._floor.doubt:
+            logger.warning("floor of camera in [sensor.scan] %s", self._floor.doubt)
 
     def placed(self, entry: dict[str, Any]) -> dict[str, Any] | None:
         """Return a sighting with the position of its box; None if that is not on the floor. Raises PlacementError."""
