@@ -95,7 +95,8 @@ async def test_frigate_counts_a_standing_person_until_they_leave_or_its_camera_d
         gate = await fleet.add_device(settings(FRIGATE))
         fleet.run("gate", frigate(lambda: place, lambda: fps))
         await asyncio.sleep(50)
-        assert (places(gate), people(gate)) == ([("person", 5, 2)], None)
+        # The lower edge of a box is at the toes, and the body is behind them.
+        assert (places(gate), people(gate)) == ([("person", 5.1, 2)], None)
         assert age_s(gate) == pytest.approx(51, abs=0.5)
         await asyncio.sleep(42)
         assert people(gate) == 1
