@@ -58,14 +58,14 @@ def secret_of(origin: str) -> bytes:
 class Player:
     """All stand-ins around `device`. `fleet` is the folder with their identities."""
 
-    def __init__(self, hall: Hall, device: str, fleet: Path) -> None:
+    def __init__(self, hall: Hall, device: str, fleet: Path, links_max: int = LINKS) -> None:
         self._hall, chance = hall, random.Random(1)
         others = [name for name in hall.homes if name != device]
         trusts = {name: Trust(identity_of(fleet, name), system_moment) for name in (*others, PROBE)}
         self._seals = {name: each.seals(TagStrength.MAC) for name, each in trusts.items()}
         signers = {each.signers.own_number: each for each in self._seals.values()}
         certificates = {number: each.certificate(number) or b"" for number, each in signers.items()}
-        names = chance.sample(others, min(LINKS, len(others)))
+        names = chance.sample(others, min(links_max, len(others)))
         self._links = [StandInLink(name, device, trusts[name], certificates) for name in names]
         self._trees: dict[str, list[StandInLink]] = {}
         """By origin: the parent, the child, and the other links."""
@@ -131,7 +131,7 @@ class Player:
 
     def _send(self, published: Published, epoch: int) -> None:
         _, origin, lane, is_narrow, messages = published
-        parent, _, *lazy = self._trees[origin]
+        parent, *others = self._trees[origin]
         if parent.is_lost:
             raise BenchFailed(f"the device has closed its link to {parent.name}")
         self._sequences[origin, lane] += 1
@@ -160,7 +160,7 @@ class Player:
         while sender.outgoing:
             self._send_datagram(sender.outgoing.pop())
         parent.send(_record(bundle, now_ns))
-        for link in () if is_muted else lazy:
+        for link in () if is_muted else others[1:]:
             if (
                 not is_narrow
                 or lane & KEPT

@@ -38,9 +38,12 @@ WARM_S: Final = 8.0
 
 
 async def memory(size: int, hours: float) -> dict[str, float]:
-    """Return the memory of a robot's process after each eighth of the time. Observers scan once a second."""
+    """Return the memory of a camera's process after each eighth of the time.
+
+    To save CPU time, observers scan once a second, and the camera has one link. People come and go as often as ever.
+    """
     figures = {}
-    async with among_stand_ins(Hall(size, scans_per_s=1), ROBOT, hours * 3_600):
+    async with among_stand_ins(Hall(size, scans_per_s=1), CAMERA, hours * 3_600, links_max=1):
         tune_gc()
         for eighth in range(1, 9):
             await asyncio.sleep(hours * 3_600 / 8)
@@ -75,12 +78,14 @@ async def check(size: int, seconds: float) -> dict[str, float]:
 
 
 @contextlib.asynccontextmanager
-async def among_stand_ins(hall: Hall, name: str, seconds: float) -> AsyncIterator[Device]:
+async def among_stand_ins(
+    hall: Hall, name: str, seconds: float, links_max: int = LINKS
+) -> AsyncIterator[Device]:
     """Run a device and its stand-ins in this process."""
     async with contextlib.AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flockmq-bench-")))
         make_fleet(folder, "warehouse", (*hall.homes, PROBE))
-        player, eyes = Player(hall, name, folder), Eyes(hall, name)
+        player, eyes = Player(hall, name, folder, links_max), Eyes(hall, name)
         stack.callback(player.close)
         stack.enter_context(known_datagram_keys(player.udp_port))
         config = config_of(hall, name) | listeners_of(name, folder, folder / "state")

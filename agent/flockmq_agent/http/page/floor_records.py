@@ -47,7 +47,7 @@ class FloorSources:
         floors, zones = world.floors.items(), {}
         for at, floor in floors:
             for name in floor.outlines:
-                zones[at, name] = floor.zones[name]
+                zones[at, name] = floor.zone(name)
                 yield
         return {
             "objects": (yield from self._objects(world)),

@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING
 from flockmq_agent.world.floor.objects import (
     SAME_PLACE_M,
     FloorObject,
-    FusionCache,
-    objects_of,
+    fused_objects,
     seniority,
 )
 
@@ -46,7 +45,7 @@ class MapObjects:
             yield from self._follow(floor.landmarks)
         frame, seen, remembered = self._frame, {}, self._remembered.copy()
         for object_id, members in floor.tracks.items():
-            for each in objects_of(frame, {object_id: members}, {}, FusionCache()).values():
+            for each in fused_objects(object_id, frame, members).values():
                 seen[frame, each.id] = each
                 for same in (each, *self._at_place_of(each)):
                     remembered.pop((frame, same.id), None)

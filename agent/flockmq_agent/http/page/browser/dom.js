@@ -160,9 +160,9 @@ export function byDevices(items, key) {
   return [...groups.values()];
 }
 
-/** Return "6 × pallet and 1 × person" for a list of kinds, the most frequent first. */
+/** Return "6 × pallet and 1 × person" for a list of kinds, the most frequent first, and then by name. */
 export function tally(kinds) {
   const numbers = new Map();
   for (const kind of kinds) numbers.set(kind, (numbers.get(kind) ?? 0) + 1);
-  return names([...numbers].sort(([, a], [, b]) => b - a).map(([kind, number]) => `${whole(number)} × ${kind}`), 3);
+  return names([...numbers].sort().sort(([, a], [, b]) => b - a).map(([kind, number]) => `${whole(number)} × ${kind}`), 3);
 }

@@ -52,7 +52,7 @@ export class Scene {
     for (const zone of floor.zones.values()) this.drawZone(zone);
     if (this.chosen) this.drawSightLines(this.chosen);
     if (!isCrowded) for (const object of seen) this.drawTrail(object);
-    for (const object of seen.slice(people.length)) this.drawObject(object, isCrowded ? small + 0.5 : this.unit);
+    for (const object of seen.slice(people.length)) this.drawObject(object, isCrowded ? Math.max(small, 1.5) : this.unit);
     for (const place of floor.places.values()) this.drawDevice(place.name, place.glide.at(this.now), place, describe(place.name));
     for (const { name, pose } of floor.observers.values()) {
       const device = deviceOf(name);
@@ -159,7 +159,7 @@ export class Scene {
       context.beginPath();
       context.roundRect(x - radius, y - radius, 2 * radius, 2 * radius, 2);
     }
-    this.mark(this.colourOf(object), !object.observers.length);
+    this.mark(this.colourOf(object), !object.observers.length, radius > 2.5 || object.kind === "person");
     this.targets.push({ x, y, object: object.name });
   }
 
@@ -186,7 +186,8 @@ export class Scene {
 
   /** Draw a robot as an arrow, and a fixed device as a camera. */
   drawDevice(name, [east, north, cos, sin], { fixed, isOld }, note) {
-    const { context, colours, unit } = this;
+    const { context, colours } = this;
+    const unit = Math.max(this.unit, 4);
     const [x, y] = this.pixel([east, north]);
     const shape = fixed ? [-1, -0.75, 0.45, -0.75, 0.45, -0.25, 1.3, -0.75, 1.3, 0.75, 0.45, 0.25, 0.45, 0.75, -1, 0.75] : [1.9, 0, -1.3, 1.35, -0.6, 0, -1.3, -1.35];
     context.save();
@@ -259,9 +260,9 @@ export class Scene {
     this.context.arc(x, y, radius, 0, TURN);
   }
 
-  /** Paint the path with a rim that sets it off from the ground. */
-  mark(colour, isHollow) {
-    this.stroke(this.colours.panel, 3.5);
+  /** Paint the path with a rim that sets it off from the ground. Tiny marks have none, since it would hide their neighbours. */
+  mark(colour, isHollow, hasRim = true) {
+    if (hasRim) this.stroke(this.colours.panel, 3.5);
     this.fill(isHollow ? this.colours.panel : colour);
     if (isHollow) this.stroke(colour, 1.5);
   }
