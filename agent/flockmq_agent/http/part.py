@@ -7,6 +7,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.http.health import HealthCheck
 from flockmq_agent.http.metrics.endpoint import MetricsCollector
@@ -99,7 +101,7 @@ class HttpPart(Part):
         return self._plan.problems() if self._plan else ()
 
     def report(self, report: dict[str, Any]) -> None:
-        report["http"] = self._server.report()
+        report["http"] = replace(self._server.report(), is_page_open=self.page.is_open)
 
 
 def _operator(config: Config, trust: Trust | None) -> OperatorIdentity | None:

@@ -1,8 +1,9 @@
 """Implements `flockmq demo hall`.
 
-A live demo plays the story, and then runs until Ctrl-C. A headless one ends after the story, and repeats the opening
-with robots that are on their own, to compare the close calls. Its exit status is 0 only if every step has happened,
-and no command has violated an invariant. Signals end it as they end the city (`apps/demo/command.py`).
+A live demo waits for a browser, plays the story, and then runs until Ctrl-C. A headless one ends after the story, and
+repeats the opening with robots that are on their own, to compare the close calls. Its exit status is 0 only if every
+step has happened, and no command has violated an invariant. Signals end it as they end the city
+(`apps/demo/command.py`).
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from flockmq_agent.apps.demo.process import (
     run_until_one_ends,
     write_line,
 )
+from flockmq_agent.apps.hall.audience import wait_for_audience
 from flockmq_agent.apps.hall.fleet import FILES, HallFleet
 from flockmq_agent.apps.hall.hardware import Hardware
 from flockmq_agent.apps.hall.layout import DEVICES, ROBOTS
@@ -38,7 +40,7 @@ __all__ = ["HallOptions", "demo"]
 HEADLESS_OPENING_S: Final = 40.0
 """The default time before the first fault in a headless run. The robots cross the walkway ten times in it."""
 LIVE_OPENING_S: Final = 20.0
-"""The default time before the first fault in a live demo: long enough to open the page."""
+"""The default time before the first fault in a live demo: long enough to find one's way around the map."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,10 +131,13 @@ class _Demo:
 
         async def tell() -> None:
             write_line(f"Starting two cameras and three robots, with the settings in {FILES}")
-            write_line(
-                f"Open http://{HOST}:{self.port + HTTP_PORT_OFFSET} in a few seconds to see the map."
-            )
             await get_ready(fleet, hall, ROBOTS[:1])
+            page = f"http://{HOST}:{self.port + HTTP_PORT_OFFSET}"
+            if self.options.headless:
+                write_line(f"Open {page} to see the map.")
+            else:
+                await wait_for_audience(page, fleet.has_visitor)
+                await story.introduce()
             hardware.start()
             await asyncio.gather(story.open(self.opening_s), self._measure("with_sharing", hall))
             if not self.options.calm:

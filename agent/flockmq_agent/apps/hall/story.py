@@ -38,6 +38,8 @@ EFFECT_S: Final = 120.0
 """Timeout for the effect of a step. A robot may need half a minute to come to a corner, and more under load."""
 READ_S: Final = 4.0
 """How long a caption stays before the next chapter begins."""
+INTRODUCTION_S: Final = 6.0
+"""The time for a browser to draw the map, and for its user to read the first caption."""
 MOMENT_S: Final = 10.0
 """How long a chapter waits for a telling moment, before it begins anyway."""
 CHECK_S: Final = 0.05
@@ -46,6 +48,7 @@ KILLED_CAMERA: Final = "camera-2"
 CUT_OFF: Final = ("camera-2", "robot-3")
 """The devices on one side of the network partition. Each side lacks a camera."""
 OBJECTS: Final = f"local/flockmq/floor/{SITE}/objects"
+INVITATION: Final = 'Try "Kill a device" or "Cut the network" at the top of the page.'
 
 
 class Step(NamedTuple):
@@ -119,6 +122,15 @@ class Story:
         self._steps = steps
         self._were_fast: set[str] = set()
         """The robots that have been fast, and have seen nobody near since."""
+        self._is_over = False
+
+    async def introduce(self) -> None:
+        """Say where to look, and leave time to find it. Call this before the hall's time runs."""
+        self._say(
+            "The robots are about to start. Watch their speed at the corners, where shelves hide people from them.",
+            speed_topic("+"),
+        )
+        await asyncio.sleep(INTRODUCTION_S)
 
     async def open(self, until_s: float) -> None:
         """Show robots that slow down for people whom they cannot see, until the hall's time has reached a value."""
@@ -146,9 +158,8 @@ class Story:
 
     async def go_on(self) -> None:
         """Point out hidden people, and carry out what operators ask for, until cancelled."""
-        self._say(
-            "The robots drive on. Kill a device or cut the network yourself, on the page.", OBJECTS
-        )
+        self._is_over = True
+        self._say(f"The robots drive on. {INVITATION}", OBJECTS)
         while True:
             await self._point_out(EFFECT_S)
 
@@ -170,7 +181,7 @@ class Story:
                 self._were_fast.discard(name)
             elif name in self._were_fast and robot.command_mps < SLOW_MPS:
                 text = f"{name} slows down for a person behind a shelf. It sees nobody, but {witness} does."
-                self._say(text, speed_topic(name))
+                self._say(f"{text} {INVITATION}" if self._is_over else text, speed_topic(name))
                 return True
         return False
 

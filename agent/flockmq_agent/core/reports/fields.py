@@ -212,6 +212,8 @@ class HttpStatus(msgspec.Struct, frozen=True):
     refused: dict[str, int] = {}
     refused_requests: dict[str, int] = {}
     """Refused inference requests, by reason."""
+    is_page_open: bool = False
+    """Whether a browser has loaded the page, and follows its live feed."""
 
 
 class ServedModelStatus(msgspec.Struct, frozen=True):

@@ -13,7 +13,7 @@ from flockmq_agent.apps.hall.layout import CAMERAS, ROBOTS
 from flockmq_agent.apps.hall.policy import FALLBACK_MPS
 from flockmq_agent.apps.hall.referee import Referee
 from flockmq_agent.apps.hall.simulation import Hall
-from flockmq_agent.apps.hall.story import Story
+from flockmq_agent.apps.hall.story import INVITATION, Story
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.virtual_time
@@ -121,3 +121,15 @@ async def test_operator_can_kill_a_device_after_the_story_and_a_double_click_cou
     await until(lambda: "camera-1" in killed, "the next kill")
     story.cancel()
     assert killed == ["robot-2", "camera-1"]
+
+
+async def test_captions_after_the_story_keep_naming_the_buttons():
+    stage = Stage()
+    story = asyncio.create_task(stage.story.go_on())
+    await asyncio.sleep(5)
+    while stage.hall.time_s < 6:
+        stage.hall.robots["robot-1"].command_mps = 1.5 if stage.hall.time_s < 3.9 else 0.8
+        stage.hall.advance(0.1)
+        await asyncio.sleep(0.1)
+    story.cancel()
+    assert [INVITATION in each.args[1] for each in stage.narrator.say.call_args_list] == [True] * 2

@@ -101,9 +101,10 @@ function onEnter(reader) {
   topics.acts = reader.acts;
   readings.records = chosen.records = reader.records;
   at("place").replaceChildren(h("b", { text: fleet.reader.site }), " as seen by ", h("b", { text: reader.device }));
+  const kill = reader.drills.includes("kill") && h("button", { text: "Kill a device…", onclick: () => sheet.showKill() });
   const cut = reader.drills.includes("cut the network") && h("button", { text: "Cut the network", title: "For ten seconds", onclick: () => sheet.drill("cut the network") });
   const publish = reader.acts && h("button", { text: "Publish…", onclick: () => sheet.showPublish() });
-  at("actions").replaceChildren(...[cut, publish].filter(Boolean));
+  at("actions").replaceChildren(...[kill, cut, publish].filter(Boolean));
   if (!reader.acts) at("actions").append(h("span", { class: "soft", text: "read only", title: reader.reader }));
 }
 

@@ -90,9 +90,8 @@ export class Sheet {
   }
 
   deviceActions({ name, state }) {
-    const { acts, drills, device, other } = this.fleet.reader;
-    const kill = drills.includes("kill") && state === "up" &&
-      h("button", { class: "danger", text: name === device ? "Kill it, and this page's connection" : "Kill it", onclick: () => this.drill("kill", name) });
+    const { acts, drills, other } = this.fleet.reader;
+    const kill = drills.includes("kill") && state === "up" && this.killButton(name, "it");
     const goTo = (text, find) => h("button", { text, onclick: () => {
       this.dialog.close();
       find();
@@ -102,6 +101,21 @@ export class Sheet {
     const zones = acts && h("button", { text: "Set a zone", onclick: () => this.open(() => [h("h2", { text: `A zone on the floor of ${name}` }), zoneForm(name)]) });
     const remove = !other && (state === "lost" || state === "stopped");
     return h("div", { class: "buttons" }, readings, topics, zones, kill, remove && h("p", { class: "soft" }, "If it is gone for good: ", h("code", { text: `flockmq fleet remove ${name}` })));
+  }
+
+  /** Offer to kill one of a demo's devices. */
+  showKill() {
+    const running = [...this.fleet.states].filter(([, state]) => state === "up").map(([name]) => name).sort();
+    this.open(() => [
+      h("h2", { text: "Kill a device" }),
+      h("p", { text: "Its process ends without warning, as in a power cut. The demo starts it again some seconds later." }),
+      h("div", { class: "buttons" }, ...running.map((name) => this.killButton(name, name))),
+    ]);
+  }
+
+  killButton(name, called) {
+    const text = name === this.fleet.reader.device ? `Kill ${called}, and this page's connection` : `Kill ${called}`;
+    return h("button", { class: "danger", text, onclick: () => this.drill("kill", name) });
   }
 
   /** Show a value of a reading, and how it changed. */
