@@ -46,7 +46,10 @@ services:
   j-1-1:
     <<: *device
     build: {context: ., args: [MACHINE_CODE]}
-    volumes: ["./deploy/compose/j-1-1.toml:/etc/flockmq/device.toml:ro", "j-1-1:/var/lib/flockmq"]
+    volumes:
+      - ./deploy/compose/j-1-1.toml:/etc/flockmq/device.toml:ro
+      - j-1-1:/var/lib/flockmq
+      - ./agent/flockmq_agent/apps/traffic/city.png:/etc/flockmq/city.png:ro   # the roads on the page's map
   j-0-1:
     <<: *device
     volumes: ["./deploy/compose/j-0-1.toml:/etc/flockmq/device.toml:ro", "j-0-1:/var/lib/flockmq"]
@@ -100,6 +103,20 @@ services:
     healthcheck: {disable: true}
     entrypoint: ["flockmq", "model", "publish", "--host", "j-1-1", "--identity", "/var/lib/flockmq/identity"]
     command: ["forecaster-1", "--first"]
+
+  # Publishes the text above the page's map. Retries until a device has acknowledged it.
+  caption:
+    <<: *device
+    restart: on-failure
+    depends_on: {identities: {condition: service_completed_successfully}, j-1-1: {condition: service_started}}
+    volumes: ["relay:/var/lib/flockmq"]
+    healthcheck: {disable: true}
+    entrypoint: ["flockmq", "pub", "--host", "j-1-1", "--identity", "/var/lib/flockmq/identity", "--retain", "demo/caption"]
+    command:
+      - >-
+        {"text": "Five devices each watch a junction, share its waiting vehicles, and forecast its queues.
+        Kill one, and its junction becomes unwatched.",
+        "command": "docker compose kill j-1-0; sleep 15; docker compose start j-1-0"}
 
   # Forwards two ports of this machine's loopback to j-1-1, and adds the TLS and the certificate that a device requires.
   relay:

@@ -13,11 +13,9 @@ person who allows least decides.
 
 from __future__ import annotations
 
-import struct
 import subprocess
 import sys
 import tempfile
-import zlib
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -27,6 +25,7 @@ from ai_edge_litert import schema_py_generated as schema
 from flockmq_agent.apps.hall.fleet import FILES, MODEL
 from flockmq_agent.apps.hall.layout import LANE_ENDS_M, LANES, SHELVES, WALLS, Box
 from flockmq_agent.apps.hall.policy import CREEP_MPS, TOP_MPS, VERSIONS, Policy
+from tools.png import encode_png
 from tools.tflite_builder import Builder
 
 if TYPE_CHECKING:
@@ -97,13 +96,7 @@ def floor_plan() -> bytes:
         for box in boxes:
             west, south, east, north = (round(each * PIXELS_PER_M) for each in box)
             pixels[south:north, west:east, 1] = opacity
-    lines = b"".join(b"\0" + line.tobytes() for line in pixels[::-1])
-    header = struct.pack(">IIBBBBB", width, height, 8, 4, 0, 0, 0)
-    chunks = (b"IHDR" + header, b"IDAT" + zlib.compress(lines, 9), b"IEND")
-    return b"\x89PNG\r\n\x1a\n" + b"".join(
-        struct.pack(">I", len(chunk) - 4) + chunk + struct.pack(">I", zlib.crc32(chunk))
-        for chunk in chunks
-    )
+    return encode_png(pixels)
 
 
 def main() -> None:

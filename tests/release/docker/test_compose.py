@@ -131,9 +131,20 @@ def test_clients_of_the_host_see_the_fleet_without_a_certificate(fleet):
 def test_page_opens_on_the_host_without_a_certificate(fleet):
     address = f"http://127.0.0.1:{fleet.published_port(8080)}"
     request = urllib.request.Request(f"{address}/metrics", headers={"Origin": address})
-    for asked, shown in ((address, b"<html"), (request, b"flockmq_")):
+    for asked, shown in (
+        (address, b"<html"),
+        (request, b"flockmq_"),
+        (f"{address}/page/plan", b"PNG"),
+    ):
         with urllib.request.urlopen(asked, timeout=DEADLINE_S) as answer:
             assert shown in answer.read()
+
+
+def test_caption_explains_the_map(fleet):
+    received = fleet.until(
+        lambda: fleet.receive("j-1-1", "demo/caption", count=1), bool, "j-1-1 has the caption"
+    )
+    assert "junction" in json.loads(received["demo/caption"])["text"]
 
 
 def test_relay_refuses_everybody_but_the_host(fleet):

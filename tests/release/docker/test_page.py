@@ -12,8 +12,10 @@ from pathlib import Path
 
 import pytest
 import yaml
+from msgspec.structs import replace
 
-from flockmq_agent.apps.demo.plan import DEVICES, LINKS, SITE
+from flockmq_agent.apps.demo.plan import DEVICES, LINKS, SITE, fleet_plan
+from flockmq_agent.apps.traffic.city_map import PLAN
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.inference.models.packages.package_folder import PackageFolder
 from flockmq_broker.security.authority.certificate_authority import Authority
@@ -34,7 +36,8 @@ def blocks(language):
 def test_devices_and_links_are_those_of_the_demo():
     configs = {path.stem: load(path) for path in DEPLOY.glob("*.toml")}
     usual = {name for name, service in SERVICES.items() if "profiles" not in service}
-    assert set(configs) == set(DEVICES) == usual - {"operator", "identities", "authority", "relay"}
+    others = {"operator", "identities", "authority", "relay", "caption"}
+    assert set(configs) == set(DEVICES) == usual - others
     dialled = {(name, n.name) for name, config in configs.items() for n in config.neighbour}
     assert dialled == {(a, b) for a, b in LINKS} | {(b, a) for a, b in LINKS}
     for name, config in configs.items():
@@ -43,10 +46,25 @@ def test_devices_and_links_are_those_of_the_demo():
         assert config.sensor.options["junction"] == name
 
 
+def test_map_is_that_of_the_demo(tmp_path):
+    for device in fleet_plan(2000):
+        text = device.toml(
+            tmp_path, tmp_path, speed=1, started_ms=0, has_page=True, in_stages=False
+        )
+        (tmp_path / "device.toml").write_text(text)
+        floor, plan = load(tmp_path / "device.toml").floor, None
+        if device.name in SERVICES["relay"]["command"]:
+            plan = replace(floor.plan, file=str(DEPLOY / PLAN.name))
+            source, target, _ = SERVICES[device.name]["volumes"][2].split(":")
+            assert (ROOT / source).read_bytes() == PLAN.read_bytes()
+            assert target == f"/etc/flockmq/{PLAN.name}"
+        assert load(DEPLOY / f"{device.name}.toml").floor == replace(floor, plan=plan)
+
+
 @pytest.mark.parametrize("device", DEVICES)
 def test_each_container_has_its_own_configuration_and_volume(device):
     state = load(DEPLOY / f"{device}.toml").state
-    assert SERVICES[device]["volumes"] == [
+    assert SERVICES[device]["volumes"][:2] == [
         f"./deploy/compose/{device}.toml:/etc/flockmq/device.toml:ro",
         f"{device}:{state}",
     ]

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.apps.demo.ports import HOST, HTTP_PORT_OFFSET, TLS_PORT_OFFSET
+from flockmq_agent.apps.traffic.city_map import floor_tables
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -107,7 +108,7 @@ class DevicePlan:
             identity: The identity folder.
             speed: Trace seconds per second.
             started_ms: Wall time at which the trace was at second 0.
-            has_page: Whether the device serves its web page, as in an interactive demo.
+            has_page: Whether the device serves its web page and is on its map, as in an interactive demo.
             in_stages: Whether three devices share one model.
         """
         sections: list[str] = [
@@ -138,6 +139,8 @@ class DevicePlan:
             sections += [_table(head, table) for head, table in STAGES.get(self.name, {}).items()]
         if has_page:
             sections.append(_table("[http]", {"host": HOST, "port": self.http_port}))
+            floor = floor_tables(CENTRES_M[self.name])
+            sections += [_table(head, table) for head, table in floor.items()]
         return "\n".join(sections)
 
 

@@ -1,7 +1,8 @@
 """The traffic scenario: road junctions that forecast their queues. The demo runs it.
 
 `sensor.py` replays the traces in `recordings/`. `features.py` and `forecast.py` build the input of the forecasters in
-`models/`. `summary.py` shortens a junction's reading for the command line.
+`models/`. `summary.py` shortens a junction's reading for the command line. `city_map.py` puts a junction on
+the page's map.
 
 Earlier releases tie the scenario to four modules outside this folder:
 

@@ -92,9 +92,13 @@ def test_fleet_with_a_fault_a_rollout_and_a_script(city, page):
     all_answer = page.get_by_text(f"All {len(DEVICES)} devices are up.")
     all_answer.wait_for()
     assert rows.count() == len(DEVICES)
+    page.locator("#map img").wait_for()
 
     page.locator("#devices").get_by_role("button", name=KILLED, exact=True).click()
-    page.get_by_role("button", name="Kill it").click()
+    page.get_by_role("button", name="Kill it").wait_for()
+    page.keyboard.press("Escape")
+    page.locator("header").get_by_role("button", name="Kill a device").click()
+    page.get_by_role("button", name=f"Kill {KILLED}").click()
     page.get_by_role("heading", name=f"{KILLED} is lost").wait_for()
     assert KILLED in rows.first.inner_text()
     all_answer.wait_for()
@@ -118,8 +122,12 @@ def test_fleet_with_a_fault_a_rollout_and_a_script(city, page):
     page.get_by_label("Find topics").fill("home note")
     page.get_by_role("button", name="home/note").click()
     page.locator("#value pre", has_text=IMAGE).wait_for()
-    assert page.locator("img").count() == 0
+    assert page.locator("img:not([src='page/plan'])").count() == 0
     assert page.title() != "run"
+
+    for width in (800, 360):
+        page.set_viewport_size({"width": width, "height": 900})
+        assert page.locator("header").evaluate("header => header.scrollWidth") <= width
 
 
 def test_hall_has_its_plan_robots_with_their_speeds_and_devices_that_agree(hall, page, tmp_path):
