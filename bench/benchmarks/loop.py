@@ -7,7 +7,7 @@ by hand on zenoh and on three bridged Mosquittos, with the same tracker and the 
 The systems take turns, so that each meets the same machine. The first probes of a round are left out, while the
 observers agree on their ids. A probe whose command never comes is a problem.
 
-The target is missed by what the hand-written programs leave out. In a trace of a median of 5.6 ms, the time went to:
+The target is missed by what the hand-written programs leave out. In a trace of release 0.5.0, 5.6 ms went to:
 
     0.3 ms    checking and placing the sightings
     1.3 ms    tracking, which all systems share

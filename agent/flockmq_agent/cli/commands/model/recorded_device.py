@@ -1,8 +1,8 @@
 """Feeds a recording to the world and the model inputs of one device, on the recording's clock.
 
-The model runs when it would on the device: after a message with one of its values, after a change of the floor, and
-with floor inputs also after each FLOOR_PERIOD_NS. An inference takes no time here, so none is late or superseded. The
-models are loaded into this process, so their files must be the operator's own.
+The model runs after a message with one of its values, and with floor inputs also after each FLOOR_PERIOD_NS. Unlike on
+the device, every change of the floor runs it, not only news. An inference takes no time here, so none is late or
+superseded. The models are loaded into this process, so their files must be the operator's own.
 """
 
 from __future__ import annotations
