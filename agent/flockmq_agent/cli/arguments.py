@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -23,6 +24,7 @@ __all__ = [
     "LegacyDeviceOption",
     "PasswordFile",
     "Port",
+    "RoleName",
     "UserName",
     "address_of",
     "host_of",
@@ -160,3 +162,11 @@ def host_of(option: str, text: str, port: int | None = None) -> str:
             f"{option} contains port {address.port}, but --port is {port}; use --port {address.port}"
         )
     return address.host
+
+
+class RoleName(StrEnum):
+    """A copy of the values of `flockmq_broker.security.identity.member.Role`, whose module is slow to import."""
+
+    OPERATOR = "operator"
+    DEVICE = "device"
+    VIEWER = "viewer"

@@ -63,7 +63,7 @@ def _run(config: str) -> None:
     """Run a device until it is stopped."""
     path = expanded(config)
     start_early_fork_server(path)
-    from flockmq_agent.cli.commands.device.serve import run_device  # noqa: PLC0415 - the fork server must not inherit these modules
+    from flockmq_agent.cli.commands.run.serve import run_device  # noqa: PLC0415 - the fork server must not inherit these modules
 
     run_device(path)
     sys.exit(0)

@@ -2,6 +2,7 @@
 
 import io
 import os
+import re
 import sys
 
 import pytest
@@ -13,27 +14,46 @@ from flockmq_agent.cli.connection.defaults import use_defaults
 from flockmq_agent.cli.program import program
 from flockmq_agent.cli.start import main
 from flockmq_agent.contract.errors import ConfigError
+from tests.support.paths import ROOT
 from tests.support.program import output_of
 from tests.support.users import written
-
-SHOWN = """
-run broker doctor demo sub pub trace status stops messages fleet model setting user
-messages: record replay map
-fleet: init invite enroll issue list renew revoke remove keep
-model: pack publish status rollback history detect teach labels
-setting: set show history
-user: add import remove list
-"""
 
 
 def shown(command):
     return [name for name, each in command.commands.items() if not each.hidden]
 
 
-def test_few_commands_are_shown():
-    whole = typer.main.get_command(program())
-    groups = [f"{name}: {' '.join(shown(whole.commands[name]))}" for name in shown(whole)[9:]]
-    assert [" ".join(shown(whole)), *groups] == SHOWN.strip().splitlines()
+@pytest.fixture(scope="module")
+def whole():
+    return typer.main.get_command(program())
+
+
+def test_folders_match_the_shown_commands(whole):
+    folders = (ROOT / "agent/flockmq_agent/cli/commands").glob("*/__init__.py")
+    assert {each.parent.name for each in folders} == set(shown(whole))
+
+
+def test_groups_hide_no_command(whole):
+    for group in whole.commands.values():
+        if hasattr(group, "commands"):
+            assert shown(group) == list(group.commands)
+
+
+def test_help_lists_every_documented_command(whole):
+    documented = {
+        words
+        for page in [ROOT / "README.md", *ROOT.glob("docs/**/*.md")]
+        if page.name != "protocol.md"  # its labels for key derivation look like commands
+        for words in re.findall(
+            r"(?:`|^ *|\$ )flockmq ([a-z]+)(?: ([a-z][a-z-]*))?", page.read_text(), re.MULTILINE
+        )
+        if words[0] in whole.commands  # sentences also begin with the product's name
+    }
+    assert {("model", "try"), ("fleet", "backbone")} <= documented
+    assert {name for name, _ in documented} == set(shown(whole))
+    for name, word in documented:
+        if word and hasattr(group := whole.commands[name], "commands"):
+            assert word in shown(group), name
 
 
 @pytest.mark.parametrize("name", ["status", "top", "ca", "fleet", "record", "messages"])

@@ -3,8 +3,8 @@
 import asyncio
 import json
 
-from flockmq_agent.cli.commands.ca import authority, backbone
-from flockmq_agent.cli.commands.device import serve
+from flockmq_agent.cli.commands.fleet import authority, backbone
+from flockmq_agent.cli.commands.run import serve
 from flockmq_agent.cli.commands.status import sites
 from flockmq_agent.device import Device
 from tests.support.program import assert_one_line, output_of, run_cli

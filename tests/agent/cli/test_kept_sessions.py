@@ -5,9 +5,9 @@ import contextlib
 
 import pytest
 
-from flockmq_agent.cli.commands.messages.printer import OutputForm
-from flockmq_agent.cli.commands.messages.pub import pub
-from flockmq_agent.cli.commands.messages.sub import MessageSelection, sub
+from flockmq_agent.cli.commands.pub.pub import pub
+from flockmq_agent.cli.commands.sub.printer import OutputForm
+from flockmq_agent.cli.commands.sub.sub import MessageSelection, sub
 from flockmq_agent.cli.connection.connect import Target
 from flockmq_agent.cli.connection.session import NEVER_S, CommandSession
 from tests.broker.bridge.brokers import VersionGate

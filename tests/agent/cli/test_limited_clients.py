@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 import flockmq
-from flockmq_agent.cli.commands.device import labels
-from flockmq_agent.cli.commands.device.remove import remove
-from flockmq_agent.cli.commands.messages import trace
+from flockmq_agent.cli.commands.fleet.remove import remove
+from flockmq_agent.cli.commands.model import teach
 from flockmq_agent.cli.commands.status.report import fetch_report
+from flockmq_agent.cli.commands.trace import trace
 from flockmq_agent.cli.connection.connect import Target, listen
 from flockmq_agent.cli.connection.password import Login
 from tests.support.users import MOSQUITTO_7, MOSQUITTO_PASSWORD, written
@@ -26,13 +26,13 @@ def as_user(running, name):
 
 
 async def test_viewer_is_told_that_it_may_not_change_anything(tmp_path, monkeypatch):
-    monkeypatch.setattr(labels, "WAIT_S", 0)
+    monkeypatch.setattr(teach, "WAIT_S", 0)
     path = written(tmp_path / "users", f"vera viewer {MOSQUITTO_7}")
     async with device(tmp_path, users={"file": str(path)}) as running:
         with pytest.raises(flockmq.FlockmqError, match=r"only operators .* remove a device"):
             await remove(as_user(running, "vera"), "b")
         with pytest.raises(flockmq.FlockmqError, match=r"only operators .* use its labels"):
-            await labels._ask(as_user(running, "vera"), {})
+            await teach._ask(as_user(running, "vera"), {})
 
 
 @pytest.mark.slow

@@ -6,8 +6,8 @@ import re
 
 import pytest
 
-from flockmq_agent.cli.commands.device import serve
-from flockmq_agent.cli.commands.device.log_rate import LINES_MAX, WINDOW_S, LogRateLimit
+from flockmq_agent.cli.commands.run import serve
+from flockmq_agent.cli.commands.run.log_rate import LINES_MAX, WINDOW_S, LogRateLimit
 
 
 @pytest.fixture

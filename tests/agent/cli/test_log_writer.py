@@ -3,7 +3,7 @@
 import logging
 import os
 
-from flockmq_agent.cli.commands.device.log_writer import WAITING_BYTES_MAX, BackgroundLogHandler
+from flockmq_agent.cli.commands.run.log_writer import WAITING_BYTES_MAX, BackgroundLogHandler
 
 
 def test_lines_wait_for_a_blocked_pipe_and_the_dropped_ones_are_counted():

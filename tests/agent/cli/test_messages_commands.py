@@ -10,9 +10,9 @@ import sys
 import pytest
 
 from flockmq_agent.cli.commands.messages.message_line import MessageProperties
-from flockmq_agent.cli.commands.messages.printer import OutputForm
-from flockmq_agent.cli.commands.messages.pub import Repetition, pub
-from flockmq_agent.cli.commands.messages.sub import MessageSelection, sub
+from flockmq_agent.cli.commands.pub.pub import Repetition, pub
+from flockmq_agent.cli.commands.sub.printer import OutputForm
+from flockmq_agent.cli.commands.sub.sub import MessageSelection, sub
 from flockmq_agent.cli.connection.connect import Target, connect, first_payload, listen
 from flockmq_agent.cli.connection.session import CommandSession
 from flockmq_agent.contract.errors import NoDevice, NotAcceptedError

@@ -13,9 +13,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from flockmq_agent.cli.commands.device import serve
-from flockmq_agent.cli.commands.device import systemd as systemd_module
-from flockmq_agent.cli.commands.device.systemd import SystemdNotifier
+from flockmq_agent.cli.commands.run import serve
+from flockmq_agent.cli.commands.run import systemd as systemd_module
+from flockmq_agent.cli.commands.run.systemd import SystemdNotifier
 from flockmq_broker.base.errors import Refused
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
@@ -178,7 +178,7 @@ def test_missing_notification_socket_is_ignored(monkeypatch, tmp_path):
 
 
 def test_unit_that_renews_certificates_runs_a_valid_command(tmp_path, monkeypatch):
-    monkeypatch.setattr("flockmq_agent.cli.commands.ca.authority.keep", lambda step: step())
+    monkeypatch.setattr("flockmq_agent.cli.commands.fleet.authority.keep", lambda step: step())
     unit = UNIT.with_name("flockmq-keep.service").read_text()
     (line,) = (line for line in unit.splitlines() if line.startswith("ExecStart="))
     told = run_cli(*line.split()[1:], "--directory", tmp_path / "nowhere")

@@ -39,7 +39,7 @@ def test_unknown_command_is_compared_with_all(call):
             "amqtt numpy asyncio",
         ),  # so `--help` and completion are quick
         (
-            "flockmq_agent.cli.start, flockmq_agent.cli.commands.device.serve, agent.device",
+            "flockmq_agent.cli.start, flockmq_agent.cli.commands.run.serve, agent.device",
             "numpy typer difflib tempfile websockets flockmq_broker.bridge.connection flockmq_broker.bridge.hubs.hub",
         ),  # 12 MB, which devices without a model save, and time
         (
@@ -58,12 +58,12 @@ def test_unknown_command_is_compared_with_all(call):
             ),
         ),  # 0.3 MB
         ("flockmq_agent.cli.commands.status.report", "rich"),  # for `status --json`
-        ("flockmq_agent.cli.commands.messages.sub", "aiomqtt paho"),
+        ("flockmq_agent.cli.commands.sub.sub", "aiomqtt paho"),
         (
             "flockmq_agent.sensors.part, flockmq_agent.sensors.mqtt.sensor",
             "jq flockmq_agent.sensors.mqtt.positions",
         ),
-        ("flockmq_agent.cli.commands.ca.authority", "zeroconf"),
+        ("flockmq_agent.cli.commands.fleet.authority", "zeroconf"),
         ("flockmq_agent.cli.commands.setting.settings", "cryptography"),
         (
             "flockmq_agent.cli.commands.status.report, flockmq_agent.cli.commands.status.summary",

@@ -9,11 +9,11 @@ import msgspec
 import pytest
 from rich.console import Console
 
+from flockmq_agent.cli.commands.status.watch.layout import as_text, on_screen
+from flockmq_agent.cli.commands.status.watch.tables import fill, sheets
+from flockmq_agent.cli.commands.status.watch.topic_rates import TOPICS_MAX, TopicRates, TopicRow
+from flockmq_agent.cli.commands.status.watch.view_model import DeviceRow, LinkRow, build_overview
 from flockmq_agent.cli.commands.status.world_fields import WorldView
-from flockmq_agent.cli.commands.top.layout import as_text, on_screen
-from flockmq_agent.cli.commands.top.tables import fill, sheets
-from flockmq_agent.cli.commands.top.topic_rates import TOPICS_MAX, TopicRates, TopicRow
-from flockmq_agent.cli.commands.top.view_model import DeviceRow, LinkRow, build_overview
 from flockmq_agent.contract.payloads.problem import Problem
 from flockmq_agent.core.reports.fields import DeviceReport, LinkStatus
 from tests.support.program import DEADLINE_S, PROGRAM, device, device_toml, output_of

@@ -98,7 +98,7 @@ def test_port_in_a_host_must_match_the_port_option():
 def test_enrolment_code_may_contain_spaces(monkeypatch, call):
     typed = []
     monkeypatch.setattr(
-        "flockmq_agent.cli.commands.device.enroll.enroll", lambda code, *_: typed.append(code)
+        "flockmq_agent.cli.commands.fleet.enroll.enroll", lambda code, *_: typed.append(code)
     )
     call("enroll", "abcde", "fgh1j", "--at", "192.0.2.7")
     assert typed == ["abcde fgh1j"]

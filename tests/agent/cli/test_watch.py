@@ -6,8 +6,8 @@ import pytest
 from aiomqtt import Message, Topic
 from rich.console import Console
 
-from flockmq_agent.cli.commands.messages.printer import format_message
 from flockmq_agent.cli.commands.status.summary import render
+from flockmq_agent.cli.commands.sub.printer import format_message
 from flockmq_agent.cli.output.text import printable
 from flockmq_agent.core.reports.fields import (
     BridgeStatus,

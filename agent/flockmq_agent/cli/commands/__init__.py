@@ -1,1 +1,1 @@
-"""The commands of `flockmq`, one folder for each group. A folder's `app.py` declares names and options."""
+"""One folder for each command or group in `flockmq --help`. A folder's `app.py` declares names and options."""

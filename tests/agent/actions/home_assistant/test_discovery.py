@@ -19,7 +19,7 @@ from flockmq_agent.actions.home_assistant.values import (
     _text,
     entity_of,
 )
-from flockmq_agent.cli.commands.device.remove import remove
+from flockmq_agent.cli.commands.fleet.remove import remove
 from flockmq_agent.cli.connection.connect import Target
 from flockmq_agent.contract.errors import ConfigError, SensorError
 from flockmq_agent.core.config.device_config import (

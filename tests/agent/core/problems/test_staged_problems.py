@@ -13,9 +13,9 @@ import pytest
 from rich.console import Console
 
 from flockmq_agent.cli.commands.status.summary import render
-from flockmq_agent.cli.commands.top.layout import as_text
-from flockmq_agent.cli.commands.top.tables import sheets
-from flockmq_agent.cli.commands.top.view_model import build_overview
+from flockmq_agent.cli.commands.status.watch.layout import as_text
+from flockmq_agent.cli.commands.status.watch.tables import sheets
+from flockmq_agent.cli.commands.status.watch.view_model import build_overview
 from flockmq_agent.contract import messages
 from flockmq_agent.contract.payloads.problem import Problem
 from flockmq_agent.core.problems.device_problems import DeviceProblems

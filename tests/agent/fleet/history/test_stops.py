@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from flockmq.testing import LocalFleet
-from flockmq_agent.cli.commands.device.stops import minute_ms
+from flockmq_agent.cli.commands.stops.stops import minute_ms
 from flockmq_agent.contract.errors import ConfigError
 from flockmq_agent.core.parts.events import CommandPublishedEvent
 from flockmq_agent.fleet.history.blocks import ValueSummary

@@ -24,7 +24,7 @@ from flockmq_agent.fleet.hourly_counts import ledger
 from flockmq_agent.fleet.hourly_counts import part as hourly_counts
 from tests.support.waiting import DEADLINE_S
 
-IMPORTED = ("flockmq_agent.device", "flockmq_agent.cli.commands.device.serve", "uvloop", "sqlite3")
+IMPORTED = ("flockmq_agent.device", "flockmq_agent.cli.commands.run.serve", "uvloop", "sqlite3")
 """What a device imports when it starts."""
 HOUR_MS = 50
 DISK_S = 0.01

@@ -5,7 +5,7 @@ import hashlib
 
 import pytest
 
-from flockmq_agent.cli.commands.ca.backbone import BackbonePublishCache
+from flockmq_agent.cli.commands.fleet.backbone import BackbonePublishCache
 from flockmq_agent.fleet.sites.gateway.importer import DELIVERY_BYTES_S, SiteImporter
 from flockmq_agent.fleet.sites.gateway.model_rollout import VersionImporter
 from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage

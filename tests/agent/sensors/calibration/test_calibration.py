@@ -7,7 +7,7 @@ import pytest
 
 from bench.cameras.optics import ASPECT, Optics
 from flockmq.testing import LocalFleet, until
-from flockmq_agent.cli.commands.device.calibrate import calibrate
+from flockmq_agent.cli.commands.fleet.calibrate import calibrate
 from flockmq_agent.cli.connection.connect import Target
 from flockmq_agent.contract.errors import AgentError
 from flockmq_agent.sensors.calibration.proposal import propose

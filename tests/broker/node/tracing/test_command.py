@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flockmq_agent.cli.commands.messages.trace import trace
+from flockmq_agent.cli.commands.trace.trace import trace
 from flockmq_agent.cli.connection.connect import Target
 from flockmq_agent.contract.errors import NoDevice, NotAcceptedError
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, SensorConfig, UsersConfig

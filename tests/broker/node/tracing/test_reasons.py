@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq.testing import run
-from flockmq_agent.cli.commands.messages.trace_text import DeviceTraceResult, TraceState, lines_of
+from flockmq_agent.cli.commands.trace.trace_text import DeviceTraceResult, TraceState, lines_of
 from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
 from flockmq_broker.bridge.connection import BridgeAt, Filter
 from flockmq_broker.mqtt.client_packets import NO_LOCAL

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
-from flockmq_agent.cli.commands.ca.authority import catch_up, values_for
+from flockmq_agent.cli.commands.fleet.authority import catch_up, values_for
 from flockmq_agent.fleet.settings.setting import Setting
 from flockmq_agent.fleet.sites.gateway.protocol import AdmitSigned, Command
 from flockmq_broker.base.errors import AuthorityUnusable

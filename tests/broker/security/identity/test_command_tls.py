@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from flockmq_agent.cli.commands.messages.pub import pub
+from flockmq_agent.cli.commands.pub.pub import pub
 from flockmq_agent.cli.commands.status.report import status
 from flockmq_agent.cli.connection.connect import Target, connect, listen
 from flockmq_agent.cli.connection.fleet_tls import FleetTls

@@ -1,5 +1,4 @@
 """Name and options of `flockmq doctor`."""
-# ruff: noqa: FBT002, PLC0415 - typer makes flags of boolean parameters; the command imports what it needs when called
 
 from pathlib import Path
 from typing import Annotated
@@ -8,12 +7,12 @@ import typer
 
 from flockmq_agent.cli.arguments import Json, path_option
 
-__all__ = ["doctor_app"]
+__all__ = ["app"]
 
-doctor_app = typer.Typer(rich_markup_mode=None)
+app = typer.Typer(rich_markup_mode=None)
 
 
-@doctor_app.command()
+@app.command()
 def doctor(
     config: Annotated[
         Path | None,

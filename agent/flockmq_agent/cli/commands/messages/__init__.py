@@ -1,1 +1,1 @@
-"""The commands that publish, show, record and replay messages."""
+"""`flockmq messages`: records and replays messages, and tries mappings on them."""

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.cli.commands.messages.live_data import LiveData
 from flockmq_agent.cli.commands.messages.message_line import encoded
-from flockmq_agent.cli.commands.messages.pub import check_payload, check_topic
 from flockmq_agent.cli.commands.messages.recording import open_recording
+from flockmq_agent.cli.commands.pub.pub import check_payload, check_topic
 from flockmq_agent.cli.connection.connect import connect
 from flockmq_agent.cli.output.progress import progress
 from flockmq_agent.cli.output.text import count_of, print_line, printable

@@ -1,5 +1,4 @@
 """Names and options of the commands `flockmq model ...`."""
-# ruff: noqa: FBT002, PLC0415 - typer makes flags of boolean parameters; each command imports what it needs when called
 
 import sys
 from pathlib import Path
@@ -17,68 +16,36 @@ from flockmq_agent.cli.arguments import (
     number_option,
     path_option,
 )
-from flockmq_agent.cli.connection.options import ConnectionOptions, connects_to_any_device
+from flockmq_agent.cli.commands.model.options import (
+    Bases,
+    Days,
+    DetectorFormat,
+    Examples,
+    FeaturesOutput,
+    ImageSizeOption,
+    Labels,
+    LegacyWaitOption,
+    Name,
+    PackageName,
+    Wait,
+    Within,
+)
+from flockmq_agent.cli.connection.options import (
+    ConnectionOptions,
+    connects_to_any_device,
+    connects_to_device,
+    run_async,
+)
 from flockmq_agent.contract.text.typed_values import expanded
 
-__all__ = ["model_app"]
+__all__ = ["app"]
 
-model_app = typer.Typer(
+app = typer.Typer(
     no_args_is_help=True,
     rich_markup_mode=None,
-    help="Pack, test and publish versions of models, and follow their rollout.",
+    help="Publish models to a fleet, and inspect their state.",
 )
 
-Name = Annotated[str, typer.Argument(help="Name of the model.")]
-PackageName = Annotated[
-    str,
-    typer.Argument(
-        metavar="PACKAGE",
-        help="Folder created by `flockmq model pack`, or a model that ships with flockmq: forecaster-1.",
-    ),
-]
-Days = Annotated[
-    float,
-    number_option(
-        min=0.001,
-        max=400,
-        help="Days for which devices accept the version. Those that have it keep running it.",
-    ),
-]
-Wait = Annotated[
-    int,
-    typer.Option(
-        min=0, max=10_000, metavar="DEVICES", help="Wait until this many devices run the version."
-    ),
-]
-LegacyWaitOption = Annotated[int, typer.Option("--wait", min=0, max=10_000, hidden=True)]
-"""Hidden alias of --wait-for, its name in release 0.3.0. Users mistook that name for a number of seconds."""
-Within = Annotated[float, number_option(min=0.1, max=604_800, help="Seconds to wait at most.")]
-DetectorFormat = Annotated[
-    str, typer.Option(help="Output format of a detection model: ssd, yolo, yolox, detr, ...")
-]
-Labels = Annotated[
-    Path | None, path_option(help="File with the model's class names, for --format.")
-]
-ImageSizeOption = Annotated[
-    tuple[int, int] | None,
-    typer.Option(help="Width and height of input images, if the model file does not fix them."),
-]
-Bases = Annotated[
-    list[str] | None,
-    typer.Option(metavar="PACKAGE", help="Earlier version to create deltas from; may be repeated."),
-]
-Examples = Annotated[
-    Path | None,
-    path_option(
-        help="Folder with a subfolder of example inputs for each label: .npy, .npz, .csv, .jpg, .png."
-    ),
-]
-FeaturesOutput = Annotated[
-    str,
-    typer.Option(
-        help="For --examples: the output with the embedding, if the model has several outputs."
-    ),
-]
 LOW = number_option(
     min=-1e30, max=1e30, help="Minimum of the random input with which devices test the model."
 )
@@ -104,7 +71,6 @@ LATENCY_FACTOR = number_option(
     max=1e6,
     help="Maximum inference time, as a multiple of the previous version's; 0: no limit.",
 )
-
 ERROR_FACTOR = number_option(
     min=0,
     max=1e6,
@@ -112,7 +78,7 @@ ERROR_FACTOR = number_option(
 )
 
 
-@model_app.command()
+@app.command()
 def pack(
     files: Annotated[
         list[Path],
@@ -196,59 +162,7 @@ def pack(
     )
 
 
-@model_app.command()
-def cuts(
-    file: Annotated[
-        Path, typer.Argument(parser=expanded, metavar="FILE", help="Model file: .tflite, .onnx")
-    ],
-    json: Json = False,
-) -> None:
-    """List where a model can be cut into stages that run on different devices."""
-    from flockmq_agent.cli.commands.model.cuts import print_cuts
-
-    print_cuts(file, as_json=json)
-
-
-@model_app.command()
-def verify(
-    context: typer.Context,
-    package: PackageName,
-    host: Annotated[
-        str | None,
-        typer.Option(
-            envvar="FLOCKMQ_HOST",
-            help="Also check the version published in the fleet of this device.",
-        ),
-    ] = None,
-    port: Port = None,
-    identity: IdentityFolder = None,
-    user: UserName = None,
-    password_file: PasswordFile = None,
-    json: Json = False,
-) -> None:
-    """Check a package, and whether the fleet has this version.
-
-    Checks digests and the sample; with --host or --port, also the version and signature that are published.
-    """
-    from flockmq_agent.cli.commands.model import pack as model
-    from flockmq_agent.cli.connection.connect import target_of
-    from flockmq_agent.cli.output.text import print_result
-
-    def is_typed(
-        *options: str,
-    ) -> bool:  # given on the command line, not by environment or flockmq.toml
-        sources = map(context.get_parameter_source, options)
-        return any(each is not None and each.name == "COMMANDLINE" for each in sources)
-
-    target = None
-    if is_typed("host", "port"):
-        target = target_of(host or LOOPBACK, port, identity, user, password_file)
-    elif is_typed("identity", "user", "password_file"):
-        sys.stderr.write("flockmq: only the package is checked; add --host to check the fleet\n")
-    print_result(lambda: model.verify(package, target), as_json=json)
-
-
-@model_app.command("try")
+@app.command("try")
 def try_recording(
     package: Annotated[
         str,
@@ -304,7 +218,7 @@ def try_recording(
     print_result(lambda: run(packages, recording, config, tolerance, out), as_json=json)
 
 
-@model_app.command()
+@app.command()
 @connects_to_any_device
 def publish(
     package: PackageName,
@@ -386,7 +300,23 @@ def publish(
     print_result(lambda: model_publish.publish(package, target, settings), as_json=json)
 
 
-@model_app.command()
+@app.command()
+@connects_to_any_device
+def status(
+    connection: ConnectionOptions,
+    name: Annotated[str | None, typer.Argument(help="Show only this model.")] = None,
+    wait_for: Wait = 0,
+    wait: LegacyWaitOption = 0,
+    within: Within = 300,
+    json: Json = False,
+) -> None:
+    """Show which version each device runs, and which it rejected."""
+    from flockmq_agent.cli.commands.model import show as model_show
+
+    model_show.status(connection.target(), name, wait_for or wait, within, as_json=json)
+
+
+@app.command()
 @connects_to_any_device
 def rollback(
     name: Name,
@@ -408,35 +338,7 @@ def rollback(
     print_result(lambda: model_publish.rollback(name, to, target, days), as_json=json)
 
 
-@model_app.command("list")
-@connects_to_any_device
-def list_models(
-    connection: ConnectionOptions,
-    json: Json = False,
-) -> None:
-    """List the published versions, and who signed them."""
-    from flockmq_agent.cli.commands.model import show as model_show
-
-    model_show.list_models(connection.target(), as_json=json)
-
-
-@model_app.command()
-@connects_to_any_device
-def status(
-    connection: ConnectionOptions,
-    name: Annotated[str | None, typer.Argument(help="Show only this model.")] = None,
-    wait_for: Wait = 0,
-    wait: LegacyWaitOption = 0,
-    within: Within = 300,
-    json: Json = False,
-) -> None:
-    """Show which version each device runs, and which it rejected."""
-    from flockmq_agent.cli.commands.model import show as model_show
-
-    model_show.status(connection.target(), name, wait_for or wait, within, as_json=json)
-
-
-@model_app.command()
+@app.command()
 @connects_to_any_device
 def history(
     connection: ConnectionOptions,
@@ -449,7 +351,128 @@ def history(
     model_history(connection.target(), name, as_json=json)
 
 
-@model_app.command()
+@app.command()
+def detect(
+    photo: Annotated[
+        Path, typer.Argument(parser=expanded, metavar="PHOTO", help="A JPEG or PNG file.")
+    ],
+    config: Annotated[Path, path_option(help="Configuration of the device.")] = Path("device.toml"),
+    sensor: Annotated[
+        str | None, typer.Option(help="Name of the camera, if there are several.")
+    ] = None,
+    out: Annotated[
+        Path | None,
+        path_option("-o", "--out", help="Image to create, with objects, zones and lines drawn."),
+    ] = None,
+    json: Json = False,
+) -> None:
+    """Show the objects that a camera's settings detect in a photo."""
+    from flockmq_agent.cli.commands.model.detect import detect as do_detect
+
+    do_detect(photo, config, sensor, out, as_json=json)
+
+
+@app.command()
+@connects_to_device
+def teach(
+    label: Annotated[str, typer.Argument(metavar="NAME", help="Label of the last readings.")],
+    connection: ConnectionOptions,
+    seconds: Annotated[
+        float, number_option(min=0.1, max=60, help="How many seconds of readings to label.")
+    ] = 5.0,
+    json: Json = False,
+) -> None:
+    """Label a device's last readings, so that it learns from them."""
+    from flockmq_agent.cli.commands.model.teach import teach as do_teach
+
+    run_async(do_teach(connection.target(), label, seconds, as_json=json))
+
+
+@app.command()
+@connects_to_device
+def labels(
+    connection: ConnectionOptions,
+    forget: Annotated[
+        str | None, typer.Option(metavar="NAME", help="Delete the device's examples of this label.")
+    ] = None,
+    json: Json = False,
+) -> None:
+    """Show which labels a device knows, and who taught them."""
+    from flockmq_agent.cli.commands.model.teach import forget as do_forget
+    from flockmq_agent.cli.commands.model.teach import labels as do_labels
+
+    target = connection.target()
+    if forget is None:
+        run_async(do_labels(target, as_json=json))
+    else:
+        run_async(do_forget(target, forget, as_json=json))
+
+
+@app.command("list")
+@connects_to_any_device
+def list_models(
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """List the published versions, and who signed them."""
+    from flockmq_agent.cli.commands.model import show as model_show
+
+    model_show.list_models(connection.target(), as_json=json)
+
+
+@app.command()
+def verify(
+    context: typer.Context,
+    package: PackageName,
+    host: Annotated[
+        str | None,
+        typer.Option(
+            envvar="FLOCKMQ_HOST",
+            help="Also check the version published in the fleet of this device.",
+        ),
+    ] = None,
+    port: Port = None,
+    identity: IdentityFolder = None,
+    user: UserName = None,
+    password_file: PasswordFile = None,
+    json: Json = False,
+) -> None:
+    """Check a package, and whether the fleet has this version.
+
+    Checks digests and the sample; with --host or --port, also the version and signature that are published.
+    """
+    from flockmq_agent.cli.commands.model import pack as model
+    from flockmq_agent.cli.connection.connect import target_of
+    from flockmq_agent.cli.output.text import print_result
+
+    def is_typed(
+        *options: str,
+    ) -> bool:  # given on the command line, not by environment or flockmq.toml
+        sources = map(context.get_parameter_source, options)
+        return any(each is not None and each.name == "COMMANDLINE" for each in sources)
+
+    target = None
+    if is_typed("host", "port"):
+        target = target_of(host or LOOPBACK, port, identity, user, password_file)
+    elif is_typed("identity", "user", "password_file"):
+        sys.stderr.write("flockmq: only the package is checked; add --host to check the fleet\n")
+    print_result(lambda: model.verify(package, target), as_json=json)
+
+
+@app.command()
+def cuts(
+    file: Annotated[
+        Path, typer.Argument(parser=expanded, metavar="FILE", help="Model file: .tflite, .onnx")
+    ],
+    json: Json = False,
+) -> None:
+    """List where a model can be cut into stages for several devices."""
+    from flockmq_agent.cli.commands.model.cuts import print_cuts
+
+    print_cuts(file, as_json=json)
+
+
+@app.command()
 def key(
     identity: Annotated[
         Path,
@@ -462,7 +485,7 @@ def key(
     ] = False,
     json: Json = False,
 ) -> None:
-    """Show or rotate the key with which an operator signs model versions and settings.
+    """Show or rotate an operator's key for signing models and settings.
 
     The first key is created when it is needed.
     """

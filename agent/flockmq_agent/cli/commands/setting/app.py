@@ -1,5 +1,4 @@
 """Names and options of the commands `flockmq setting ...`."""
-# ruff: noqa: FBT002, PLC0415 - typer makes flags of boolean parameters; each command imports what it needs when called
 
 from typing import Annotated
 
@@ -8,9 +7,9 @@ import typer
 from flockmq_agent.cli.arguments import Json
 from flockmq_agent.cli.connection.options import ConnectionOptions, connects_to_any_device
 
-__all__ = ["setting_app"]
+__all__ = ["app"]
 
-setting_app = typer.Typer(
+app = typer.Typer(
     no_args_is_help=True,
     rich_markup_mode=None,
     help="Change settings that all devices read.",
@@ -19,7 +18,7 @@ setting_app = typer.Typer(
 OnlyName = Annotated[str | None, typer.Argument(help="Show only this setting.")]
 
 
-@setting_app.command("set", context_settings={"ignore_unknown_options": True})
+@app.command("set", context_settings={"ignore_unknown_options": True})
 @connects_to_any_device
 def set_setting(
     name: Annotated[str, typer.Argument(help="Name of the setting: 1 to 32 of a-z, 0-9 and -.")],
@@ -61,7 +60,7 @@ def set_setting(
     print_result(lambda: set_for_all(target, change, tuple(site or ())), as_json=json)
 
 
-@setting_app.command()
+@app.command()
 @connects_to_any_device
 def show(connection: ConnectionOptions, name: OnlyName = None, json: Json = False) -> None:
     """Show the settings that a device uses."""
@@ -70,7 +69,7 @@ def show(connection: ConnectionOptions, name: OnlyName = None, json: Json = Fals
     show_settings(connection.target(), name, as_json=json)
 
 
-@setting_app.command()
+@app.command()
 @connects_to_any_device
 def history(connection: ConnectionOptions, name: OnlyName = None, json: Json = False) -> None:
     """Show who changed which setting, and when."""

@@ -1,17 +1,15 @@
 """Names and options of the commands `flockmq user ...`."""
-# ruff: noqa: FBT002 - typer makes flags of boolean parameters
 
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from flockmq_agent.cli.arguments import Json, path_option
-from flockmq_agent.cli.commands.ca.app import RoleName
+from flockmq_agent.cli.arguments import Json, RoleName, path_option
 
-__all__ = ["user_app"]
+__all__ = ["app"]
 
-user_app = typer.Typer(
+app = typer.Typer(
     no_args_is_help=True,
     rich_markup_mode=None,
     help="Manage the users that can log in to a device with a password.",
@@ -22,7 +20,7 @@ Name = Annotated[str, typer.Argument(help="Name of the user.")]
 USERS = Path("users")
 
 
-@user_app.command()
+@app.command()
 def add(
     name: Name,
     role: Annotated[
@@ -44,7 +42,7 @@ def add(
     user.add(file, name, None if role is None else Role(role))
 
 
-@user_app.command("import")
+@app.command("import")
 def import_mosquitto(
     passwords: Annotated[Path | None, path_option(help="Mosquitto's password_file.")] = None,
     acl: Annotated[Path | None, path_option(help="Mosquitto's acl_file.")] = None,
@@ -61,7 +59,7 @@ def import_mosquitto(
     user.import_mosquitto(file, passwords, acl)
 
 
-@user_app.command()
+@app.command()
 def remove(name: Name, file: File = USERS) -> None:
     """Remove a user; open connections are closed within a second."""
     from flockmq_agent.cli.commands.user import users as user
@@ -69,7 +67,7 @@ def remove(name: Name, file: File = USERS) -> None:
     user.remove(file, name)
 
 
-@user_app.command("list")
+@app.command("list")
 def list_users(file: File = USERS, json: Json = False) -> None:
     """List the users and their roles."""
     from flockmq_agent.cli.commands.user import users as user

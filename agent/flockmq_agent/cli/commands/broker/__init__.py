@@ -1,0 +1,1 @@
+"""`flockmq broker`: runs only a broker and its links."""

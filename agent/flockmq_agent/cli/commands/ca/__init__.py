@@ -1,1 +1,0 @@
-"""`flockmq fleet`, also called `flockmq ca`: manages the fleet's certificate authority."""

@@ -1,0 +1,1 @@
+"""`flockmq demo`: runs a demonstration."""

@@ -1,0 +1,101 @@
+"""The options of `flockmq demo`."""
+
+from enum import StrEnum
+from typing import Annotated
+
+import typer
+
+from flockmq_agent.cli.arguments import (
+    number_option,
+)
+
+__all__ = ["app"]
+
+app = typer.Typer(rich_markup_mode=None)
+
+
+class DemoName(StrEnum):
+    """The demonstrations."""
+
+    CITY = "city"
+    HALL = "hall"
+
+
+@app.command()
+def demo(
+    name: Annotated[
+        DemoName,
+        typer.Argument(
+            metavar="[NAME]",
+            help="hall: robots slow down for people whom other devices see. city: road junctions forecast traffic.",
+        ),
+    ] = DemoName.CITY,
+    headless: Annotated[
+        bool,
+        typer.Option(
+            "--headless", help="Run as a check that ends by itself, without the live table."
+        ),
+    ] = False,
+    seconds: Annotated[
+        float | None,
+        number_option(
+            min=1,
+            help="How long the city runs; by default until Ctrl-C, or 30 s with --headless. In the hall, the time "
+            "before the first fault.",
+        ),
+    ] = None,
+    json: Annotated[
+        bool, typer.Option("--json", help="Print the results as one JSON object on the last line.")
+    ] = False,
+    calm: Annotated[bool, typer.Option("--calm", help="Do not inject faults.")] = False,
+    speed: Annotated[
+        float | None,
+        number_option(
+            min=0.1, max=100, help="Seconds of the city's traffic per second; by default 10."
+        ),
+    ] = None,
+    stages: Annotated[
+        bool,
+        typer.Option(
+            "--stages", help="Let three devices of the city share one model, a stage on each."
+        ),
+    ] = False,
+    seed: Annotated[
+        int | None,
+        typer.Option(
+            min=0, max=2**32, help="Random seed of the hall's people and sensors; by default 1."
+        ),
+    ] = None,
+    port: Annotated[
+        int | None,
+        typer.Option(
+            min=1,
+            max=65_000,
+            help="Port of the first device; by default 18831, or the next free one.",
+        ),
+    ] = None,
+) -> None:
+    """Run five devices on this machine as a demonstration."""
+    if name is DemoName.HALL:
+        if stages or speed is not None:
+            raise typer.BadParameter("--speed and --stages belong to `flockmq demo city`")
+        from flockmq_agent.apps.hall.command import HallOptions
+        from flockmq_agent.apps.hall.command import demo as run_hall
+
+        seed = 1 if seed is None else seed
+        raise typer.Exit(run_hall(HallOptions(headless, seconds, json, calm, seed, port)))
+    if seed is not None:
+        raise typer.BadParameter("--seed belongs to `flockmq demo hall`")
+    from flockmq_agent.apps.demo.command import demo as run_city
+
+    raise typer.Exit(
+        run_city(
+            headless=headless,
+            seconds=seconds,
+            json_output=json,
+            calm=calm,
+            speed=speed or 10.0,
+            stages=stages,
+            port=port,
+        )
+    )

@@ -1,1 +1,0 @@
-"""The commands that run a device, or connect to one."""

@@ -1,0 +1,1 @@
+"""`flockmq fleet`: manages the fleet's members and its certificate authority."""

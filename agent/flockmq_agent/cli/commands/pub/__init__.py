@@ -1,0 +1,1 @@
+"""`flockmq pub`: publishes messages."""

@@ -1,0 +1,1 @@
+"""`flockmq run`: runs a device."""

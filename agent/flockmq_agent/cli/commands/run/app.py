@@ -1,0 +1,24 @@
+"""The options of `flockmq run`."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from flockmq_agent.cli.arguments import (
+    path_option,
+)
+
+__all__ = ["app"]
+
+app = typer.Typer(rich_markup_mode=None)
+
+
+@app.command()
+def run(
+    config: Annotated[Path, path_option(help="Configuration of the device.")] = Path("device.toml"),
+) -> None:
+    """Run a device: its broker, mesh links, sensor and model."""
+    from flockmq_agent.cli.commands.run.serve import run_device
+
+    run_device(config)

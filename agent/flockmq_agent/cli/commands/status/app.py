@@ -1,0 +1,97 @@
+"""The options of `flockmq status`, and of its former spellings `world`, `sites` and `top`."""
+
+from typing import Annotated
+
+import typer
+
+from flockmq_agent.cli.arguments import (
+    Json,
+)
+from flockmq_agent.cli.connection.options import (
+    ConnectionOptions,
+    connects_to_device,
+    run_async,
+)
+
+__all__ = ["app"]
+
+app = typer.Typer(rich_markup_mode=None)
+
+
+@app.command()
+@connects_to_device
+def status(
+    connection: ConnectionOptions,
+    json: Json = False,
+    check: Annotated[
+        bool,
+        typer.Option("--check", help="Only list problems; the exit status is 1 if there are any."),
+    ] = False,
+    watch: Annotated[
+        bool, typer.Option("--watch", help="Show devices, links, topics and latencies live.")
+    ] = False,
+    world: Annotated[
+        bool, typer.Option("--world", help="Show all known readings, results and objects.")
+    ] = False,
+    sites: Annotated[bool, typer.Option("--sites", help="Show all sites on the backbone.")] = False,
+) -> None:
+    """List the fleet's problems, with causes and remedies.
+
+    Also shows a device's links, sensors and models.
+    """
+    if check + watch + world + sites > 1:
+        raise typer.BadParameter("use only one of --check, --watch, --world and --sites")
+    target = connection.target()
+    if watch:
+        from flockmq_agent.cli.commands.status.watch.live import top as do_top
+
+        raise typer.Exit(run_async(do_top(target, as_json=json)))
+    if world:
+        from flockmq_agent.cli.commands.status.world import world as do_world
+
+        run_async(do_world(target, as_json=json))
+        return
+    if sites:
+        from flockmq_agent.cli.commands.status.sites import sites as do_sites
+
+        run_async(do_sites(target, as_json=json))
+        return
+    from flockmq_agent.cli.commands.status.report import status as do_status
+
+    raise typer.Exit(run_async(do_status(target, as_json=json, only_check=check)))
+
+
+@app.command()
+@connects_to_device
+def world(
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Show the devices, obstacles, counts and tasks a device knows."""
+    from flockmq_agent.cli.commands.status.world import world as do_world
+
+    run_async(do_world(connection.target(), as_json=json))
+
+
+@app.command()
+@connects_to_device
+def sites(
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Show all sites that are joined to this device's site."""
+    from flockmq_agent.cli.commands.status.sites import sites as do_sites
+
+    run_async(do_sites(connection.target(), as_json=json))
+
+
+@app.command()
+@connects_to_device
+def top(
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Show devices, links, busiest topics and latencies live."""
+    from flockmq_agent.cli.commands.status.watch.live import top as show_top
+
+    raise typer.Exit(run_async(show_top(connection.target(), as_json=json)))

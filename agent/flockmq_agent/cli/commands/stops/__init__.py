@@ -1,0 +1,1 @@
+"""`flockmq stops`: shows why a robot has stopped."""

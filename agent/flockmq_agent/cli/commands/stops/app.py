@@ -1,0 +1,40 @@
+"""The options of `flockmq stops`."""
+
+from typing import Annotated
+
+import typer
+
+from flockmq_agent.cli.arguments import (
+    Json,
+)
+from flockmq_agent.cli.connection.options import (
+    ConnectionOptions,
+    connects_to_device,
+    run_async,
+)
+
+__all__ = ["app"]
+
+app = typer.Typer(rich_markup_mode=None)
+
+
+@app.command()
+@connects_to_device
+def stops(
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Id of the device with the command.")],
+    connection: ConnectionOptions,
+    at: Annotated[
+        str | None,
+        typer.Option(
+            help='A minute of local time: 14:02 or "2026-03-01 14:02". Default: the newest stops.'
+        ),
+    ] = None,
+    json: Json = False,
+) -> None:
+    """Show why a robot has stopped or fallen back.
+
+    The robot needs [history]. Ask any device of its site.
+    """
+    from flockmq_agent.cli.commands.stops.stops import print_stops
+
+    run_async(print_stops(connection.target(), name, at, as_json=json))

@@ -1,0 +1,1 @@
+"""`flockmq sub`: subscribes to topics, and prints their messages."""

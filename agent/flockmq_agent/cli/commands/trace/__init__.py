@@ -1,0 +1,1 @@
+"""`flockmq trace`: shows who gets the messages of a topic."""

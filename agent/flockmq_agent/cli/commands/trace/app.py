@@ -1,0 +1,31 @@
+"""The options of `flockmq trace`."""
+
+from typing import Annotated
+
+import typer
+
+from flockmq_agent.cli.arguments import Json
+from flockmq_agent.cli.connection.options import (
+    ConnectionOptions,
+    connects_to_device,
+    run_async,
+)
+
+__all__ = ["app"]
+
+app = typer.Typer(rich_markup_mode=None)
+
+
+@app.command()
+@connects_to_device
+def trace(
+    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="Topic, such as home/lamp.")],
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Show which subscribers get a message, and why others do not."""
+    from flockmq_agent.cli.commands.pub.pub import check_topic
+    from flockmq_agent.cli.commands.trace.trace import trace as do_trace
+
+    check_topic(topic)
+    run_async(do_trace(connection.target(), topic, as_json=json))
