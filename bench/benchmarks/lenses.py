@@ -60,7 +60,8 @@ def _measure(optics: Optics, posture: str, aspect: float, calibrations: int) -> 
         floor = tuple(map(tuple, pairs.tolist()))
         refused += bool(calibration_flaw(floor, None))
         pairs[random.integers(6), random.integers(2, 4)] += 1
-        typos += bool(calibration_flaw(tuple(map(tuple, pairs.tolist())), None))
+        mistyped = Options(source=0, floor=tuple(map(tuple, pairs.tolist())))
+        typos += bool(calibration_flaw(mistyped.floor, None) or FloorView(mistyped, aspect).doubt)
         view = FloorView(Options(source=0, floor=floor), aspect)
         for x, y in random.choice(ground[:, 2:], 2 * PEOPLE if aspect != ASPECT else 0):
             view.place("person", optics.box(x, y))
@@ -83,6 +84,6 @@ def _measure(optics: Optics, posture: str, aspect: float, calibrations: int) -> 
         "p95_cm": float(high),
         "cautious_p95_cm": float(cautious),
         "refused_percent": 100 * refused / calibrations,
-        "typos_refused_percent": 100 * typos / calibrations,
+        "typos_named_percent": 100 * typos / calibrations,
         "box_us": 1e6 * cpu_s / len(errors),
     }

@@ -131,7 +131,7 @@ class Matcher:
 
     def refine(self, start: Guess, freedom: Freedom, gates: Sequence[float]) -> tuple[Guess, Array]:
         """Return a better guess and its covariance, after a Gauss-Newton step with the matches in each gate."""
-        (free,), unit = np.nonzero(freedom), np.eye(len(freedom))
+        (free,), unit = np.nonzero(np.array(freedom)), np.eye(len(freedom))
         change, prior = np.zeros(len(freedom)), np.diag(np.array(freedom)[free] ** -2.0)
         guess, information = start, prior
         for gate in gates:

@@ -89,7 +89,7 @@ def propose(traffic: Traffic, options: Options, aspect: float) -> Proposal | str
         return UNRELATED
     if np.linalg.eigvalsh(np.cov(places[matched].T))[0] < SPREAD_M_MIN**2:
         return STRAIGHT
-    if _is_steady(places[matched] @ (1, 1j), velocities[matched] @ (1, 1j)):
+    if _is_steady(places[matched], velocities[matched]):
         return STEADY
     if height_m and abs(guess.height_m / height_m - 1) > HEIGHT_OFF_MAX:
         return (
@@ -117,10 +117,10 @@ def _explains(matcher: Matcher, guess: Guess, squares: Array, places: Array) -> 
 
 
 def _is_steady(places: Array, velocities: Array) -> bool:
-    """Return whether objects move like one rigid body, so that a delay looks like a turn. The numbers are complex."""
-    arms, changes = places - places.mean(), velocities - velocities.mean()
+    """Return whether objects move like one rigid body, so that a delay looks like a turn."""
+    arms, changes = ((each - each.mean(axis=0)) @ (1, 1j) for each in (places, velocities))
     rest = changes - arms * np.vdot(arms, changes) / np.vdot(arms, arms)
-    return bool(rest.var() < UNSTEADY_MIN * (abs(velocities) ** 2).mean())
+    return bool(rest.var() < UNSTEADY_MIN * (velocities**2).sum(axis=1).mean())
 
 
 def _proposal(guess: Guess, covariance: Array, path: Array, options: Options) -> Proposal | str:

@@ -136,7 +136,9 @@ class CameraWatch:
         # Equal points give the same camera, so a setting that only changes a zone keeps what was found.
         if (view and view.camera) is not (self._view and self._view.camera):
             self._traffic, self._turn_deg = None, 0.0
-            self._turns = view and TurnCheck(view.camera, frame.aspect, heights_of(frame.options))
+            self._turns = (
+                TurnCheck(view.camera, frame.aspect, heights_of(frame.options)) if view else None
+            )
         self._view = view
         if self._turns is None or self._floor.pose_reading:
             return

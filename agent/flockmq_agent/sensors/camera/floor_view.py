@@ -67,7 +67,7 @@ class FloorView:
         blind = tuple(
             filter(None, (masked_ground(camera, reach_m, each) for each in options.masks))
         )
-        self.doubt = calibration_doubt(options.floor, camera) if covers else TOO_SMALL
+        self.doubt = calibration_doubt(options.floor, options.lens, camera) if covers else TOO_SMALL
         self._scan = FloorScan(
             camera.pose, covers or None, blind, is_whole=bool(covers), moves_with_device=True
         )

@@ -30,6 +30,6 @@ def described(pairs: Pairs, lens: Intrinsics | None, aspect: float | None) -> di
         sentences.append(f"The camera is at x = {x:z.1f}, y = {y:z.1f}, and {height:.1f} m high.")
     if len(pairs) < 6 and lens is None:
         sentences.append("So few points can hide a mistake; give six or more.")
-    if doubt := calibration_doubt(pairs, camera):
+    if doubt := calibration_doubt(pairs, lens, camera):
         sentences.append(f"The floor {doubt}.")
     return {"grid": floor_grid(camera, points[:, 2:]), "fit": " ".join(sentences)}

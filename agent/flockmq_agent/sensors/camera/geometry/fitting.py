@@ -171,4 +171,4 @@ def _least_squares(misfits: Callable[[Array], Array], values: Array) -> tuple[Ar
             damping *= 8
         if before - now @ now < 1e-3 * (1 + before):
             break
-    return values, float(now @ now), np.linalg.pinv(information)
+    return values, float(now @ now), np.linalg.pinv(information).astype(np.float64)

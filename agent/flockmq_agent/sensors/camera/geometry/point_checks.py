@@ -38,6 +38,8 @@ TYPO_COST: Final = 14.0
 """By how much a fit must improve without one pair for that to be wrong. Chance does so once in a thousand times."""
 TYPO_SHARE: Final = 0.8
 """The share of all misfit that a wrong pair causes. Points that are all a little off share it more evenly."""
+GROSS: Final = 1.6
+"""By this factor a typo exceeds the limits before it is refused, so that points which are merely sloppy still load."""
 SUSPECTS_MAX: Final = 8
 """Maximum pairs that are left out in turn, the worst first. Each takes about 5 ms."""
 MIRRORED: Final = (
@@ -63,9 +65,9 @@ def calibration_flaw(pairs: Pairs, lens: Intrinsics | None) -> str:
         if not _has_quadrilateral(places):
             return f"has its points in a line {where}; choose four of which no three are in a line, far apart"
     points = np.array(pairs, np.float64)
-    camera, cost = fit_camera(pairs, lens)
-    if cost > TYPO_COST and len(pairs) > 4 and (typo := _typo(points, lens, camera, cost)):
+    if typo := _typo(pairs, lens, GROSS):
         return typo
+    camera = fit_camera(pairs, lens).camera
     off = np.hypot(*(camera.project(points[:, 2:]) - points[:, :2]).T)
     if off.max() > MISFIT:
         if (np.c_[points[:, 2:], np.ones(len(pairs))] @ homography(points)[2]).min() <= 0:
@@ -79,11 +81,13 @@ def calibration_flaw(pairs: Pairs, lens: Intrinsics | None) -> str:
     return MIRRORED if len(pairs) > 4 and is_mirrored(points) else ""
 
 
-def calibration_doubt(pairs: Pairs, camera: Camera) -> str:
+def calibration_doubt(pairs: Pairs, lens: Intrinsics | None, camera: Camera) -> str:
     """Return what is questionable about pairs that have no flaw, in the same form."""
     points = np.array(pairs, np.float64)
     if is_mirrored(points):
         return MIRRORED
+    if typo := _typo(pairs, lens, 1.0):
+        return typo
     misfits = misfits_m(points, camera)
     if misfits.max() <= MISFIT_M:
         return ""
@@ -95,8 +99,11 @@ def misfits_m(points: Array, camera: Camera) -> Array:
     return np.asarray(np.hypot(*(camera.on_floor(points[:, :2]) - points[:, 2:]).T))
 
 
-def _typo(points: Array, lens: Intrinsics | None, camera: Camera, cost: float) -> str:
-    """Return the flaw of the one pair without which all others agree; empty if there is none."""
+def _typo(pairs: Pairs, lens: Intrinsics | None, leniency: float) -> str:
+    """Return the flaw of the one pair without which all others agree; empty if none exceeds the limits by a factor."""
+    points, (camera, cost) = np.array(pairs, np.float64), fit_camera(pairs, lens)
+    if cost <= TYPO_COST or len(pairs) == 4:
+        return ""
     fits = {}
     for index in np.argsort(-misfits_m(points, camera))[:SUSPECTS_MAX]:
         others = np.delete(points, index, axis=0)
@@ -105,7 +112,10 @@ def _typo(points: Array, lens: Intrinsics | None, camera: Camera, cost: float) -
     index = min(fits, key=lambda each: fits[each].cost)
     camera, rest = fits[index]
     misfit_m = misfits_m(points, camera)[index]
-    if cost - rest < max(TYPO_COST, TYPO_SHARE * cost) or misfit_m <= MISFIT_M:
+    if (
+        cost - rest < max(leniency**2 * TYPO_COST, TYPO_SHARE * cost)
+        or misfit_m <= leniency * MISFIT_M
+    ):
         return ""
     x, y = camera.on_floor(points[index, :2])
     return (
