@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from flockmq_agent.core.parts.backlog import LATE_NS, ReportBacklog
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import BatchEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
@@ -120,6 +121,7 @@ class PartSupervisor:
     def __init__(self, world: World) -> None:
         self._world = world
         self._guards: dict[str, _Guard] = {}
+        self._backlog = ReportBacklog(self._apply, self.reads)
         self._readers: list[_Guard] = []
         self._listeners: dict[str | type, list[tuple[_Guard, Callable[..., None]]]] = {}
 
@@ -162,6 +164,7 @@ class PartSupervisor:
 
     async def stop(self) -> None:
         """Cancel all tasks, and stop all parts."""
+        self._backlog.clear()
         for name in self._guards:
             self.cancel(name)
         if tasks := [task for guard in self._guards.values() for task in guard.tasks]:
@@ -174,11 +177,18 @@ class PartSupervisor:
 
     def deliver(self, batch: Sequence[Delivered]) -> None:
         """Apply a batch of messages to the world, then pass each message and its outcome to the listeners."""
-        now_ns = time.monotonic_ns()
-        if batch[0].made_ns and now_ns - batch[0].made_ns > READING_MS * 1_000_000:
+        made_ns, origin = batch[0].made_ns, batch[0].origin
+        age_ns = time.monotonic_ns() - made_ns if made_ns else 0
+        if age_ns > LATE_NS and origin != self._world.device:
+            batch = self._backlog.admit(batch)
+        if age_ns > READING_MS * 1_000_000:
             # Readings buffered during an outage are only for subscribers: rules and models must not treat them as new.
             batch = [message for message in batch if classify(message.topic).name != "sensor"]
-        outcomes, listeners = self._world.apply_batch(batch, now_ns), self._listeners
+        if batch:
+            self._apply(batch)
+
+    def _apply(self, batch: Sequence[Delivered]) -> None:
+        outcomes, listeners = self._world.apply_batch(batch, time.monotonic_ns()), self._listeners
         if BatchEvent in listeners:
             self.emit(BatchEvent(batch, outcomes))
         for message, outcome in zip(batch, outcomes, strict=True):
