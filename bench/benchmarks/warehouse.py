@@ -1,7 +1,7 @@
 """`warehouse`: measures one real device with TLS while the hall around it grows (`bench/warehouse/`).
 
 `--only` chooses rows: `robot-N` and `camera-N` among N observers, `page-N` for a robot with an open page, `check-N` to
-compare the stand-ins with N real devices, and `memory-N` for eight hours of virtual time. The last two take minutes.
+compare the stand-ins with N real devices, and `memory-N` for eight hours of virtual time. The last takes longest.
 
 The robot has a tracker, a model with three inputs, and a command with `safe` and `watched`. Its CPU time includes the
 worker's. The latency runs from sending a report with a newcomer to the command at an MQTT client. Video, detectors,
@@ -52,11 +52,12 @@ ROWS: Final = (
     "camera-100",
     "page-100",
     "check-25",
-    "memory-10",
+    "memory-25",
 )
 QUICK_ROWS: Final = ("robot-10", "check-5", "memory-5")
 SIZES: Final = range(5, 251)
 MEASURED_S: Final = 10.0
+SCANS_PER_S_MIN: Final = 9.5
 
 
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
@@ -76,9 +77,9 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
                 )
         else:
             row = await _measure(kind, Hall(size), *((2, 1) if quick else (WARM_S, MEASURED_S)))
-            if row["observers"] < size:
+            if row["observers"] < size or row["scans_s"] < SCANS_PER_S_MIN:
                 result.problems.append(
-                    f"{name}: the device knows only {row['observers']} observers"
+                    f"{name}: the device did not keep up, so it needs more CPU than it shows"
                 )
             if row.get("fallback_ms") or row.get("unanswered"):
                 result.problems.append(f"{name}: the robot fell back, or left reports unanswered")

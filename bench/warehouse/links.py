@@ -28,6 +28,7 @@ class StandInLink:
         self.mutes = PeerMutes()
         self.sent_bytes = self.received_bytes = self.sent_frames = 0
         self.is_lost = False
+        self._granted_bytes = self._spent_bytes = 0
         self.own_ports: frozenset[int] = frozenset()
         self._pipe = DialledPipe(name, device, self, trust)
         self._greeted = asyncio.Event()
@@ -52,6 +53,12 @@ class StandInLink:
         self.sent_bytes += len(data)
         self.sent_frames += 1
         self._pipe.send([data])
+
+    def push(self, record: bytes, *, is_reliable: bool) -> None:
+        """Send a bundle. Without credit, drop a best-effort one, which a real neighbour would soon replace."""
+        if is_reliable or self._spent_bytes < self._granted_bytes:
+            self._spent_bytes += len(record)
+            self.send(record)
 
     def tell(self, message: Any) -> None:
         """Send a control message."""
@@ -84,6 +91,8 @@ class StandInLink:
         for kind, body in frame.decode_frame(data):
             if kind == frame.HELLO:
                 self._greeted.set()
+            elif kind == frame.CREDIT:
+                self._granted_bytes = frame.decode_credit(body)
             elif kind in {frame.PING, frame.MUTES, frame.IHAVE, frame.CERTIFICATE_REQUEST}:
                 self._handle(control.decode_control(kind, body))
 
@@ -92,7 +101,8 @@ class StandInLink:
 
     def _handle(self, message: object) -> None:
         match message:
-            case control.Ping(stamp):
+            case control.Ping(stamp, _, granted_bytes):
+                self._granted_bytes = granted_bytes
                 self.send(frame.encode_record(frame.PONG, stamp.to_bytes(8)))
             case control.Mutes():
                 self.mutes.apply(message, time.monotonic_ns())

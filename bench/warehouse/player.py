@@ -159,7 +159,7 @@ class Player:
         sender.offer(bundle, now_ns)
         while sender.outgoing:
             self._send_datagram(sender.outgoing.pop())
-        parent.send(_record(bundle, now_ns))
+        parent.push(_record(bundle, now_ns), is_reliable=bool(lane & KEPT))
         for link in () if is_muted else others[1:]:
             if (
                 not is_narrow
