@@ -30,7 +30,9 @@ from flockmq_agent.fleet.network.node_factory import (
     make_node,
     users_from,
 )
-from flockmq_agent.inference.learning.part import NO_LEARNING
+from flockmq_agent.fleet.network.part import NetworkPart
+from flockmq_agent.fleet.status.part import StatusPart
+from flockmq_agent.inference.learning.part import NO_LEARNING, LearningPart
 from flockmq_agent.sensors.capabilities import SeesBoxes
 from flockmq_agent.sensors.factory import make_sensors
 from flockmq_agent.world.current_values import current_values
@@ -51,9 +53,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.program_api.link_watch import LinkWatch
     from flockmq_agent.core.program_api.messages import MessageStream, QoS
     from flockmq_agent.core.program_api.streams import MessageStreams
-    from flockmq_agent.fleet.status.part import StatusPart
     from flockmq_agent.inference.learning.learner import Learner
-    from flockmq_agent.inference.learning.part import LearningPart
     from flockmq_agent.inference.offload.fleet_models import Answered
     from flockmq_agent.inference.part import InferencePart
     from flockmq_agent.world.changes import ChangeKind, ChangeStream, WorldChanges
@@ -76,8 +76,8 @@ class _PartSpec(NamedTuple):
     is_needed: Callable[[PartContext], object] = lambda _: True
 
 
-def _uses_offloading(context: PartContext) -> bool:
-    return context.config.share is not None or context.config.ask is not None
+def _has_inference(context: PartContext) -> bool:
+    return context.config.model is not None or context.config.uses_offloading
 
 
 PARTS: Final = (
@@ -99,11 +99,7 @@ PARTS: Final = (
         lambda context: context.config.history or context.config.http,
     ),
     _PartSpec("settings", "fleet.settings:SettingsPart"),
-    _PartSpec(
-        "inference",
-        "inference:InferencePart",
-        lambda context: context.config.model or _uses_offloading(context),
-    ),
+    _PartSpec("inference", "inference:InferencePart", _has_inference),
     _PartSpec(
         "lost objects",
         "actions.lost_objects:LostObjectsPart",
@@ -121,7 +117,7 @@ PARTS: Final = (
     _PartSpec(
         "open inference",
         "http.kserve:KServePart",
-        lambda context: context.config.http and _uses_offloading(context),
+        lambda context: context.config.http and context.config.uses_offloading,
     ),
     _PartSpec("floor", "sensors.floor:FloorPart"),
     _PartSpec("interest", "fleet.interest:InterestPart"),
@@ -250,7 +246,7 @@ class Device(Startable):
     def reload(self) -> None:
         """Read the users file and the device's certificate again, as SIGHUP does. Problems are logged."""
         self.node.reload()
-        credentials = self._parts.get("network").credentials
+        credentials = self._parts.require(NetworkPart).credentials
         if credentials is not None:
             credentials.reload()
 
@@ -268,8 +264,7 @@ class Device(Startable):
 
     def report(self) -> dict[str, Any]:
         """Return the report that `flockmq status` shows."""
-        reports: StatusPart = self._parts.get("reports")
-        return reports.collect()
+        return self._parts.require(StatusPart).collect()
 
     async def publish(
         self, topic: str, payload: Payload, *, qos: QoS = 0, retain: bool = False
@@ -416,13 +411,15 @@ class Device(Startable):
 
     @property
     def _inference(self) -> InferencePart | None:
-        inference: InferencePart | None = self._parts.get("inference")
-        return inference
+        if not _has_inference(self._context):
+            return None
+        from flockmq_agent.inference.part import InferencePart  # noqa: PLC0415 - other devices lack this part
+
+        return self._parts.require(InferencePart)
 
     @property
     def _learner(self) -> Learner | None:
-        learning: LearningPart = self._parts.get("learning")
-        return learning.learner
+        return self._parts.require(LearningPart).learner
 
     def _current_values(self, topic_filter: str) -> list[tuple[str, bytes, int]]:
         """Return the messages that a new subscriber receives in addition to retained values."""

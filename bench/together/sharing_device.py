@@ -117,9 +117,14 @@ class SharingDevice(BenchRole):
         self._obstacles_ms: list[float] = []
         self._device.node.subscribe(self._on_messages)
         await self._device.start()
-        http, served = map(self._device._parts.get, ("http", "open inference"))
-        ports = {"http": http.port, "grpc": served.grpc_port} if http is not None else {}
-        return {"mqtt": self._device.node.port, **ports}
+        ports, parts = {"mqtt": self._device.node.port}, self._device._parts
+        if config.http is not None:
+            from flockmq_agent.http.kserve.part import KServePart  # noqa: PLC0415 - other devices lack this part
+            from flockmq_agent.http.part import HttpPart  # noqa: PLC0415 - as above
+
+            ports["http"] = parts.require(HttpPart).port
+            ports["grpc"] = parts.require(KServePart).grpc_port
+        return ports
 
     async def dial(self, *, neighbours: list[list[Any]]) -> None:
         """Dial these neighbours (name, port)."""

@@ -17,6 +17,7 @@ from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.context import PartContext
 from flockmq_agent.core.parts.events import BatchEvent, NoResultEvent, ResultEvent
 from flockmq_agent.core.parts.local_device import LocalDevice
+from flockmq_agent.core.parts.protocols import OverridesConfig, RunsModel
 from flockmq_agent.core.parts.supervisor import PartSupervisor
 from flockmq_agent.device import PARTS
 from flockmq_agent.fleet.interest.part import InterestPart
@@ -65,7 +66,7 @@ class LoopDevice:
                 parts.add(name, made := part(context))
                 if robot and isinstance(made, CommandsPart) and made._curves:
                     _record_results(made._curves[0].curve, robot, node)
-        poses = parts.get("floor").poses
+        poses = parts.require(FloorPart).poses
         self.observer = FloorObserver(context, SENSOR, ScanSensor.ttl_ms, poses, lambda *_: None)
         node.deliver, node.reads = parts.deliver, parts.reads
 
@@ -91,14 +92,14 @@ def _record_results(curve: Any, robot: Robot, node: StandInNode) -> None:
     curve.result = recorded
 
 
-class _NoSettings(Part):
+class _NoSettings(Part, OverridesConfig):
     """Stands in for the settings part."""
 
     def follow(self, *_: object) -> None:
         """Do nothing, since no operator changes the simulated hall."""
 
 
-class _FunctionModel(Part):
+class _FunctionModel(Part, RunsModel):
     """Stands in for the inference part: runs `speed_for` on the product's inputs, with its trigger."""
 
     def __init__(self, context: PartContext, plan: Plan, robot: Robot, node: StandInNode) -> None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from unittest.mock import patch
 
 from flockmq.testing.virtual_time import virtual_clocks
+from flockmq_agent.actions.commands.part import CommandsPart
 from flockmq_agent.fleet.interest import floor_interest
 from sim.faults.plants import planted
 from sim.loop.checks.evidence import EvidenceChecks
@@ -136,6 +137,6 @@ async def _run(options: Options, plan: Plan, folder: Path) -> Result:
 def _moment(site: Site, robot: Robot) -> Moment:
     at_s, device = now_s(), site.devices.get(robot.name)
     why = "" if device else "the device is down"
-    if device and (commands := device.parts.get("commands")):
+    if device and (commands := device.parts.find(CommandsPart)):
         why = commands._commands[0].status.why
     return Moment(at_s, robot, robot.pose(at_s), robot.order.speed_mps, robot.result, why)

@@ -11,6 +11,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from flockmq.testing import LocalFleet
+from flockmq_agent.sensors.floor.part import FloorPart
 from flockmq_ros.device_link import DeviceLink
 from flockmq_ros.limiter import STILL, Limit, Limiter
 from flockmq_ros.reports import Reporter
@@ -196,5 +197,5 @@ async def test_device_of_the_manual_follows_the_reports_of_the_node(tmp_path):
             assert await report() == 1.5
             assert await report(pose(math.nan)) == 0.2
             assert await report(pose(1), pose(11)) == 0
-        ((_, around, _),) = robot._parts.get("floor").current("local/flockmq/floor/+/around")
+        ((_, around, _),) = robot._parts.require(FloorPart).current("local/flockmq/floor/+/around")
         assert [(each["kind"], each["x_m"]) for each in json.loads(around)] == [("person", 6)]

@@ -9,7 +9,11 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from flockmq_agent.core.interfaces.images import images_of
 from flockmq_agent.core.parts.base import Part
+from flockmq_agent.fleet.history.part import HistoryPart
+from flockmq_agent.fleet.sites.part import SitesPart
+from flockmq_agent.fleet.status.part import StatusPart
 from flockmq_agent.http.health import HealthCheck
 from flockmq_agent.http.metrics.endpoint import MetricsCollector
 from flockmq_agent.http.page.images import ImageRoutes
@@ -19,6 +23,7 @@ from flockmq_agent.http.page.saving import SaveRoute
 from flockmq_agent.http.page.stops import StopsRoute
 from flockmq_agent.http.server import HttpServer
 from flockmq_agent.http.sites import SiteRoutes
+from flockmq_agent.inference.learning.part import LearningPart
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -26,11 +31,8 @@ if TYPE_CHECKING:
     from flockmq_agent.core.config.device_config import Config
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.core.problems.finding import ProblemFinding
-    from flockmq_agent.fleet.history.part import HistoryPart
-    from flockmq_agent.fleet.sites.part import SitesPart
-    from flockmq_agent.fleet.status.part import StatusPart
-    from flockmq_agent.inference.learning.part import LearningPart
     from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
+    from flockmq_agent.sensors.images.part import ImagesPart
     from flockmq_broker.api.security import Trust
 
 __all__ = ["HttpPart"]
@@ -42,9 +44,9 @@ class HttpPart(Part):
     def __init__(self, context: PartContext) -> None:
         config, node, world = context.config, context.node, context.world
         assert config.http is not None, "there is [http]"
-        reports: StatusPart = context.parts.get("reports")
-        history: HistoryPart = context.parts.get("history")
-        sites: SitesPart = context.parts.get("sites")
+        reports = context.parts.require(StatusPart)
+        history = context.parts.require(HistoryPart)
+        sites = context.parts.require(SitesPart)
         health = HealthCheck(config.device, lambda: reports.known.now)
         self._has_commands = bool(config.command)
         floor = config.floor
@@ -66,14 +68,14 @@ class HttpPart(Part):
             MetricsCollector(node, world, reports.collect, health.collect).add_to,
             self.page.add_to,
             ImageRoutes(
-                node, context.calls, config.site, context.parts.get("pictures"), config.http.names
+                node, context.calls, config.site, _images(context), config.http.names
             ).add_to,
             SaveRoute(context, operator, history.journal).add_to,
             SiteRoutes(sites.summaries, context.here.now_ms).add_to,
             StopsRoute(context.calls).add_to,
             context.parts.routes,
         ]
-        learning: LearningPart = context.parts.get("learning")
+        learning = context.parts.require(LearningPart)
         if learning.learner is not None:
             from flockmq_agent.http.page.labels import LabelRoutes  # noqa: PLC0415 - few devices need it
 
@@ -102,6 +104,15 @@ class HttpPart(Part):
 
     def report(self, report: dict[str, Any]) -> None:
         report["http"] = replace(self._server.report(), is_page_open=self.page.is_open)
+
+
+def _images(context: PartContext) -> ImagesPart | None:
+    """Return the part that has the images of the device's own sensors, if they offer any."""
+    if not images_of(context.sensors):
+        return None
+    from flockmq_agent.sensors.images.part import ImagesPart  # noqa: PLC0415 - other devices lack this part
+
+    return context.parts.require(ImagesPart)
 
 
 def _operator(config: Config, trust: Trust | None) -> OperatorIdentity | None:

@@ -20,11 +20,13 @@ from flockmq_agent.core.parts.events import (
     ObservationEvent,
     ResourcesChangedEvent,
 )
+from flockmq_agent.core.parts.protocols import RunsModel
 from flockmq_agent.core.reports.process_usage import rss_mb
 from flockmq_agent.core.signed_documents.device_documents import DeviceDocuments
 from flockmq_agent.core.signed_documents.kinds import MODEL
 from flockmq_agent.inference.engine.model_kinds import Kind
 from flockmq_agent.inference.engine.runtimes.onnx import is_installed
+from flockmq_agent.inference.learning.part import MakesLearner
 from flockmq_agent.inference.local.pipeline import OwnModel
 from flockmq_agent.inference.models.errors import TransferError
 from flockmq_agent.inference.models.manager import DeviceModels
@@ -55,7 +57,7 @@ OFFERS_S: Final = 1.0
 """Interval at which the device checks whether the set of models that it offers to other devices has changed."""
 
 
-class InferencePart(Part):
+class InferencePart(Part, RunsModel, MakesLearner):
     """The inference of a device with `[model]`, `[share]` or `[ask]`.
 
     Raises:
@@ -89,9 +91,8 @@ class InferencePart(Part):
         if config.model is not None:
             self._own_model = OwnModel(here, config.model, world, self.models, emit)
         self.elsewhere = self._own_model.elsewhere if self._own_model is not None else ()
-        """Topics of readings at other sites that the device's model uses."""
         self.shared_inference: OffloadManager | None = None
-        if config.share is not None or config.ask is not None:
+        if config.uses_offloading:
             self.shared_inference = self._share(config, world)
 
     def learn(self, config: LearnConfig) -> Learner:

@@ -31,6 +31,7 @@ from flockmq_agent.core.interfaces.commissioning import camera_setting
 from flockmq_agent.core.interfaces.sensor import WORKING_STATES
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import SilentReadingsEvent
+from flockmq_agent.core.parts.protocols import OverridesConfig, ReadsClientTopics
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.sensors.capabilities import (
     AsksOthers,
@@ -67,7 +68,7 @@ SILENCE_CHECK_S: Final = 5.0
 """Interval between `SilentReadingsEvent`s; equal to the interval at which sensor states are published."""
 
 
-class SensorsPart(Part):
+class SensorsPart(Part, ReadsClientTopics):
     """The sensors of one device."""
 
     def __init__(self, context: PartContext) -> None:
@@ -108,11 +109,14 @@ class SensorsPart(Part):
         if keep_s := max((each.keep_s for each in context.config.sensors), default=0):
             ReadingsLog(context.node, context.calls, keep_s)
         self._install_cameras()
-        inference = context.parts.get("inference")
-        if inference is not None and inference.shared_inference is not None:
+        if context.config.uses_offloading:
+            from flockmq_agent.inference.part import InferencePart  # noqa: PLC0415 - other devices lack this part
+
+            shared = context.parts.require(InferencePart).shared_inference
+            assert shared is not None, "there is [share] or [ask]"
             for sensor in context.sensors.values():
                 if isinstance(sensor, AsksOthers):
-                    sensor.use(inference.shared_inference.models)
+                    sensor.use(shared.models)
 
     def listens(self) -> Listeners:
         alerts = {"alert": self._keep_field} if self._forgetting else {}
@@ -154,7 +158,9 @@ class SensorsPart(Part):
         for name, sensor in self._context.sensors.items():
             if isinstance(sensor, Commissioned):
                 sensor.install(Path(config.state), moves=moves)
-                self._parts.get("settings").follow(camera_setting(name), sensor.override_options)
+                self._parts.require(OverridesConfig).follow(
+                    camera_setting(name), sensor.override_options
+                )
 
     def _publishing(self, name: str, sensor: Sensor) -> PublishingSensor:
         others = partial(self._in_sight_of_others, name)

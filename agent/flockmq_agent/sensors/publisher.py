@@ -21,6 +21,7 @@ from flockmq_agent.contract.text.names import (
 from flockmq_agent.core.interfaces.sensor import SENSOR_NAME
 from flockmq_agent.core.parts.events import CountEvent, ObservationEvent, ObstaclePublishedEvent
 from flockmq_agent.fleet.telemetry.counters import OBSTACLES_COUNT
+from flockmq_agent.sensors.floor.part import FloorPart
 from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX, ObstacleTracker
 from flockmq_agent.sensors.runner import SensorRunner
 from flockmq_broker.api.errors import Refused
@@ -35,7 +36,6 @@ if TYPE_CHECKING:
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.core.parts.local_device import LocalDevice
     from flockmq_agent.sensors.floor.observer import FloorObserver
-    from flockmq_agent.sensors.floor.part import FloorPart
 
 __all__ = ["ObservationPublisher", "PublishingSensor"]
 
@@ -86,7 +86,7 @@ class PublishingSensor:
             here, self.obstacles, self.runner.reject, name, keep_s
         )
 
-        self._floor: FloorPart = context.parts.get("floor")
+        self._floor = context.parts.require(FloorPart)
         self._observer: FloorObserver | None = None
         """Created at the first scan that belongs on a floor."""
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
+from flockmq_agent.actions.commands.part import CommandsPart
+from flockmq_agent.sensors.floor.part import FloorPart
 from sim.loop.checks.tolerances import around
 from sim.loop.clock import now_s
 from sim.loop.settings import FALLBACK_MPS
@@ -55,7 +57,9 @@ class StatusChecks:
         else:
             return
         site.counts[f"checked: {check}"] += 1
-        if not any(each.for_s >= each.after_s for each in device.parts.get("commands").problems()):
+        if not any(
+            each.for_s >= each.after_s for each in device.parts.require(CommandsPart).problems()
+        ):
             site.violate(check, robot.name, f"no problem is listed after {text}")
 
     def _check_words(self, device: LoopDevice, at_s: float) -> None:
@@ -70,6 +74,6 @@ class StatusChecks:
             if scan and scan.is_reported and scan.stated and all(map(scan.stated.sees, near)):
                 site.counts["checked: word-named"] += 1
                 if not any(
-                    each.word in found.why for found in device.parts.get("floor").problems()
+                    each.word in found.why for found in device.parts.require(FloorPart).problems()
                 ):
                     site.violate("word-named", robot.name, f"no problem names {each.word}")

@@ -1,6 +1,8 @@
 """Parts of a device: what they are told, and that one which fails is named, goes on and harms no other."""
 
 import asyncio
+import subprocess
+import sys
 from importlib import import_module
 
 import pytest
@@ -10,8 +12,11 @@ from flockmq_agent.contract.messages import Hourly
 from flockmq_agent.core.parts import supervisor
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import BatchEvent, LinkChangedEvent, NoteEvent
+from flockmq_agent.core.parts.protocols import ReadsClientTopics
 from flockmq_agent.core.parts.supervisor import PartSupervisor
 from flockmq_agent.device import PARTS
+from flockmq_agent.fleet.telemetry.part import TelemetryPart
+from flockmq_agent.http.part import HttpPart
 from flockmq_agent.world.reducer import World
 from tests.support.waiting import until
 
@@ -61,6 +66,43 @@ def test_each_listed_part_exists(listed):
     assert issubclass(getattr(import_module(f"flockmq_agent.{module}.part"), name), Part)
 
 
+def test_part_is_found_by_its_class_and_by_the_protocols_that_it_declares():
+    class Undeclared(Part):
+        def read(self, topic):
+            return True
+
+    class Reader(Undeclared, ReadsClientTopics):
+        pass
+
+    parts = PartSupervisor(World("s", "a"))
+    parts.add("undeclared", Undeclared())
+    assert parts.find(ReadsClientTopics) is None
+    with pytest.raises(AssertionError, match="no ReadsClientTopics"):
+        parts.require(ReadsClientTopics)
+    parts.add("reader", reader := Reader())
+    assert parts.find(Reader) is parts.require(ReadsClientTopics) is reader
+
+
+PRINTS_UNUSED_PARTS = """
+import sys
+from flockmq_agent.device import PARTS, Device
+
+device = Device({config!r})
+assert device._inference is None
+for name, path, is_needed in PARTS:
+    if not is_needed(device._context) and f"flockmq_agent.{{path.split(':')[0]}}.part" in sys.modules:
+        print(name)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("tables", [{}, {"http": {"port": 0}}])
+def test_device_imports_no_part_that_it_lacks(tmp_path, tables):
+    config = {"device": "a", "site": "s", "state": str(tmp_path), "broker": {"port": 0}} | tables
+    script = PRINTS_UNUSED_PARTS.format(config=config)
+    assert subprocess.check_output([sys.executable, "-c", script], text=True) == ""
+
+
 async def test_part_that_fails_in_everything_is_named_and_harms_no_other(tmp_path, caplog):
     async def stop(_):
         bug()
@@ -78,7 +120,7 @@ async def test_part_that_fails_in_everything_is_named_and_harms_no_other(tmp_pat
         await until(lambda: device.report()["good"] == 2, "both messages")
         await until(lambda: "a" in device.world.snapshot().resources, "its resources")
         assert device._current_values("local/flockmq/settings")
-        assert device._parts.get("http").port
+        assert device._parts.require(HttpPart).port
         assert failed(device) == {"broken": "KeyError: 'a bug'"}
     assert before.heard == after.heard == [b"1", b"2", "stopped"]
     assert caplog.text.count("a: broken has failed") == 1
@@ -117,7 +159,7 @@ async def test_nothing_is_deleted_while_a_part_cannot_say_its_names(tmp_path):
     broken.names = bug
 
     async with device_with(tmp_path, broken=broken) as device:
-        periodic = device._parts.get("periodic")
+        periodic = device._parts.require(TelemetryPart)
         device._context.here.publish("flock/v1/s/hourly/a/door", Hourly(0, 1, 0))
         await until(lambda: device.world.snapshot().hourly, "the count")
         periodic._publish_slow()

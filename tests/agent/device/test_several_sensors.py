@@ -12,6 +12,7 @@ from flockmq_agent.cli.commands.status.world import render as show_world
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, HttpConfig, SensorConfig
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_agent.device import Device
+from flockmq_agent.http.part import HttpPart
 from flockmq_agent.world.current_values import world_report
 from tests.agent.http.servers import ask
 from tests.support.waiting import until
@@ -70,12 +71,12 @@ async def test_dead_sensor_is_reported_and_the_others_go_on(tmp_path, monkeypatc
     states = {"door": "failed", "till": "delivering"}
     await until(lambda: world().resources["shop"].message.sensors == states, "the states")
     device.report()
-    answer = await ask(device._parts.get("http"), "/healthz")
+    answer = await ask(device._parts.require(HttpPart), "/healthz")
     assert (answer.status, answer.json) == (
         200,
         {"status": "ok", "silent_sensors": ["door"], "kinds": ["sensor"]},
     )
-    metrics = (await ask(device._parts.get("http"), "/metrics")).body.decode()
+    metrics = (await ask(device._parts.require(HttpPart), "/metrics")).body.decode()
     assert 'flockmq_sensor_delivering{sensor="door"} 0.0' in metrics
     assert 'flockmq_sensor_delivering{sensor="till"} 1.0' in metrics
     report, known = device.report(), world_report(world(), time.monotonic_ns())

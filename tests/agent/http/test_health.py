@@ -21,6 +21,7 @@ from flockmq_agent.core.problems.own_problems import ALONE_S
 from flockmq_agent.core.reports.fields import DeviceReport
 from flockmq_agent.device import Device
 from flockmq_agent.http.health import HealthCheck
+from flockmq_agent.http.part import HttpPart
 from flockmq_agent.world.reducer import World
 from tests.agent.http.servers import ask
 from tests.support.ports import closed_port
@@ -38,12 +39,12 @@ async def test_device_serves_its_health(tmp_path):
             http=HttpConfig(port=0),
         )
         async with Device(config) as device:
-            answer = await ask(device._parts.get("http"), "/healthz")
+            answer = await ask(device._parts.require(HttpPart), "/healthz")
             assert (answer.status, answer.json) == (200, {"status": "ok"})
-            assert (await ask(device._parts.get("http"), "/healthz", "HEAD")).status == 200
+            assert (await ask(device._parts.require(HttpPart), "/healthz", "HEAD")).status == 200
             assert (
                 device.report()["http"]["address"]
-                == f"http://127.0.0.1:{device._parts.get('http').port}"
+                == f"http://127.0.0.1:{device._parts.require(HttpPart).port}"
             )
 
     with closed_port() as away:
@@ -100,13 +101,13 @@ async def test_device_with_a_full_disk_is_unhealthy(tmp_path, monkeypatch):
         device.node.publish_nowait("t", b"1", qos=1)
         await until(lambda: device.node.statistics().store_problem, "a problem")
         device.report()
-        answer = await ask(device._parts.get("http"), "/healthz")
+        answer = await ask(device._parts.require(HttpPart), "/healthz")
         assert answer.status == 503
         assert answer.json["problems"][0].startswith("nothing can be stored")
         disk.room = None
         await device.node.publish("t", b"2", qos=1)
         device.report()
-        assert (await ask(device._parts.get("http"), "/healthz")).status == 200
+        assert (await ask(device._parts.require(HttpPart), "/healthz")).status == 200
 
 
 @pytest.mark.slow

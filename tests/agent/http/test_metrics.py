@@ -24,6 +24,7 @@ from flockmq_agent.core.config.device_config import (
 from flockmq_agent.core.config.tables.offload import ShareConfig
 from flockmq_agent.device import Device
 from flockmq_agent.http.metrics.agent_metrics import report_metrics
+from flockmq_agent.http.part import HttpPart
 from flockmq_broker.base.values.histogram import Histogram
 from tests.agent.http.servers import ask
 from tests.agent.inference.models.follow import good, payload
@@ -68,7 +69,9 @@ def scraped(tmp_path_factory):
             await a.node.publish("t", b"x", qos=1)
             texts = []
             for accept in ("text/plain", "application/openmetrics-text;version=1.0.0"):
-                answer = await ask(a._parts.get("http"), "/metrics", headers={"Accept": accept})
+                answer = await ask(
+                    a._parts.require(HttpPart), "/metrics", headers={"Accept": accept}
+                )
                 assert answer.status == 200
                 assert answer.headers["content-type"].startswith(accept.partition(";")[0])
                 texts.append(answer.body.decode())
@@ -118,7 +121,7 @@ async def test_models_are_counted(tmp_path):
         a = fleet["a"]
         await a.publish_model(payload(draft, 1))
         await until(lambda: runner(a).served("occupancy").id, "the model")
-        text = (await ask(a._parts.get("http"), "/metrics")).body.decode()
+        text = (await ask(a._parts.require(HttpPart), "/metrics")).body.decode()
     families = {family.name: family for family in parse_text(text)}
     model = {"model": "occupancy"}
     assert value(families, "flockmq_shared_inferences_total", outcome="served", **model) == 0

@@ -20,6 +20,7 @@ from flockmq_agent.core.config.device_config import (
     TlsConfig,
 )
 from flockmq_agent.device import Device
+from flockmq_agent.http.part import HttpPart
 from flockmq_broker.security.identity.member import Role
 from tests.agent.http.servers import ask
 from tests.broker.security.identity.fleet import FleetIdentities
@@ -96,7 +97,7 @@ async def test_prometheus_reads_a_device_and_answers_the_dashboard(tmp_path):
 
     async def story():
         async with device_with_neighbour(fleet) as device:
-            with prometheus(tmp_path, viewer, device._parts.get("http").port) as address:
+            with prometheus(tmp_path, viewer, device._parts.require(HttpPart).port) as address:
                 async with aiohttp.ClientSession(address) as session:
                     ready = False
                     while not ready:
@@ -117,7 +118,7 @@ async def test_metrics_follow_the_conventions(tmp_path):
     async def story():
         async with device_with_neighbour(fleet) as device:
             return await ask(
-                device._parts.get("http"), "/metrics", ssl=client_context(fleet, "desk")
+                device._parts.require(HttpPart), "/metrics", ssl=client_context(fleet, "desk")
             )
 
     text = (await story()).body

@@ -16,7 +16,9 @@ from flockmq_agent.core.config.device_config import (
 )
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.device import Device
+from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.publishing import SettingChange
+from flockmq_agent.http.part import HttpPart
 from flockmq_agent.sensors.camera.options import Options
 from flockmq_agent.sensors.camera.setting import overridden
 from flockmq_agent.sensors.commissioning import as_override
@@ -86,7 +88,7 @@ async def test_signed_zones_apply_at_once_survive_a_restart_and_yield_to_the_fil
             yield running
 
     async def save(**values):
-        address = f"http://127.0.0.1:{device._parts.get('http').port}/page/save"
+        address = f"http://127.0.0.1:{device._parts.require(HttpPart).port}/page/save"
         async with aiohttp.request(
             "POST", address, json={"device": "a", "values": values}
         ) as answer:
@@ -100,13 +102,13 @@ async def test_signed_zones_apply_at_once_survive_a_restart_and_yield_to_the_fil
         await has("new")
     async with started("") as device:
         await has("new")
-        device._parts.get("settings").report(report := {})
+        device._parts.require(SettingsPart).report(report := {})
         assert report == {"overrides": {ZONES: ["new", "old"]}}
         assert "flockmq setting set flockmq-zones" in await save(new=None)
     async with started(desk) as device:
         await save(far=[[0, 0], [5_000, 0], [0, 5_000]])
         await has("old")
-        (problem,) = device._parts.get("settings").problems()
+        (problem,) = device._parts.require(SettingsPart).problems()
         assert "device.toml is in force" in problem.what
 
 
@@ -121,7 +123,7 @@ async def test_viewer_cannot_save(tmp_path):
         http=HttpConfig(port=0),
     )
     async with Device(config) as device:
-        page = f"http://127.0.0.1:{device._parts.get('http').port}/page"
+        page = f"http://127.0.0.1:{device._parts.require(HttpPart).port}/page"
         change = {"device": "a", "values": {"press": CORNERS}}
         for path, status in (("enter", 200), ("save", 403)):
             async with aiohttp.request("POST", f"{page}/{path}", json=change) as answer:

@@ -11,6 +11,7 @@ import pytest
 from flockmq_agent.contract.errors import NoAnswer
 from flockmq_agent.core.config.device_config import load
 from flockmq_agent.device import Device
+from flockmq_agent.http.part import HttpPart
 from tests.agent.inference.models.follow import good, payload
 from tests.agent.inference.offload.fleet import helpers, offered
 from tests.support.paths import ROOT
@@ -55,7 +56,7 @@ async def test_devices_share_a_model_with_each_other_and_with_a_program(tmp_path
             await caller.infer("occupancy", [[math.nan] * 4])
         with pytest.raises(NoAnswer, match=" other"):
             await caller.infer("other", [0.1, 0.5])
-        program = PLAIN.replace("8080", str(helper._parts.get("http").port))
+        program = PLAIN.replace("8080", str(helper._parts.require(HttpPart).port))
         await asyncio.to_thread(exec, program, {"print": lambda *values: printed.extend(values)})
 
     expected = answer.output

@@ -30,6 +30,7 @@ from flockmq_agent.core.parts.events import (
     ResourcesChangedEvent,
     ResultEvent,
 )
+from flockmq_agent.core.parts.protocols import RunsModel
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_broker.api.mqtt import client_packets
 from flockmq_broker.api.node import with_expiry
@@ -90,7 +91,7 @@ class CommandsPart(Part):
                 command.on_publish.append(partial(self._tell_history, command, pauser))
         self._of_model = [each for each in self._commands if not each.config.curve]
         if self._of_model:
-            context.parts.get("inference").require_outputs(self._describe_misfit)
+            context.parts.require(RunsModel).require_outputs(self._describe_misfit)
 
     def listens(self) -> Listeners:
         return {

@@ -295,6 +295,11 @@ class Config(ConfigTable, frozen=True):
         return self.sensor if isinstance(self.sensor, tuple) else (self.sensor,)
 
     @property
+    def uses_offloading(self) -> bool:
+        """Whether the device runs models for other devices, or asks them to."""
+        return self.share is not None or self.ask is not None
+
+    @property
     def keeps_lost_objects(self) -> bool:
         """Whether the device remembers lost objects: for a command with `safe`, or a rule about the floor."""
         return any(each.safe for each in self.command) or any(

@@ -13,7 +13,7 @@ import time
 from collections import defaultdict
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from flockmq_agent.core.parts.backlog import LATE_NS, ReportBacklog
 from flockmq_agent.core.parts.base import Part
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 __all__ = ["PartSupervisor"]
 
 logger = get_logger(__name__)
+
+Found = TypeVar("Found")
 
 PAUSE_S: Final = 1.0
 """Initial back-off before a failed task is restarted. It doubles with each consecutive failure."""
@@ -122,6 +124,7 @@ class PartSupervisor:
         self._world = world
         self._guards: dict[str, _Guard] = {}
         self._backlog = ReportBacklog(self._apply, self.reads)
+        self._by_type: dict[object, Part] = {}
         self._readers: list[_Guard] = []
         self._listeners: dict[str | type, list[tuple[_Guard, Callable[..., None]]]] = {}
 
@@ -132,6 +135,7 @@ class PartSupervisor:
             ValueError: The part listens to a topic class that does not exist.
         """
         guard = self._guards[name] = _Guard(self._world.device, name, part, [])
+        self._by_type |= dict.fromkeys(type(part).__mro__, part)
         if type(part).reads is not Part.reads:
             self._readers.append(guard)
         for what, listener in part.listens().items():
@@ -141,10 +145,16 @@ class PartSupervisor:
                 )
             self._listeners.setdefault(what, []).append((guard, listener))
 
-    def get(self, name: str) -> Any:
-        """Return a part by its name in `PARTS`; None if the device does not have it."""
-        guard = self._guards.get(name)
-        return None if guard is None else guard.part
+    # `kind` is a class. It is not annotated as `type[Found]`, for which mypy refuses protocols.
+    def find(self, kind: Callable[..., Found]) -> Found | None:
+        """Return the part that has this class, or derives from this protocol; None if the device lacks it."""
+        return cast("Found | None", self._by_type.get(kind))
+
+    def require(self, kind: Callable[..., Found]) -> Found:
+        """Like `find`, for a part that the device must have."""
+        part = self.find(kind)
+        assert part is not None, f"there is no {kind.__name__}; check order and conditions in PARTS"
+        return part
 
     async def start(self) -> None:
         """Start all parts."""

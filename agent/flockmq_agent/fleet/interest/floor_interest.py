@@ -6,6 +6,7 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.contract.limits import SENSORS_MAX
+from flockmq_agent.core.parts.protocols import AnswersFloorQueries
 from flockmq_agent.fleet.interest.footprints import Box, slack_m
 from flockmq_agent.fleet.interest.news import SAMPLE_MS, ReportNews, sample_interval_ms
 from flockmq_agent.fleet.interest.wanted import Surroundings, Wanted
@@ -65,7 +66,9 @@ class FloorInterest:
         elif now_ns - self._alone_ns > WISH_NS:
             self._surroundings.forget_silent(now_ns)
         before, self._wanted = self._wanted, Wanted({}, set())  # a defect must leave nothing muted
-        self._wanted = self._surroundings.wanted(now_ns, self._parts.get("floor").queries())
+        self._wanted = self._surroundings.wanted(
+            now_ns, self._parts.require(AnswersFloorQueries).queries()
+        )
         wishes = [(origin, topic) for topic, origin in self._wanted.wishes.items()]
         self.without_room = {
             origin

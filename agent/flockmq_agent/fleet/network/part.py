@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import LinkChangedEvent, ReportEvent
+from flockmq_agent.core.parts.protocols import ReadsClientTopics
 from flockmq_agent.core.reports.builder import identity_report
 from flockmq_agent.fleet.network.node_factory import neighbourhood_settings
 from flockmq_broker.api.node import DEVICE_TOPIC, Neighbourhood, introduction, serve_traces
@@ -62,7 +63,7 @@ class NetworkPart(Part):
             report["identity"] = identity_report(self.trust, self.credentials)
 
     def _is_read(self, topic: str) -> bool:
-        return bool(self._context.parts.get("sensors").read(topic))
+        return self._context.parts.require(ReadsClientTopics).read(topic)
 
     def _on_model(self, message: Delivered, _: object) -> None:
         """Forget the deletion of a manifest, so that a version with any counter may follow it.

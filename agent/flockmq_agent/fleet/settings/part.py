@@ -11,6 +11,7 @@ from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
 from flockmq_agent.core.interfaces.commissioning import ZONES_SETTING, ApplyOverride
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import NoteEvent
+from flockmq_agent.core.parts.protocols import OverridesConfig
 from flockmq_agent.core.signed_documents.kinds import SETTING
 
 if TYPE_CHECKING:
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 __all__ = ["SettingsPart"]
 
 
-class SettingsPart(Part):
+class SettingsPart(Part, OverridesConfig):
     """The part that receives operators' settings and passes them to `SettingStore`."""
 
     def __init__(self, context: PartContext) -> None:

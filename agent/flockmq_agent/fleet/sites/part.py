@@ -13,7 +13,9 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.protocols import RunsModel
 from flockmq_agent.core.reports.fields import BridgeStatus
+from flockmq_agent.fleet.network.part import NetworkPart
 from flockmq_broker.api.topics import is_of_other_site, wanted_topic
 
 if TYPE_CHECKING:
@@ -21,7 +23,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.parts.base import CurrentValues, Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
-    from flockmq_agent.fleet.network.part import NetworkPart
     from flockmq_agent.fleet.sites.backbone import BackboneConnection
     from flockmq_agent.fleet.sites.gateway.outbox import SiteMessage
     from flockmq_agent.fleet.sites.messages import SiteSummary
@@ -36,8 +37,8 @@ class SitesPart(Part):
     def __init__(self, context: PartContext) -> None:
         self._here = here = context.here
         self._world = world = context.world
-        network: NetworkPart = context.parts.get("network")
-        inference = context.parts.get("inference")
+        network = context.parts.require(NetworkPart)
+        inference = context.parts.find(RunsModel)
         self._used: Sequence[str] = inference.elsewhere if inference is not None else ()
         """Topics of the remote readings that the device's model takes as input."""
         self._remote: RemoteSites | None = None

@@ -15,6 +15,7 @@ from flockmq_agent.core.config.addresses import is_loopback
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.http.kserve.http_routes import InferenceRoutes
 from flockmq_agent.http.kserve.service import OpenInference
+from flockmq_agent.inference.part import InferencePart
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
@@ -33,8 +34,9 @@ class KServePart(Part):
     """
 
     def __init__(self, context: PartContext) -> None:
-        runner = context.parts.get("inference").shared_inference.runner
-        self._service = OpenInference(context.here, runner)
+        shared = context.parts.require(InferencePart).shared_inference
+        assert shared is not None, "there is [share] or [ask]"
+        self._service = OpenInference(context.here, shared.runner)
         self._grpc = _grpc_server(context, self._service)
 
     @property

@@ -19,6 +19,7 @@ from aiohttp import web
 
 from flockmq_agent.core.interfaces.commissioning import ZONES_SETTING, camera_setting
 from flockmq_agent.core.interfaces.http_routes import RouteAccess
+from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.http.client import client_of
 from flockmq_agent.http.page.requests import check_reader, read_query
 from flockmq_broker.api.errors import FlockmqError
@@ -68,7 +69,9 @@ class SaveRoute:
         from flockmq_agent.inference.models.publishing.node_access import NodeAccess  # noqa: PLC0415 - few pages save
 
         identity = self._operator.folder if self._operator else None
-        return NodeAccess(self._context.node, identity, self._context.parts.get("settings").current)
+        return NodeAccess(
+            self._context.node, identity, self._context.parts.require(SettingsPart).current
+        )
 
     async def _save(self, request: web.Request) -> web.Response:
         from flockmq_agent.fleet.settings.publishing import SettingChange  # noqa: PLC0415 - few pages save

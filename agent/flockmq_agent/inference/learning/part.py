@@ -4,7 +4,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from abc import abstractmethod
+from typing import TYPE_CHECKING, Final, Protocol
 
 import orjson
 
@@ -14,15 +15,24 @@ from flockmq_agent.core.parts.base import Part
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
+    from flockmq_agent.core.config.tables.models import LearnConfig
     from flockmq_agent.core.parts.base import CurrentValues, Listeners
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.inference.learning.learner import Learner
     from flockmq_agent.inference.learning.requests import TeachingRequests
     from flockmq_broker.api.topics import Delivered
 
-__all__ = ["NO_LEARNING", "LearningPart"]
+__all__ = ["NO_LEARNING", "LearningPart", "MakesLearner"]
 
 NO_LEARNING: Final = "to teach this device labels, add [learn] to its device.toml"
+
+
+class MakesLearner(Protocol):
+    """The inference part, which is in a higher layer. `core/parts/protocols.py` is too low to name `Learner`."""
+
+    @abstractmethod
+    def learn(self, config: LearnConfig) -> Learner:
+        """Enable label learning for the device's own model."""
 
 
 class LearningPart(Part):
@@ -35,7 +45,7 @@ class LearningPart(Part):
         if context.config.learn is not None:
             from flockmq_agent.inference.learning.requests import TeachingRequests  # noqa: PLC0415 - few devices need it
 
-            self.learner = learner = context.parts.get("inference").learn(context.config.learn)
+            self.learner = learner = context.parts.require(MakesLearner).learn(context.config.learn)
             self._requests = TeachingRequests(learner, context.here)
 
     def listens(self) -> Listeners:

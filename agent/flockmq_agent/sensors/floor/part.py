@@ -23,6 +23,7 @@ from flockmq_agent.contract.text.names import as_id
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.core.interfaces.commissioning import ZONES_SETTING
 from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.protocols import AnswersFloorQueries, OverridesConfig
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_agent.sensors.floor.pose_reports import PoseReporter
 from flockmq_agent.sensors.floor.poses import PoseHistory
@@ -53,7 +54,7 @@ START_S: Final = 10.0
 """How long a robot's software may take to publish its first pose, or another device its first report."""
 
 
-class FloorPart(Part):
+class FloorPart(Part, AnswersFloorQueries):
     """The floor of one device."""
 
     def __init__(self, context: PartContext) -> None:
@@ -78,7 +79,7 @@ class FloorPart(Part):
         """By topic: the last answer, so that an unchanged one is not repeated."""
         self._zones = config.zones
         """The zones in force, which a setting may have changed."""
-        context.parts.get("settings").follow(ZONES_SETTING, self._override_zones)
+        context.parts.require(OverridesConfig).follow(ZONES_SETTING, self._override_zones)
 
     def listens(self) -> Listeners:
         listeners: dict[str, Callable[..., None]] = dict.fromkeys(

@@ -35,6 +35,7 @@ from flockmq_agent.core.config.device_config import (
 from flockmq_agent.core.config.tables.rules import RuleConfig
 from flockmq_agent.core.interfaces.sensor import Observation
 from flockmq_agent.device import Device
+from flockmq_agent.sensors.part import SensorsPart
 from tests.agent.actions.home_assistant.home_assistant import HomeAssistant, rendered
 from tests.support.program import device, device_toml
 from tests.support.waiting import DEADLINE_S, until
@@ -223,7 +224,7 @@ async def test_named_sensors_have_entities_until_they_are_removed(tmp_path):
     shown = HomeAssistant()
     sensors = tuple(SensorConfig(name=name, options=trace) for name in states["sensors"])
     device = Device(config(tmp_path, sensor=sensors))
-    device._parts.get("sensors").resources = partial(msgspec.structs.replace, **states)
+    device._parts.require(SensorsPart).resources = partial(msgspec.structs.replace, **states)
     async with device, shown.connected(device.node.port):
         for name, problem in (("door", "ON"), ("till", "OFF")):
             entity = f"flockmq_town_lot-1_sensor_{name}"

@@ -4,6 +4,7 @@ import pytest
 
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, HistoryConfig
 from flockmq_agent.device import Device
+from flockmq_agent.fleet.history.part import HistoryPart
 
 
 @pytest.mark.virtual_time
@@ -18,7 +19,7 @@ async def test_peak_among_readings_that_arrive_together_is_recorded(tmp_path):
             for ppm in (10, 9_000, 10):
                 device.node.publish_nowait(topic, b'{"ppm": %d}' % ppm)
             await device.node.committed()
-            recorder = device._parts.get("history").recorder
+            recorder = device._parts.require(HistoryPart).recorder
             recorder._end_minute()
             [minute] = recorder._unwritten
             return minute.values["sensor/a/gas/ppm"]

@@ -13,6 +13,7 @@ from flockmq_agent.core.config.device_config import (
 )
 from flockmq_agent.core.config.tables.hourly import HourlyConfig
 from flockmq_agent.device import Device
+from flockmq_agent.fleet.history.part import HistoryPart
 from flockmq_agent.http.page.readings import ReadingsQuery, find_readings
 from tests.agent.actions.home_assistant.home_assistant import HomeAssistant
 from tests.support.program import output_of
@@ -50,7 +51,7 @@ async def test_counts_are_shown_until_device_toml_no_longer_names_them(tmp_path)
         assert "hourly visitors of shop: " in text
         text = await asyncio.to_thread(output_of, "status", "-p", device.node.port)
         assert "hourly visitors: there is no value sensor/+/door/passed yet" in text
-        recorder = device._parts.get("history").recorder
+        recorder = device._parts.require(HistoryPart).recorder
     assert PATH in recorder._paths
     async with Device(msgspec.structs.replace(config, hourly=())) as device:
         await until(lambda: not device.node.retained_value(TOPIC), "the deletion")

@@ -10,6 +10,8 @@ from flockmq_agent.contract.errors import NoDevice, SettingError
 from flockmq_agent.core.config.device_config import BrokerConfig, Config, NeighbourConfig
 from flockmq_agent.core.signed_documents import retained
 from flockmq_agent.device import Device
+from flockmq_agent.fleet.history.part import HistoryPart
+from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.publishing import SettingChange, publish_setting
 from flockmq_agent.inference.models.publishing.node_access import NodeAccess
 from flockmq_broker.base.errors import SecretUnusable
@@ -38,7 +40,7 @@ async def change(device, name, value, after=None, only=""):
 
 
 def past(device, name="speed"):
-    known = json.loads(device._parts.get("settings").current("local/flockmq/settings")[0][1])
+    known = json.loads(device._parts.require(SettingsPart).current("local/flockmq/settings")[0][1])
     return [(each["counter"], each["version"]) for each in known[name]["history"]]
 
 
@@ -124,7 +126,7 @@ async def test_of_two_from_a_split_network_all_devices_use_one_and_remember_both
             lambda: a.node.retained_value(SPEED) == b.node.retained_value(SPEED), "one value"
         )
         assert f'"value":{winner}' in a.node.retained_value(SPEED).decode()
-        _, loser, last = a._parts.get("settings")._settings._history.past()["speed"]
+        _, loser, last = a._parts.require(SettingsPart)._settings._history.past()["speed"]
         assert _conflict(loser, last) == f"its publisher did not know version {loser.version}"
 
 
@@ -171,13 +173,13 @@ async def test_setting_beyond_the_limit_is_refused_and_the_full_table_named(tmp_
 
     async with running(tmp_path, "a") as a:
         for name in ("speed-1", "speed-2"):
-            assert not a._parts.get("settings").problems()
+            assert not a._parts.require(SettingsPart).problems()
             await change(a, name, "1")
         with pytest.raises(SettingError, match="site town has 2 settings already"):
             await change(a, "speed-3", "1")
         await change(a, "speed-2", "2")
         await until(lambda: a.setting("speed-2") == 2, "the change of a known one")
-        (problem,) = a._parts.get("settings").problems()
+        (problem,) = a._parts.require(SettingsPart).problems()
         assert problem.what == "the table of settings is full"
         assert problem.why == "most begin with speed-"
 
@@ -186,7 +188,7 @@ async def test_setting_is_an_event_in_the_history(tmp_path):
     settings = {"device": "a", "state": tmp_path, "broker": {"port": 0}, "history": {}}
     async with Device(settings) as device:
         await change(device, "speed", "5")
-        events = device._parts.get("history").journal.events
+        events = device._parts.require(HistoryPart).journal.events
         await until(
             lambda: "a program set speed to 5" in [each.text for each in events], "the event"
         )

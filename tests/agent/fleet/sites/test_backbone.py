@@ -15,6 +15,7 @@ import msgspec
 import pytest
 
 from flockmq_agent.core.config.device_config import ModelConfig
+from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.setting import Setting
 from flockmq_agent.fleet.sites.backbone import BackboneConnection
 from flockmq_agent.fleet.sites.gateway.model_rollout import VersionImporter
@@ -225,7 +226,7 @@ def test_older_version_does_not_stop_one_whose_files_are_still_coming(fleet, cal
 
 
 def history(device, name):
-    known = json.loads(device._parts.get("settings").current("local/flockmq/settings")[0][1])
+    known = json.loads(device._parts.require(SettingsPart).current("local/flockmq/settings")[0][1])
     return [
         (each["operator"], each["version"]) for each in known.get(name, {"history": []})["history"]
     ]

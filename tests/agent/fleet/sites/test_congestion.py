@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from flockmq_agent.fleet.sites.gateway.rate_limit import BYTES_MAX
+from flockmq_agent.fleet.sites.part import SitesPart
 from flockmq_broker.mqtt.packet_connection import UNSENT_HIGH_BYTES
 from tests.agent.fleet.sites.fleets import obstacle, site
 from tests.broker.bridge.brokers import Habits, HostedBroker
@@ -18,7 +19,7 @@ pytestmark = pytest.mark.virtual_time
 async def gateway_of(directory, name, broker):
     """Run a site of one device; yield the device and its connection to the backbone."""
     async with site(directory, name, ["gateway"], port=broker.port) as devices:
-        connection = devices["gateway"]._parts.get("sites")._backbone
+        connection = devices["gateway"]._parts.require(SitesPart)._backbone
         await until(lambda: connection.statistics().state == "active", "the gateway")
         yield devices["gateway"], connection
 
@@ -29,7 +30,7 @@ async def test_gateway_sends_more_as_soon_as_its_buffer_has_drained(tmp_path, mo
         gateway_of(tmp_path, "north", broker) as (north, connection),
         gateway_of(tmp_path, "south", broker) as (south, _),
     ):
-        south._parts.get("sites").watch("north", lambda _: None)
+        south._parts.require(SitesPart).watch("north", lambda _: None)
         await until(lambda: connection._gateway.exporter.subscribers, "the south's interest")
         client, refilled = connection._client, []
         resume_writing = client.resume_writing
@@ -59,7 +60,7 @@ async def test_gateway_stops_reading_during_a_flood_and_then_continues(tmp_path)
         HostedBroker(Habits(mqtt5=False)) as broker,
         gateway_of(tmp_path, "south", broker) as (south, connection),
     ):
-        south._parts.get("sites").watch("north", lambda _: None)
+        south._parts.require(SitesPart).watch("north", lambda _: None)
         await until(
             lambda: any("flock/v1/north/#" in filters for filters in broker._connections.values()),
             "the subscription",

@@ -18,6 +18,7 @@ from flockmq_agent.core.config.device_config import (
     NeighbourConfig,
 )
 from flockmq_agent.device import Device
+from flockmq_agent.fleet.sites.part import SitesPart
 from flockmq_agent.fleet.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
 from flockmq_broker.base.errors import CallFailed
 from flockmq_broker.security.acl.permissions import client_may_publish
@@ -277,7 +278,7 @@ async def test_only_gateways_pass_on_messages_of_other_sites(tmp_path):
     """Neither other devices nor the programs of a gateway."""
 
     async with site(tmp_path, "south", [], ["s-1", "s-2"], port=0) as south:
-        south["s-1"]._parts.get("sites").watch("north", lambda _: None)
+        south["s-1"]._parts.require(SitesPart).watch("north", lambda _: None)
         calls = Calls(south["s-2"].node, "south")
         with pytest.raises(CallFailed, match="s-2 is not a gateway"):
             await calls.call("s-1", "elsewhere", msgspec.msgpack.encode([]), binary=True)

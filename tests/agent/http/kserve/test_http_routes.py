@@ -16,6 +16,7 @@ from flockmq_agent.core.config.tables.offload import ShareConfig
 from flockmq_agent.http.kserve.http_routes import InferenceRoutes
 from flockmq_agent.http.kserve.limits import BODY_BYTES_MAX, JSON_BYTES_MAX, NUMBERS_MAX
 from flockmq_agent.http.kserve.service import InferenceResponse
+from flockmq_agent.http.part import HttpPart
 from tests.agent.http.servers import ask as http
 from tests.agent.http.servers import serving
 from tests.agent.inference.models.follow import good, payload
@@ -43,7 +44,7 @@ def ask(tmp_path):
                 await until(lambda: runner(a).served("occupancy").id, "the model")
                 await offered(b, "occupancy", "a")
                 for each in (a, b):
-                    address = f"http://127.0.0.1:{each._parts.get('http').port}"
+                    address = f"http://127.0.0.1:{each._parts.require(HttpPart).port}"
                     async with aiohttp.ClientSession(address) as client:
                         await story(client, draft, a._inference._own_model._client)
 

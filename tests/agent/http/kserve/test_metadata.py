@@ -6,6 +6,8 @@ import pytest
 
 from flockmq_agent.core.config.device_config import HttpConfig
 from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
+from flockmq_agent.http.kserve.part import KServePart
+from flockmq_agent.http.part import HttpPart
 from tests.agent.inference.models.follow import good, payload
 from tests.agent.inference.offload.fleet import MODEL, devices, offered
 from tests.support.waiting import DEADLINE_S
@@ -16,7 +18,7 @@ from flockmq_agent.http.kserve.grpc_messages import SERVICE, message  # noqa: E4
 
 
 async def over_grpc(device, method_name, /, **fields):
-    port = device._parts.get("open inference").grpc_port
+    port = device._parts.require(KServePart).grpc_port
     async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
         method = channel.unary_unary(
             f"/{SERVICE}/{method_name}",
@@ -27,7 +29,7 @@ async def over_grpc(device, method_name, /, **fields):
 
 
 async def over_http(device, path):
-    address = f"http://127.0.0.1:{device._parts.get('http').port}"
+    address = f"http://127.0.0.1:{device._parts.require(HttpPart).port}"
     async with aiohttp.ClientSession(address) as client, client.get(path) as answer:
         return await answer.json()
 

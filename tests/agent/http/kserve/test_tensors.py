@@ -8,7 +8,9 @@ import pytest
 from flockmq_agent.core.config.device_config import HttpConfig
 from flockmq_agent.core.config.tables.offload import ShareConfig
 from flockmq_agent.http.kserve.errors import InferenceErrorCode, InferenceRefusedError
+from flockmq_agent.http.kserve.part import KServePart
 from flockmq_agent.http.kserve.tensors import RequestTensor, as_bytes, datatype_of
+from flockmq_agent.http.part import HttpPart
 from flockmq_agent.inference.engine.runtimes.onnx import is_installed
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import write_package
@@ -39,7 +41,7 @@ async def test_classifier_answers_with_all_outputs(tmp_path):
         (a,) = fleet.values()
         await a.publish_model(payload(draft, 1))
         await until(lambda: runner(a).served("occupancy").id, "the model")
-        address = f"http://127.0.0.1:{a._parts.get('http').port}"
+        address = f"http://127.0.0.1:{a._parts.require(HttpPart).port}"
         async with aiohttp.ClientSession(address) as client:
             async with client.get("/v2/models/occupancy") as answer:
                 model = await answer.json()
@@ -111,7 +113,7 @@ async def test_texts_are_bytes_over_http_and_grpc(tmp_path):
             (a,) = fleet.values()
             await a.publish_model(payload(draft, 1))
             await until(lambda: runner(a).served("occupancy").id, "the model")
-            infer = f"http://127.0.0.1:{a._parts.get('http').port}/v2/models/occupancy/infer"
+            infer = f"http://127.0.0.1:{a._parts.require(HttpPart).port}/v2/models/occupancy/infer"
             async with aiohttp.ClientSession() as client:
                 async with client.post(infer, json=states("open", "closed")) as answer:
                     assert (await answer.json())["outputs"][0]["data"] == [33.5, -2.0]
@@ -124,7 +126,7 @@ async def test_texts_are_bytes_over_http_and_grpc(tmp_path):
                         assert answer.status == 400
                         assert reason in (await answer.json())["error"]
             assert np.frombuffer(
-                await over_grpc(a._parts.get("open inference").grpc_port), "<f4"
+                await over_grpc(a._parts.require(KServePart).grpc_port), "<f4"
             ).tolist() == [33.5, -2]
 
     await story()

@@ -10,6 +10,8 @@ import pytest
 
 from flockmq_agent.core.config.device_config import HttpConfig
 from flockmq_agent.core.config.tables.offload import ShareConfig
+from flockmq_agent.http.kserve.part import KServePart
+from flockmq_agent.http.part import HttpPart
 from flockmq_agent.inference.models.manifest import RolloutPolicy
 from flockmq_agent.inference.models.packages.package import write_package
 from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
@@ -47,9 +49,9 @@ async def test_every_call_of_tritonclient(tmp_path, protocol):
         await device.publish_model(payload(draft, 1))
         await until(lambda: runner(device).served("occupancy").id, "the model")
         port = (
-            device._parts.get("http").port
+            device._parts.require(HttpPart).port
             if protocol == "http"
-            else device._parts.get("open inference").grpc_port
+            else device._parts.require(KServePart).grpc_port
         )
         said = await answer(PROGRAM, protocol, port)
         own = device._inference._own_model._client
@@ -86,9 +88,9 @@ async def test_tritonclient_sends_and_gets_texts(tmp_path, protocol):
         await device.publish_model(payload(draft, 1))
         await until(lambda: runner(device).served("occupancy").id, "the model")
         port = (
-            device._parts.get("http").port
+            device._parts.require(HttpPart).port
             if protocol == "http"
-            else device._parts.get("open inference").grpc_port
+            else device._parts.require(KServePart).grpc_port
         )
         said = await answer(TEXTS, protocol, port)
         assert said

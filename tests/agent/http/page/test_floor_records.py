@@ -6,6 +6,7 @@ import pytest
 from flockmq.testing import LocalFleet
 from flockmq_agent.http.page import plan
 from flockmq_agent.http.page.caption import CAPTION_TOPIC, read_caption
+from flockmq_agent.http.part import HttpPart
 from tests.agent.http.page.pages import (
     frame_with,
     layout,
@@ -102,7 +103,7 @@ async def test_bad_plan_is_a_problem_until_the_file_is_mended(
     floor = {"plan": {"file": str(file), "area": [0, 0, 20, 10]}}
     async with LocalFleet() as fleet, aiohttp.ClientSession() as browser:
         device = await fleet.add_device({"device": "a", "http": {"port": 0}, "floor": floor})
-        url = f"http://127.0.0.1:{device._parts.get('http').port}/page/plan"
+        url = f"http://127.0.0.1:{device._parts.require(HttpPart).port}/page/plan"
 
         def reasons():
             return [each["why"] for each in device.report()["problems"] if each["kind"] == "plan"]

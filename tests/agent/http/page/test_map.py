@@ -9,6 +9,7 @@ from flockmq_agent.contract.payloads.command import CommandStatus
 from flockmq_agent.core.config.tables.floor import PlanConfig
 from flockmq_agent.http.page.caption import CAPTION_TOPIC
 from flockmq_agent.http.page.plan import FloorPlan
+from flockmq_agent.http.part import HttpPart
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from tests.agent.fleet.history.stopping import CAMERA, hall_after_a_stop
 from tests.agent.http.page.pages import (
@@ -126,7 +127,7 @@ def test_stop_of_another_device_is_shown_on_a_map_of_nav2(in_browser, tmp_path):
         page.on("pageerror", lambda error: errors.append(error.message))
         floor = CAMERA | {"plan": {"file": str(tmp_path / "map.yaml")}}
         async with hall_after_a_stop(tmp_path, http={"port": 0}, floor=floor) as (_, gate):
-            await page.goto(f"http://127.0.0.1:{gate._parts.get('http').port}/")
+            await page.goto(f"http://127.0.0.1:{gate._parts.require(HttpPart).port}/")
             await page.get_by_role("button", name="Show stops").click()
             stop = page.locator("#stops li", has_text="r1 stopped").last
             await stop.get_by_text("input x: 0.75").wait_for()

@@ -21,6 +21,7 @@ from flockmq_agent.core.config.device_config import (
 from flockmq_agent.core.signed_documents.retained import fetch_retained
 from flockmq_agent.core.signed_documents.signer import Signer
 from flockmq_agent.device import Device
+from flockmq_agent.http.part import HttpPart
 from flockmq_agent.inference.models.publishing import rollback, signing
 from flockmq_agent.inference.models.publishing.history import read_published
 from flockmq_agent.inference.models.publishing.node_access import NodeAccess
@@ -49,7 +50,9 @@ class Here(NamedTuple):
     def events(self):
         """What the page says about what people did."""
         return [
-            e[3:] for e in self.device._parts.get("http").page.journal.events if e.kind == "act"
+            e[3:]
+            for e in self.device._parts.require(HttpPart).page.journal.events
+            if e.kind == "act"
         ]
 
     async def publish(self, *versions, desk=None):
@@ -93,7 +96,9 @@ async def run(story, directory, *, operator="desk", model=None):
     )
     async with (
         Device(config) as device,
-        aiohttp.ClientSession(f"http://127.0.0.1:{device._parts.get('http').port}") as browser,
+        aiohttp.ClientSession(
+            f"http://127.0.0.1:{device._parts.require(HttpPart).port}"
+        ) as browser,
     ):
         await story(Here(device, fleet, browser))
 
@@ -245,9 +250,9 @@ async def test_stopping_device_publishes_as_a_whole_or_not_at_all(tmp_path, monk
         monkeypatch.setattr(module, name, slow)
         asking = asyncio.create_task(here.roll_back())
         await reached.wait()
-        await here.device._parts.get("http").stop()
+        await here.device._parts.require(HttpPart).stop()
         status, text = await asking
-        late = await here.device._parts.get("http").page._rollbacks.run(
+        late = await here.device._parts.require(HttpPart).page._rollbacks.run(
             "somebody", "occupancy", "2"
         )
         assert late.text == "the device stops, and nothing was published"
@@ -275,7 +280,7 @@ async def test_rollback_continues_after_the_browser_has_disconnected(tmp_path, m
         asking = asyncio.create_task(here.roll_back())
         await reached.wait()
         asking.cancel()
-        connections = here.device._parts.get("http")._server._connections
+        connections = here.device._parts.require(HttpPart)._server._connections
         await until(lambda: not connections.open, "a closed connection")
         disconnected.set()
         await until(lambda: here.events, "its end")

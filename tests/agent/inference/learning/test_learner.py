@@ -27,6 +27,7 @@ pytest.importorskip("onnx", reason="the model is built with onnx")
 if not is_installed():
     pytest.skip("no ONNX Runtime", allow_module_level=True)
 
+from flockmq_agent.http.part import HttpPart
 from tests.agent.inference.learning import fleets
 from tests.agent.inference.learning.fleets import packed, shake
 
@@ -304,7 +305,7 @@ async def test_page_teaches_and_forgets(tmp_path):
         await shake(each, "off")
         await shake(each, "drill")
         async with aiohttp.ClientSession(
-            f"http://127.0.0.1:{each._parts.get('http').port}"
+            f"http://127.0.0.1:{each._parts.require(HttpPart).port}"
         ) as browser:
 
             async def ask(path, **question):

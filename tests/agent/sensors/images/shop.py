@@ -12,6 +12,7 @@ from flockmq_agent.core.config.device_config import (
     SensorConfig,
 )
 from flockmq_agent.device import Device
+from flockmq_agent.http.part import HttpPart
 from tests.agent.sensors.camera.scripted import DETECTOR, RED, scene
 
 JPEG = b"\xff\xd8\xff"
@@ -60,4 +61,4 @@ async def fleet(tmp_path, access, **more):
 
 def address_of(device):
     """Return the address of a device's page."""
-    return f"http://127.0.0.1:{device._parts.get('http').port}"
+    return f"http://127.0.0.1:{device._parts.require(HttpPart).port}"

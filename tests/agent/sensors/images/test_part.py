@@ -16,6 +16,7 @@ from tests.support.waiting import until
 
 pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
 
+from flockmq_agent.sensors.images.part import ImagesPart
 from tests.agent.sensors.images.shop import JPEG, PROXY, address_of, fleet
 
 
@@ -46,7 +47,7 @@ async def test_pictures_go_only_where_their_owner_allows(tmp_path, monkeypatch, 
             assert await get(shop, "/pictures/door") == (404, b"the")
             assert not (tmp_path / "shop" / "pictures").exists()
             assert await listed(shop) == {"cameras": [], "kept": []}
-            assert shop._parts.get("pictures") is None  # so nothing can be published
+            assert shop._parts.find(ImagesPart) is None  # so nothing can be published
             assert not heard
             return
         await until(lambda: [*(tmp_path / "shop").glob("pictures/*.jpg")], "a kept picture")

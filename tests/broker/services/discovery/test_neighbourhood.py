@@ -17,6 +17,7 @@ from flockmq_agent.core.config.device_config import (
     TopologyConfig,
 )
 from flockmq_agent.device import Device
+from flockmq_agent.fleet.network.part import NetworkPart
 from flockmq_broker.mesh.wire.frame import PROTOCOL
 from flockmq_broker.server.links.link import Neighbour
 from flockmq_broker.services.discovery import introduction, neighbourhood
@@ -150,7 +151,7 @@ async def test_useless_seeds_are_reported(tmp_path):
         async with running([config(tmp_path, "x", site="elsewhere")]) as [foreign]:
             seeds = [address(foreign), nobody]
             async with running([config(tmp_path, "a", seeds=seeds)]) as [device]:
-                heard = device._parts.get("network").neighbourhood._seeds
+                heard = device._parts.require(NetworkPart).neighbourhood._seeds
                 await until(lambda: len(heard) == 2, "answers")
                 said = device.report()["discovery"]["seeds"]
                 assert said[address(foreign)] == "x belongs to site elsewhere"
@@ -182,7 +183,7 @@ async def test_next_one_takes_the_place_of_one_that_does_not_answer(tmp_path, mo
                 patch.setattr(device.node.links, "absent_s", lambda name: 50 * (name == "b"))
                 device.node.fault_switch.silence({"b"})
                 await until(
-                    lambda: "c" in device._parts.get("network").neighbourhood._dialled,
+                    lambda: "c" in device._parts.require(NetworkPart).neighbourhood._dialled,
                     "another choice",
                 )
             await until(lambda: established(device.node) == {"c", "f"}, "the next one")

@@ -485,7 +485,7 @@ def key(
     ] = False,
     json: Json = False,
 ) -> None:
-    """Show or rotate an operator's key for signing models and settings.
+    """Show or rotate the key that signs models and settings.
 
     The first key is created when it is needed.
     """

@@ -1,0 +1,54 @@
+"""What parts need from parts whose class they cannot name.
+
+That class is in a higher layer, or the device may lack it, or the simulator replaces it. It derives from the protocol,
+so that mypy checks it and `PartSupervisor.find` finds it.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from flockmq_agent.core.interfaces.backend import TensorInfo
+    from flockmq_agent.core.interfaces.commissioning import ApplyOverride
+    from flockmq_agent.world.floor.ground import Need
+
+__all__ = ["AnswersFloorQueries", "OverridesConfig", "ReadsClientTopics", "RunsModel"]
+
+
+class RunsModel(Protocol):
+    """The part that runs the device's own model."""
+
+    elsewhere: Sequence[str] = ()
+    """Topics of readings at other sites that the model uses."""
+
+    @abstractmethod
+    def require_outputs(self, describe_misfit: Callable[[Sequence[TensorInfo]], str], /) -> None:
+        """Let a version of the model fail its trial if `describe_misfit` objects to its outputs."""
+
+
+class ReadsClientTopics(Protocol):
+    """The part that passes the messages of clients to sensors."""
+
+    @abstractmethod
+    def read(self, topic: str) -> bool:
+        """Return whether a sensor reads what clients publish on a topic."""
+
+
+class AnswersFloorQueries(Protocol):
+    """The part that tells clients what is on the floor."""
+
+    @abstractmethod
+    def queries(self) -> Iterator[Need]:
+        """Yield the ground that clients subscribe to."""
+
+
+class OverridesConfig(Protocol):
+    """The part that applies the fleet's settings."""
+
+    @abstractmethod
+    def follow(self, name: str, apply: ApplyOverride, /) -> None:
+        """Let a setting override keys of device.toml. Call this before `start`."""
