@@ -22,7 +22,7 @@ from flockmq_agent.contract.text.typed_values import (
 )
 from flockmq_agent.core.config import default_application
 from flockmq_agent.core.config.addresses import AddressError, asks_for_tls, parse_address
-from flockmq_agent.core.config.short_forms import expand_short_form
+from flockmq_agent.core.config.short_forms import MQTT_FACTORY, expand_short_form
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -46,8 +46,9 @@ _PATH_OPTIONS: Final = {
         "labels",
         "lens",
     ),
+    MQTT_FACTORY: ("scan.camera.lens",),
 }
-"""The options of each factory that are paths of files or folders."""
+"""The options of each factory that are paths of files or folders, with dots for nested tables."""
 _NOT_A_PATH: Final = re.compile(r".*://|picamera(:|$)|\s*\d{1,3}\s*$")
 """Matches camera sources that are not paths: a URL, a Raspberry Pi camera module, or a camera number."""
 _DEFAULTS: Final = {
@@ -154,15 +155,18 @@ def _normalize_seeds(table: dict[str, Any], *, tls: bool) -> None:
 def _with_paths(name: str, entry: dict[str, Any], options: Any, folder: Path) -> Any:
     """Return the options of a factory with their paths resolved."""
     key, usual = _DEFAULTS[name]
-    if not isinstance(options, dict):
-        return options
-    resolved = dict(options)
     module, _, function = str(entry.get(key, usual)).partition(":")
     for option in _PATH_OPTIONS.get(f"{current_name(module)}:{function}", ()):
-        value = resolved.get(option)
-        if isinstance(value, str) and value and not _NOT_A_PATH.match(value):
-            resolved[option] = str(_option_path(value, folder))
-    return resolved
+        options = _with_path(options, option.split("."), folder)
+    return options
+
+
+def _with_path(value: Any, keys: list[str], folder: Path) -> Any:
+    if keys and isinstance(value, dict) and keys[0] in value:
+        return value | {keys[0]: _with_path(value[keys[0]], keys[1:], folder)}
+    if not keys and isinstance(value, str) and value and not _NOT_A_PATH.match(value):
+        return str(_option_path(value, folder))
+    return value
 
 
 def _option_path(value: str, folder: Path) -> Path:

@@ -78,6 +78,8 @@ class Sighting(NamedTuple):
     """How fast the box moves to the right and downwards, in shares of the image per second."""
     tracked: bool = False
     """Set by the device, for a sighting that it has put on the floor."""
+    other_m: tuple[float, float] | None = None
+    """A second x and y in `frame` at which the obstacle may be. Decisions on the floor allow for both."""
 
 
 class FloorPlace(NamedTuple):

@@ -103,8 +103,23 @@ def detection_of(
         # A distance is less certain than a bearing, so the ellipse is long along the line of sight.
         dx, dy = (x - pose[0]) * RANGE_ERROR, (y - pose[1]) * RANGE_ERROR
         covariance = covariance[0] + dx * dx, dx * dy, covariance[2] + dy * dy
-    kind = kind_name(sighting.kind)
-    return FloorDetection(kind, x, y, covariance, sighting.id, is_tracked=bool(sighting.id))
+    kind, other = kind_name(sighting.kind), _other_place(sighting, pose, config, extent_m)
+    return FloorDetection(
+        kind, x, y, covariance, sighting.id, is_tracked=bool(sighting.id), other=other
+    )
+
+
+def _other_place(
+    sighting: Sighting, pose: Pose | None, config: ObserverConfig, extent_m: float
+) -> FloorPlace | None:
+    if sighting.other_m is None:
+        return None
+    try:
+        x, y = sighting.other_m
+    except (TypeError, ValueError):
+        raise PlacementError(f"other_m is {sighting.other_m!r:.40}; give x and y") from None
+    found = detection_of(sighting._replace(x_m=x, y_m=y, other_m=None), pose, config, extent_m)
+    return FloorPlace(found.x_m, found.y_m, found.covariance)
 
 
 def with_pose_error(detection: FloorDetection, pose: Pose, gap_s: float) -> FloorDetection:

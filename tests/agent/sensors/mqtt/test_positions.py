@@ -11,6 +11,7 @@ import pytest
 
 from flockmq.testing import LocalFleet
 from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.core.config.device_config import load
 from flockmq_agent.sensors.mqtt.sensor import make
 from tests.agent.sensors.floor.devices import places, thing
 
@@ -277,3 +278,40 @@ async def test_camera_stays_in_place_on_the_device_of_a_vehicle():
         await robot.publish("in", json.dumps([{"kind": "person", "box": [590, 95, 690, 338]}]))
         await asyncio.sleep(0.1)
         assert places(robot) == [("person", pytest.approx(5, abs=0.3), 2)]
+
+
+async def test_retained_message_that_matches_two_filters_is_no_stream():
+    sensor = mapped(BY_ID | {"topics": ["in", "+"]})
+    for number in (0, 1):
+        sensor.on_dated_message(number, "in", b"[]", time.monotonic_ns(), retained=True)
+    assert sensor.observation() is None
+
+
+@pytest.mark.parametrize("keys", [{}, BY_ID])
+async def test_box_of_a_person_whose_legs_may_be_hidden_counts_at_both_places(keys):
+    zones = {
+        "near": [[4, 1], [5.7, 1], [5.7, 3], [4, 3]],
+        "far": [[6.5, 1], [9, 1], [9, 3], [6.5, 3]],
+    }
+    config = {"device": "gate", "sensor": {"scan": table(CAMERA | keys)}, "floor": {"zones": zones}}
+    async with LocalFleet() as fleet:
+        gate = await fleet.add_device(config)
+        await gate.publish(
+            "in", json.dumps([{"id": 1, "kind": "person", "box": [600, 95, 680, 215]}])
+        )
+        await asyncio.sleep(0.1)
+        assert [gate.world.floor("map").zone(each).at_least() for each in zones] == [1, 1]
+
+
+async def test_lens_of_a_camera_is_a_file_beside_the_settings(tmp_path):
+    (tmp_path / "lens.yaml").write_text(
+        "image_width: 1280\nimage_height: 720\ncamera_matrix: [820, 0, 640, 0, 820, 360, 0, 0, 1]\n"
+        "distortion_coefficients: [0, 0, 0, 0, 0]\n"
+    )
+    (path := tmp_path / "device.toml").write_text(
+        'device = "gate"\n[sensor.scan]\ntopics = ["in"]\njq = "."\n'
+        f'camera = {{ pixels = [1280, 720], floor = {PAIRS}, lens = "lens.yaml" }}\n'
+    )
+    sensor = make("gate", load(path).sensors[0].options)
+    (person,) = give(sensor, [{"kind": "person", "box": [590, 95, 690, 338]}]).sightings
+    assert person.x_m == pytest.approx(5, abs=0.3)

@@ -8,10 +8,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import msgspec
 
 from flockmq_agent.contract.errors import SensorError
-from flockmq_agent.core.config.sensor_options import read_options
 from flockmq_agent.sensors.camera.detection.detections import Detection
 from flockmq_agent.sensors.camera.floor_view import FloorView
-from flockmq_agent.sensors.camera.options import Options, check_geometry
+from flockmq_agent.sensors.camera.options import check_geometry, read_with_lens
 from flockmq_agent.sensors.floor.position_keys import PlacementError, read_text
 from flockmq_agent.sensors.mqtt.positions.options import PAGE
 from flockmq_broker.api.runtime import get_logger
@@ -47,7 +46,7 @@ class BoxPlacer:
             raise SensorError(
                 "camera needs the size of the image; write pixels = [width, height]"
             ) from None
-        options = read_options(given, Options, PAGE)
+        options = read_with_lens(given, PAGE)
         if not options.floor:
             raise SensorError(f"camera has no calibration; add floor, and see {PAGE}")
         check_geometry(options)
@@ -57,7 +56,7 @@ class BoxPlacer:
             logger.warning("floor of camera in [sensor.scan] %s", self._floor.doubt)
 
     def placed(self, entry: dict[str, Any]) -> dict[str, Any] | None:
-        """Return a sighting with the position of its box; None if that is not on the floor. Raises PlacementError."""
+        """Return a sighting with the places of its box; None if that is not on the floor. Raises PlacementError."""
         (width, height), box = self._pixels, entry.get("box")
         try:
             left, top, right, bottom = msgspec.convert(box, tuple[float, float, float, float])
@@ -73,4 +72,5 @@ class BoxPlacer:
             return None
         place = found.detections[0]
         error_m = math.sqrt(place.covariance[0] + place.covariance[2])
-        return {"error_m": error_m, **entry, "x": place.x_m, "y": place.y_m}
+        other_m = place.other[:2] if place.other else None
+        return {"error_m": error_m, **entry, "x": place.x_m, "y": place.y_m, "other_m": other_m}

@@ -84,9 +84,15 @@ class ResultReader:
         observation = scan_of(
             scan | {"objects": entries}, at_ns, config, lambda _, why: problems.append(why), self._poses, repetitions
         )  # fmt: skip
+        others = {
+            (each["x"], each["y"]): each["other_m"]
+            for each in entries
+            if self._boxes and isinstance(each, dict)
+        }
         for sighting in observation.sightings or ():
+            other_m = others.get((sighting.x_m, sighting.y_m))
             try:
-                sightings.append(self._moved(sighting))
+                sightings.append(self._moved(sighting)._replace(other_m=other_m))
             except PlacementError as error:
                 problems.append(str(error))
         floor = self._view_of(observation.floor or FloorScan())._replace(is_whole=not problems)

@@ -69,8 +69,8 @@ class PositionSensor:
         self._reader = ResultReader(chosen)
         self._mapper = _mapper_of(chosen, self._reader)
         self._is_offline = False
-        self._retained_ns: dict[str, int] = {}
-        """By topic: when its last retained message came, the oldest first."""
+        self._retained_ns: dict[tuple[int, str], int] = {}
+        """By filter and topic: when its last retained message came, the oldest first."""
         self._last: Observation | None = None
         self._arrived = asyncio.Event()
         self._counters: Counter[str] = Counter()
@@ -90,7 +90,7 @@ class PositionSensor:
         self, number: int, topic: str, payload: bytes, at_ns: int | None, *, retained: bool
     ) -> None:
         """See `DatedSubscriber`."""
-        if retained and at_ns is not None and not self._continues_stream(topic, at_ns):
+        if retained and at_ns is not None and not self._continues_stream((number, topic), at_ns):
             at_ns = None
         if number == len(self._topics):
             self._follow_availability(topic, payload)
@@ -136,13 +136,13 @@ class PositionSensor:
         counters = dict(self._counters)
         return SensorReport(self._topics[0], state, problem[:REASON_CHARACTERS_MAX], counters)
 
-    def _continues_stream(self, topic: str, at_ns: int) -> bool:
+    def _continues_stream(self, stream: tuple[int, str], at_ns: int) -> bool:
         """Note a retained message, and return whether it closely follows another on its topic.
 
         A single one may have any age: Mosquitto's bridge and many boards send their stored values when they connect.
         """
-        before_ns = self._retained_ns.pop(topic, None)
-        self._retained_ns[topic] = at_ns
+        before_ns = self._retained_ns.pop(stream, None)
+        self._retained_ns[stream] = at_ns
         if len(self._retained_ns) > VALUES_MAX:
             del self._retained_ns[next(iter(self._retained_ns))]
         return before_ns is not None and at_ns - before_ns <= self._mapper.period_ns
