@@ -4,15 +4,18 @@ import asyncio
 import contextlib
 import json
 import shutil
+import sys
 import tomllib
 from pathlib import Path
 from subprocess import PIPE
 
 import pytest
+from msgspec.structs import replace
 
 from flockmq.testing import LocalFleet
 from tests.agent.sensors.floor.devices import places, send, thing
-from tests.project.docs.products import VEHICLE, collected, recipe
+from tests.project.docs.pages import blocks
+from tests.project.docs.products import PAGE, VEHICLE, collected, recipe
 from tests.support.waiting import DEADLINE_S, until
 
 TOPIC = "uagv/v2/acme/agv-1"
@@ -140,3 +143,58 @@ async def test_vehicle_is_paused_for_a_person_until_a_camera_sees_the_way_free()
             await set_faults(position={"positionInitialized": False})
             await until(lambda: states[-1]["paused"], "the pause of a lost vehicle")
     assert "validationError" not in json.dumps(states)
+
+
+@pytest.mark.slow
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("fault", ["kill", pytest.param("cut", marks=pytest.mark.long)])
+async def test_vehicle_behind_bridges_is_paused_when_its_device_is_lost(monkeypatch, fault):
+    module, paused = sys.modules[LocalFleet.start.__module__], [False]
+    local, people = module._local, []
+
+    def with_bridges(config, state):
+        bridges = (replace(each, host="127.0.0.1", port=plant.node.port) for each in config.bridge)
+        return replace(local(config, state), bridge=tuple(bridges))
+
+    async def vehicle(broker):
+        orders = collected(broker, f"{TOPIC}/instantActions")
+        position = {"x": 3, "y": 1, "theta": 0, "mapId": "hall", "positionInitialized": True}
+        while True:
+            while orders:
+                action = orders.pop(0)["actions"][0]["actionType"]
+                paused.append({"startPause": True, "stopPause": False}.get(action, paused[-1]))
+            await broker.publish(f"{TOPIC}/state", json.dumps({"paused": paused[-1]}))
+            await broker.publish(f"{TOPIC}/visualization", json.dumps({"agvPosition": position}))
+            await asyncio.sleep(0.2)
+
+    async def camera(device):
+        while True:
+            await send(device, {"objects": people, "covers": HALL})
+
+    inward, outward = (each.text for each in blocks(PAGE, "At another broker"))
+    monkeypatch.setattr(module, "_local", with_bridges)
+    async with LocalFleet() as elsewhere, LocalFleet() as fleet:
+        plant = await elsewhere.add_device({"device": "plant"})
+        elsewhere.run("plant", vehicle)
+        gateway = await fleet.add_device(tomllib.loads(outward))
+        await asyncio.sleep(5)
+        agv = await fleet.add_device(
+            tomllib.loads(recipe(VEHICLE) + recipe("Pause it for people") + inward)
+        )
+        await until(lambda: paused[-1], "the pause on unwatched ground")
+        fleet.run("gateway", camera)
+        await until(lambda: places(gateway) == [("robot", 5, 2)], "the vehicle on the map")
+        await until(lambda: "resume it by hand" in str(agv.report()), "the hint in the status")
+        paused.append(False)
+        await until(lambda: "resume it by hand" not in str(agv.report()), "the running vehicle")
+        people.append(thing("person", 7, 2))
+        await until(lambda: paused[-1] and len(places(gateway)) == 2, "the pause for a person")
+        people.clear()
+        await until(lambda: not paused[-1], "the resumption")
+        await asyncio.sleep(4)
+        assert not paused[-1]
+        if fault == "kill":
+            await fleet.kill("agv-1")
+        else:
+            fleet.cut("agv-1")
+        await until(lambda: paused[-1], "the will")

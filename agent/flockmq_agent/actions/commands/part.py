@@ -1,7 +1,8 @@
 """The part that turns the results of a device's curves and model into its commands, and reports on them.
 
 Each command that leaves the device also has a will, which reaches the subscribers of releases without leases. With
-`safe` it has the safest value, since a replica of the will cannot keep up with the results.
+`safe` it has the safest value, since a replica of the will cannot keep up with the results. The will of a
+`[command.pause]` is its pause.
 """
 
 # ruff: noqa: D102 - `Part` documents the overridden methods
@@ -103,19 +104,11 @@ class CommandsPart(Part):
         }
 
     async def start(self) -> None:
-        wills = self._node.clients.wills
         for number, command in enumerate(self._commands):
             command.start()
-            session = (
-                f"@command-{number}"  # a run that was killed has left its will under this name
-            )
-            wills.client_returned(session, same_session=False)
-            topic = command.config.topic
-            if not topic.startswith("local/"):
-                will = client_packets.Will(
-                    topic, command.will_payload, 0, retained=False, properties=with_expiry(1)
-                )
-                self._wills.append(wills.hold(session, self._node.device, will, WILL_KEEP_ALIVE_S))
+            self._hold_will(f"@command-{number}", command.config.topic, command.will_payload)
+        for number, pauser in enumerate(self._pausers):
+            self._hold_will(f"@pause-{number}", pauser.topic, pauser.will_payload)
 
     def runs(self) -> PartTasks:
         return {
@@ -155,6 +148,14 @@ class CommandsPart(Part):
                     do,
                     about=topic,
                 )
+
+    def _hold_will(self, session: str, topic: str, payload: bytes) -> None:
+        """Replace the will that a killed run may have left under this name."""
+        wills = self._node.clients.wills
+        wills.client_returned(session, same_session=False)
+        if not topic.startswith("local/"):
+            will = client_packets.Will(topic, payload, 0, retained=False, properties=with_expiry(1))
+            self._wills.append(wills.hold(session, self._node.device, will, WILL_KEEP_ALIVE_S))
 
     def _on_batch(self, _: BatchEvent) -> None:
         for runner in self._curves:

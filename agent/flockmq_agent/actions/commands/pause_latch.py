@@ -28,7 +28,7 @@ class PauseLatch:
         is_wanted: Whether the command's value asks for a pause.
         is_own: Whether this device has caused the machine's pause. It is stored across restarts.
         is_doubtful: Whether a pause was sent before the machine's state was known, and may still hold.
-        reported: Whether the machine has last said that it is paused; None before it has said anything.
+        reported: Whether the machine has last said that it is paused; None while that is unknown.
     """
 
     def __init__(self, command: ModelCommandConfig, *, is_own: bool) -> None:
@@ -64,6 +64,10 @@ class PauseLatch:
         self.is_doubtful &= is_paused
         if is_paused:
             self._unanswered_s = -math.inf
+
+    def on_unreadable_state(self) -> None:
+        """Forget the machine's last state, which may have changed."""
+        self.reported = None
 
     def orders(self, now_s: float, *, is_last: bool = False) -> list[Order]:
         """Return what is to be sent now. With `is_last`, a pause waits for nothing."""

@@ -69,6 +69,8 @@ class Pauser:
         }
         self._state_error = self._send_error = self._write_error = ""
         self._is_running = False
+        self.will_payload = self._filled(command.pause.on)
+        """The pause that neighbours publish if this device is lost."""
         if state is not None:
             node.subscribe(self._on_delivered, prefixes=(state.topic,), waits_for_disk=False)
 
@@ -136,6 +138,7 @@ class Pauser:
                 self.latch.on_state(is_paused=is_paused)
                 self._send()
             else:
+                self.latch.on_unreadable_state()
                 field = state.field or "the payload"
                 self._state_error = f"{field} on {state.topic} is neither true nor false"
 
@@ -145,15 +148,17 @@ class Pauser:
         for order in self.latch.orders(time.monotonic(), is_last=is_last):
             if not (template := self._payloads[order]):
                 continue
-            self._counter += 1
-            now = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-            payload = fill_payload(template, self._counter, now).encode()
             properties = with_expiry(RESUME_EXPIRY_S) if order == "resume" else b""
             try:
-                self._node.publish_nowait(self.topic, payload, properties=properties)
+                self._node.publish_nowait(self.topic, self._filled(template), properties=properties)
                 self._send_error = ""
             except (NotBelieved, Refused) as error:
                 self._send_error = f"an order was not published: {error}"
+
+    def _filled(self, template: str) -> bytes:
+        self._counter += 1
+        now = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        return fill_payload(template, self._counter, now).encode()
 
     def _read(self) -> _Stored:
         try:

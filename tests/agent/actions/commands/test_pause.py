@@ -119,3 +119,9 @@ async def test_owner_and_counter_outlast_a_restart(vehicle, was_paused):
     assert vehicle.is_paused_at(1) == was_paused
     ids = [each["id"] for each in vehicle.got]
     assert ids == sorted(set(ids))
+
+
+def test_pause_is_repeated_once_the_state_has_become_unreadable(vehicle):
+    vehicle.start(state=STATE)
+    vehicle.turns(paused=None)
+    assert vehicle.is_paused_at(0)
