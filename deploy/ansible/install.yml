@@ -5,8 +5,8 @@
 
 - name: Install flockmq
   hosts: flockmq
+  # The play ends when a whole batch has failed. With any_errors_fatal, Ansible 2.14 would pass an unreachable device.
   serial: 1
-  any_errors_fatal: true
   gather_facts: false
   become: true
   vars:
