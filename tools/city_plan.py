@@ -17,9 +17,8 @@ from tools.png import encode_png
 __all__ = ["city_plan"]
 
 GROUND: Final = (244, 242, 236)
-STRIPES: Final = ((17, (150, 130, 90)), (14, (255, 226, 150)))
-"""Half the width in metres and the colour of a road's edge and of its surface. As on a street map, roads are wider than
-in reality, so that a vehicle's mark fits on them."""
+STRIPES: Final = ((11, (150, 130, 90)), (9, (255, 226, 150)))
+"""Half the width in metres and the colour of a road's edge and of its surface."""
 MARKING: Final = (255, 255, 255)
 DASH_M: Final = 14
 
