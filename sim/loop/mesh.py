@@ -99,7 +99,7 @@ class StandInNode:
     ) -> None:
         self._links, self.device, self.incarnation = links, device, incarnation
         self._on_command, self._clock = on_command, 0
-        self._leases = Leases(device, self._to_subscribers, lambda _: None)
+        self._leases = Leases(device, self._to_subscribers, lambda _: None, lambda *_: False)
         self.own_topic, self.other_writers = self._leases.own, self._leases.other_writers
         self._wills: list[Any] = []
         self.clients = SimpleNamespace(

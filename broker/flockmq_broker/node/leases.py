@@ -85,12 +85,18 @@ class Leases:
         device: This device's id.
         fall_back: Delivers a payload on a topic to this device's subscribers only.
         report: Called with the description of a refusal that the topic's owner cannot report.
+        is_unread: See `Muting.is_unread`.
     """
 
     def __init__(
-        self, device: str, fall_back: Callable[[str, bytes], None], report: Callable[[str], None]
+        self,
+        device: str,
+        fall_back: Callable[[str, bytes], None],
+        report: Callable[[str], None],
+        is_unread: Callable[[str, str], bool],
     ) -> None:
         self._device = device
+        self._is_unread = is_unread
         self._fall_back = fall_back
         self._report = report
         self.held: dict[str, _Held] = {}
@@ -201,7 +207,7 @@ class Leases:
     ) -> list[tuple[str, bytes, int]]:
         """Return topic, payload and QoS of what holds now on the leased topics that match a new subscription.
 
-        Of a muted topic only samples have come, so a lease that has ended here may well have been renewed. The
+        Of a muted topic only samples have come, so the lease that is known here may well have been replaced. The
         subscriber then gets the next message instead, or the fallback if none comes.
         """
         matches, now_ms, found = topic_matcher(topic_filter), _now_ms(), []
@@ -210,9 +216,10 @@ class Leases:
                 continue
             ownership = held.ownership
             if held.ends_ms > now_ms:
-                found.append((topic, held.payload, 0))
+                if not self._is_sample(topic, held):
+                    found.append((topic, held.payload, 0))
             elif ownership.is_live(now_ms) and is_muted(ownership.holder, topic):
-                self._set_timer(topic, held, min(now_ms + PAUSE_MS, ownership.silent_from_ms))
+                self._await_next(topic, held)
             else:
                 found.append((topic, held.fallback, 0))
         return found
@@ -302,10 +309,21 @@ class Leases:
         held.timer_ms, delay_s = at_ms, max(1, at_ms - _now_ms()) / 1000
         held.timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer, topic, held)
 
+    def _is_sample(self, topic: str, held: _Held) -> bool:
+        """Return whether a living holder may have sent newer messages that nothing here has asked for."""
+        ownership = held.ownership
+        return ownership.is_live(_now_ms()) and self._is_unread(ownership.holder, topic)
+
+    def _await_next(self, topic: str, held: _Held) -> None:
+        self._set_timer(topic, held, min(_now_ms() + PAUSE_MS, held.ownership.silent_from_ms))
+
     def _on_timer(self, topic: str, held: _Held) -> None:
         due_ms = max(held.ends_ms, held.timer_ms)
         if due_ms > _now_ms():
             self._set_timer(topic, held, due_ms)
+        elif self._is_sample(topic, held):
+            # The page must not show a fallback that no controller gets.
+            self._await_next(topic, held)
         else:  # also after a leased fallback, which may have expired in a client's queue
             self._end(topic, held)
 

@@ -121,7 +121,7 @@ class Publisher:
         """How many neighbours are linked."""
         self.listeners = 0
         """How many callbacks programs of this process have registered."""
-        self.leases = Leases(device, self._fall_back, self._count_forbidden)
+        self.leases = Leases(device, self._fall_back, self._count_forbidden, mesh.muting.is_unread)
         self.claims = Claims(device, mesh.retained, self._retain, self._on_claim)
         self._leased = self.leases.held
 

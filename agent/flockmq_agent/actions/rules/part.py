@@ -186,10 +186,11 @@ class RulesPart(Part):
         if self._news is None or not self._news.take():
             return False
         floors, now_ns, device = self._world.floors(), time.monotonic_ns(), self._here.device
-        needs = filter(None, (each.need for each in self._rules.values()))
-        self._news.decided(
-            {each: FloorMoment(floors, each.frame, device, now_ns) for each in needs}
-        )
+        needs = [each.need for each in self._rules.values() if each.floor_field]
+        if all(needs):  # a rule about `watched` has none, so every change is news for it
+            self._news.decided(
+                {each: FloorMoment(floors, each.frame, device, now_ns) for each in needs if each}
+            )
         return self._engine.would_act_on_floor(floors, now_ns)
 
     async def _save_periodically(self) -> None:

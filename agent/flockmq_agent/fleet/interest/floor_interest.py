@@ -65,9 +65,10 @@ class FloorInterest:
             self._alone_ns = now_ns
         elif now_ns - self._alone_ns > WISH_NS:
             self._surroundings.forget_silent(now_ns)
+        knows_hall = now_ns - self._alone_ns > SAMPLE_MS * 1_000_000
         before, self._wanted = self._wanted, Wanted({}, set())  # a defect must leave nothing muted
         self._wanted = self._surroundings.wanted(
-            now_ns, self._parts.require(AnswersFloorQueries).queries()
+            now_ns, self._parts.require(AnswersFloorQueries).queries(), knows_hall=knows_hall
         )
         wishes = [(origin, topic) for topic, origin in self._wanted.wishes.items()]
         self.without_room = {

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.payloads.floor import Point
     from flockmq_agent.world.floor.observing import Observing
 
-__all__ = ["EVERYWHERE", "Box", "footprint_of", "slack_m"]
+__all__ = ["EVERYWHERE", "Box", "footprint_of", "kinds_of", "slack_m"]
 
 FIXED_SLACK_M: Final = 1.0
 """How far a fixed observer's footprint may grow between two samples: it detects a little beyond its coverage."""
@@ -72,6 +72,11 @@ def footprint_of(observer: Observing) -> Box | None:
     elif not observer.is_blind:
         return EVERYWHERE
     return Box.around(points) if points else None
+
+
+def kinds_of(observer: Observing) -> frozenset[str]:
+    """Return the kinds of the tracks in one report."""
+    return frozenset([each.kind for each in observer.report.tracks])
 
 
 def slack_m(*, is_robot: bool) -> float:

@@ -1,7 +1,8 @@
 """Finds the reports of an own observer that every device needs at once, rather than with the next sample.
 
-Those are the reports that reach new ground, change what is in a zone, or begin or end a blindness. So a device hears
-in time of an observer that comes near, and takes no distant zone for empty. This module does no I/O.
+Those are the reports that reach new ground, have a new kind of object, change what is in a zone, or begin or end a
+blindness. So a device hears in time of an observer that comes near or may see its nearest object, and takes no distant
+zone for empty. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from flockmq_agent.fleet.interest.footprints import Box, footprint_of
+from flockmq_agent.fleet.interest.footprints import Box, footprint_of, kinds_of
 from flockmq_agent.world.floor.geometry import contains
 
 if TYPE_CHECKING:
@@ -42,8 +43,8 @@ class ReportNews:
     def __init__(self, slack_m: float) -> None:
         self._slack_m = slack_m
         self._essence: object = None
-        self._reaches: deque[tuple[int, Box]] = deque()
-        """Time and widened footprint of the reports of the last `SAMPLE_MS`."""
+        self._reaches: deque[tuple[int, Box, frozenset[str]]] = deque()
+        """Time, widened footprint and kinds of the reports of the last `SAMPLE_MS`."""
 
     def is_news(self, observer: Observing, zones: Iterable[tuple[Box, Polygon]]) -> bool:
         """Note a report, and return whether it must be a sample. `zones` has bounds and outline of each zone."""
@@ -62,9 +63,12 @@ class ReportNews:
         )
         while reaches and observer.published_ns - reaches[0][0] > SAMPLE_MS * 1_000_000:
             reaches.popleft()
-        is_news = before != self._essence or not all(box and each.holds(box) for _, each in reaches)
+        kinds = kinds_of(observer)
+        is_news = before != self._essence or not all(
+            box and reach.holds(box) and kinds <= had for _, reach, had in reaches
+        )
         if is_news:
             reaches.clear()
         if box is not None:
-            reaches.append((observer.published_ns, box.widened(self._slack_m)))
+            reaches.append((observer.published_ns, box.widened(self._slack_m), kinds))
         return is_news

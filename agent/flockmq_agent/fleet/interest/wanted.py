@@ -7,7 +7,8 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.contract.limits import TRACK_REPORTS_MAX
-from flockmq_agent.fleet.interest.footprints import Box, footprint_of, slack_m
+from flockmq_agent.fleet.interest.footprints import Box, footprint_of, kinds_of, slack_m
+from flockmq_agent.world.floor.geometry import to_pose
 from flockmq_agent.world.floor.ground import REACH_M, Need, Sector
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.state import MARGIN_M
@@ -17,6 +18,7 @@ from flockmq_broker.api.topics import topic_names
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
+    from flockmq_agent.contract.payloads.floor import Pose
     from flockmq_agent.core.config.tables.commands import ModelCommandConfig
     from flockmq_agent.world.floor.observing import Observing
     from flockmq_agent.world.reducer import World
@@ -44,6 +46,7 @@ class _Place(NamedTuple):
     topic: str
     frame: str
     box: Box | None
+    kinds: frozenset[str]
     published_ns: int
 
 
@@ -53,6 +56,26 @@ class _Area(NamedTuple):
     frame: str
     box: Box
     range_m: float
+
+
+class _Search(NamedTuple):
+    """The ground on which an object would be among the nearest for a need without a range."""
+
+    area: _Area
+    pose: Pose
+    view_deg: float
+    kinds: frozenset[str]
+
+    def concerns(self, frame: str, box: Box, kinds: frozenset[str]) -> bool:
+        """Return whether an observer may see such an object. One without its kind would tell all devices at once."""
+        if not (kinds & (self.kinds or kinds) and _touches([self.area], frame, box)):
+            return False
+        radius_m = math.dist(box[:2], box[2:]) / 2
+        offset = to_pose(self.pose, (box.left + box.right) / 2, (box.bottom + box.top) / 2)
+        if radius_m == math.inf or (distance_m := math.hypot(*offset)) <= radius_m:
+            return True
+        size_deg = 2 * math.degrees(math.asin(radius_m / distance_m))
+        return Sector(view_deg=self.view_deg + size_deg).faces(*offset)
 
 
 class Surroundings:
@@ -66,6 +89,7 @@ class Surroundings:
         }
         self._places: dict[tuple[str, str], _Place] = {}
         self._reading: set[_Area] = set()
+        self._searches: list[_Search] = []
 
     @property
     def devices(self) -> int:
@@ -82,7 +106,7 @@ class Surroundings:
         if box is None:
             return False
         if observer.device != self._world.device:
-            return _touches(self._reading, frame, box.widened(slack))
+            return self._reads(frame, box.widened(slack), kinds_of(observer))
         known = self._places.get((observer.device, sensor))
         return not (
             known and known.frame == frame and known.box and known.box.widened(slack).holds(box)
@@ -96,30 +120,44 @@ class Surroundings:
             if now_ns - each.published_ns < SILENT_NS
         }
 
-    def wanted(self, now_ns: int, queries: Iterable[Need] = ()) -> Wanted:
-        """Return what decisions, trackers and the `queries` of clients need now."""
+    def wanted(
+        self, now_ns: int, queries: Iterable[Need] = (), *, knows_hall: bool = True
+    ) -> Wanted:
+        """Return what decisions, trackers and the `queries` of clients need now.
+
+        Until a device `knows_hall` after a dead spot, any object would seem to be the nearest, so it searches for none.
+        """
         self._note_places()
         world, places = self._world, self._places
         needs = world.floor_state.needs | self._watched
         read = {*needs, *queries}
         deciding = set(self._areas(needs, 0, now_ns))
         # Lost objects are kept within `REACH_M` at least, and a tracker shares ids with all that see its ground.
-        self._reading = reading = set(self._areas(read, REACH_M, now_ns)) | {
+        self._reading = set(self._areas(read, REACH_M, now_ns)) | {
             _Area(each.frame, each.box, self._slack_m(device))
             for (device, sensor), each in places.items()
             if device == world.device and sensor != POSE_REPORT and each.box
         }
-        reading.update(self._nearest_places(read, now_ns))
+        self._searches = list(self._searches_of(read, now_ns)) if knows_hall else []
         wanted = Wanted(dict(self._required_topics()), set())
         for (device, sensor), each in places.items():
             if device == world.device or each.topic in wanted.wishes:
                 continue
             box = each.box and each.box.widened(self._slack_m(device))
-            if box is None or not _touches(reading, each.frame, box):
+            if box is None or not self._reads(each.frame, box, each.kinds):
                 wanted.distant.add(each.topic)
             elif sensor != POSE_REPORT and _touches(deciding, each.frame, box):
                 wanted.wishes[each.topic] = device
         return wanted
+
+    def _reads(self, frame: str, box: Box, kinds: frozenset[str]) -> bool:
+        return _touches(self._reading, frame, box) or any(
+            each.concerns(frame, box, kinds) for each in self._searches
+        )
+
+    def _ahead_m(self) -> float:
+        own = self._world.own_pose
+        return AHEAD_S * math.hypot(*own.velocity_mps) if own else 0.0
 
     def _slack_m(self, device: str) -> float:
         return slack_m(is_robot=(device, POSE_REPORT) in self._places)
@@ -131,13 +169,15 @@ class Surroundings:
             if known is None and len(places) < TRACK_REPORTS_MAX:
                 topic = topic_names.tracks_topic(site=site, device=key[0], sensor=key[1])
                 places[key] = _Place(
-                    topic, each.report.frame, footprint_of(each), each.published_ns
+                    topic, each.report.frame, footprint_of(each), kinds_of(each), each.published_ns
                 )
             elif known is not None and known.published_ns != each.published_ns:
                 box = footprint_of(each) or known.box
                 if each.is_blind and box and known.box:  # it will see its ground again
                     box = Box.around((box[:2], box[2:], known.box[:2], known.box[2:]))
-                places[key] = _Place(known.topic, each.report.frame, box, each.published_ns)
+                places[key] = _Place(
+                    known.topic, each.report.frame, box, kinds_of(each), each.published_ns
+                )
 
     def _required_topics(self) -> Iterator[tuple[str, str]]:
         world = self._world
@@ -153,23 +193,26 @@ class Surroundings:
                 topics = [topic_names.sensor_topic(site=world.site, device=device, name=sensor)]
             yield from ((topic, device) for topic in topics)
 
-    def _nearest_places(self, needs: Iterable[Need], now_ns: int) -> Iterator[_Area]:
-        """Yield the places of the objects that needs without a range get, however far away those are."""
+    def _searches_of(self, needs: Iterable[Need], now_ns: int) -> Iterator[_Search]:
+        """Yield the search of each need without a range. It ends behind the last object that the need gets."""
         world = self._world
         for need in needs:
             if isinstance(need.where, Sector) and need.where.range_m == math.inf:
                 moment = FloorMoment(
                     world.floors(), need.frame, world.device, now_ns, world.own_pose
                 )
-                for near in islice(
-                    moment.nearby(need.kinds, need.where) if moment.pose else (), need.rows
-                ):
-                    yield _Area(moment.floor.frame, Box.around([near.place]), 0)
+                if (pose := moment.pose) is None:
+                    continue
+                last = next(
+                    islice(moment.nearby(need.kinds, need.where), need.rows - 1, None), None
+                )
+                range_m = last.distance_m + MARGIN_M + self._ahead_m() if last else math.inf
+                area = _Area(moment.floor.frame, Box.around([pose[:2]]), range_m)
+                yield _Search(area, pose, need.where.view_deg, need.kinds)
 
     def _areas(self, needs: Iterable[Need], least_m: float, now_ns: int) -> Iterator[_Area]:
         """Yield the ground that each need may soon be about, however the device turns."""
         world, own = self._world, self._world.own_pose
-        ahead_m = AHEAD_S * math.hypot(*own.velocity_mps) if own else 0.0
         for need in needs:
             moment = FloorMoment(world.floors(), need.frame, world.device, now_ns, own)
             frame, pose = moment.floor.frame, moment.pose
@@ -181,7 +224,7 @@ class Surroundings:
                 frame, pose = own.frame, own.pose
             if pose is not None:
                 range_m = max(need.where.limited(REACH_M).range_m, least_m)
-                yield _Area(frame, Box.around([pose[:2]]), range_m + MARGIN_M + ahead_m)
+                yield _Area(frame, Box.around([pose[:2]]), range_m + MARGIN_M + self._ahead_m())
 
 
 def _touches(areas: Iterable[_Area], frame: str, box: Box) -> bool:

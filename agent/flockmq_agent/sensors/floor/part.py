@@ -133,6 +133,9 @@ class FloorPart(Part, AnswersFloorQueries):
                 yield Need(frame, Sector(REACH_M), frozenset())
             elif query != "objects":
                 yield Need(frame, zone[0] if zone else EVERYWHERE, frozenset())
+            if query == "nearest":  # the answer has the nearest object of each kind
+                for floor in self._world.floors().values():
+                    yield from (Need(frame, EVERYWHERE, frozenset([each])) for each in floor.kinds)
 
     def take_reading(self, name: str, reading: object, captured_ns: int) -> None:
         """Take a reading of one of this device's sensors, before its sightings are placed."""

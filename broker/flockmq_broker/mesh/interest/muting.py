@@ -56,6 +56,10 @@ class Muting:
         """By key whose mute has ended: how often to say so again."""
         self._renew_ns = 0
 
+    def is_unread(self, origin: str, topic: str) -> bool:
+        """Return whether a topic is muted now, so that no subscriber of an earlier turn relies on it."""
+        return mute_key(origin, text_hash(topic)) in self.muted
+
     def is_muted(self, origin: str, topic: str) -> bool:
         """Return whether this device gets only the samples of a topic, or did so a moment ago."""
         key = mute_key(origin, text_hash(topic))

@@ -12,13 +12,20 @@ import pytest
 from flockmq.testing import LocalFleet
 from flockmq_agent.cli.commands.stops.stops import minute_ms
 from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.payloads.floor import Coverage
 from flockmq_agent.core.parts.events import CommandPublishedEvent
 from flockmq_agent.fleet.history.blocks import ValueSummary
 from flockmq_agent.fleet.history.database import HistoryFile, MinuteRecord, StoredEvent, StoredStop
 from flockmq_agent.fleet.history.stops.client import fetch_stops
 from flockmq_agent.fleet.history.stops.log import MINUTE_BYTES_MAX, StopLog
 from flockmq_agent.fleet.history.stops.records import StopRecord
+from flockmq_agent.fleet.history.stops.scene import scene_of
+from flockmq_agent.world.floor.ground import EVERYWHERE, Need
+from flockmq_agent.world.reducer import World
+from flockmq_agent.world.values.floor_values import FloorMoment
 from tests.agent.fleet.history.stopping import CAMERA, hall_after_a_stop
+from tests.agent.world.floor_messages import pose, scan, thing
+from tests.agent.world.world_inputs import SITE
 from tests.support.program import run_cli
 
 
@@ -167,3 +174,14 @@ async def test_any_device_prints_why_the_robot_stopped_also_after_its_restart(tm
         assert "no record" in (await stops(gate, "r1", "--at", "2001-01-01 0:00")).out
         await robot.publish("local/flockmq/explain", "{")
         assert "gate records no stops" in (await stops(robot, "gate")).err
+
+
+def test_scene_does_not_blame_a_distant_observer_whose_objects_no_input_reads():
+    world, now_ns = World(site=SITE, device="robot"), 10**12
+    covers = Coverage(outline=((50, -1), (60, -1), (60, 1), (50, 1)))
+    world.apply(scan(thing(2, 55, 0), device="sampled", covers=covers), now_ns - 900_000_000)
+    world.apply(pose(0, 0), now_ns)
+    world.apply(scan(thing(1, 1, 1)), now_ns)
+    moment = FloorMoment(world.floors(), "", "robot", now_ns)
+    scene = scene_of(moment, [Need("", EVERYWHERE, frozenset())], 500)
+    assert [each.flaw for each in scene.observers] == [""]

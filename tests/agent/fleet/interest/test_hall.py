@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections import Counter
 
+import aiohttp
 import aiomqtt
 import pytest
 
@@ -11,8 +12,10 @@ from flockmq.testing import LocalFleet, run
 from flockmq_agent.contract.messages import encode
 from flockmq_agent.contract.payloads.floor import Coverage, TrackReport
 from flockmq_agent.fleet.interest import floor_interest
+from flockmq_agent.http.page.topics import TopicTree
 from flockmq_agent.world.agreement import shared_digest
 from flockmq_agent.world.floor.ground import EVERYWHERE, Need
+from tests.agent.actions.commands.robots import controller, curve_settings
 from tests.agent.world.floor_messages import thing
 
 FAR, NEAR = "flock/v1/home/tracks/far/door", "flock/v1/home/tracks/near/door"
@@ -25,6 +28,7 @@ class Hall:
 
     def __init__(self, fleet):
         self.fleet, self.heard, self.x_m = fleet, Counter(), 0
+        self.speed = b"1"
         self.places = {"near": 0, "far": 100}
         self.tracks = {"near": (thing(1, 3, 0),), "far": (thing(2, 103, 0),)}
 
@@ -36,7 +40,8 @@ class Hall:
         )
         self.robot = await self.fleet.add_device({"device": "robot", "floor": floor} | tables)
         self.world = self.robot._world
-        self.world.floor_state.needs.add(Need("", EVERYWHERE, frozenset()))
+        if "command" not in tables:
+            self.world.floor_state.needs.add(Need("", EVERYWHERE, frozenset()))
         self.robot.node.subscribe(
             lambda batch: self.heard.update(each.topic for each in batch if each.origin != "robot"),
             takes_samples=True,
@@ -59,7 +64,7 @@ class Hall:
                 self.fleet.device(name).node.publish_nowait(
                     f"flock/v1/home/tracks/{name}/door", encode(report)
                 )
-            self.fleet.device("far").node.publish_leased(SPEED, b"1", 300, b"0.2")
+            self.fleet.device("far").node.publish_leased(SPEED, self.speed, 300, b"0.2")
             await asyncio.sleep(0.1)
         return self.heard
 
@@ -147,6 +152,117 @@ def test_nearest_without_a_range_gets_each_report_of_the_nearest_object_however_
         hall.tracks["near"] = ()
         await hall.scan(11)
         assert (await hall.scan())[FAR] == 10
+
+    in_hall(script)
+
+
+def test_first_object_of_an_empty_hall_is_the_nearest_at_once(in_hall):
+    async def script(hall):
+        hall.tracks = {"near": (), "far": ()}
+        await hall.scan(40)
+        await hall.until_sample(FAR)
+        assert not (await hall.scan(1))[FAR]
+        hall.tracks["far"] = (thing(2, 103, 0),)
+        assert (await hall.scan())[FAR] == 10
+
+    in_hall(script)
+
+
+@pytest.mark.slow
+def test_query_nearest_follows_a_distant_person_beside_a_near_pallet(in_hall):
+    async def script(hall):
+        hall.tracks["near"] = (thing(1, 3, 0, kind="pallet"),)
+        async with aiomqtt.Client("127.0.0.1", hall.robot.port) as client:
+            await client.subscribe("local/flockmq/floor/hall/nearest")
+            await hall.scan(12)
+            assert (await hall.scan())[FAR] == 10
+
+    in_hall(script)
+
+
+@pytest.mark.slow
+def test_curve_on_sampled_ground_reaches_its_controller_and_its_vehicle_elsewhere(in_hall):
+    async def script(hall):
+        far = hall.fleet.device("far")
+        async with (
+            controller(hall.robot, "speed") as here,
+            controller(far, "speed") as there,
+            controller(far, "agv/do") as vehicle,
+        ):
+            hall.x_m = 96
+            await hall.scan(50)
+            for each in (here, there):
+                each.got.clear()
+            await hall.scan(25)
+            assert (set(there.got), vehicle.last) in (({1.5}, None), ({1.5}, "resume"))
+            hall.tracks["far"] += (thing(3, 96.5, 0),)
+            await hall.scan(1)
+            assert (there.last, vehicle.last) == (0, "pause")
+            assert len(there.got) == pytest.approx(len(here.got), abs=1)  # one may be on its way
+
+    pause = {"topic": "agv/do", "at": 0, "until": 0.3, "on": '"pause"', "off": '"resume"'}
+    in_hall(script, command=curve_settings(pause=pause, fallback=0)["command"])
+
+
+@pytest.mark.slow
+def test_rule_about_watched_hears_of_a_short_gap_beside_a_rule_about_other_ground(in_hall):
+    async def script(hall):
+        async with controller(hall.robot, "flock/v1/home/alert/#") as alerts:
+            await hall.scan(61)
+            alerts.got.clear()
+            beside = Coverage(((102, -5), (105, -5), (105, 5), (102, 5)))
+            blind = encode(TrackReport("hall", 2_500, 100, (), covers=beside))
+            hall.fleet.device("far").node.publish_nowait(FAR, blind)
+            await asyncio.sleep(0.02)
+            assert "on" in [each["state"] for each in alerts.got]
+
+    rules = [
+        {"name": "blind", "when": "floor/hall/zones.press.watched", "equals": False},
+        {"name": "close", "when": "floor/hall/nearest.distance_m", "below": 1},
+    ]
+    in_hall(script, rule=rules)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("tables", [{}, {"command": curve_settings()["command"]}])
+def test_open_page_gets_every_report_unless_it_is_a_robots(in_hall, tables):
+    async def script(hall):
+        port = hall.robot.report()["http"]["address"].rpartition(":")[2]
+        async with aiohttp.ClientSession(f"http://127.0.0.1:{port}") as browser:
+            async with browser.post("/page/enter", json={}) as answer:
+                ticket = {"ticket": (await answer.json())["ticket"]}
+            async with browser.ws_connect("/page/live", params=ticket) as feed:
+                assert "2-a" in await feed.receive_str()
+                await hall.scan(11)
+                assert (await hall.scan(18))[FAR] == (1 if tables else 18)
+
+    in_hall(script, http={"host": "127.0.0.1", "port": 0}, **tables)
+
+
+def test_page_shows_no_fallback_between_the_samples_of_a_command_but_after_the_last(in_hall):
+    async def script(hall):
+        (tree := TopicTree(hall.robot.node)).watch(True)
+        await hall.until_sample(SPEED)
+        await hall.scan()
+        assert tree.value(SPEED)["text"] == "1"
+        hall.fleet.cut("far")
+        await asyncio.sleep(2.1)
+        assert tree.value(SPEED)["text"] == "0.2"
+
+    in_hall(script)
+
+
+@pytest.mark.slow
+def test_new_controller_gets_no_sample_that_a_stop_has_replaced(in_hall):
+    async def script(hall):
+        await hall.until_sample(SPEED)
+        hall.speed = b"0"
+        await hall.scan(1)
+        async with aiomqtt.Client("127.0.0.1", hall.robot.port) as client:
+            await client.subscribe(SPEED)
+            await asyncio.sleep(0.02)
+            await hall.scan(1)
+            assert (await anext(client.messages)).payload == b"0"
 
     in_hall(script)
 

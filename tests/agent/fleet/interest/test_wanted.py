@@ -1,13 +1,16 @@
 """The values that a device wishes for."""
 
+import math
+
 import msgspec
+import pytest
 
 from flockmq_agent.contract.payloads.floor import Coverage
 from flockmq_agent.core.config.tables.commands import ModelCommandConfig
 from flockmq_agent.fleet.interest.wanted import Surroundings
 from flockmq_agent.world.floor.ground import Need, Sector
 from flockmq_agent.world.reducer import World
-from tests.agent.world.floor_messages import pose, scan
+from tests.agent.world.floor_messages import pose, scan, thing
 from tests.agent.world.world_inputs import SITE, clock, delivered
 
 NOW_NS = 10**12
@@ -34,6 +37,27 @@ def test_sectors_want_the_observers_around_them_with_a_margin():
     assert wanted(world, watched={"range_m": 4, "view_deg": 90}) == around
     world.floor_state.needs.add(Need("", Sector(4, 90), frozenset()))
     assert wanted(world) == around
+
+
+@pytest.mark.parametrize(
+    ("rows", "view_deg", "read"),
+    [
+        (1, 360, {"ahead", "behind"}),
+        (9, 360, {"ahead", "behind", "end"}),
+        (9, 90, {"ahead", "end"}),
+    ],
+)
+def test_nearest_reads_each_observer_of_its_kind_that_may_see_a_nearer_object(rows, view_deg, read):
+    world = World(site=SITE, device="robot")
+    world.apply(pose(0, 0), NOW_NS)
+    places = {"ahead": 30, "behind": -38, "end": 60, "pallets": 25}
+    for number, (name, x) in enumerate(places.items()):
+        seen = thing(number, x, 0, kind="pallet" if name == "pallets" else "person")
+        covers = Coverage(outline=((x - 9, -1), (x + 9, -1), (x + 9, 1), (x - 9, 1)))
+        world.apply(scan(seen, device=name, covers=covers), NOW_NS)
+    world.floor_state.needs.add(Need("", Sector(math.inf, view_deg), frozenset(["person"]), rows))
+    distant = Surroundings(world, []).wanted(NOW_NS).distant
+    assert places.keys() - {each.split("/")[4] for each in distant} == read
 
 
 def test_required_observers_and_readings_are_wanted_wherever_they_are():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from flockmq_agent.fleet.history.stops.records import Scene, SceneObject, SceneObserver, SceneZone
@@ -36,8 +37,13 @@ def scene_of(moment: FloorMoment, needs: Collection[Need], age_max_ms: int) -> S
     zones = {each.where for each in needs if isinstance(each.where, str)} & floor.outlines.keys()
     found: list[CautiousObject] = []
     for need in needs:
-        if need.where in zones or (moment.pose and isinstance(need.where, Sector)):
-            found += moment.objects_on(need.where, need.kinds)[: OBJECTS_MAX // len(needs) or 1]
+        where, count = need.where, OBJECTS_MAX // len(needs) or 1
+        if where in zones:
+            found += moment.objects_on(where, need.kinds)[:count]
+        elif moment.pose and isinstance(where, Sector):
+            # Objects beyond those that are read may come as samples, and their observers would seem late.
+            rows = min(need.rows, count) if where.range_m == math.inf else count
+            found += [each.source for each in islice(moment.nearby(need.kinds, where), rows)]
     places += sorted(zones)
     found += [each for where in places for each in moment.objects_on(where, ())]
     unique = list({id(each): each for each in found}.values())
