@@ -13,7 +13,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.world.floor.cautious import reach_m
-from flockmq_agent.world.floor.objects import seniority
+from flockmq_agent.world.floor.objects import SAME_PLACE_M, seniority
 from flockmq_agent.world.floor.raster import bounds_of
 
 if TYPE_CHECKING:
@@ -99,6 +99,8 @@ class Patch:
 
     def touching(self, circle: Circle, kinds: Collection[str] = ()) -> list[str]:
         """Return the ids of these kinds, or of all, that may have a place in a circle."""
+        if kinds and self.kinds.isdisjoint(kinds):
+            return []
         centre, radius_m = circle
         return [
             object_id
@@ -120,6 +122,8 @@ class SpatialIndex:
         self.patches: dict[PatchKey, Patch] = {}
         self.holders: dict[str, tuple[PatchKey, ...]] = {}
         self.newest_id = "0-"
+        self._twins: dict[str, set[str]] = {}
+        """Has at most one entry for each id."""
 
     def updated(self, changes: Mapping[PatchKey, Patch | None]) -> SpatialIndex:
         """Return an index in which some patches are replaced, or removed for None."""
@@ -159,6 +163,16 @@ class SpatialIndex:
     def touching(self, circle: Circle, kinds: Collection[str] = ()) -> set[str]:
         """Return the ids of these kinds, or of all, that may have a place in a circle."""
         return {each for patch in self.near(circle) for each in patch.touching(circle, kinds)}
+
+    def twins(self, object_id: str) -> set[str]:
+        """Return the landmarks of one landmark's kind at its place, itself included."""
+        twins = self._twins.get(object_id)
+        if twins is None:
+            place, _, kind = self.patches[self.holders[object_id][0]].spots[object_id]
+            twins = self.touching(Circle(place, SAME_PLACE_M), (kind,))
+            if len(twins) == 1:  # the usual case; a heap of landmarks would take quadratic memory
+                self._twins[object_id] = twins
+        return twins
 
     def outward(self, centre: Point, kinds: Collection[str]) -> Iterator[tuple[float, str]]:
         """Yield the distance and the id of each circle of these kinds, or of all; the nearest to a point first."""

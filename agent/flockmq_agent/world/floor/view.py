@@ -203,7 +203,7 @@ class Floor:
             landmark = self.landmarks[each][0]
             place, kinds = Circle(landmark.position, SAME_PLACE_M), (landmark.kind,)
             tracked |= {each} | self.track_index.touching(place, kinds)
-            huddle += self.landmark_index.touching(place, kinds).difference(huddle)
+            huddle += self.landmark_index.twins(each).difference(huddle)
             if len(huddle) > HUDDLE_MAX:
                 return self.objects.get(object_id)
         groups = {each: self.track_index.members(each) for each in tracked}
