@@ -46,6 +46,8 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.datagrams.channel import Datagram
 
 LINKS: Final = 10
+SHAPING_S: Final = 4
+"""Prunes are repeated for this long, since a device ignores those of an origin that it has not heard yet."""
 READ_M: Final = 25
 """A child reads the reports of the observers within this distance."""
 
@@ -86,12 +88,9 @@ class Player:
         """When each report of the probe was sent."""
 
     async def connect(self, port: int) -> None:
-        """Link to the device, and shape the trees."""
+        """Link to the device."""
         asyncio.get_running_loop().add_reader(self._udp, self._on_wish)
         await asyncio.gather(*(each.connect(port) for each in self._links))
-        for link in self._links:
-            lazy = [origin for origin, tree in self._trees.items() if link in tree[2:]]
-            link.tell(control.GraftPrune([], lazy))
 
     def close(self) -> None:
         """Close all sockets."""
@@ -115,13 +114,15 @@ class Player:
         for each in tape:
             await sleep_until(began_ns + round(each.at_s * 1e9))
             if each.at_s >= renew_s:
-                renew_s += RENEW_MS / 1e3
-                self._send_mutes()
+                renew_s += 0.5 if renew_s < SHAPING_S else RENEW_MS / 1e3
+                self._prune_and_mute()
             self._send(each, epoch)
 
-    def _send_mutes(self) -> None:
+    def _prune_and_mute(self) -> None:
         homes = self._hall.homes
         for link in self._links:
+            lazy = [origin for origin, tree in self._trees.items() if link in tree[2:]]
+            link.tell(control.GraftPrune([], lazy))
             keys = []
             for name, home in homes.items():
                 topics = Topics.of(name)[: None if is_robot(name) else 1]

@@ -30,6 +30,7 @@ async def test_real_robot_takes_stand_ins_for_devices():
     async with among_stand_ins(Hall(10), ROBOT, 5, links_max=3) as robot:
         await asyncio.sleep(5)
         assert robot.node.muted_topics
+        assert len(robot.node._mesh._tree._lazy) == 9, "it relays each origin to one neighbour only"
         assert len(robot.world.floor("map").observers) == 10
 
 
