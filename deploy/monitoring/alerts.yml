@@ -1,4 +1,4 @@
-# Prometheus warns of what docs/monitoring.md says one should worry about. `flockmq status` on the device has the details.
+# Prometheus warns of what docs/reference/monitoring.md says one should worry about. `flockmq status` on the device has the details.
 groups:
   - name: flockmq
     rules:

@@ -32,7 +32,7 @@ from tests.agent.inference.offload.fleet import MODEL, devices, runner
 from tests.support.paths import ROOT
 from tests.support.waiting import until
 
-PAGE = (ROOT / "docs" / "monitoring.md").read_text().partition("\n## Metrics\n")[2]
+PAGE = (ROOT / "docs/reference/monitoring.md").read_text().partition("\n## All metrics\n")[2]
 EMPTY_REPORT = {
     "device": "a",
     "site": "s",

@@ -8,6 +8,7 @@ import pytest
 from tests.support.paths import ROOT
 
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("tools/*.md")])
+MANUAL = sorted([*ROOT.glob("docs/*.md"), *ROOT.glob("docs/reference/*.md")])
 FOLDERS = {path.name for path in ROOT.iterdir() if path.is_dir() and path.name[0] != "."}
 
 PATH_IN_CODE = re.compile(r"`([\w.-]+/[\w./-]*)`")
@@ -56,11 +57,10 @@ def test_links_of_a_page_lead_somewhere(page):
 
 def test_readme_leads_to_each_page_of_the_manual():
     readme = ROOT / "README.md"
-    pages = [page for page in ROOT.glob("docs/*.md") if page.name != "reference.md"]
     listed = readme.read_text().partition("## Documentation")[2]
-    assert [page.name for page in pages if f"(docs/{page.name})" not in listed] == []
+    assert [page for page in MANUAL if f"({page.relative_to(ROOT)})" not in listed] == []
 
 
-@pytest.mark.parametrize("page", sorted(ROOT.glob("docs/*.md")), ids=lambda page: page.name)
+@pytest.mark.parametrize("page", MANUAL, ids=lambda page: page.name)
 def test_remarks_about_earlier_releases_are_left_to_the_changelog(page):
     assert not re.findall(r"[Rr]eleases?\s+0\.\d", page.read_text())

@@ -1,4 +1,4 @@
-"""docs/models.md: its commands teach a device a label."""
+"""docs/teaching.md: its commands teach a device a label."""
 
 import asyncio
 import re
@@ -13,7 +13,7 @@ from tests.support.program import output_of
 from tests.support.waiting import until
 
 PAGE = (
-    (ROOT / "docs" / "models.md")
+    (ROOT / "docs" / "teaching.md")
     .read_text()
     .partition("## Teaching labels")[2]
     .partition("\n## ")[0]

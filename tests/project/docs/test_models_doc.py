@@ -27,7 +27,7 @@ pytest.importorskip("onnx", reason="the model is built with onnx")
 pytestmark = pytest.mark.skipif(not is_installed(), reason="no ONNX Runtime")
 
 DOCS = ROOT / "docs"
-PAGE = (DOCS / "models.md").read_text()
+PAGE = (DOCS / "models.md").read_text() + (DOCS / "teaching.md").read_text()
 TOML, TEXT, WINDOW, *OTHERS = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
 PHOTOS = next(each for each in OTHERS if 'device = "shelf"' in each)
 PACK, PHOTO, TEACH = (
@@ -35,7 +35,7 @@ PACK, PHOTO, TEACH = (
     for command, word in (
         ("flockmq model pack", "--size"),
         ("mosquitto_pub", "saved"),
-        ("flockmq model teach", ""),
+        ("flockmq model teach", "shelf"),
     )
 )
 (TOPIC, READING), _ = re.findall(r"mosquitto_pub -t (\S+) -m '(.*)'", PAGE)
