@@ -13,6 +13,7 @@ FOLDERS = {path.name for path in ROOT.iterdir() if path.is_dir() and path.name[0
 
 PATH_IN_CODE = re.compile(r"`([\w.-]+/[\w./-]*)`")
 MODULE = re.compile(r"`(\w+\.py)`")
+PAGE_IN_SOURCE = re.compile(r"(docs/[\w/-]+\.md)#?([\w-]*)")
 LINK = re.compile(r"\]\((?!\w+:)([^)#\s]*)#?([^)\s]*)\)")
 
 NOT_FILES = {
@@ -53,6 +54,14 @@ def test_links_of_a_page_lead_somewhere(page):
         target = page.parent / name if name else page
         assert target.is_file(), name
         assert not anchor or anchor in anchors(target), f"{name}#{anchor}"
+
+
+def test_pages_and_headings_that_the_program_names_exist():
+    sources = [path for folder in ("agent", "broker") for path in (ROOT / folder).rglob("*.py")]
+    named = {each for path in sources for each in PAGE_IN_SOURCE.findall(path.read_text())}
+    assert named
+    for name, anchor in named:
+        assert anchor in {"", *anchors(ROOT / name)}, f"{name}#{anchor}"
 
 
 def test_readme_leads_to_each_page_of_the_manual():

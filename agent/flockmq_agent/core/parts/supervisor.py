@@ -209,7 +209,7 @@ class PartSupervisor:
                     guard.note(error)
 
     def emit(self, event: object) -> None:
-        """Dispatch one of the events of `base.py` to its listeners."""
+        """Dispatch one of the events of `events.py` to its listeners."""
         for guard, listener in self._listeners.get(type(event), ()):
             try:
                 listener(event)
