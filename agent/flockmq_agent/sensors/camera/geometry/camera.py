@@ -92,7 +92,8 @@ def axes_of(heading: float, tilt: float, roll: float) -> Array:
 
 def turned(axes: Array, angles: Array) -> Array:
     """Return axes after small turns about each of them, in radians. Unlike `axes_of`, this has no gimbal lock."""
-    return np.asarray(axes_of(*angles) @ _LEVEL.T @ axes)
+    result: Array = axes_of(*angles) @ _LEVEL.T @ axes
+    return result
 
 
 _LEVEL: Final = axes_of(0, 0, 0)
