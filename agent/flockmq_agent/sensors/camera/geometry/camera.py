@@ -87,7 +87,8 @@ def axes_of(heading: float, tilt: float, roll: float) -> Array:
     """Return `Camera.axes` for angles in radians. A positive tilt looks down."""
     (ch, sh), (ct, st), (cr, sr) = ((math.cos(a), math.sin(a)) for a in (heading, tilt, roll))
     level = np.array([[sh, -ch, 0], [-st * ch, -st * sh, -ct], [ct * ch, ct * sh, -st]])
-    return np.array([[cr, sr, 0], [-sr, cr, 0], [0, 0, 1]]) @ level
+    axes: Array = np.array([[cr, sr, 0], [-sr, cr, 0], [0, 0, 1]]) @ level
+    return axes
 
 
 def turned(axes: Array, angles: Array) -> Array:
