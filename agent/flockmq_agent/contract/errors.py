@@ -44,6 +44,14 @@ class SettingError(AgentError):
     """A setting has an invalid name or value, or somebody else has changed it."""
 
 
+class SettingKeysError(SettingError):
+    """Some keys of a setting cannot be used, and the others do not depend on them."""
+
+    def __init__(self, text: str, *keys: str) -> None:
+        super().__init__(text)
+        self.keys = keys
+
+
 class NoDevice(AgentError):
     """No broker answers at an address, or the broker there is not a flockmq device."""
 

@@ -16,12 +16,14 @@ from flockmq_agent.core.config.device_config import (
 )
 from flockmq_agent.core.config.tables.floor import FloorConfig
 from flockmq_agent.device import Device
+from flockmq_agent.fleet.settings.overrides import Overrides
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.fleet.settings.publishing import SettingChange
 from flockmq_agent.http.part import HttpPart
 from flockmq_agent.sensors.camera.options import Options
 from flockmq_agent.sensors.camera.setting import overridden
 from flockmq_agent.sensors.commissioning import as_override
+from flockmq_agent.sensors.floor.zone_setting import overridden_zones
 from flockmq_broker.base.runtime.wall_clock import wall_ms
 from flockmq_broker.security.identity.member import Role
 from tests.broker.security.identity.fleet import FleetIdentities
@@ -69,6 +71,29 @@ def test_setting_cannot_lift_the_owners_mask():
     assert overridden(Options(source=0, masks=(CORNERS,)), {"masks": []}).masks == (CORNERS,)
 
 
+def test_mistyped_zones_leave_the_other_saved_zones_in_force():
+    applied, far = [], [[0, 0], [5_000, 0], [0, 5_000]]
+    floor = FloorConfig(zones={"dock": CORNERS})
+    overrides = Overrides(
+        "a", {ZONES: lambda values: applied.append(overridden_zones(floor, values))}
+    )
+    overrides.take(ZONES, {"dock": far, "press": CORNERS, "yard": "here"})
+    assert applied == [{"dock": CORNERS, "press": CORNERS}]
+    assert overrides.in_force() == {ZONES: ["press"]}
+    (problem,) = overrides.problems()
+    assert """'{"dock": null, "yard": null}'""" in problem.do
+
+
+@pytest.mark.parametrize(("masks", "kept"), [([CORNERS], (CORNERS,)), ("wrong", ())])
+def test_refused_calibration_does_not_lift_saved_masks(masks, kept):
+    applied = []
+    overrides = Overrides(
+        "a", {CAMERA: lambda values: applied.append(overridden(Options(source=0), values))}
+    )
+    overrides.take(CAMERA, {"masks": masks, "floor": [[0, 0, 0, 0]], "delay_ms": 5})
+    assert [(each.masks, each.delay_ms) for each in applied] == [(kept, 0)]
+
+
 @pytest.mark.slow
 async def test_signed_zones_apply_at_once_survive_a_restart_and_yield_to_the_file(tmp_path):
     fleet = FleetIdentities(tmp_path, now_ms=wall_ms())
@@ -107,9 +132,10 @@ async def test_signed_zones_apply_at_once_survive_a_restart_and_yield_to_the_fil
         assert "flockmq setting set flockmq-zones" in await save(new=None)
     async with started(desk) as device:
         await save(far=[[0, 0], [5_000, 0], [0, 5_000]])
-        await has("old")
+        await save(old=None)
+        await until(lambda: set(device.world.floor("map").zones) == {"old", "new"}, "the zones")
         (problem,) = device._parts.require(SettingsPart).problems()
-        assert "device.toml is in force" in problem.what
+        assert "device.toml is in force for far" in problem.what
 
 
 async def test_viewer_cannot_save(tmp_path):

@@ -14,7 +14,7 @@ CAMERA_PREFIX: Final = "flockmq-camera-"
 
 ApplyOverride: TypeAlias = Callable[[Mapping[str, Any]], None]
 """Puts a setting's keys in place of the file's; all other keys return to the file's values. If the values cannot be
-used, it changes nothing and raises an `AgentError`."""
+used, it changes nothing and raises an `AgentError`, or a `SettingKeysError` if the other keys may apply."""
 
 
 def camera_setting(sensor: str) -> str:

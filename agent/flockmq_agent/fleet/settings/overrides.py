@@ -1,13 +1,16 @@
 """Applies the settings that override device.toml, and knows which of the two is in force.
 
-A setting that cannot be used is refused as a whole. The file then applies, as it would after a restart.
+The file applies in place of the keys that cannot be used, as it would after a restart. One mistyped zone leaves the
+other saved zones in force.
 """
 
 from __future__ import annotations
 
+import json
+import shlex
 from typing import TYPE_CHECKING, Any
 
-from flockmq_agent.contract.errors import AgentError, SettingError
+from flockmq_agent.contract.errors import AgentError, SettingError, SettingKeysError
 from flockmq_agent.core.interfaces.commissioning import CAMERA_PREFIX, is_override
 from flockmq_agent.core.problems.finding import ProblemFinding
 from flockmq_broker.api.runtime import get_logger
@@ -34,6 +37,7 @@ class Overrides:
         self._device = device
         self._followers = followers
         self._values: dict[str, Any] = {}
+        self._applied: dict[str, Any] = {}
         self._refused: dict[str, str] = {}
 
     def take(self, name: str, value: Any) -> None:
@@ -42,27 +46,32 @@ class Overrides:
             return
         self._values[name] = value
         self._refused.pop(name, None)
-        try:
-            self._apply(name, value)
-        except AgentError as error:
-            self._refused[name] = str(error)
+        while value is not None:  # each refusal removes at least one key
+            try:
+                self._apply(name, value)
+                break
+            except AgentError as error:
+                self._refused.setdefault(name, str(error))
+                value = _usable_rest(value, error)
+        else:
             self._apply(name, None)
+        self._applied[name] = value
         keys = ", ".join(self.in_force().get(name, ())) or "nothing"
         logger.info("%s: the setting %s overrides %s of device.toml", self._device, name, keys)
 
     def in_force(self) -> dict[str, list[str]]:
         """Return the keys that each setting overrides."""
-        return {
-            name: sorted(value)
-            for name, value in self._values.items()
-            if value and name not in self._refused
-        }
+        return {name: sorted(value) for name, value in self._applied.items() if value}
 
     def problems(self) -> Iterator[ProblemFinding]:
         """Yield a problem for each refused setting."""
         for name, why in self._refused.items():
-            what = f"the setting {name} is refused, so device.toml is in force"
-            do = f"correct it, or use `flockmq setting set {name} null --device {self._device}`"
+            what, undo = f"the setting {name} is refused, so device.toml is in force", "null"
+            if applied := self._applied[name]:
+                keys = [key for key in self._values[name] if key not in applied]
+                what = f"a part of {what} for {', '.join(keys)}"
+                undo = shlex.quote(json.dumps(dict.fromkeys(keys)))
+            do = f"correct it, or use `flockmq setting set {name} {undo} --device {self._device}`"
             yield ProblemFinding("setting", what, why, do, about=name)
 
     def _apply(self, name: str, value: Any) -> None:
@@ -72,3 +81,10 @@ class Overrides:
             self._followers[name](value or {})
         elif value:
             raise SettingError(f"{self._device} has no camera {name.removeprefix(CAMERA_PREFIX)}")
+
+
+def _usable_rest(value: Any, error: AgentError) -> dict[str, Any] | None:
+    """Return a value without its refused keys; None if it is refused as a whole."""
+    if not isinstance(error, SettingKeysError) or value.keys().isdisjoint(error.keys):
+        return None
+    return {key: each for key, each in value.items() if key not in error.keys}

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from flockmq_agent.contract.errors import SensorError, SettingError
+from flockmq_agent.contract.errors import SensorError, SettingKeysError
 from flockmq_agent.core.config.sensor_options import read_options
 from flockmq_agent.core.interfaces.images import Geometry
 from flockmq_agent.sensors.camera.options import Options, check_geometry
@@ -24,10 +24,13 @@ def overridden(options: Options, values: Mapping[str, Any]) -> Options:
     """Return the options in force. The file's masks always stay, because they protect privacy.
 
     Raises:
-        SettingError: The values cannot be used.
+        SettingKeysError: The values cannot be used. Only the masks are independent of the other keys.
     """
+    dependent = values.keys() - {"masks"}
     if unknown := sorted(values.keys() - KEYS):
-        raise SettingError(f"a camera's setting has no key {unknown[0]:.40}; use {', '.join(KEYS)}")
+        raise SettingKeysError(
+            f"a camera's setting has no key {unknown[0]:.40}; use {', '.join(KEYS)}", *dependent
+        )
     try:
         given = read_options({"source": 0, **values}, Options, "docs/commissioning.md")
         changes = {key: getattr(given, key) for key in values}
@@ -36,7 +39,7 @@ def overridden(options: Options, values: Mapping[str, Any]) -> Options:
         check_geometry(result)
     except SensorError as error:
         problem = str(error).removeprefix("[sensor]: ").replace(" in [sensor]", "", 1)
-        raise SettingError(problem) from None
+        raise SettingKeysError(problem, *dependent) from None
     return result
 
 

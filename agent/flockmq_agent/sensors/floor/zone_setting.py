@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from flockmq_agent.contract.errors import SettingError
+from flockmq_agent.contract.errors import SettingKeysError
 from flockmq_agent.contract.payloads.floor import ZONES_MAX
 from flockmq_agent.core.config.tables.floor import FloorConfig, Points, floor_problem
 
@@ -20,20 +20,26 @@ def overridden_zones(floor: FloorConfig, values: Mapping[str, Any]) -> dict[str,
     """Return the zones in force. A zone of the setting replaces the file's, and one without corners removes it.
 
     Raises:
-        SettingError: A zone cannot be used, or there are too many.
+        SettingKeysError: A zone cannot be used, or there are too many.
     """
-    zones = dict(floor.zones)
-    for name, corners in values.items():
-        try:
-            zones[name] = msgspec.convert(corners, Points)
-        except msgspec.ValidationError:
-            raise SettingError(
-                f"the zone {name:.40} is no list of corners; write metres, as in [[0, 0], [2, 0], [2, 1.5]]"
-            ) from None
+    zones = dict(floor.zones) | {name: _outline(floor, name, each) for name, each in values.items()}
     zones = {name: corners for name, corners in zones.items() if corners}
-    if len(zones) > ZONES_MAX:
-        raise SettingError(f"a device has at most {ZONES_MAX} zones; give some to another device")
-    checked = FloorConfig(zones=zones, extent_m=floor.extent_m)
+    if surplus := list(zones)[ZONES_MAX:]:
+        raise SettingKeysError(
+            f"a device has at most {ZONES_MAX} zones; give some to another device", *surplus
+        )
+    return zones
+
+
+def _outline(floor: FloorConfig, name: str, value: object) -> Points:
+    try:
+        corners = msgspec.convert(value, Points)
+    except msgspec.ValidationError:
+        problem = f"the zone {name:.40} is no list of corners; write metres, as in [[0, 0], [2, 0], [2, 1.5]]"
+        raise SettingKeysError(problem, name) from None
+    if not corners:
+        return ()
+    checked = FloorConfig(zones={name: corners}, extent_m=floor.extent_m)
     if problem := floor_problem(checked, ""):
-        raise SettingError(problem.replace(" in [floor]", "", 1))
-    return checked.zones
+        raise SettingKeysError(problem.replace(" in [floor]", "", 1), name)
+    return checked.zones[name]
