@@ -10,7 +10,8 @@ Only the owner can read the file. While it cannot be used, a running device keep
 the reason, never with a hash.
 
 `flockmq user` replaces the file as a whole. Other tools do not, so a missing user may only be unwritten yet.
-`flockmq user remove` therefore leaves a comment that names the user.
+`flockmq user remove` therefore leaves a comment that names the user. Likewise, an ACL that has vanished or breaks off
+stays in force until a reload.
 """
 
 from __future__ import annotations
@@ -100,6 +101,8 @@ class UsersFile:
     """The rules for topics; None if only roles limit the users."""
     removed: list[str] = field(default_factory=list)
     """The names that were removed on purpose, the newest last."""
+    ends_within_line: bool = field(default=False, compare=False)
+    """Whether the last line has no line break."""
 
 
 def read_users(path: Path) -> UsersFile:
@@ -130,7 +133,7 @@ def parse_users(text: str, where: str) -> UsersFile:
     Raises:
         UsersUnusable: A line is damaged, or there are too many users.
     """
-    content, lines = UsersFile(), text.splitlines()
+    content, lines = UsersFile(ends_within_line=not text.endswith("\n")), text.splitlines()
     for number, line in enumerate(map(str.strip, lines), 1):
         if line == _ACL_HEADING:
             content.acl = Acl("\n".join(lines[number:]), where, number + 1)
@@ -242,6 +245,20 @@ def change_users(path: Path) -> Iterator[UsersFile]:
         os.close(lock)
 
 
+def _is_cut_off(content: UsersFile, before: Acl) -> bool:
+    """Return whether a file ends before its earlier ACL, or within one of its lines."""
+    if content.acl is None:
+        return True
+    text, whole = content.acl.text, before.text
+    if not text.strip():
+        return bool(whole.strip())
+    return (
+        content.ends_within_line
+        and whole.startswith(text)
+        and not f"{whole}\n".startswith(f"{text}\n")
+    )
+
+
 class Users:
     """The users of a running device, reloaded when the file changes.
 
@@ -294,9 +311,18 @@ class Users:
         self._file_version = file_version
         self.version += 1
         try:
-            self._content, self.problem = read_users(self._path), ""
+            content, self.problem = read_users(self._path), ""
         except UsersUnusable as error:
             self.problem = str(error)
+            return
+        acl = self._content.acl
+        if acl is not None and not force and _is_cut_off(content, acl):
+            content.acl = acl
+            self.problem = (
+                f"the ACL in {self._path} is missing or breaks off, so the last one applies; "
+                "if that change is intended, send the device SIGHUP"
+            )
+        self._content = content
 
     def _read_file_version(self) -> tuple[int, ...]:
         """Return numbers that change whenever the file is replaced or written; empty if it does not exist."""

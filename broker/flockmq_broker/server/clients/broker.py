@@ -68,7 +68,7 @@ _TLS: Final = "TLS"
 _USERS_CHECK_S: Final = 1.0  # a removed user stays connected for about this long
 _USERS_SETTLE_S: Final = 0.05
 """Time for a program that rewrites the users file in place, as `mosquitto_passwd` does. Users who are missing from a
-half-written file would lose their sessions. An estimate."""
+half-written file would be disconnected. An estimate."""
 
 
 class _Listener(Protocol):
@@ -296,7 +296,7 @@ class EmbeddedBroker:
     def _apply_users(self, users: Users) -> None:
         self._users_version = users.version
         if users.problem:
-            logger.error("the last valid users file still applies: %s", users.problem)
+            logger.error("changes of the users file are not applied: %s", users.problem)
         logger.info("%d users may log in by password", len(users))
         self.recheck_rights()
         for session in list(self.sessions.values()):

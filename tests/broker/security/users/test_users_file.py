@@ -215,3 +215,34 @@ def test_file_changed_by_root_keeps_its_owner(tmp_path):
     with change_users(path) as content:
         content.users["bob"] = User("bob", Role.DEVICE, OTHER)
     assert (path.stat().st_uid, path.stat().st_gid) == (12_345, 12_346)
+
+
+def test_half_written_file_neither_lifts_the_acl_nor_cuts_a_rule(tmp_path):
+    path = written(tmp_path / "users", f"bob device {STORED}", "[acl]", "pattern read a/b/#")
+    users, whole = Users(path), path.read_text()
+    rules = users.rules_for(None, "c")
+    for length in range(len(whole) + 1):
+        path.write_text(whole[:length])
+        users.refresh()
+        assert users.rules_for(None, "c") == rules, whole[:length]
+    assert not users.problem
+
+
+def test_acl_is_removed_only_by_a_reload_while_users_change_at_once(tmp_path):
+    path = written(tmp_path / "users", f"bob device {STORED}", "[acl]", "topic a/#")
+    users = Users(path)
+    written(path, f"anna device {STORED}")
+    users.refresh()
+    assert users.get("bob") is None
+    assert "SIGHUP" in users.problem
+    users.refresh(force=True)
+    assert (users.rules_for(None, "c"), users.problem) == (None, "")
+
+
+@pytest.mark.parametrize("acl", ["topic a\n", "topic a/#\n", "topic a/#", "topic c"])
+def test_acl_that_was_shortened_on_purpose_applies(tmp_path, acl):
+    path = written(tmp_path / "users", "[acl]", "topic a/#", "topic b")
+    users = Users(path)
+    path.write_text(f"[acl]\n{acl}")
+    users.refresh()
+    assert (len(users.rules_for(None, "c").rules), users.problem) == (1, "")
