@@ -52,9 +52,8 @@ def restore(state: MeshState, guard: BundleGuard, restored: RestoredState, now_n
         if state.authenticator is not None and not state.authenticator.may_publish(
             entry.origin, topic, entry.payload, entry.rank
         ):
-            state.counters["stored_values_dropped"] += (
-                1  # nobody has sent it now, so nobody is blamed
-            )
+            # The guard is not asked, since it would report the origin for a message that nobody has just sent.
+            state.counters["stored_values_dropped"] += 1
             state.changes.retain(topic, None)
             continue
         if state.retained.merge(topic, entry) and entry.payload:
@@ -151,9 +150,8 @@ def _without_forbidden(guard: BundleGuard, header: Header, body: bytes) -> tuple
     if not messages:
         return header._replace(lifetime_ms=1), b""
     body, compressed = encode_body(messages)
-    return header._replace(
-        messages=len(messages), body_bytes=len(body), compressed=compressed
-    ), body
+    header = header._replace(messages=len(messages), body_bytes=len(body), compressed=compressed)
+    return header, body
 
 
 class HistoryLoader:
