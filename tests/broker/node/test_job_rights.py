@@ -6,7 +6,7 @@ import pytest
 
 from flockmq_broker.mesh.clock import LOGICAL_BITS
 from flockmq_broker.mqtt import packets
-from flockmq_broker.security.users.users_file import Users, UsersAt
+from flockmq_broker.security.users.users_file import Users, UsersAt, change_users
 from flockmq_broker.server.clients.shared_subscriptions.registry import ALONE_S
 from tests.broker.server.migration.site import Site, numbers
 from tests.support.users import MOSQUITTO_7, MOSQUITTO_PASSWORD, written
@@ -30,10 +30,12 @@ class Workshop(Site):
         self.grant(red=RED, blue=BLUE)
 
     def grant(self, **topics):
-        """Replace all users and their rights."""
+        """Replace all users and their rights. The others count as removed on purpose."""
         users = [f"{user}:{MOSQUITTO_7}" for user in topics]
         rules = [f"user {user}\ntopic read {topic}" for user, topic in topics.items()]
         written(self.folder / "users", *users, "[acl]", *rules)
+        with change_users(self.folder / "users") as content:
+            content.removed = sorted({"red", "blue", "other"} - topics.keys())
         for node in self.nodes.values():
             node.clients.reload_users()
 

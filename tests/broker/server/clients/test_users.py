@@ -222,13 +222,13 @@ async def test_damaged_users_file_keeps_logins_and_connections(path, monkeypatch
     ):
         looking = asyncio.create_task(node.broker.watch_users())
         written(path, "anna viewer secret-in-clear")
-        await until(lambda: "still applies" in caplog.text, "a look at the file")
+        await until(lambda: "are not applied" in caplog.text, "a look at the file")
         await bob.quiet()
         assert await connack(node, username="bob", password=SECRET) == 0
         assert await connack(node) == 5
         assert "line 1 of the users file" in node.broker.statistics().users_problem
         looking.cancel()
-    assert "the last valid users file still applies: line 1" in caplog.text
+    assert "changes of the users file are not applied: line 1" in caplog.text
     assert "secret-in-clear" not in caplog.text
 
 
