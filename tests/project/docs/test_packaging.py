@@ -41,6 +41,18 @@ FROM_ELSEWHERE = {
     "pip": "is in each virtual environment",
     "setuptools": "is needed with mypyc",
     **dict.fromkeys(("libcst", "mutmut"), "is installed for tools/mutate.py; see tests/README.md"),
+    **dict.fromkeys(
+        (
+            "rclpy",
+            "geometry_msgs",
+            "sensor_msgs",
+            "std_msgs",
+            "tf2_msgs",
+            "vision_msgs",
+            "visualization_msgs",
+        ),
+        "is installed by tools/check_ros2.sh",
+    ),
     "tritonclient": "is installed by tools/check_tritonclient.sh",
     **dict.fromkeys(("pandas", "skl2onnx", "sklearn"), "is installed by tools/check_sklearn.sh"),
 }
@@ -77,6 +89,8 @@ def test_every_imported_package_is_declared():
         "agent",
         "broker",
         "examples",
+        "deploy",
+        "flockmq_ros",
         "sim",
         "bench",
         "tools",
