@@ -1,4 +1,4 @@
-"""`EmbeddedAmqtt`: amqtt's own, unmodified broker inside the device, joined to the mesh by an ordinary bridge.
+"""`EmbeddedAmqtt`: amqtt's own broker inside the device, joined to the mesh by an ordinary bridge.
 
 amqtt runs in a thread of its own, since its plugins may block. The bridge is one of its clients, so all plugins see the
 fleet's messages, and decide about the bridge as about anybody else. Only a device with `[amqtt]` imports this module.
@@ -35,6 +35,21 @@ START_S: Final = 60.0
 STOP_S: Final = 5.0
 """How long plugins may take to start, as with a database on a Pi, and to stop. Both are estimates."""
 _EVERYWHERE: Final = "0.0.0.0"  # noqa: S104 - the address is compared, not bound
+
+
+class _Broker(Broker):  # type: ignore[misc]  # amqtt ships no types, so its base is Any
+    """amqtt's broker with one correction, for which it has no plugin hook.
+
+    amqtt 0.12 sends a connecting client the retained values for every client's filters, past its ACL. With the bridge's
+    `#`, that is all values of the fleet, and meanwhile amqtt loses what a short-lived client publishes at QoS 0.
+    """
+
+    async def _publish_retained_messages_for_subscription(
+        self, subscription: tuple[str, int], session: Session
+    ) -> None:
+        subscribers = self.subscriptions.get(subscription[0], ())
+        if any(each.client_id == session.client_id for each, _ in subscribers):
+            await super()._publish_retained_messages_for_subscription(subscription, session)
 
 
 class EmbeddedAmqtt:
@@ -86,7 +101,7 @@ class EmbeddedAmqtt:
         self._thread.stop()
 
     async def _start(self) -> Broker:
-        broker = Broker(self._config)
+        broker = _Broker(self._config)
         if self._public and await _admits_strangers(broker):
             raise ConfigError(
                 f"listener {self._public[0]} can be reached from other machines, and the plugins admit anybody; "

@@ -112,6 +112,7 @@ async def test_clients_of_three_brokers_get_each_message_of_the_fleet_once(tmp_p
         assert forbidden == [0, 1, 1]
         async with client_at(*devices["c"], MODEL) as late:
             await until(lambda: (MODEL, b'{"version":"7"}', True) in late.received, "the version")
+            assert topics_of(late) == [MODEL]
 
 
 async def test_plugin_sees_the_fleets_messages_and_cannot_block_the_device(tmp_path):
