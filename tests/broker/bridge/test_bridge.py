@@ -12,6 +12,7 @@ from flockmq_broker.bridge.election import claims as bridge_claims
 from flockmq_broker.bridge.retained import sync as retained_sync
 from tests.broker.bridge.brokers import KINDS, MOSQUITTOS, OLD_MOSQUITTO, Cable, foreign
 from tests.broker.bridge.outside_client import expected, outside_client
+from tests.broker.bridge.sampled_commands import drive
 from tests.broker.node.fleet import Listener, established, start
 from tests.support.waiting import DEADLINE_S, until
 
@@ -342,3 +343,16 @@ async def test_message_on_an_exclusive_topic_is_dropped_and_the_next_one_enters(
             await until(lambda: copies(received, "in/next"), "the next message")
         assert not copies(received, "in/speed")
         assert a.other_writers("in/speed") == ["a bridge of a"]
+
+
+@pytest.mark.virtual_time
+async def test_bridge_gets_each_command_that_its_filters_name_and_then_the_fallback(tmp_path):
+    plant = await start("plant", tmp_path)
+    try:
+        bridges, motor = at(plant, (), (Filter("speed", 0),)), Listener(plant)
+        async with pair(tmp_path, bridges) as (gateway, robot):
+            sent = await drive(robot, 50)
+            await asyncio.sleep(0.6)
+            assert (motor.payloads("speed"), gateway.muted_topics) == ([*sent, b"stop"], 1)
+    finally:
+        await plant.stop()

@@ -14,6 +14,7 @@ from flockmq_broker.bridge.hubs.hub import HubAt
 from flockmq_broker.server.links import manager as links
 from flockmq_broker.server.links.link import Neighbour
 from tests.broker.bridge.brokers import KINDS, FaultyHub, foreign, needs_mosquitto, needs_nats
+from tests.broker.bridge.sampled_commands import drive
 from tests.broker.node.fleet import Listener, established, start
 from tests.broker.security.identity.fleet import FleetIdentities
 from tests.support.waiting import until
@@ -337,3 +338,17 @@ async def test_device_links_to_an_earlier_version_that_reads_the_key_file_differ
                 await until(lambda: linked(*nodes), "a link with the key as it is read now")
         a, b, c = nodes
         await until(lambda: linked(a, c) and linked(b, c) and linked(a, b), "all links")
+
+
+@pytest.mark.virtual_time
+async def test_mute_ends_although_a_hub_loses_the_first_word_of_it(tmp_path):
+    async with faulty_hub() as hub, pair(tmp_path, hub) as (robot, remote):
+        await drive(robot, 40)
+        assert remote.muted_topics == 2
+        faithful, hub.mangle = hub.mangle, lambda *_: []
+        motor = Listener(remote)
+        await drive(robot, 1)
+        hub.mangle = faithful
+        await drive(robot, 11)
+        motor.received.clear()
+        assert await drive(robot, 20) == motor.payloads("speed")

@@ -31,6 +31,7 @@ class Mesh:
 
     def __init__(self):
         self.retained = SimpleNamespace(has_room=lambda *_: True)
+        self.muting = SimpleNamespace(is_unread=lambda *_: False)
         self.clock = 0
 
     def has_room_for_clients(self, *, kept):
