@@ -69,9 +69,8 @@ class FloorSources:
         all_remembered: Objects = {}
         for at, floor in world.floors.items():
             seen, remembered = yield from self._frames[at].update(floor)
-            for (
-                device
-            ) in floor.poses:  # a robot is drawn once: as a place, with its name and heading
+            # A robot is drawn once: as a place, with its name and heading.
+            for device in floor.poses:
                 seen.pop((at, body_id(device)), None)
             all_seen |= seen
             all_remembered |= remembered

@@ -8,9 +8,10 @@ import time
 import pytest
 
 from flockmq.testing import LocalFleet, until
-from flockmq_agent.http.page.floor_records import floor_sources
+from flockmq_agent.http.page.floor_records import FloorSources
 from flockmq_agent.world.floor.geometry import to_pose
 from flockmq_agent.world.floor.own_pose import body_id
+from tests.agent.http.page.pages import finished
 from tests.agent.sensors.floor.devices import places, problems, send, thing
 
 pytestmark = pytest.mark.virtual_time
@@ -41,7 +42,7 @@ async def test_body_is_one_object_with_the_sightings_of_it_and_is_drawn_once():
         assert body.track.velocity == pytest.approx((1, 0), abs=0.05)
         assert (given_ns - body.at_ns) / 1e6 == pytest.approx(100, abs=10)
         assert (body.due_ns - given_ns) / 1e6 < 600
-        drawn = floor_sources(post.world.snapshot())
+        drawn = finished(FloorSources().update(post.world.snapshot()))
         assert (list(drawn["objects"]), list(drawn["places"])) == ([], [("map", "robot")])
 
 
