@@ -374,6 +374,8 @@ class CameraSensor:
         lens = Lens(options.view_deg, model.heights_m, options.approaches)
         self._scene.want(model.kinds)
         self._sight.see(frame, [each.box for each in self._detections])
+        if self._sight.is_old:
+            return
         exposed_ns = frame.captured_ns - frame.lag_ns - options.delay_ms * 1_000_000
         # A setting may raise `delay_ms`, and time must not run backwards for the trackers.
         self._exposed_ns = max(exposed_ns, self._exposed_ns + 1_000)

@@ -92,6 +92,22 @@ def test_repeated_picture_is_frozen_within_two_seconds_unless_it_is_recorded(cam
     assert camera.sees(HALL, noise=np.uint8, is_live=False) is None
 
 
+@pytest.mark.parametrize("is_video", [True, False])
+def test_usual_pause_is_no_fault_but_a_repeated_snapshot_is_old(camera, is_video):
+    stream = {"gap_s": 1, "noise": np.uint8, "is_stamped": is_video}
+    assert [camera.sees(noisy(HALL), 4, **stream) for _ in range(4)][2:] == [None, None]
+    assert camera.check.is_old != is_video
+    assert camera.sees(noisy(HALL), 7, **stream) == "frozen"
+
+
+@pytest.mark.parametrize(("moved", "sound_frames"), [(0.1, 0), (0, 5)])
+def test_pauses_that_hide_movement_or_come_singly_never_become_usual(camera, moved, sound_frames):
+    for number in range(4):
+        camera.sees(HALL, sound_frames, gap_s=1)
+        picture = noisy(left(moved, hall(number)))
+        assert camera.sees(picture, 3, gap_s=1, noise=np.uint8, is_stamped=True) == "frozen"
+
+
 def test_mask_is_neither_darkness_nor_detail():
     camera = Camera({}, replace(OPTIONS, masks=(((0, 0), (0.75, 0), (0.75, 1), (0, 1)),)))
     assert camera.sees(HALL) is None

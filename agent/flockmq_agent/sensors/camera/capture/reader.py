@@ -98,6 +98,8 @@ class Frame(NamedTuple):
     """How far its stream had fallen behind by then."""
     is_live: bool = True
     """False for a frame of a recording."""
+    is_stamped: bool = False
+    """Whether it has a time stamp, as the frames of a video stream do."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -350,7 +352,7 @@ class _CaptureThread(threading.Thread):
                         return problem
                     else:
                         self._delivered = True
-                        timing = lag.lag_ns, not source.period_s
+                        timing = lag.lag_ns, not source.period_s, source.stamp_ns is not None
                         frame = Frame(picture, now_ns, source.aspect, source.whole, *timing)
                         self._capture.offer(self, frame)
                 self.waits_since_ns = None

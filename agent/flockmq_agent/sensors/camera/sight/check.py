@@ -6,8 +6,6 @@ ground, and may be meant to pan or to stand in a dark shop. Its readings go on, 
 
 from __future__ import annotations
 
-import zlib
-from collections import deque
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -24,6 +22,7 @@ from flockmq_agent.sensors.camera.sight.known_view import (
     is_crowded,
     view_of,
 )
+from flockmq_agent.sensors.camera.sight.repeats import Repeats
 from flockmq_agent.sensors.camera.sight.thumbnail import Thumbnail, unmasked
 
 if TYPE_CHECKING:
@@ -47,8 +46,6 @@ SUDDEN: Final = 8
 """The mean change of brightness, of 255, at which a picture is examined at once. Noise and walkers cause less."""
 UNCALIBRATED_NS: Final = 5_000_000_000
 """The time between two examinations for a camera without a calibration, whose model mostly rests."""
-BUFFERS: Final = 4
-"""Recent pictures that do not count as new. A hung driver may cycle through its buffers, of which four are usual."""
 CALIBRATIONS_MAX: Final = 4
 """Calibrations whose views are kept, so that a return to an outdated one is noticed. An estimate."""
 
@@ -63,9 +60,11 @@ class SightCheck:
 
     def __init__(self, options: Options, views: dict[str, KnownView] | None) -> None:
         self.fault: Fault | None = None
+        self.is_old = False
+        """Whether the last frame only repeats a snapshot that is renewed slowly."""
         self._views = views
-        self._checksums: deque[int] = deque(maxlen=BUFFERS)
-        self._changed_ns = self._checked_ns = self._fault_ns = 0
+        self._repeats = Repeats()
+        self._checked_ns = self._fault_ns = 0
         self._sample = np.zeros(0, np.int16)
         """Some pixels of the last picture that was examined."""
         self._picture_fault: Fault | None = None
@@ -90,7 +89,10 @@ class SightCheck:
             self._picture_fault = thumbnail.fault() or self._compare(thumbnail, boxes, now_ns)
             self._sample, self._checked_ns = sample, now_ns
         fault = self._picture_fault
-        if self._options.floor and self._is_frozen(frame):
+        frozen_ns = self._options.frozen_ms * 1_000_000
+        worth = self._repeats.judge(frame, frozen_ns) if self._options.floor else "fresh"
+        self.is_old = worth == "old"
+        if worth == "frozen":
             fault = fault._replace(misplaces=True) if fault else FROZEN
         if fault is None and frame.lag_ns > self._options.deadline_ms * 1_000_000:
             fault = LATE
@@ -130,14 +132,6 @@ class SightCheck:
         if now_ns - self._checked_ns >= EXAMINE_NS or sample.shape != self._sample.shape:
             return True
         return bool(np.abs(sample - self._sample).mean() >= SUDDEN)
-
-    def _is_frozen(self, frame: Frame) -> bool:
-        """Return whether a live camera repeats itself. Real frames differ by noise, at the latest at a key frame."""
-        checksum = zlib.crc32(frame.picture[::4].tobytes())
-        if checksum not in self._checksums or not frame.is_live:
-            self._checksums.append(checksum)
-            self._changed_ns = frame.captured_ns
-        return frame.captured_ns - self._changed_ns >= self._options.frozen_ms * 1_000_000
 
     def _compare(self, thumbnail: Thumbnail, boxes: Iterable[Box], now_ns: int) -> Fault | None:
         """Compare a frame with the calibration's view, or learn that view."""
