@@ -13,7 +13,7 @@ from flockmq_agent.contract.errors import SensorError
 from flockmq_agent.core.config.tables.floor import FloorConfig, ObserverConfig
 from flockmq_agent.sensors.camera.detection.detections import Detection
 from flockmq_agent.sensors.camera.floor_view import FloorView
-from flockmq_agent.sensors.camera.geometry.camera import Camera, rays_of
+from flockmq_agent.sensors.camera.geometry.camera import Camera, axes_of, rays_of
 from flockmq_agent.sensors.camera.options import read_camera_options
 from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.sensors.floor.scan_placer import ScanPlacer
@@ -47,11 +47,33 @@ def view_of(pairs=PAIRS, aspect=ASPECT, pixels=None, **options):
         (WALL, "lying", (6, 1)),
         (Optics(4, 90), "upright", (-1.3, 2.4)),
         (Optics(0.8, 0), "upright", (1, 0.2)),
+        (Optics(0.3, 0), "lying", (5, 0)),
+        (Optics(0.15, 0), "lying", (3, 0)),
     ],
 )
 def test_person_is_placed_where_they_are(optics, posture, place):
     found = view_of(optics.pairs(7)).place("person", optics.box(*place, posture, facing=1))
     assert found == pytest.approx(place, abs=0.3)
+
+
+def test_camera_below_head_height_knows_that_a_giant_may_be_near_with_hidden_legs():
+    robot = Optics(1.2, 15)
+    scan = view_of(robot.pairs(7)).scan([Detection("person", 1, robot.box(3, 0, "hidden"))], (), ())
+    assert scan.detections[0].other[:2] == pytest.approx((3, 0), abs=0.5)
+
+
+def test_points_behind_a_fisheye_are_not_mirrored():
+    lens = {"focal": (0.18, 0.32), "bend": (-0.33, -0.022, -0.003)}
+    camera = Camera(options_of(lens=lens).lens, np.array([0, 0, 4.0]), axes_of(0, 0.5, 0))
+    points = np.random.default_rng(0).random((90, 2))
+    places = camera.on_floor(points)
+    assert not view_of(np.c_[points, places][np.hypot(*places.T) < 20][:6], lens=lens).doubt
+
+
+def test_fisheye_may_be_flagged_as_python_writes_it(tmp_path):
+    (tmp_path / "a").write_text(ROS)
+    (tmp_path / "b").write_text(ROS.replace("distortion_model: equidistant", "fisheye_model: True"))
+    assert options_of(lens=str(tmp_path / "a")) == options_of(lens=str(tmp_path / "b"))
 
 
 def test_no_box_gives_an_error_or_a_place_that_cannot_be_published():

@@ -70,6 +70,13 @@ def test_camera_that_starts_blind_or_moves_needs_no_known_view(fault):
     assert fixed.sees(HALL) is robot.sees(HALL) is robot.sees(hall(2)) is None
 
 
+@pytest.mark.parametrize("change", [np.exp(0.05j), np.exp(-0.05j), 0.95])
+def test_roll_and_zoom_are_turns(camera, change):
+    rows, columns = np.indices((96, 128))
+    at = ((columns - 63.5) + 1j * (rows - 47.5)) * change + (64 + 48j)
+    assert camera.sees(HALL[at.imag.astype(int) % 96, at.real.astype(int) % 128], 4) == "turned"
+
+
 def test_light_and_crowds_are_no_fault(camera):
     for picture in (HALL * 0.3, HALL * 1.3, left(0.5, HALL * 0.4), left(0.3, hall(2))):
         assert camera.sees(picture, 3) is None

@@ -53,6 +53,10 @@ STRETCH_BOXES: Final = 50
 """The boxes from which that factor is taken: ten seconds of one walker."""
 LYING_M: Final = 0.2
 """The height of the middle of somebody who lies."""
+LOW_CAMERA_M: Final = 1.0
+"""A lower camera, as on a robot, looks along somebody who lies, so that only their near side tells the distance."""
+LYING_RADIUS_M: Final = 0.5
+"""From that side to their middle: between half of a body's width and half of its length."""
 LOW_ERROR_M: Final = 0.3
 """How far the middle of somebody who lies can be from that of the box."""
 BORDER: Final = 0.008
@@ -110,8 +114,8 @@ class BoxLocator:
         if whole.height_m > height_m - SHORT * error_m and self._is_in_range(whole, middle):
             if whole.height_m < height_m + SHORT * error_m:
                 whole = self._fit(edges, seen, UPRIGHT, height_m, 2 * error_m)
-            # From the height of a head, all heads are at the horizon, so only the width betrays hidden legs.
-            if width_m > BROAD_M and abs(self._z / height_m - 1) < 4 * HEIGHT_ERROR:
+            # From the height of a head or below, hidden legs make nobody seem short, but the width betrays them.
+            if width_m > BROAD_M and self._z / height_m - 1 < 4 * HEIGHT_ERROR:
                 return self._places(
                     middle, whole, self._fit(above, seen, UPPER_BODY, height_m, error_m)
                 )
@@ -119,7 +123,7 @@ class BoxLocator:
         is_lying = width_m > max(WIDTHS_M[1], whole.height_m) or whole.height_m < 4 * LYING_M
         low = whole
         if is_lying:
-            low = self._at_height(middle, LYING_M, LOW_ERROR_M) or whole
+            low = self._lying(box, middle) or whole
         elif whole.height_m < CROUCHED * height_m:  # such a body is as deep as it is wide
             radius_m = min(width_m, BROAD_M) / 2
             low = self._fit(
@@ -158,6 +162,14 @@ class BoxLocator:
                     middle, *(both if is_cut or _is_behind(box, others) else both[::-1])
                 )
         return self._places(middle, foot)
+
+    def _lying(self, box: Box, middle: Vector) -> _Body | None:
+        if self._z >= LOW_CAMERA_M:
+            return self._at_height(middle, LYING_M, LOW_ERROR_M)
+        _, left, bottom, right = box
+        near = self._at_height(self._ray((left + right) / 2, bottom), 0.0, LOW_ERROR_M)
+        x, y, _ = _unit(middle[0], middle[1], 0.0)
+        return near and near._replace(x=near.x + LYING_RADIUS_M * x, y=near.y + LYING_RADIUS_M * y)
 
     def _note_stretch(self, stretch: float) -> None:
         if stretch > 1 - HEIGHT_ERROR:  # lower boxes may be those of hidden legs

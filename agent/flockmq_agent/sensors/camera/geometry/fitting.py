@@ -91,9 +91,9 @@ def homography(points: Array, lens: Intrinsics = _PLAIN) -> Array:
     return matrix
 
 
-def is_mirrored(points: Array) -> bool:
+def is_mirrored(points: Array, lens: Intrinsics | None) -> bool:
     """Return whether the floor's y axis is clockwise from its x axis, as if the camera were below the ground."""
-    return bool(np.linalg.det(homography(points)) > 0)
+    return bool(np.linalg.det(homography(points, lens or _PLAIN)) > 0)
 
 
 def real_camera(points: Array, lens: Intrinsics | None, aspect: float | None = None) -> Fit:

@@ -99,7 +99,11 @@ def _lens_of(fields: dict[str, Any]) -> Intrinsics:
     )
     if len(terms) == 4 and not fields.keys() & {"distortionmodel", "fisheyemodel"}:
         raise ValueError("four coefficients need a distortion_model, equidistant or plumb_bob")
-    is_fisheye = model in _FISHEYES or "".join(fields.get("fisheyemodel", "")) in {"1", "true"}
+    is_fisheye = model in _FISHEYES or "".join(fields.get("fisheyemodel", "")).lower() in {
+        "1",
+        "true",
+        "yes",
+    }
     corner = np.hypot(*(np.maximum(centre, size - centre) / focal))
     bend = _bend(np.r_[terms, np.zeros(8)], corner, is_fisheye=is_fisheye)
     lens = {"focal": focal / size, "centre": (centre + 0.5) / size, "bend": bend}

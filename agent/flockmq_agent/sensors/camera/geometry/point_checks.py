@@ -78,13 +78,13 @@ def calibration_flaw(pairs: Pairs, lens: Intrinsics | None) -> str:
             f"{misfits_m(points, camera)[worst]:.1f} m: {list(pairs[worst])}; measure them again, on the floor itself"
         )
     # Release 0.5.0 promised to check only five points or more, and the four in its manual are mirrored.
-    return MIRRORED if len(pairs) > 4 and is_mirrored(points) else ""
+    return MIRRORED if len(pairs) > 4 and is_mirrored(points, lens) else ""
 
 
 def calibration_doubt(pairs: Pairs, lens: Intrinsics | None, camera: Camera) -> str:
     """Return what is questionable about pairs that have no flaw, in the same form."""
     points = np.array(pairs, np.float64)
-    if is_mirrored(points):
+    if is_mirrored(points, lens):
         return MIRRORED
     if typo := _typo(pairs, lens, 1.0):
         return typo

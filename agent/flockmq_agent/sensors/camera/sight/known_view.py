@@ -7,6 +7,7 @@ follows shadows and goods. The first view never changes, so that a mount which s
 from __future__ import annotations
 
 import math
+from functools import cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
@@ -44,6 +45,8 @@ MATCH_MIN: Final = 0.4
 is unchanged."""
 SHIFT_GAIN: Final = 1.25
 """How much better a shifted view must match. Shelves and tiles repeat, but match no better than in their own place."""
+TWISTS: Final = (-0.12, -0.05, 0.05, 0.12)
+"""The rolls in radians, and the zooms as shares, that are tried. Neither shifts the middle of a view."""
 FADED: Final = 0.3
 """The share of its usual detail below which a tile has lost it."""
 FADED_MAX: Final = 0.2
@@ -132,10 +135,24 @@ class KnownView:
 
 
 def _matches(edges: Grid, known: Grid) -> tuple[float, float]:
-    """Return the correlation of two views' edges in place, and at the best shift if that could matter."""
+    """Return the correlation of two views' edges in place, and at the best shift, roll or zoom if that could matter."""
     scale = math.sqrt(float((edges * edges).sum() * (known * known).sum())) or 1.0
     in_place = float((edges * known).sum()) / scale
     if SHIFT_GAIN * in_place > 1:
         return in_place, in_place
     spectrum = (np.fft.rfft2(edges) * np.fft.rfft2(known).conj()).sum(axis=0)
-    return in_place, float(np.fft.irfft2(spectrum).max()) / scale
+    twisted = np.einsum(
+        "ikn,in->k", known.reshape(2, -1).take(_twists(), axis=1), edges.reshape(2, -1)
+    )
+    return in_place, float(max(np.fft.irfft2(spectrum).max(), twisted.max())) / scale
+
+
+@cache
+def _twists() -> npt.NDArray[np.intp]:
+    """Return for each roll and zoom the cell that each cell then shows."""
+    rows, columns = np.indices(CELLS).reshape(2, -1) + 0.5
+    middle, factors = complex(*CELLS) / 2, np.exp(np.outer((1, 1j), TWISTS))
+    at = np.outer(factors, rows + 1j * columns - middle) + middle
+    return np.asarray(
+        np.ravel_multi_index((at.real.astype(int), at.imag.astype(int)), CELLS, mode="clip")
+    )
