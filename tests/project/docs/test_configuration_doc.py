@@ -62,7 +62,7 @@ def test_page_shows_every_option_of_the_trace():
 
 
 def test_page_shows_every_option_of_a_camera():
-    assert first_column("Options of a camera", "camera.md") == list(
+    assert first_column("Options of a camera", "reference/camera.md") == list(
         camera.Options.__struct_fields__
     )
 

@@ -72,4 +72,6 @@ def test_readme_leads_to_each_page_of_the_manual():
 
 @pytest.mark.parametrize("page", MANUAL, ids=lambda page: page.name)
 def test_remarks_about_earlier_releases_are_left_to_the_changelog(page):
-    assert not re.findall(r"[Rr]eleases?\s+0\.\d", page.read_text())
+    assert not re.findall(
+        r"(?i)(?:releases?|devices\s+of)\s+(?:up\s+to\s+)?0\.\d", page.read_text()
+    )

@@ -130,7 +130,7 @@ def read_camera_options(options: Mapping[str, Any]) -> Options:
     Raises:
         SensorError: An option is invalid.
     """
-    chosen = read_with_lens(options, "docs/camera.md")
+    chosen = read_with_lens(options, "docs/reference/camera.md")
     if not chosen.model and chosen.detector is None:
         raise SensorError(
             "[sensor]: set model to a file, or detector to a model that other devices share; see docs/camera.md"
