@@ -42,6 +42,10 @@ SENSOR_ASPECTS: Final = (16 / 9, 4 / 3)
 """The usual shapes of image sensors. A substream may squeeze either into another shape."""
 SQUEEZED_COST: Final = 4.0
 """How much better a squeezed image must fit: the odds against it are about seven to one."""
+EXACT_PAIRS: Final = 12
+EXACT_GAIN: Final = 3.0
+"""Computed pairs, as from a self-calibration, are more exact than clicks. With this many, a fit that divides the
+squared misfits by this factor is no chance, however small both are."""
 UNREAL_COST: Final = 12.0
 """How much better a plain homography must fit than a real camera. Chance rarely gains that much."""
 STEPS_MAX: Final = 40
@@ -69,6 +73,10 @@ def fit_camera(pairs: Pairs, lens: Intrinsics | None, aspect: float | None = Non
         others = (each for each in SENSOR_ASPECTS if abs(each / aspect - 1) > 0.1)
         fits += [(real_camera(points, None, each), SQUEEZED_COST) for each in others]
     best, _ = min(fits, key=lambda each: each[0].cost + each[1])
+    if aspect and may_be_squeezed(aspect) and len(pairs) >= EXACT_PAIRS:
+        closest, _ = min(fits, key=lambda each: _cost(points, each[0].camera))
+        if EXACT_GAIN * _cost(points, closest.camera) < _cost(points, best.camera):
+            best = closest
     unreal = _through_homography(points, best.camera)
     return unreal if unreal.cost + UNREAL_COST < best.cost else best
 
