@@ -301,7 +301,8 @@ class LostObjects:
 
         ids = set(sustained)
         for name, tracks in self._followed.items():
-            if not begun.members and ids.isdisjoint(tracks):
+            # A far observer is sampled, and so nearly always late, but its tracks cannot be lost.
+            if (not begun.members or name in self._far) and ids.isdisjoint(tracks):
                 continue
             # The ids of an observer that still reports will merge, so only a late one's are looked up by place.
             other = self._scans[name].observer
