@@ -17,7 +17,6 @@ if TYPE_CHECKING:
         TTL_MS_MAX,
         Placement,
         Priority,
-        Route,
         classify,
         parse,
         place,

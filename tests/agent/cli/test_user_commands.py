@@ -213,7 +213,10 @@ def test_running_device_applies_changes_of_its_users(call, tmp_path, quick_hashe
         shown = status("--user", "bob", "--json", given="another one")
         assert json.loads(shown.out)["users"] >= 1
         (tmp_path / "users").chmod(0o644)
-        assert status("--user", "bob", given="another one").code == 2
+        poll_until(
+            lambda: status("--user", "bob", given="another one"),
+            lambda shown: "changes of the users file are not applied" in shown.out,
+        )
         (tmp_path / "users").chmod(0o600)
         shown = poll_until(  # the report is published every second
             lambda: status("--user", "bob", given="another one"),

@@ -132,7 +132,7 @@ def follow_the_debugging_page(machine):
 
 def on_two_machines(camera, robot):
     heading = "8. Move the robot to its own machine"
-    init, invitation, *publish, show_status = step(heading)
+    init, invitation, issue, publish, show_status = step(heading)
     edit(camera.folder / "detector.py", '"y": 0.0', '"y": 2.0')
     camera.shell(init)
     invite(camera, invitation, robot)
@@ -149,8 +149,9 @@ def on_two_machines(camera, robot):
         running_on(robot, "flockmq run"),
         running_on(robot, "python drive.py") as drive,
     ):
-        for line in publish:
-            camera.shell(line)
+        camera.shell(issue)
+        # Nothing is published until the robot has started, and the devices have found each other.
+        wait_for(camera, f"{publish}; echo status $?", "status 0")
         wait_for_speed(drive, lambda mps: mps > 0.2)
         # An overloaded machine has problems of its own, so "All is well" cannot be required.
         for machine in (camera, robot):

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.reports.fields import DatagramStatus
-from flockmq_broker.api import node as broker
 
 if TYPE_CHECKING:
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.fleet.interest.floor_interest import FloorInterest
+    from flockmq_broker.api.node import DatagramClient, DatagramServer
     from flockmq_broker.api.topics import Delivered
 
 __all__ = ["InterestPart"]
@@ -30,10 +30,8 @@ class InterestPart(Part):
         self._context, self._tls = context, context.tls
         self._interest: FloorInterest | None = None
         self._has_floor = asyncio.Event()
-        self._client = (
-            broker.DatagramClient(context.node, context.calls, context.tls) if context.tls else None
-        )
-        self._server: broker.DatagramServer | None = None
+        self._client: DatagramClient | None = None
+        self._server: DatagramServer | None = None
 
     def listens(self) -> Listeners:
         return {"tracks": self._on_report}
@@ -43,7 +41,10 @@ class InterestPart(Part):
 
     async def start(self) -> None:
         if self._tls is not None:
-            self._server = broker.DatagramServer(self._context.node, self._context.calls, self._tls)
+            from flockmq_broker.api.node import DatagramClient, DatagramServer  # noqa: PLC0415 - only devices with an identity need them
+
+            self._client = DatagramClient(self._context.node, self._context.calls, self._tls)
+            self._server = DatagramServer(self._context.node, self._context.calls, self._tls)
 
     def runs(self) -> PartTasks:
         return {"wishes": self._keep_wishing} | (
