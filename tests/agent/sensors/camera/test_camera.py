@@ -365,7 +365,7 @@ def test_missing_file_is_explained_before_the_start(wrong, reason):
     ],
 )
 def test_invalid_camera_options_are_explained(wrong):
-    with pytest.raises(SensorError, match=r"\[sensor\].*docs/camera\.md"):
+    with pytest.raises(SensorError, match=r"\[sensor\].*docs/(reference/)?camera\.md"):
         make("lot-1", wrong)
 
 
