@@ -29,7 +29,10 @@ SIDE_MIN: Final = 1e-4
 """A box that is thinner than this share of the image has no pixel, as when it was clipped to the border."""
 REACH: Final = 1.25
 """The camera covers the floor up to this multiple of the distance to its furthest point pair."""
-TOO_SMALL: Final = "lies where objects are too small for the detector; use a larger model input, or a narrower lens"
+TOO_SMALL: Final = (
+    "lies where objects are too small for the detector; "
+    "use a larger model input or a narrower lens, or lower pixels_min if your model finds smaller objects"
+)
 
 
 def heights_of(options: Options) -> dict[str, float]:
@@ -63,7 +66,7 @@ class FloorView:
         height_m = min(
             self._heights_m.get(kind_name(each), HEIGHT_M) for each in options.kinds or HEIGHTS_M
         )
-        covers = covered_ground(camera, reach_m, height_m, pixels)
+        covers = covered_ground(camera, reach_m, height_m, pixels, options.pixels_min)
         blind = tuple(
             filter(None, (masked_ground(camera, reach_m, each) for each in options.masks))
         )

@@ -66,6 +66,9 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """Names of the objects that are obstacles; empty: all that the model knows."""
     score_min: Part = 0.5
     """Minimum score of a detection that counts. Somewhat lower ones only help an object to keep its id."""
+    pixels_min: Annotated[int, Meta(ge=1, le=4096)] = 25
+    """The least height in the model's input at which it reliably finds an object; coverage ends there. On PETS 2009,
+    YOLOX-Nano finds 96 % of the people above 30 pixels, and 64 % of those at 15 to 20."""
     overlap_min: Annotated[float, Meta(gt=0, le=1)] = 0.3
     """Minimum overlap (IoU) of an object with its next detection, as in SORT."""
     frames_min: Annotated[int, Meta(ge=1, le=100)] = 3

@@ -46,6 +46,8 @@ def view_of(pairs=PAIRS, aspect=ASPECT, pixels=None, **options):
         (WALL, "crouching", (6, 1)),
         (WALL, "lying", (6, 1)),
         (Optics(4, 90), "upright", (-1.3, 2.4)),
+        (Optics(8, 90), "lying", (0.6, 1)),
+        (Optics(10, 60), "lying", (4, 1)),
         (Optics(0.8, 0), "upright", (1, 0.2)),
         (Optics(0.3, 0), "lying", (5, 0)),
         (Optics(0.15, 0), "lying", (3, 0)),
@@ -108,6 +110,7 @@ def test_coverage_ends_where_people_are_too_small_for_the_detector():
     ]
     assert covered == [[True, True], [True, False]]
     assert (tiny.scan((), (), ()).covers, "too small" in tiny.doubt) == (None, True)
+    assert contains(view_of(pixels=sizes[1], pixels_min=10).scan((), (), ()).covers, 9, 0)
 
 
 def test_typo_and_mirrored_floor_are_named():

@@ -53,6 +53,10 @@ STRETCH_BOXES: Final = 50
 """The boxes from which that factor is taken: ten seconds of one walker."""
 LYING_M: Final = 0.2
 """The height of the middle of somebody who lies."""
+LYING_SPAN_M: Final = 2.5
+"""The longest diagonal of the box around them."""
+GIANT: Final = 1.3
+"""Nobody is taller than this multiple of the usual height."""
 LOW_CAMERA_M: Final = 1.0
 """A lower camera, as on a robot, looks along somebody who lies, so that only their near side tells the distance."""
 LYING_RADIUS_M: Final = 0.5
@@ -111,6 +115,11 @@ class BoxLocator:
         angle = math.dist(corners[2], corners[3 if foot in edges[1::2] else 1])
         width_m = angle * math.hypot(whole.x, whole.y, self._z)
         above = [edge for edge in edges if edge is not foot]
+        # From above, somebody who lies looks like a giant who stands at one end of the box.
+        if whole.height_m > GIANT * height_m and self._span_m(corners) < LYING_SPAN_M:
+            both = self._lying(box, middle), whole
+            is_too_tall = whole.height_m > height_m + SHORT * error_m
+            return self._places(middle, *(both if is_too_tall else both[::-1]))
         if whole.height_m > height_m - SHORT * error_m and self._is_in_range(whole, middle):
             if whole.height_m < height_m + SHORT * error_m:
                 whole = self._fit(edges, seen, UPRIGHT, height_m, 2 * error_m)
@@ -170,6 +179,13 @@ class BoxLocator:
         near = self._at_height(self._ray((left + right) / 2, bottom), 0.0, LOW_ERROR_M)
         x, y, _ = _unit(middle[0], middle[1], 0.0)
         return near and near._replace(x=near.x + LYING_RADIUS_M * x, y=near.y + LYING_RADIUS_M * y)
+
+    def _span_m(self, corners: Sequence[Vector]) -> float:
+        """Return the mean diagonal of the ground behind a box."""
+        a, b, c, d = (self._at_height(each, LYING_M) for each in corners)
+        if not (a and b and c and d):
+            return math.inf
+        return (math.dist(a[:2], c[:2]) + math.dist(b[:2], d[:2])) / 2
 
     def _note_stretch(self, stretch: float) -> None:
         if stretch > 1 - HEIGHT_ERROR:  # lower boxes may be those of hidden legs

@@ -23,9 +23,6 @@ if TYPE_CHECKING:
 
 __all__ = ["covered_ground", "floor_grid", "masked_ground"]
 
-PIXELS_MIN: Final = 25
-"""The least height of an object in the detector's input. On PETS 2009, YOLOX-Nano finds 96 % of the people above 30
-pixels, and 64 % of those at 15 to 20."""
 OUTLINE_POINTS_MAX: Final = 24
 """Maximum points of a coverage, which travels in every report."""
 MASK_MARGIN: Final = 0.005
@@ -35,7 +32,7 @@ GRID_CELLS_MAX: Final = 30
 
 
 def covered_ground(
-    camera: Camera, reach_m: float, height_m: float, pixels: tuple[int, int] | None
+    camera: Camera, reach_m: float, height_m: float, pixels: tuple[int, int] | None, pixels_min: int
 ) -> Polygon:
     """Return the ground in the image and within reach on which an object is large enough to detect; may be empty.
 
@@ -44,6 +41,7 @@ def covered_ground(
         reach_m: How far its calibration is trusted.
         height_m: The object's height.
         pixels: Width and height of the image in the detector's input; None if they are unknown.
+        pixels_min: The least height in that input at which the detector finds an object.
     """
 
     def is_covered(places: Array) -> Flags:
@@ -58,7 +56,7 @@ def covered_ground(
                 camera.project(places + half * back, height_m / 2 + half * up)
                 for half in (-height_m / 2, height_m / 2)
             )
-            covered &= np.hypot(*((high - low) * pixels).T) >= PIXELS_MIN
+            covered &= np.hypot(*((high - low) * pixels).T) >= pixels_min
         return covered
 
     seeds = camera.on_floor(_lattice(np.array([(0.0, 0.0), (1.0, 1.0)])))
