@@ -1,8 +1,11 @@
 """The spatial index of a floor, through which a query reads only what can touch its ground.
 
 It is a bounding volume hierarchy with two levels of circles. A *patch* holds the tracks of one report, or the landmarks
-of one tile, and each of them has a circle around all its places. A new report replaces one patch, and a distant patch
-costs a query one comparison. An index is immutable, so views can share it. This module does no I/O.
+of one tile, and each of them has a circle around all its places. A new report replaces one patch. An index's
+content is immutable, so views can share it. This module does no I/O.
+
+A device asks about the same ground again and again. So the patches in the *vicinity* of the last query are cached, and
+the next version of the index inherits them (a Verlet list). A distant patch then costs one comparison when it changes.
 """
 
 from __future__ import annotations
@@ -10,14 +13,16 @@ from __future__ import annotations
 import heapq
 import math
 from functools import cached_property
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_agent.world.floor.cautious import reach_m
 from flockmq_agent.world.floor.objects import SAME_PLACE_M, seniority
+from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.raster import bounds_of
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping, Sequence
+    from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
     from flockmq_agent.contract.payloads.floor import Landmark, Point, Track
     from flockmq_agent.world.floor.fusion import Member
@@ -31,6 +36,10 @@ __all__ = ["Circle", "Patch", "SpatialIndex"]
 
 ROUNDING_M: Final = 1e-6
 """Each circle is this much wider, so that no rounding error leaves out what is on its edge."""
+SKIN_M: Final = 4.0
+"""How far a vicinity reaches beyond its query: a robot's way in two seconds."""
+LOCAL_M: Final = 10.0
+"""The radius within which a search usually finds the nearest objects, and the least one that a vicinity serves."""
 
 
 class Circle(NamedTuple):
@@ -60,14 +69,14 @@ class Patch:
         spots: Their circles and kinds, by object id.
         bounds: Contains all those circles.
         observer: The observer whose report this is, if it is one.
-        view: Contains what that observer covers; the whole floor if it does not say.
+        view: Contains what that observer covers; the whole floor if a scan does not say.
     """
 
     def __init__(self, spots: Mapping[str, _Spot], observer: Observing | None = None) -> None:
         self.spots, self.observer = spots, observer
         centres, radii_m, kinds = zip(*spots.values(), strict=True) if spots else ((), (0.0,), ())
         self.bounds, self.kinds = Circle.around(centres, max(radii_m)), set(kinds)
-        self.view = _EVERYWHERE
+        self.view = _NOWHERE
 
     @classmethod
     def of_report(cls, observer: Observing, before: Patch | None = None) -> Patch:
@@ -75,8 +84,8 @@ class Patch:
         patch, covers = cls(_spots(observer.report.tracks), observer), observer.report.covers
         if before and before.observer and before.observer.report.covers == covers:
             patch.view = before.view
-        elif covers is not None:
-            patch.view = Circle.around(covers.outline)
+        elif observer.sensor != POSE_REPORT:
+            patch.view = _EVERYWHERE if covers is None else Circle.around(covers.outline)
         return patch
 
     @classmethod
@@ -96,6 +105,10 @@ class Patch:
         """The tracks by object id."""
         members = self.observer.members() if self.observer else ()
         return {each.track.object: each for each in members}
+
+    def concerns(self, circle: Circle) -> bool:
+        """Return whether the patch may have a place in a circle, or cover a part of it."""
+        return self.bounds.touches(*circle) or self.view.touches(*circle)
 
     def touching(self, circle: Circle, kinds: Collection[str] = ()) -> list[str]:
         """Return the ids of these kinds, or of all, that may have a place in a circle."""
@@ -124,6 +137,8 @@ class SpatialIndex:
         self.newest_id = "0-"
         self._twins: dict[str, set[str]] = {}
         """Has at most one entry for each id."""
+        self._vicinity: tuple[Circle, dict[PatchKey, Patch]] = _NOWHERE, {}
+        """A circle, and the patches that concern it, sorted."""
 
     def updated(self, changes: Mapping[PatchKey, Patch | None]) -> SpatialIndex:
         """Return an index in which some patches are replaced, or removed for None."""
@@ -145,7 +160,29 @@ class SpatialIndex:
                     new.newest_id = max(new.newest_id, object_id, key=seniority)
         if not changes.keys() <= self.patches.keys():
             new.patches = dict(sorted(new.patches.items()))
+        circle, local = self._vicinity
+        kept = [each for each in local.items() if each[0] not in changes]
+        kept += [(key, patch) for key, patch in changes.items() if patch and patch.concerns(circle)]
+        new._vicinity = circle, dict(sorted(kept))
         return new
+
+    def around(self, circle: Circle) -> Iterable[Patch]:
+        """Return, in their order, some patches among which are all that concern a circle."""
+        if not math.isfinite(circle.radius_m):
+            return self.patches.values()
+        known, local = self._vicinity
+        wanted_m = max(circle.radius_m, LOCAL_M) + SKIN_M
+        needed_m = math.dist(known.centre, circle.centre) + circle.radius_m + ROUNDING_M
+        if not needed_m <= known.radius_m <= 2 * wanted_m:
+            known = Circle(circle.centre, wanted_m)
+            local = {key: each for key, each in self.patches.items() if each.concerns(known)}
+            self._vicinity = known, local
+        return local.values()
+
+    @cached_property
+    def kinds(self) -> set[str]:
+        """The kinds in all patches."""
+        return set[str]().union(*(each.kinds for each in self.patches.values()))
 
     def members(self, object_id: str) -> list[Member]:
         """Return the tracks with an id, wherever they are."""
@@ -156,7 +193,7 @@ class SpatialIndex:
         (centre, radius_m), dist = circle, math.dist
         return [
             each
-            for each in self.patches.values()
+            for each in self.around(circle)
             if dist(centre, each.bounds[0]) <= radius_m + each.bounds[1]
         ]
 
@@ -174,23 +211,32 @@ class SpatialIndex:
                 self._twins[object_id] = twins
         return twins
 
-    def outward(self, centre: Point, kinds: Collection[str]) -> Iterator[tuple[float, str]]:
-        """Yield the distance and the id of each circle of these kinds, or of all; the nearest to a point first."""
-        patches = [
-            each for each in self.patches.values() if not (kinds and each.kinds.isdisjoint(kinds))
-        ]
-        gaps_m = [math.dist(centre, each.bounds[0]) - each.bounds[1] for each in patches]
+    def outward(self, circle: Circle, kinds: Collection[str]) -> Iterator[tuple[float, str]]:
+        """Yield the distance and the id of each spot of these kinds, or of all, in a circle; the nearest first."""
+        centre, inner_m = circle.centre, -math.inf
         spots: list[tuple[float, str]] = []
-        for number in sorted(range(len(patches)), key=gaps_m.__getitem__):
-            while spots and spots[0][0] <= gaps_m[number]:
+        for outer_m in sorted({min(circle.radius_m, LOCAL_M), circle.radius_m}):
+            ring = [
+                (gap_m, each)
+                for each in self.around(Circle(centre, outer_m))
+                if inner_m
+                < (gap_m := math.dist(centre, each.bounds[0]) - each.bounds[1])
+                <= outer_m
+                and not (kinds and each.kinds.isdisjoint(kinds))
+            ]
+            for gap_m, patch in sorted(ring, key=itemgetter(0)):
+                while spots and spots[0][0] <= gap_m:
+                    yield heapq.heappop(spots)
+                for object_id, (place, spot_m, kind) in patch.spots.items():
+                    if not kinds or kind in kinds:
+                        heapq.heappush(spots, (math.dist(centre, place) - spot_m, object_id))
+            while spots and spots[0][0] <= outer_m:
                 yield heapq.heappop(spots)
-            for object_id, (place, spot_m, kind) in patches[number].spots.items():
-                if not kinds or kind in kinds:
-                    heapq.heappush(spots, (math.dist(centre, place) - spot_m, object_id))
-        yield from sorted(spots)
+            inner_m = outer_m
 
 
 _EVERYWHERE: Final = Circle((0.0, 0.0), math.inf)
+_NOWHERE: Final = Circle.around(())
 
 
 def _spots(tracks: Sequence[Track]) -> dict[str, _Spot]:

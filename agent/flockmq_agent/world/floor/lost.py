@@ -299,10 +299,9 @@ class LostObjects:
                 or any(detected_ns(each) > at_ns for each in begun.at_place_of(earlier))
             )
 
-        ids = set(sustained)
-        for name, tracks in self._followed.items():
-            # A far observer is sampled, and so nearly always late, but its tracks cannot be lost.
-            if (not begun.members or name in self._far) and ids.isdisjoint(tracks):
+        for name in self._followed.keys() - self._far:  # a far observer's tracks cannot be lost
+            tracks = self._followed[name]
+            if not begun.members and tracks.keys().isdisjoint(sustained):
                 continue
             # The ids of an observer that still reports will merge, so only a late one's are looked up by place.
             other = self._scans[name].observer

@@ -202,15 +202,13 @@ class FloorState:
             return False
         frame = observer.report.frame
         layouts = self._layouts_of(frame)
-        circles = (patch.bounds,) if observer.sensor == POSE_REPORT else (patch.view, patch.bounds)
         for need in self.needs:
             if isinstance(need.where, str):
                 area = None if need.where in layouts.disputed else layouts.circles.get(need.where)
             else:
                 area = self._surroundings(frame, need.where)
-            for centre, radius_m in circles:
-                if area is None or area.touches(centre, radius_m + APPROACH_M):
-                    return False
+            if area is None or patch.concerns(Circle(area.centre, area.radius_m + APPROACH_M)):
+                return False
         return True
 
     def _note_coverage(self, key: _Key, observing: Observing) -> Observing:

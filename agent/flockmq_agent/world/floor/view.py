@@ -175,14 +175,12 @@ class Floor:
 
         Each step comes with a distance within which no later object has a place.
         """
-        spots = self.track_index.outward(circle.centre, kinds)
-        if self.landmarks:
-            spots = heapq.merge(spots, self.landmark_index.outward(circle.centre, kinds))
+        spots = self.track_index.outward(circle, kinds)
+        if self.landmarks and not (kinds and self.landmark_index.kinds.isdisjoint(kinds)):
+            spots = heapq.merge(spots, self.landmark_index.outward(circle, kinds))
         found: Sequence[CautiousObject] = _of_kinds(self._inputs.lost, kinds)
         done = set()
         for gap_m, object_id in spots:
-            if gap_m > circle.radius_m:
-                break
             if object_id not in done:
                 yield found, gap_m
                 done.add(object_id)
@@ -235,18 +233,15 @@ class Floor:
         (centre, radius_m), dist = circle, math.dist
         return [
             each.observer
-            for each in self.track_index.patches.values()
-            if dist(centre, each.view[0]) <= radius_m + each.view[1]
-            and each.observer
-            and each.observer.sensor != POSE_REPORT
+            for each in self.track_index.around(circle)
+            if dist(centre, each.view[0]) <= radius_m + each.view[1] and each.observer
         ]
 
     @property
     def kinds(self) -> set[str]:
         """The kinds of all tracks, landmarks and lost objects."""
-        patches = *self.track_index.patches.values(), *self.landmark_index.patches.values()
         lost = {each.object.kind for each in self._inputs.lost}
-        return lost.union(*(each.kinds for each in patches))
+        return lost | self.track_index.kinds | self.landmark_index.kinds
 
     def count_ids(self) -> int:
         """Return the number of objects without fusing any. Unlike `objects`, it believes that each id is one object."""

@@ -56,7 +56,8 @@ def test_local_answers_equal_those_from_the_whole_map(number):
     rng, world = random.Random(number), world_of()
     for message in (messages := random_hall(rng)):
         world.apply(message, NOW_NS)
-        world.floors()  # one index is built step by step, and the other at once
+        # One index is built step by step, with a cached vicinity, and the other at once.
+        world.floor(FRAME).is_watched(rng.gauss(0, 3), 0)
     floor, whole = world.floor(FRAME), world_of(*reversed(messages)).floor(FRAME)
     moment = FloorMoment(world.floors(), FRAME, "reader", NOW_NS + rng.choice((0, S // 2, 2 * S)))
     here, outline = moment.pose[:2], floor.outlines["press"]
