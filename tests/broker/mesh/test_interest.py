@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from flockmq_broker.mesh.interest.peer_mutes import HOLD_MS, PeerMutes
 from flockmq_broker.mesh.limits import MS, MUTES_MAX
+from flockmq_broker.mesh.spread.intake import BundleIntake
 from flockmq_broker.mesh.wire.control import Mutes
 from flockmq_broker.topics.contract import Route, place
 from sim import graphs
@@ -84,6 +85,20 @@ def test_neighbour_of_an_earlier_release_mutes_nothing():
     peer.hello = replace(peer.hello, stamp=None)
     scan(network, 25)
     assert scan(network, 10) == 10
+
+
+@pytest.mark.interpreted
+def test_device_that_reads_a_topic_only_after_its_expiry_mutes_it(monkeypatch):
+    receive = BundleIntake.receive_bundle
+
+    def receive_late(intake, peer, data, sent_ns, now_ns, **options):
+        waited_ns = 3_000 * MS if peer.name == "b" else 0
+        receive(intake, peer, data, sent_ns - waited_ns, now_ns, **options)
+
+    monkeypatch.setattr(BundleIntake, "receive_bundle", receive_late)
+    network = muted()
+    assert network.payloads("c") == []
+    assert mesh(network, "c").muting.is_unread("a", "t")
 
 
 def test_mutes_of_a_neighbour_are_bounded_and_expire():

@@ -65,8 +65,8 @@ class Muting:
         key = mute_key(origin, text_hash(topic))
         return key in self.muted or key in self._repeats
 
-    def on_bundle(self, header: Header, messages: list[Message], now_ns: int) -> None:
-        """Learn the topics of a narrow best-effort bundle, and note that known ones are still in use."""
+    def hear(self, header: Header, now_ns: int) -> bool:
+        """Note that the topics of a best-effort bundle are in use. Return whether it has some to `learn`."""
         has_unknown = not self._topics
         if self._topics:
             for topic_hash in header.topics:
@@ -75,10 +75,13 @@ class Muting:
                     has_unknown = True
                 else:
                     known.heard_ns = now_ns
-        if has_unknown and is_narrow(header):
-            for message in messages[: MUTES_MAX - len(self._topics)]:
-                topic = _Topic(header.origin, message.topic, now_ns)
-                self._topics.setdefault(mute_key(topic.origin, topic.hash), topic)
+        return has_unknown and is_narrow(header)
+
+    def learn(self, origin: str, messages: list[Message], now_ns: int) -> None:
+        """Add the topics of a narrow bundle."""
+        for message in messages[: MUTES_MAX - len(self._topics)]:
+            topic = _Topic(origin, message.topic, now_ns)
+            self._topics.setdefault(mute_key(origin, topic.hash), topic)
 
     def introduce(self, peer: Peer) -> None:
         """Send the mutes behind a hello, so that a new neighbour does not fetch everything for this device."""

@@ -107,6 +107,9 @@ class BundleIntake:
         if remaining_ms != NO_EXPIRY:
             stored.expires_ns, stored.is_untimed = sent_ns + remaining_ms * MS, is_untimed
             if stored.expires_ns <= now_ns:
+                # An overloaded device gets short-lived topics only too late, and needs their mutes most.
+                if stored.body and not header.lane & KEPT and self._muting.hear(header, now_ns):
+                    self._muting.learn(header.origin, self._decode(peer, stored, now_ns), now_ns)
                 remaining_ms, stored.body = 0, b""
         if fills or is_awaited:
             self._receive_passed(peer, stored, now_ns, fills=fills, is_awaited=is_awaited)
@@ -249,10 +252,12 @@ class BundleIntake:
         state.note_incarnation(header.origin, header.incarnation)
         if not remaining_ms:
             state.counters["expired"] += header.messages
+            if not self._tree.has_parent(header.origin):  # or the sender would count as a child
+                self._tree.on_first_copy(peer, stored)
             return
         stored.messages = self._decode(peer, stored, now_ns)
-        if header.lifetime_ms:
-            self._muting.on_bundle(header, stored.messages, now_ns)
+        if header.lifetime_ms and self._muting.hear(header, now_ns):
+            self._muting.learn(header.origin, stored.messages, now_ns)
         self._tree.on_first_copy(peer, stored)
         self._tree.forward(stored, now_ns, exclude=peer)
         self.deliver_bundle(stored, now_ns)
