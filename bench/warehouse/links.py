@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import time
 from typing import TYPE_CHECKING, Any
 
 from flockmq_broker.mesh.interest.peer_mutes import PeerMutes
-from flockmq_broker.mesh.spread.tree import announcement_delay_ms
+from flockmq_broker.mesh.limits import IHAVE_DELAY_MS
 from flockmq_broker.mesh.wire import control, frame
 from flockmq_broker.server.links.link import DialledPipe
 
@@ -34,9 +33,7 @@ class StandInLink:
         self._pipe = DialledPipe(name, device, self, trust)
         self._greeted = asyncio.Event()
         self._unannounced: dict[tuple[str, int], int] = {}
-        self._patience = 1 if name < device else 1.5
-        self._announce_s = math.inf
-        self._timer: asyncio.TimerHandle | None = None
+        self._delay_s = IHAVE_DELAY_MS / 1e3 * (1 if name < device else 1.5)
 
     async def connect(self, port: int) -> None:
         """Dial the device, and exchange hellos."""
@@ -69,12 +66,8 @@ class StandInLink:
 
     def announce(self, header: Header) -> None:
         """Announce a bundle soon, unless the device does so first."""
-        delay_s = self._patience * announcement_delay_ms(header) / 1e3
-        if (due_s := time.monotonic() + delay_s) < self._announce_s:
-            if self._timer is not None:
-                self._timer.cancel()
-            self._announce_s = due_s
-            self._timer = asyncio.get_running_loop().call_later(delay_s, self._send_announcements)
+        if not self._unannounced:
+            asyncio.get_running_loop().call_later(self._delay_s, self._send_announcements)
         self._unannounced[header.stream] = header.sequence
 
     def link_dialled(self, _peer: str, _pipe: object, /) -> None:
@@ -123,6 +116,6 @@ class StandInLink:
                         self._unannounced[origin, lane] = 0
 
     def _send_announcements(self) -> None:
-        due, self._unannounced, self._announce_s = self._unannounced, {}, math.inf
+        due, self._unannounced = self._unannounced, {}
         if entries := [(*stream, 1, sequence, 2) for stream, sequence in due.items() if sequence]:
             self.tell(control.IHave(entries))

@@ -430,7 +430,7 @@ IHAVE_DELAY_MS: Final = 80
 """Announcements (IHAVE) are collected for this long. That saves frames, and often the neighbour announces the bundle
 first. iroh: 5 ms. An estimate, not measured."""
 IHAVE_FRESH_DELAY_MS: Final = 400
-"""IHAVE delay for best-effort telemetry and tracked obstacles. The next heartbeat or report comes soon anyway."""
+"""IHAVE delay for best-effort telemetry. The next heartbeat comes soon, so a lost one seldom matters."""
 IHAVE_FRESH_ALONE_MS: Final = 400
 """After IHAVE_FRESH_DELAY_MS, announcements of best-effort telemetry wait this long to piggyback on another frame. A
 frame of their own costs both devices as much as two heartbeats."""

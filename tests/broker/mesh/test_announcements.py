@@ -13,8 +13,8 @@ from flockmq_broker.mesh.wire.frame import encode_frame
 START_NS = 1_000 * MS
 
 
-def linked_mesh(**options):
-    """Return a mesh whose neighbour b wants announcements only, and which has just published something."""
+def linked_mesh():
+    """Return a mesh whose neighbour b wants announcements only, and which has just published a heartbeat."""
     mesh = Mesh("a", Random(1), now_ns=START_NS, wall_ms=1_700_000_000_000)
     other = Mesh("b", Random(2), now_ns=START_NS, wall_ms=1_700_000_000_000)
     mesh.link_up("b", START_NS)
@@ -23,7 +23,7 @@ def linked_mesh(**options):
         mesh.receive("b", data, START_NS)
     mesh.receive("b", encode_frame([encode_control(GraftPrune([], ["a"]))]), START_NS)
     mesh.frames_to_send("b", 1 << 20, START_NS)
-    mesh.publish("heartbeat", b"x", START_NS, **(options or {"qos": 0, "priority": 3}))
+    mesh.publish("heartbeat", b"x", START_NS, qos=0, priority=3)
     mesh.finish_bundles(START_NS)
     return mesh
 
@@ -46,12 +46,6 @@ def test_announcement_shares_a_frame():
 def test_announcement_is_sent_alone_at_last():
     mesh = linked_mesh()
     assert kinds_sent(mesh, IHAVE_FRESH_DELAY_MS + IHAVE_FRESH_ALONE_MS) == [frame.IHAVE]
-
-
-def test_announcement_of_a_tracked_obstacle_waits_for_others():
-    mesh = linked_mesh(qos=1, priority=1, lifetime_ms=9_000, floods=False)
-    assert kinds_sent(mesh, IHAVE_FRESH_DELAY_MS - 1) == []
-    assert kinds_sent(mesh, IHAVE_FRESH_DELAY_MS) == [frame.IHAVE]
 
 
 def test_young_announcement_is_not_sent_yet():

@@ -100,6 +100,12 @@ def test_device_that_reads_a_topic_only_after_its_expiry_mutes_it(monkeypatch):
     assert network.payloads("c") == []
     assert mesh(network, "c").muting.is_unread("a", "t")
 
+    parent = mesh(network, "b")
+    parent._tree.graft("a", parent._state.peers["c"])
+    wish(network, "b")
+    scan(network, 30)
+    assert mesh(network, "c").muting.is_unread("a", "t")
+
 
 def test_mutes_of_a_neighbour_are_bounded_and_expire():
     mutes = PeerMutes()

@@ -299,7 +299,7 @@ class LostObjects:
                 or any(detected_ns(each) > at_ns for each in begun.at_place_of(earlier))
             )
 
-        for name in self._followed.keys() - self._far:  # a far observer's tracks cannot be lost
+        for name in self._followed.keys() - self._far:  # far tracks are hardly ever lost
             tracks = self._followed[name]
             if not begun.members and tracks.keys().isdisjoint(sustained):
                 continue

@@ -43,6 +43,7 @@ from flockmq_broker.mesh.wire.bundle import (
 from flockmq_broker.mesh.wire.counting import counted_messages
 from flockmq_broker.mesh.wire.frame import NO_EXPIRY, RESENT, InvalidFrameError
 from flockmq_broker.mesh.wire.hashes import shortened, text_hash
+from flockmq_broker.mesh.wire.narrow import is_narrow
 from flockmq_broker.mesh.wire.pieces import REQUESTS_TOPIC, is_hidden, is_large, seems_piece
 
 if TYPE_CHECKING:
@@ -107,9 +108,8 @@ class BundleIntake:
         if remaining_ms != NO_EXPIRY:
             stored.expires_ns, stored.is_untimed = sent_ns + remaining_ms * MS, is_untimed
             if stored.expires_ns <= now_ns:
-                # An overloaded device gets short-lived topics only too late, and needs their mutes most.
-                if stored.body and not header.lane & KEPT and self._muting.hear(header, now_ns):
-                    self._muting.learn(header.origin, self._decode(peer, stored, now_ns), now_ns)
+                if stored.body and not header.lane & KEPT and is_narrow(header):
+                    self._prepare_mutes(peer, stored, now_ns)
                 remaining_ms, stored.body = 0, b""
         if fills or is_awaited:
             self._receive_passed(peer, stored, now_ns, fills=fills, is_awaited=is_awaited)
@@ -147,6 +147,16 @@ class BundleIntake:
             if text_hash(m.topic) in topics and not (m.retained or _is_will(header, m))
         ]
         self.deliver_bundle(stored, now_ns)
+
+    def _prepare_mutes(self, peer: Peer, stored: EncodedBundle, now_ns: int) -> None:
+        """Learn topics and parent from an expired bundle. An overloaded device gets no others, and needs mutes most."""
+        header = stored.header
+        if self._guard.is_replayed(header, now_ns):
+            return
+        if self._muting.hear(header, now_ns):
+            self._muting.learn(header.origin, self._decode(peer, stored, now_ns), now_ns)
+        if self._tree.is_child(header.origin, peer.name):
+            self._tree.on_first_copy(peer, stored)
 
     def _may_start_stream(self, header: Header) -> bool:
         """Return whether to process a bundle that belongs to no known reliable stream."""
@@ -252,8 +262,6 @@ class BundleIntake:
         state.note_incarnation(header.origin, header.incarnation)
         if not remaining_ms:
             state.counters["expired"] += header.messages
-            if not self._tree.has_parent(header.origin):  # or the sender would count as a child
-                self._tree.on_first_copy(peer, stored)
             return
         stored.messages = self._decode(peer, stored, now_ns)
         if header.lifetime_ms and self._muting.hear(header, now_ns):

@@ -53,18 +53,12 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state import MeshState
     from flockmq_broker.mesh.wire.bundle import Header, Position, Stream
 
-__all__ = ["BroadcastTrees", "announcement_delay_ms"]
+__all__ = ["BroadcastTrees"]
 
 _URGENT: Final = 1
 _TELEMETRY_FRESH: Final = 6
 """The lane of best-effort telemetry."""
 _NO_PEERS: Final[frozenset[str]] = frozenset()
-
-
-def announcement_delay_ms(header: Header) -> int:
-    """Return how long a bundle's announcement can wait. Events of tracked obstacles only repeat what reports say."""
-    can_wait = header.lane == _TELEMETRY_FRESH or (header.lane & KEPT != 0 and is_narrow(header))
-    return IHAVE_FRESH_DELAY_MS if can_wait else IHAVE_DELAY_MS
 
 
 class _MissingBundles:
@@ -121,7 +115,6 @@ class BroadcastTrees:
         flooded = header.lane >> 1 == _URGENT and not narrow
         lazy = _NO_PEERS if flooded else self._lazy.get(header.origin, _NO_PEERS)
         resent = hops == RESENT
-        wait_ms = announcement_delay_ms(header)
         timely = is_timely(header)
         if timely:
             self._note_timely(header, now_ns)
@@ -133,7 +126,7 @@ class BroadcastTrees:
                 if not (muted and narrow):
                     peer.outbox.add(stored)
             elif header.lane & KEPT or not (flooded or muted):
-                ready_ns = now_ns + (0 if resent else self._announce_ms(name, wait_ms)) * MS
+                ready_ns = now_ns + (0 if resent else self._announce_ms(name, header.lane)) * MS
                 alone_ms = IHAVE_FRESH_ALONE_MS if header.lane == _TELEMETRY_FRESH else 0
                 peer.queue_ihave(
                     stored.stream, stored.position, hops, ready_ns, ready_ns + alone_ms * MS
@@ -160,10 +153,6 @@ class BroadcastTrees:
             return False
         return origin in self._orphaned or not self._is_parent(origin, name)
 
-    def has_parent(self, origin: str) -> bool:
-        """Return whether a neighbour is known to push an origin's bundles."""
-        return origin in self._paths
-
     def _is_parent(self, origin: str, name: str) -> bool:
         path = self._paths.get(origin)
         return path is not None and path[0] == name
@@ -172,11 +161,12 @@ class BroadcastTrees:
         """Make all neighbours eager for an origin, until duplicates prune them again."""
         self._lazy.pop(origin, None)
 
-    def _announce_ms(self, name: str, wait_ms: int) -> int:
+    def _announce_ms(self, name: str, lane: int) -> int:
         """Return how long to batch announcements to a neighbour.
 
         Of two neighbours the one with the smaller id sends first, which often saves the other's announcement.
         """
+        wait_ms = IHAVE_FRESH_DELAY_MS if lane == _TELEMETRY_FRESH else IHAVE_DELAY_MS
         return wait_ms if self._state.device < name else wait_ms * 3 // 2
 
     def on_first_copy(self, peer: Peer, stored: EncodedBundle) -> None:
