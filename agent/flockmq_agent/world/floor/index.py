@@ -37,7 +37,7 @@ __all__ = ["Circle", "Patch", "SpatialIndex"]
 ROUNDING_M: Final = 1e-6
 """Each circle is this much wider, so that no rounding error leaves out what is on its edge."""
 SKIN_M: Final = 4.0
-"""How far a vicinity reaches beyond its query: a robot's way in two seconds."""
+"""How far a vicinity reaches beyond its query: the distance that a robot drives in two seconds."""
 LOCAL_M: Final = 10.0
 """The radius within which a search usually finds the nearest objects, and the least one that a vicinity serves."""
 
@@ -167,7 +167,7 @@ class SpatialIndex:
         return new
 
     def around(self, circle: Circle) -> Iterable[Patch]:
-        """Return, in their order, some patches among which are all that concern a circle."""
+        """Return a superset of the patches that concern a circle, sorted by key."""
         if not math.isfinite(circle.radius_m):
             return self.patches.values()
         known, local = self._vicinity
@@ -215,6 +215,7 @@ class SpatialIndex:
         """Yield the distance and the id of each spot of these kinds, or of all, in a circle; the nearest first."""
         centre, inner_m = circle.centre, -math.inf
         spots: list[tuple[float, str]] = []
+        # The vicinity comes first, so a caller that stops early never scans the rest of the floor.
         for outer_m in sorted({min(circle.radius_m, LOCAL_M), circle.radius_m}):
             ring = [
                 (gap_m, each)

@@ -54,7 +54,7 @@ STRETCH_BOXES: Final = 50
 LYING_M: Final = 0.2
 """The height of the middle of somebody who lies."""
 LYING_SPAN_M: Final = 2.5
-"""The longest diagonal of the box around them."""
+"""The longest diagonal of the box around somebody who lies."""
 GIANT: Final = 1.3
 """Nobody is taller than this multiple of the usual height."""
 LOW_CAMERA_M: Final = 1.0
