@@ -77,9 +77,17 @@ def on_one_machine(machine):
     show_status, release, train, pack_wrong = step("6. Break things")
     with ExitStack() as terminals:
         terminals.enter_context(running_on(machine, run_camera))
+        driving = terminals.enter_context(ExitStack())
+
+        def restart_drive(old, new):
+            """Put the robot in a known place, on which the effect of a failure depends."""
+            driving.close()
+            edit(machine.folder / "drive.py", old, new)
+            return driving.enter_context(running_on(machine, run_drive))
+
         with running_on(machine, run_detector):
             with running_on(machine, run_robot):
-                drive = terminals.enter_context(running_on(machine, run_drive))
+                drive = driving.enter_context(running_on(machine, run_drive))
                 wait_for_speed(drive, lambda mps: 0.3 < mps < 1.4)
                 wait_for(machine, show_world, "camera/detector")
             replace_the_curve(machine.folder / "robot.toml")
@@ -92,6 +100,8 @@ def on_one_machine(machine):
             assert "model speed version 1 runs" in robot_log()
             compare_with_the_topics_page(machine)
             follow_the_debugging_page(machine)
+            drive = restart_drive('"x_m": x_m', '"x_m": -2.0')
+            wait_for_speed(drive, lambda mps: mps == 1.5)
         wait_for(
             machine,
             show_status,
@@ -101,7 +111,9 @@ def on_one_machine(machine):
 
         edit(machine.folder / "detector.py", '"y": 2.0', '"y": 0.0')
         with running_on(machine, run_detector):
-            wait_for_speed(drive, lambda mps: mps < 0.15)
+            wait_for_speed(drive, lambda mps: mps == 1.5)
+            drive = restart_drive('"x_m": -2.0', '"x_m": 8.8')
+            wait_for_speed(drive, lambda mps: 0 < mps < 0.15)
         wait_for(machine, show_status, "a person is assumed at (10.0, 0.0)")
         wait_for_speed(drive, lambda mps: mps < 0.15)
         machine.shell(release)

@@ -21,7 +21,7 @@ from flockmq_agent.contract.local_topics import RELEASE_TOPIC
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ReleasedEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
-from flockmq_agent.world.floor.cautious import OWN_PLACE_M, detected_place
+from flockmq_agent.world.floor.cautious import OWN_PLACE_M
 from flockmq_agent.world.floor.lost import LostTrack
 from flockmq_broker.api.errors import SecretUnusable
 from flockmq_broker.api.runtime import StateFile, get_logger
@@ -67,13 +67,13 @@ class LostObjectsPart(Part):
         await self._save(self._lost.tracks + self._lost.followed())
 
     def problems(self) -> Iterator[ProblemFinding]:
-        for each in self._lost.tracks:
-            x, y = detected_place(each.track)
+        for each in self._lost.objects():
+            last, place = each.members[0], f"({each.object.x_m:z.1f}, {each.object.y_m:z.1f})"
             yield ProblemFinding(
-                "lost_object", f"a {each.track.kind} is assumed at ({x:.1f}, {y:.1f})",
-                f"{each.observer} saw it there last, and no longer sees that place",
-                f"restore {each.observer}; or check the place and run `flockmq pub {RELEASE_TOPIC} now` on this device",
-                about=each.track.object, after_s=LASTS_S,
+                "lost_object", f"a {last.track.kind} is assumed at {place}",
+                f"{last.observer} saw it there last, and no longer sees that place",
+                f"restore {last.observer}; or check the place and run `flockmq pub {RELEASE_TOPIC} now` on this device",
+                about=f"{last.track.object} at {place}", after_s=LASTS_S,
             )  # fmt: skip
 
     def _on_local(self, message: Delivered, _: object) -> None:

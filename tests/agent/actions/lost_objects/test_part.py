@@ -74,3 +74,19 @@ async def test_damaged_file_is_kept_and_named_and_later_objects_are_stored(conte
         assert await is_paused_after(12, fleet.device("vehicle"), "person")
         await fleet.restart("vehicle")
         assert await is_paused_after(12, fleet.device("vehicle"))
+
+
+async def test_each_place_of_an_object_that_was_lost_twice_is_named():
+    async with LocalFleet() as fleet:
+        vehicle = await fleet.add_device(VEHICLE)
+        for y, scans in ((2, 60), (0, 2)):
+            for _ in range(scans):
+                scan = [{"id": "ada", "kind": "person", "x": 2, "y": y}]
+                await vehicle.publish("local/flockmq/scan/camera", scan)
+                await asyncio.sleep(0.1)
+            await asyncio.sleep(2.8)
+        assert await is_paused_after(25, vehicle)
+        assert sorted(problems(vehicle, "lost_object")) == [
+            "a person is assumed at (2.0, 0.0)",
+            "a person is assumed at (2.0, 2.0)",
+        ]
