@@ -107,16 +107,15 @@ class InferencePart(Part, RunsModel, MakesLearner):
 
     def listens(self) -> Listeners:
         own = self._own_model
-        return {
+        listeners: dict[str | type, Callable[..., None]] = {
             "model": lambda message, _: self.models.on_manifest(message.topic),
             "outdone": lambda message, _: self.conflicts.take(message.topic, message.payload),
-            ObservationEvent: lambda observed: self.observe(observed.observation),
-            **(
-                {BatchEvent: own.inputs.hear}
-                if own is not None and own.inputs.follows_world
-                else {}
-            ),
         }
+        if own is not None and own.inputs.follows_world:
+            listeners[BatchEvent] = own.inputs.hear
+        elif own is not None:
+            listeners[ObservationEvent] = lambda observed: self.observe(observed.observation)
+        return listeners
 
     def reads(self, topic: str) -> bool:
         return self._own_model is not None and self._own_model.inputs.reads(topic)

@@ -124,8 +124,7 @@ class SensorsPart(Part, ReadsClientTopics):
 
     def runs(self) -> PartTasks:
         runs = {
-            f"sensor {name}".rstrip(): self._sensors[name].runner.run
-            for name in self._context.sensors
+            f"sensor {name}".rstrip(): self._sensors[name].run for name in self._context.sensors
         }
         runs["scans"] = self._run_scan_sensors
         if not self._context.sensors:
@@ -206,7 +205,7 @@ class SensorsPart(Part, ReadsClientTopics):
 
     async def _run_scan_sensors(self) -> None:
         async def run(name: str) -> None:
-            await self._sensors[name].runner.run()
+            await self._sensors[name].run()
             del self._sensors[name]
             self._scan_topics.pop(name, None)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from functools import lru_cache
+from functools import lru_cache, partial
 from numbers import Integral, Real
 from typing import TYPE_CHECKING, Any, Final
 
@@ -25,7 +25,8 @@ from flockmq_agent.sensors.floor.part import FloorPart
 from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX, ObstacleTracker
 from flockmq_agent.sensors.runner import SensorRunner
 from flockmq_broker.api.errors import Refused
-from flockmq_broker.api.node import with_expiry
+from flockmq_broker.api.node import POSTPONE_S, with_expiry
+from flockmq_broker.api.runtime import reason_of
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.sensor import Observation, Sensor, Sighting
     from flockmq_agent.core.parts.context import PartContext
     from flockmq_agent.core.parts.local_device import LocalDevice
-    from flockmq_agent.sensors.floor.observer import FloorObserver
+    from flockmq_agent.sensors.floor.observer import FloorObserver, TrackedScan
 
 __all__ = ["ObservationPublisher", "PublishingSensor"]
 
@@ -89,10 +90,18 @@ class PublishingSensor:
         self._floor = context.parts.require(FloorPart)
         self._observer: FloorObserver | None = None
         """Created at the first scan that belongs on a floor."""
+        self._postponed: tuple[asyncio.TimerHandle, Callable[[], object]] | None = None
+        """The follow-up of the last scan, while it waits."""
+
+    async def run(self) -> None:
+        """Publish the sensor's observations until it ends."""
+        try:
+            await self.runner.run()
+        finally:
+            self._catch_up()
 
     async def _take(self, observation: Observation) -> None:
         """Publish an observation."""
-        obstacles, refused = self.obstacles, self.runner.sightings_rejected
         observation = self._observations.with_topic_names(
             self._observations.on_monotonic_clock(observation)
         )
@@ -106,37 +115,72 @@ class PublishingSensor:
         observation = self._observations.with_valid_counts(observation)
         if observation.reading is not None:
             self._floor.take_reading(observation.name, observation.reading, observation.captured_ns)
-        given = observation.sightings
-        if given is not None and self._is_on_floor(observation):
-            observation = observation._replace(sightings=await self._put_on_floor(observation))
-        elif self._observer and observation.floor and not observation.floor.is_whole:
-            await self._put_on_floor(observation)  # the coverage ends, and the obstacles stay
-        appeared, rejected = obstacles.appeared, self.runner.readings_rejected
-        published = self._observations.publish(observation)
-        if given is not None:
-            self.runner.note_scan(len(given) - (self.runner.sightings_rejected - refused))
-        if observation.reading is not None and self.runner.readings_rejected == rejected:
-            self.runner.silence.hear(str(observation.name), time.monotonic())
-        appeared, parts = obstacles.appeared - appeared, self._context.parts
-        if appeared or observation.counts:
-            seen = ((OBSTACLES_COUNT, appeared),) if appeared else ()
-            parts.emit(CountEvent((*seen, *observation.counts)))
-        parts.emit(ObservationEvent(observation))
+        if observation.sightings is not None or observation.floor is not None:
+            self._catch_up()
+        parts, refused = self._context.parts, self.runner.sightings_rejected
+        scan = await self._put_on_floor(observation)
+        self._publish_reading(observation)
+        follow_up = partial(self._follow_up, observation, scan, refused)
+        if scan and not any(map(parts.has_listeners, (ObservationEvent, ObstaclePublishedEvent))):
+            # Commands wait for the track report, so it has the CPU and the links to itself for a moment.
+            timer = asyncio.get_running_loop().call_later(POSTPONE_S, self._catch_up)
+            self._postponed = timer, follow_up
+            return
+        published = follow_up()
         if published and parts.has_listeners(ObstaclePublishedEvent):
             await self._context.node.committed()
             for key, published_ns in published:
                 parts.emit(ObstaclePublishedEvent(key, published_ns))
 
+    def _publish_reading(self, observation: Observation) -> None:
+        if observation.reading is not None:
+            rejected = self.runner.readings_rejected
+            self._observations.publish_reading(observation.name, observation.reading)
+            if self.runner.readings_rejected == rejected:
+                self.runner.silence.hear(str(observation.name), time.monotonic())
+
+    def _catch_up(self) -> None:
+        """Run the postponed follow-up, if there is one."""
+        if self._postponed is not None:
+            (timer, follow_up), self._postponed = self._postponed, None
+            timer.cancel()
+            try:
+                follow_up()
+            except Exception as error:  # noqa: BLE001 - a user's sightings may hold anything
+                self.runner.reject("obstacle", reason_of(error))
+
+    def _follow_up(
+        self, observation: Observation, scan: TrackedScan | None, refused: int
+    ) -> list[tuple[str, int]]:
+        """Publish landmarks, obstacle events and counts. `refused` counts the sightings rejected before the scan."""
+        given, appeared, published = observation.sightings, self.obstacles.appeared, []
+        sightings = self._observer.follow_up(scan) if self._observer and scan else given
+        if given is not None and sightings is not None:
+            observation = observation._replace(sightings=tuple(sightings))
+            published = self._observations.publish_obstacles(sightings)
+            self.runner.note_scan(len(given) - (self.runner.sightings_rejected - refused))
+        appeared, parts = self.obstacles.appeared - appeared, self._context.parts
+        if appeared or observation.counts:
+            seen = ((OBSTACLES_COUNT, appeared),) if appeared else ()
+            parts.emit(CountEvent((*seen, *observation.counts)))
+        parts.emit(ObservationEvent(observation))
+        return published
+
     def _is_on_floor(self, observation: Observation) -> bool:
-        """Return whether the sensor is an observer of a floor. It stays one from its first such scan on."""
+        """Return whether an observation is a scan of a floor. A sensor stays an observer from its first one on."""
+        if observation.sightings is None:  # the coverage may end, while the obstacles stay
+            return bool(self._observer and observation.floor and not observation.floor.is_whole)
         if self._observer is not None or observation.floor is not None:
             return True
-        frames = {each.frame for each in observation.sightings or () if each.x_m is not None}
+        frames = {each.frame for each in observation.sightings if each.x_m is not None}
         if (floor := self._context.config.floor) is not None:
             return bool(frames) or (self._name or UNNAMED) in floor.observers
         return bool(frames - {"", OWN_FRAME})
 
-    async def _put_on_floor(self, observation: Observation) -> tuple[Sighting, ...]:
+    async def _put_on_floor(self, observation: Observation) -> TrackedScan | None:
+        """Track an observation and send its report, if it is a scan of a floor."""
+        if not self._is_on_floor(observation):
+            return None
         if self._observer is None:
             from flockmq_agent.sensors.floor.observer import FloorObserver  # noqa: PLC0415 - most sensors measure no places
 
@@ -146,10 +190,9 @@ class PublishingSensor:
         scan = self._observer.see(
             observation.sightings or (), observation.floor, observation.captured_ns
         )
-        # Commands wait for the track report, so its turn ends before anything else is made of the scan.
-        await asyncio.sleep(0)
-        await asyncio.sleep(0)  # that turn may have woken the own model, which starts first
-        return tuple(self._observer.follow_up(scan))
+        self._context.node.send_now()
+        await asyncio.sleep(0)  # the report may have woken the own model, which starts first
+        return scan
 
 
 class ObservationPublisher:
@@ -240,22 +283,14 @@ class ObservationPublisher:
         valid = tuple((name, number) for name, number in numbers if number is not None)
         return observation._replace(counts=valid)
 
-    def publish(self, observation: Observation) -> list[tuple[str, int]]:
-        """Publish a reading, and the obstacle events that follow from the sightings. Names must already be prefixed.
+    def publish_obstacles(self, sightings: Iterable[Sighting]) -> list[tuple[str, int]]:
+        """Publish the obstacle events that follow from the sightings of a scan. Ids must already be prefixed.
 
         Returns:
             For each obstacle event: its key, `device/id/version/state`, and the monotonic time before its publish.
         """
-        if observation.reading is not None:
-            self._publish_reading(observation.name, observation.reading)
-        if observation.sightings is None:
-            return []
         here, published = self._here, []
-        sightings = [
-            sighting
-            for sighting in observation.sightings
-            if self._is_id("sighting", "id", sighting.id)
-        ]
+        sightings = [each for each in sightings if self._is_id("sighting", "id", each.id)]
         for obstacle, event in self._obstacles.update(sightings, here.now_ms()):
             topic = topic_names.obstacle_topic(
                 site=here.site, device=here.device, obstacle=obstacle
@@ -274,7 +309,8 @@ class ObservationPublisher:
                 published.append((key, published_ns))
         return published
 
-    def _publish_reading(self, name: str, reading: object) -> None:
+    def publish_reading(self, name: str, reading: object) -> None:
+        """Publish a reading. Its name must already be prefixed."""
         if not self._is_id("reading", "name", name):
             return
         here = self._here

@@ -21,12 +21,14 @@ from flockmq_broker.base.values.payload import payload_bytes
 from flockmq_broker.mesh.peer.name_search import BOOT_RANDOM_BITS, new_boot
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire.pieces import is_large
+from flockmq_broker.node.fast_path import FastPath
 from flockmq_broker.node.missed_messages import GapSubscribers
 from flockmq_broker.node.problems import NodeProblems
 from flockmq_broker.node.publisher import Publisher, is_sent_reliably
 from flockmq_broker.node.site_filter import SiteFilter
 from flockmq_broker.node.statistics import NodeProgress, NodeStatistics, RetainedStatistics
-from flockmq_broker.node.turn import Turn, TurnSchedule
+from flockmq_broker.node.turn import Turn
+from flockmq_broker.node.turn_schedule import TurnSchedule
 from flockmq_broker.server.clients.broker import EmbeddedBroker
 from flockmq_broker.server.clients.client_list import list_clients, writers_of
 from flockmq_broker.server.clients.queues.queued_message import postpone_expiries
@@ -167,7 +169,9 @@ class Node:
             self._commits,
             self._problems,
         )
-        self._mesh.muting.readers.append(self.has_subscribers)
+        self._fast_path = FastPath(device, self._mesh.events, self._schedule, self._turn)
+        self.links.on_received = self._fast_path.on_received
+        self.add_reader(self.has_subscribers)
         self._broker.filters.on_added = self.review_interest
         self._gaps = GapSubscribers(self._mesh, self._broker.router, store.log.values)
         self._moving = self._set_up_migration(store.log.values)
@@ -561,9 +565,11 @@ class Node:
         if is_news:
             self.request_flush()
 
-    def add_reader(self, reads: Callable[[str], bool]) -> None:
-        """Fetch every message of the topics for which `reads` is true. It is asked once a second."""
+    def add_reader(self, reads: Callable[[str], bool], *, can_wait: bool = False) -> None:
+        """Fetch every message of the topics for which `reads` is true. With `can_wait`, they may come 5 ms later."""
         self._mesh.muting.readers.append(reads)
+        if not can_wait:
+            self._fast_path.readers.append(reads)
         self.review_interest()
 
     def review_interest(self) -> None:
@@ -593,7 +599,7 @@ class Node:
         """Pass a datagram to `datagram_receiver`, and deliver its messages like all others."""
         self.datagram_receiver.receive(origin, data, address, time.monotonic_ns())
         if self._mesh.events:
-            self.request_flush()
+            self._fast_path.on_received()
 
     # For bridges, and other parts that act like a client.
 
@@ -615,6 +621,10 @@ class Node:
     def request_flush(self) -> None:
         """End this turn with a flush."""
         self._schedule.request()
+
+    def send_now(self) -> None:
+        """Send a latest value that was just published, ahead of the turn's end. Not for a subscriber's callback."""
+        self._fast_path.run()
 
     def retained_matching(self, topic_filter: str) -> Iterable[tuple[str, bytes, int]]:
         """Return the initial values for a new subscription: retained values, and those from `show_current`."""

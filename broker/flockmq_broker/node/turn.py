@@ -1,9 +1,8 @@
-"""The turns of a node's event loop: when a turn ends, and the flush that ends it.
+"""The flush that ends each turn of a node's event loop.
 
 Everything that arrives during a turn is flushed together, in the order that the mesh's guarantees depend on: finish
 bundles, send, store, deliver, acknowledge (`Turn`). Bridges send at the same point as links, before the store.
-`TurnSchedule` alone decides when to flush: after a change, either immediately or after a brief batching pause, and
-otherwise when a timer of the mesh is due.
+`turn_schedule.py` decides when to flush, and `fast_path.py` lets latest values go ahead of the flush.
 
 All code that changes state must call `TurnSchedule.request`. When the disk cannot be written, everything except
 acknowledging continues, and the next turn retries (`store/commits.py`). An exception in a subscriber is logged, and
@@ -49,36 +48,18 @@ if TYPE_CHECKING:
     from flockmq_broker.mesh.state_machine import Mesh
     from flockmq_broker.node.problems import NodeProblems
     from flockmq_broker.node.publisher import Publisher
+    from flockmq_broker.node.turn_schedule import TurnSchedule
     from flockmq_broker.server.clients.broker import EmbeddedBroker
     from flockmq_broker.server.links.manager import Links
     from flockmq_broker.storage.store.commits import Commits
     from flockmq_broker.topics.delivered import Delivered
 
-__all__ = ["PAUSE_S", "Turn", "TurnSchedule"]
+__all__ = ["Turn"]
 
 
 FEW_MESSAGES: Final = 32
 """After a turn with more messages than this, the CPU is not yielded to receivers. Messages are then arriving in bursts,
 and cost less when more of them are handled together."""
-PAUSE_S: Final = 0.001
-"""Length of a batching pause: the shortest delay that the event loop's timers support."""
-MESSAGES_PER_TURN_MIN: Final = 3
-"""Messages per turn at which the cost of a turn, or of a pause, is worthwhile. The value is an estimate."""
-FLUSH_SHARE_MIN: Final = 0.25
-"""Pauses are tried when flushes take this share of a CPU. A device that cannot get this much CPU is slow, and so has
-many messages in each turn anyway. The value is an estimate."""
-PACE_KEPT_MIN: Final = 0.6
-"""Pauses continue while the message rate stays above this share of the rate without pauses. The margin allows for
-random variation, and is an estimate."""
-PAUSES_PER_GROUP: Final = 16
-"""Number of paused turns that are evaluated together."""
-GROUPS_MAX: Final = 256
-"""Maximum number of successful groups in a row (5 s in all) before some turns run without pauses."""
-TURNS_MIN: Final = 32
-"""Minimum back-off, in turns, before pauses are tried."""
-TURNS_MAX: Final = 8_192
-"""Maximum back-off, in turns, after pauses that did not pay off. One group per this many turns costs 2 % if a turn
-takes 0.1 ms."""
 DRAIN_S: Final = 1.0
 """How long a node that stops waits for its links: enough for 1 MiB at 10 Mbit/s, or at a round trip of 100 ms."""
 DRAIN_POLL_S: Final = 0.01
@@ -89,115 +70,6 @@ FALLBACK_PASSES: Final = 8
 message needs one for each task or queue on its way. The value is an estimate."""
 _MODEL_INPUTS: Final = frozenset(("tracks", "obstacle", "sensor", "inference"))
 """The classes of topics whose delay can stop a command, on this device or behind it."""
-
-
-class TurnSchedule:
-    """Schedules the end of each turn, with adaptive batching based on measurements of recent turns.
-
-    A device that spends much CPU time on flushing turns with few messages starts to pause for PAUSE_S before each
-    flush. A message that is sent alone costs a bundle, a write and a commit on every device that it passes. Messages
-    that share a turn cost half of that or less, for a delay of a millisecond.
-
-    Turns are evaluated in groups, since even a steady publisher is sometimes late with one message and then quick with
-    more. If the message rate drops with pauses, a publisher is waiting for answers, and the schedule backs off. A small
-    publisher of this kind may go unnoticed beside a large stream. Now and then a group runs without pauses as a check.
-    After an idle moment messages are not delayed, except for the first few after a burst. A wrong decision costs a
-    millisecond.
-    """
-
-    def __init__(self) -> None:
-        self.end_turn: Callable[[], None] = lambda: None
-        """Ends a turn. `Turn` sets this."""
-        self.on_timer: Callable[[], None] = lambda: None
-        """Called at the time given to `wake_at`. `Turn` sets this."""
-        self.due: asyncio.Handle | None = None
-        """The scheduled end of this turn."""
-        self.closed = False
-        """Whether scheduling has stopped."""
-        self.pauses = False
-        """Whether the next turn is to wait for PAUSE_S."""
-        self._due_has_pause = False
-        """Whether `due` includes a pause. uvloop's handles do not reveal this."""
-        self._timer: asyncio.TimerHandle | None = None
-        self._timer_ns = 0
-        self._backoff_turns = TURNS_MIN
-        self._unpaused_rate = 0.0
-        """Messages per nanosecond before the pauses."""
-        self._groups = 0
-        self._quiet_turns = 0
-        """Turns since the last pause in which the load did not call for batching."""
-        self._since_ns = 0
-        self._turns = self._messages = self._spent_ns = 0  # totals since `_since_ns`
-
-    def request(self) -> None:
-        """End this turn soon."""
-        if self.due is None and not self.closed:
-            loop = asyncio.get_running_loop()
-            self._due_has_pause = self.pauses
-            if self.pauses:
-                self.due = loop.call_later(PAUSE_S, self.end_turn)
-            else:
-                self.due = loop.call_soon(self.end_turn)
-
-    def ends_at_once(self) -> bool:
-        """Return whether the end of this turn is due without a pause."""
-        return self.due is not None and not self._due_has_pause
-
-    def wake_at(self, due_ns: int, now_ns: int) -> None:
-        """Call `on_timer` at `due_ns`, replacing any timer that is already set."""
-        if self._timer is not None:
-            self._timer.cancel()
-        if not self.closed:
-            self._timer_ns, delay_s = due_ns, max(0.0, (due_ns - now_ns) / 1e9)
-            self._timer = asyncio.get_running_loop().call_later(delay_s, self._wake)
-
-    def _wake(self) -> None:
-        self._timer = None
-        self.on_timer()
-
-    def close(self) -> None:
-        """Stop scheduling."""
-        self.closed = True
-        if self._timer is not None:
-            self._timer.cancel()
-
-    def on_turn_end(self, now_ns: int, spent_ns: int, messages: int, timer_ns: int) -> None:
-        """Record the end of a turn, and decide whether the next turns pause.
-
-        Args:
-            now_ns: When the flush began.
-            spent_ns: The CPU time of the flush.
-            messages: Messages delivered on this device. Unicast that is only sent or relayed never causes pauses.
-            timer_ns: When the next timer of the mesh is due.
-        """
-        # A postponed timer is only re-armed when the current timer fires, which is cheaper.
-        if self._timer is None or timer_ns < self._timer_ns:
-            self.wake_at(timer_ns, now_ns)
-        self._turns += 1
-        self._messages += messages
-        self._spent_ns += spent_ns
-        if self._turns < (PAUSES_PER_GROUP if self.pauses else self._backoff_turns):
-            return
-        few = self._messages < MESSAGES_PER_TURN_MIN * self._turns
-        taken_ns = max(1, now_ns - self._since_ns)
-        rate = self._messages / taken_ns
-        if self.pauses:
-            pays = not few and rate > PACE_KEPT_MIN * self._unpaused_rate
-            self._backoff_turns = TURNS_MIN if pays else min(2 * self._backoff_turns, TURNS_MAX)
-            self._quiet_turns = 0
-            self._groups += 1
-            self.pauses = pays and self._groups < GROUPS_MAX
-        elif few and self._spent_ns > FLUSH_SHARE_MIN * taken_ns:
-            self.pauses = True
-            self._unpaused_rate = rate
-            self._groups = 0
-        else:
-            self._quiet_turns += self._turns
-            # Reset the back-off only this late, because a bursty publisher is quiet between bursts.
-            if self._quiet_turns >= TURNS_MAX:
-                self._backoff_turns, self._quiet_turns = TURNS_MIN, 0
-        self._since_ns = now_ns
-        self._turns = self._messages = self._spent_ns = 0
 
 
 class Turn:
@@ -336,16 +208,42 @@ class Turn:
 
     def flush(self) -> None:
         """End the turn now."""
-        mesh, commits, schedule = self._mesh, self._commits, self._schedule
         self.let_clients_run()  # they may have been sent messages early
-        if schedule.due is not None:
-            schedule.due.cancel()  # a timer may have called this
-            schedule.due = None
         now_ns, began_ns = time.monotonic_ns(), time.thread_time_ns()
+        self._finish_bundles(now_ns)
+        self._end(now_ns, began_ns)
+
+    def send_early(self) -> bool:
+        """Take the steps of a flush up to sending. If sending depends on the disk, take all steps and return False."""
+        now_ns = time.monotonic_ns()
+        self._finish_bundles(now_ns)
+        if self._mesh.must_store_before_sending or self._commits.is_stalled or self._barrier.turn:
+            self._end(now_ns, time.thread_time_ns())
+            return False
+        self._send(now_ns)
+        return True
+
+    def deliver_early(self, count: int) -> None:
+        """Deliver the mesh's first events to clients and programs. They must not depend on the commit."""
+        for _ in range(count):
+            self._route_next()
         try:
-            commits.unfinished_turn = mesh.finish_bundles(now_ns, commits.turn + 1)
+            self._broker.router.writes.write_early()
+        except Exception as error:  # noqa: BLE001 - programs still get the events
+            self._on_defect("writing to clients", error)
+        self._handle_events()
+
+    def _finish_bundles(self, now_ns: int) -> None:
+        commits = self._commits
+        try:
+            commits.unfinished_turn = self._mesh.finish_bundles(now_ns, commits.turn + 1)
         except Exception as error:  # noqa: BLE001 - the other steps go on
             self._on_defect("finishing bundles", error)
+
+    def _end(self, now_ns: int, began_ns: int) -> None:
+        """Take the steps of a flush that follow the finishing of bundles. `began_ns` is this thread's CPU time."""
+        mesh, commits, schedule = self._mesh, self._commits, self._schedule
+        schedule.cancel()
         barrier = self._barrier
         stores_first = mesh.must_store_before_sending or commits.is_stalled
         committed = not stores_first or self._store()
@@ -436,12 +334,8 @@ class Turn:
 
         Returns False if that fails, or if a sync has failed since the last commit.
         """
-        events = self._mesh.events
-        while events:
-            try:
-                self._route(events.popleft())
-            except Exception as error:  # noqa: BLE001 - the other events go on
-                self._on_defect("routing messages", error)
+        while self._mesh.events:
+            self._route_next()
         if self._publisher.has_published:
             self._publisher.on_turn_end(unfinished=self._commits.unfinished_turn > 0)
         commits = self._commits
@@ -515,6 +409,12 @@ class Turn:
             self._blocks = True
             self.flush()
         self._is_block_due = self._blocks = False
+
+    def _route_next(self) -> None:
+        try:
+            self._route(self._mesh.events.popleft())
+        except Exception as error:  # noqa: BLE001 - the other events go on
+            self._on_defect("routing messages", error)
 
     def _route(self, event: Event) -> None:
         """Pass an event to its watchers and to MQTT sessions, and keep it if it needs handling after the commit."""

@@ -4,7 +4,7 @@ import math
 from types import SimpleNamespace
 
 from flockmq_agent.contract.messages import Obstacle, decode
-from flockmq_agent.core.interfaces.sensor import Observation, Sighting
+from flockmq_agent.core.interfaces.sensor import Sighting
 from flockmq_agent.core.parts.local_device import LocalDevice
 from flockmq_agent.sensors.obstacle_events import BOOT_BITS, OBSTACLES_MAX, ObstacleTracker
 from flockmq_agent.sensors.publisher import ObservationPublisher
@@ -109,7 +109,7 @@ def test_obstacle_goes_although_its_last_sighting_was_invalid():
     for now_ms, cars in ((0, [car("a")]), (TTL_MS // 2, [far]), (TTL_MS // 2, [])):
         tracker.now_ms = now_ms
         publisher._here.now_ms = lambda now_ms=now_ms: now_ms
-        publisher.publish(Observation(0, None, cars))
+        publisher.publish_obstacles(cars)
     assert [decode("obstacle", payload).state for payload in published] == ["present", "gone"]
     assert len(rejected) == tracker.appeared == 1
 
@@ -131,7 +131,7 @@ def test_refused_event_is_published_at_the_next_observation():
 
     node = SimpleNamespace(device="d", publish_nowait=publish_nowait, clock=lambda: 0)
     publisher = ObservationPublisher(LocalDevice(node, "s"), Tracker(), lambda *_: None)
-    seen = [publisher.publish(Observation(0, None, cars)) for cars in ([car("a")],) * 4 + ([],) * 3]
+    seen = [publisher.publish_obstacles(cars) for cars in ([car("a")],) * 4 + ([],) * 3]
     assert [[key for key, _ in keys] for keys in seen] == [
         [], [], ["d/a/3/present"], [], [], ["d/a/5/gone"], [],
     ]  # fmt: skip
@@ -143,7 +143,7 @@ def test_sighting_with_a_number_as_its_id_is_rejected():
     publisher = ObservationPublisher(
         LocalDevice(node, "s"), Tracker(), lambda *reason: rejected.append(reason)
     )
-    assert len(publisher.publish(Observation(0, None, (car(7), car("b"))))) == 1
+    assert len(publisher.publish_obstacles((car(7), car("b")))) == 1
     assert rejected == [("sighting", "its id 7 is not text of 1 to 32 of a-z, 0-9 and -")]
 
 

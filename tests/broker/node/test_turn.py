@@ -16,7 +16,8 @@ from flockmq_broker.mesh.limits import CREDIT_BYTES, MESSAGE_BYTES_MAX
 from flockmq_broker.mesh.state_machine import Mesh
 from flockmq_broker.mesh.wire.control import Hello, encode_control
 from flockmq_broker.mesh.wire.frame import encode_credit, encode_frame
-from flockmq_broker.node.turn import FEW_MESSAGES, TURNS_MIN, Turn, TurnSchedule
+from flockmq_broker.node.turn import FEW_MESSAGES, Turn
+from flockmq_broker.node.turn_schedule import TURNS_MIN, TurnSchedule
 from flockmq_broker.server.limits import LINK_AHEAD_BYTES
 from flockmq_broker.server.links.fault_switch import FaultSwitch
 from flockmq_broker.server.links.manager import Links

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from flockmq_broker.base.runtime.event_loop import loop_factory
-from flockmq_broker.node.turn import (
+from flockmq_broker.node.turn_schedule import (
     GROUPS_MAX,
     MESSAGES_PER_TURN_MIN,
     PAUSES_PER_GROUP,

@@ -37,7 +37,7 @@ class InterestPart(Part):
         return {"tracks": self._on_report}
 
     def reads(self, topic: str) -> bool:
-        return self._interest is not None and self._interest.reads(topic)
+        return "/tracks/" in topic if self._interest is None else self._interest.reads(topic)
 
     async def start(self) -> None:
         if self._tls is not None:

@@ -121,6 +121,8 @@ class Links:
         self.refused = ""
         """Why the last rejected link was rejected."""
         self.request_flush = request_flush
+        self.on_received = request_flush
+        """Called instead of `request_flush` when the mesh has received a frame."""
         """Called when a pipe has room again."""
         self._telemetry = TelemetryFrames(self._receive, request_flush)
         self.name_check = NameCheck(mesh, self)
@@ -318,7 +320,7 @@ class Links:
         if peer in self._telemetry.waiting:
             self._telemetry.pass_on(peer)  # so that this frame does not overtake held telemetry
         self._receive(peer, frame)
-        self.request_flush()
+        self.on_received()
 
     def link_detached(self, peer: str, pipe: Pipe) -> None:
         """Remove a pipe that has closed."""

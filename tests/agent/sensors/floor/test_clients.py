@@ -166,6 +166,7 @@ def test_observer_without_a_model_does_not_load_numpy(tmp_path):
 
 async def test_events_are_written_to_disk_and_track_reports_are_not(tmp_path):
     async with watching(tmp_path) as (device, _):
+        await until(lambda: device.world.snapshot().obstacles)
         await device.node.committed()
         stored = b"".join(each.read_bytes() for each in tmp_path.rglob("*") if each.is_file())
     assert (b"/obstacle/" in stored, b"/tracks/" in stored) == (True, False)

@@ -1,0 +1,168 @@
+"""Decides when a node's turn ends: after a change, at once or after a brief pause, and when a mesh timer is due."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+__all__ = ["PAUSE_S", "TurnSchedule"]
+
+PAUSE_S: Final = 0.001
+"""Length of a batching pause: the shortest delay that the event loop's timers support."""
+MESSAGES_PER_TURN_MIN: Final = 3
+"""Messages per turn at which the cost of a turn, or of a pause, is worthwhile. The value is an estimate."""
+FLUSH_SHARE_MIN: Final = 0.25
+"""Pauses are tried when flushes take this share of a CPU. A device that cannot get this much CPU is slow, and so has
+many messages in each turn anyway. The value is an estimate."""
+PACE_KEPT_MIN: Final = 0.6
+"""Pauses continue while the message rate stays above this share of the rate without pauses. The margin allows for
+random variation, and is an estimate."""
+PAUSES_PER_GROUP: Final = 16
+"""Number of paused turns that are evaluated together."""
+GROUPS_MAX: Final = 256
+"""Maximum number of successful groups in a row (5 s in all) before some turns run without pauses."""
+TURNS_MIN: Final = 32
+"""Minimum back-off, in turns, before pauses are tried."""
+TURNS_MAX: Final = 8_192
+"""Maximum back-off, in turns, after pauses that did not pay off. One group per this many turns costs 2 % if a turn
+takes 0.1 ms."""
+
+
+class TurnSchedule:
+    """Schedules the end of each turn, with adaptive batching based on measurements of recent turns.
+
+    A device that spends much CPU time on flushing turns with few messages starts to pause for PAUSE_S before each
+    flush. A message that is sent alone costs a bundle, a write and a commit on every device that it passes. Messages
+    that share a turn cost half of that or less, for a delay of a millisecond.
+
+    Turns are evaluated in groups, since even a steady publisher is sometimes late with one message and then quick with
+    more. If the message rate drops with pauses, a publisher is waiting for answers, and the schedule backs off. A small
+    publisher of this kind may go unnoticed beside a large stream. Now and then a group runs without pauses as a check.
+    After an idle moment messages are not delayed, except for the first few after a burst. A wrong decision costs a
+    millisecond.
+    """
+
+    def __init__(self) -> None:
+        self.end_turn: Callable[[], None] = lambda: None
+        """Ends a turn. `Turn` sets this."""
+        self.on_timer: Callable[[], None] = lambda: None
+        """Called at the time given to `wake_at`. `Turn` sets this."""
+        self.due: asyncio.Handle | None = None
+        """The scheduled end of this turn."""
+        self.closed = False
+        """Whether scheduling has stopped."""
+        self.pauses = False
+        """Whether the next turn is to wait for PAUSE_S."""
+        self._due_has_pause = False
+        """Whether `due` includes a pause. uvloop's handles do not reveal this."""
+        self._postponed: asyncio.TimerHandle | None = None
+        self._has_yielded = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_ns = 0
+        self._backoff_turns = TURNS_MIN
+        self._unpaused_rate = 0.0
+        """Messages per nanosecond before the pauses."""
+        self._groups = 0
+        self._quiet_turns = 0
+        """Turns since the last pause in which the load did not call for batching."""
+        self._since_ns = 0
+        self._turns = self._messages = self._spent_ns = 0  # totals since `_since_ns`
+
+    def request(self) -> None:
+        """End this turn soon."""
+        if self.due is None and not self.closed:
+            loop = asyncio.get_running_loop()
+            self._due_has_pause = self.pauses
+            if self.pauses:
+                self.due = loop.call_later(PAUSE_S, self.end_turn)
+            else:
+                self.due = loop.call_soon(self.end_turn)
+
+    def request_after_others(self) -> None:
+        """End this turn without a pause, but after the tasks that are ready now. A turn yields to them only once."""
+        if not (self.closed or self._has_yielded):
+            self.cancel()
+            self.due = asyncio.get_running_loop().call_soon(self.end_turn)
+            self._due_has_pause, self._has_yielded = False, True
+
+    def postpone(self, delay_s: float) -> None:
+        """End this turn after a delay, unless it is requested or postponed already. A later request ends it sooner."""
+        if self.due is None and self._postponed is None:
+            self._postponed = asyncio.get_running_loop().call_later(delay_s, self.request)
+
+    @property
+    def is_postponed(self) -> bool:
+        """Whether `postpone` has taken effect in this turn."""
+        return self._postponed is not None
+
+    def cancel(self) -> None:
+        """Cancel the scheduled end of this turn."""
+        if self.due is not None:
+            self.due.cancel()
+        if self._postponed is not None:
+            self._postponed.cancel()
+        self.due = self._postponed = None
+        self._has_yielded = False
+
+    def ends_at_once(self) -> bool:
+        """Return whether the end of this turn is due without a pause."""
+        return self.due is not None and not self._due_has_pause
+
+    def wake_at(self, due_ns: int, now_ns: int) -> None:
+        """Call `on_timer` at `due_ns`, replacing any timer that is already set."""
+        if self._timer is not None:
+            self._timer.cancel()
+        if not self.closed:
+            self._timer_ns, delay_s = due_ns, max(0.0, (due_ns - now_ns) / 1e9)
+            self._timer = asyncio.get_running_loop().call_later(delay_s, self._wake)
+
+    def _wake(self) -> None:
+        self._timer = None
+        self.on_timer()
+
+    def close(self) -> None:
+        """Stop scheduling."""
+        self.closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def on_turn_end(self, now_ns: int, spent_ns: int, messages: int, timer_ns: int) -> None:
+        """Record the end of a turn, and decide whether the next turns pause.
+
+        Args:
+            now_ns: When the flush began.
+            spent_ns: The CPU time of the flush.
+            messages: Messages delivered on this device. Unicast that is only sent or relayed never causes pauses.
+            timer_ns: When the next timer of the mesh is due.
+        """
+        # A postponed timer is only re-armed when the current timer fires, which is cheaper.
+        if self._timer is None or timer_ns < self._timer_ns:
+            self.wake_at(timer_ns, now_ns)
+        self._turns += 1
+        self._messages += messages
+        self._spent_ns += spent_ns
+        if self._turns < (PAUSES_PER_GROUP if self.pauses else self._backoff_turns):
+            return
+        few = self._messages < MESSAGES_PER_TURN_MIN * self._turns
+        taken_ns = max(1, now_ns - self._since_ns)
+        rate = self._messages / taken_ns
+        if self.pauses:
+            pays = not few and rate > PACE_KEPT_MIN * self._unpaused_rate
+            self._backoff_turns = TURNS_MIN if pays else min(2 * self._backoff_turns, TURNS_MAX)
+            self._quiet_turns = 0
+            self._groups += 1
+            self.pauses = pays and self._groups < GROUPS_MAX
+        elif few and self._spent_ns > FLUSH_SHARE_MIN * taken_ns:
+            self.pauses = True
+            self._unpaused_rate = rate
+            self._groups = 0
+        else:
+            self._quiet_turns += self._turns
+            # Reset the back-off only this late, because a bursty publisher is quiet between bursts.
+            if self._quiet_turns >= TURNS_MAX:
+                self._backoff_turns, self._quiet_turns = TURNS_MIN, 0
+        self._since_ns = now_ns
+        self._turns = self._messages = self._spent_ns = 0
