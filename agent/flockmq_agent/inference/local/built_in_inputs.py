@@ -87,13 +87,12 @@ class BuiltInInputs(InputAdapter):
             self._floor_trigger.decided(basis)
         fields.fit(into.tensors)
         into.update(fields.inputs())
-        captured_ns = trigger.observation.captured_ns
-        age = InputAge(captured_ns, fields.state_age_ns(), fields.oldest)
-        return FilledInput(age, now_ns, self._latency_from_ns(captured_ns), basis)
+        age = InputAge(trigger.observation.captured_ns, fields.state_age_ns(), fields.oldest)
+        return FilledInput(age, now_ns, basis)
 
-    def _latency_from_ns(self, triggered_ns: int) -> int:
+    def latency_from_ns(self, filled: FilledInput) -> int:
         """Return where a decision's latency starts: at the newest scan if that is new, else at the trigger."""
-        if self._fields.floor is None:
-            return triggered_ns
-        before_ns, self._scan_ns = self._scan_ns, self._fields.floor.newest_scan_ns()
-        return self._scan_ns if self._scan_ns > before_ns else triggered_ns
+        before_ns = self._scan_ns
+        if filled.basis is not None:
+            self._scan_ns = filled.basis.newest_scan_ns()
+        return self._scan_ns if self._scan_ns > before_ns else filled.age.captured_ns

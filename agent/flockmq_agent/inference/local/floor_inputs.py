@@ -178,16 +178,6 @@ class FloorReader:
                 oldest = max(oldest, (moment.now_ns - int(scan.at_ns), scan.text))
         return oldest
 
-    def newest_scan_ns(self) -> int:
-        """Return when the newest scan of the inputs' ground was made; 0 if there is none."""
-        observers = (
-            each
-            for need, moment in self._basis.moments.items()
-            if (ground := moment.ground(need.where))
-            for each in moment.floor.observers_near(ground.circle)
-        )
-        return max((each.scanned_ns for each in observers), default=0)
-
 
 def _frame_of(source: FloorSource) -> str:
     return source.frame if isinstance(source, FloorValue) else ""

@@ -62,8 +62,6 @@ class FilledInput(NamedTuple):
     """The trigger's time, which `deadline_ms` limits, and the age of the state, which `state_age_max_ms` limits."""
     filled_ns: int
     """When the input was taken from the world."""
-    latency_from_ns: int
-    """Where the measured latency starts. It serves statistics only, and limits nothing."""
     basis: FloorBasis | None = None
     """The evidence behind the floor inputs, by which commands judge the result."""
 
@@ -149,6 +147,10 @@ class InputAdapter(ABC):
                 return
         if runs:
             self._trigger(self._made_ns(messages[0]))
+
+    def latency_from_ns(self, filled: FilledInput) -> int:
+        """Return where a decision's measured latency starts. It serves statistics only, and limits nothing."""
+        return filled.age.captured_ns
 
     def missing(self) -> str:
         """Describe the values that the features are waiting for; empty if none is missing."""

@@ -328,7 +328,9 @@ class OwnModel:
             )
         if self._scorer is not None:
             self._scorer.add_forecast(decision, version)
-        latency_ns = decision.captured_ns + decision.latency_ns - filled.latency_from_ns
+        latency_ns = (
+            decision.captured_ns + decision.latency_ns - self.inputs.latency_from_ns(filled)
+        )
         self._emit(DecisionEvent(latency_ns))
         self._publisher.publish(decision._replace(latency_ns=latency_ns), version, self.learner)
 

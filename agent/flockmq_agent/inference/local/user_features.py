@@ -114,4 +114,4 @@ class UserFeatures(InputAdapter):
             self._features.fill(into)
         captured_ns = trigger.observation.captured_ns
         age = InputAge(captured_ns, int(self._features.state_age_ns()), oldest)
-        return FilledInput(age, time.monotonic_ns(), captured_ns)
+        return FilledInput(age, time.monotonic_ns())

@@ -57,6 +57,16 @@ class FloorBasis:
         """By need: the scan of the oldest point of its ground that is covered."""
         return {need: _oldest_scan(need, moment) for need, moment in self.moments.items()}
 
+    def newest_scan_ns(self) -> int:
+        """Return when the newest scan of the inputs' ground was made; 0 if there is none."""
+        observers = (
+            each
+            for need, moment in self.moments.items()
+            if (ground := moment.ground(need.where))
+            for each in moment.floor.observers_near(ground.circle)
+        )
+        return max((each.scanned_ns for each in observers), default=0)
+
     def objects(self, need: Need) -> Iterator[Evidence]:
         """Yield the evidence for each object on the ground of a need."""
         return object_evidence(self.moments[need], _near(need), need.kinds)

@@ -12,15 +12,11 @@ All values come from the cautious view (`floor/cautious.py`). This module does n
 from __future__ import annotations
 
 import math
-from bisect import insort
-from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
-
-import msgspec
 
 from flockmq_agent.contract.text.names import as_id
 from flockmq_agent.world.floor.ground import EVERYWHERE, REACH_M, Ground, Need, Sector, zone_ground
-from flockmq_agent.world.floor.index import Circle
+from flockmq_agent.world.floor.nearby import Nearby, NearbySearch
 from flockmq_agent.world.floor.own_pose import POSE_LIFETIME_NS, OwnPose
 from flockmq_agent.world.floor.state import kind_name
 from flockmq_agent.world.floor.view import Floor
@@ -29,10 +25,10 @@ from flockmq_broker.api.topics import is_id
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
 
-    from flockmq_agent.contract.payloads.floor import Point, Pose
+    from flockmq_agent.contract.payloads.floor import Pose
     from flockmq_agent.world.floor.cautious import CautiousObject
 
-__all__ = ["FAR_M", "FIELD_FORMS", "NO_POSE", "FloorField", "FloorMoment", "Nearby", "read_field"]
+__all__ = ["FAR_M", "FIELD_FORMS", "NO_POSE", "FloorField", "FloorMoment", "read_field"]
 
 FAR_M: Final = 100.0
 """The distance of the nearest object when none is known, or none is nearer. A model needs a finite number."""
@@ -46,7 +42,6 @@ NO_POSE: Final = (
 )
 _OF_ZONES: Final = ("count", "at_least", "watched")
 _OF_NEAREST: Final = ("distance_m", "bearing_rad", "present")
-_nearest_first: Final = attrgetter("distance_m", "source.object.id")
 
 
 class FloorField(NamedTuple):
@@ -61,16 +56,6 @@ class FloorField(NamedTuple):
     def need(self, frame: str, sector: Sector = EVERYWHERE) -> Need:
         """Return the knowledge that the field needs."""
         return Need(frame, self.zone or sector, frozenset(filter(None, [self.kind])))
-
-
-class Nearby(msgspec.Struct, frozen=True, gc=False):
-    """A place at which an object may be, relative to this device."""
-
-    distance_m: float
-    ahead_m: float
-    left_m: float
-    place: Point
-    source: CautiousObject
 
 
 def read_field(field: str) -> FloorField | None:
@@ -127,6 +112,7 @@ class FloorMoment:
             at_ns = floor.reported_ns(device) or now_ns
             self.pose = floor.pose_of(device) if now_ns - at_ns <= POSE_LIFETIME_NS else None
         self.pose_age_ns = max(now_ns - at_ns, 0)
+        self._searches: dict[frozenset[str], NearbySearch] = {}
 
     def places(self, kinds: Collection[str], range_m: float) -> Iterator[Nearby]:
         """Yield every place within a range at which another object of these kinds, or of any, may be.
@@ -134,26 +120,18 @@ class FloorMoment:
         The nearest comes first, and objects beyond the last one that is read are not fused. The device needs a pose.
         """
         assert self.pose is not None
-        own_x, own_y, heading = self.pose
-        cos, sin = math.cos(heading), math.sin(heading)
-        found: list[Nearby] = []
-        for objects, clear_m in self.floor.outward(Circle((own_x, own_y), range_m), kinds):
-            for each in objects:
-                for x, y in each.places(self.now_ns):
-                    dx, dy = x - own_x, y - own_y
-                    if (distance_m := math.hypot(dx, dy)) <= range_m:
-                        ahead_m, left_m = dx * cos + dy * sin, dy * cos - dx * sin
-                        near = Nearby(distance_m, ahead_m, left_m, (x, y), each)
-                        insort(found, near, key=_nearest_first)
-            while found and found[0].distance_m < clear_m:
-                yield found.pop(0)
+        search = self._searches.get(key := frozenset(kinds))
+        if search is None or search.range_m < range_m:
+            search = NearbySearch(self.floor, self.pose, key, range_m, self.now_ns)
+            self._searches[key] = search
+        return search.within(range_m)
 
     def nearby(self, kinds: Collection[str] = (), sector: Sector = EVERYWHERE) -> Iterator[Nearby]:
         """Yield each object of these kinds, or of all, at its nearest place in a sector; the nearest first."""
-        done: dict[int, Nearby] = {}  # the value keeps the object, and so its `id`, alive
+        done: set[int] = set()  # the search keeps the objects, and so their `id`, alive
         for near in self.places(kinds, sector.range_m):
             if id(near.source) not in done and sector.faces(near.ahead_m, near.left_m):
-                done[id(near.source)] = near
+                done.add(id(near.source))
                 yield near
 
     def objects_on(self, where: Sector | str, kinds: Collection[str]) -> list[CautiousObject]:

@@ -139,7 +139,7 @@ def test_age_is_that_of_the_oldest_ground():
     fields = fields_at({"nearest": 1}, world, 0.1)
     fields.inputs()
     assert (fields.state_age_ns(), fields.oldest) == (400_000_000, "the scan of camera/door")
-    assert fields.floor.newest_scan_ns() == START_NS - 20_000_000
+    assert fields.floor.basis().newest_scan_ns() == START_NS - 20_000_000
 
 
 @pytest.mark.parametrize("shape", [(1, 4, 5), (1, 20), (4, 5), (20,), (1, 4, 5, 1), (1, 1, 4, 5)])

@@ -1,0 +1,74 @@
+"""`NearbySearch`: an incremental nearest-neighbour search around a pose. This module does no I/O.
+
+The inputs of a decision, its evidence and the test for news all ask for the nearest objects. They share one search,
+which goes only as far as any of them reads.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import insort
+from itertools import count
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_agent.world.floor.index import Circle
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator
+
+    from flockmq_agent.contract.payloads.floor import Point, Pose
+    from flockmq_agent.world.floor.cautious import CautiousObject
+    from flockmq_agent.world.floor.view import Floor
+
+__all__ = ["Nearby", "NearbySearch"]
+
+_nearest_first: Final = attrgetter("distance_m", "source.object.id")
+
+
+class Nearby(msgspec.Struct, frozen=True, gc=False):
+    """A place at which an object may be, relative to this device."""
+
+    distance_m: float
+    ahead_m: float
+    left_m: float
+    place: Point
+    source: CautiousObject
+
+
+class NearbySearch:
+    """The places within `range_m` of a pose at which objects of some kinds, or of any, may be at `now_ns`."""
+
+    def __init__(
+        self, floor: Floor, pose: Pose, kinds: Collection[str], range_m: float, now_ns: int
+    ) -> None:
+        self.range_m, self._now_ns = range_m, now_ns
+        self._pose = pose[0], pose[1], math.cos(pose[2]), math.sin(pose[2])
+        self._steps = floor.outward(Circle(pose[:2], range_m), kinds)
+        self._found: list[Nearby] = []
+        self._clear_m = -math.inf
+        """`_found` is sorted, and has all places that are nearer than this."""
+
+    def within(self, range_m: float) -> Iterator[Nearby]:
+        """Yield the places within a range up to that of the search; the nearest first."""
+        found = self._found
+        for index in count():
+            while index == len(found) or found[index].distance_m >= self._clear_m:
+                if self._clear_m > range_m or self._clear_m == math.inf:
+                    return
+                self._advance()
+            if found[index].distance_m > range_m:
+                return
+            yield found[index]
+
+    def _advance(self) -> None:
+        own_x, own_y, cos, sin = self._pose
+        objects, self._clear_m = next(self._steps)
+        for each in objects:
+            for x, y in each.places(self._now_ns):
+                dx, dy = x - own_x, y - own_y
+                ahead_m, left_m = dx * cos + dy * sin, dy * cos - dx * sin
+                near = Nearby(math.hypot(dx, dy), ahead_m, left_m, (x, y), each)
+                insort(self._found, near, key=_nearest_first)
