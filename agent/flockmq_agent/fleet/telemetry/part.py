@@ -167,11 +167,11 @@ class TelemetryPart(Part):
         Release 0.1.0 would declare a device lost that sends fewer than one per second. It is recognised by resources
         messages without a release.
         """
-        world = self._world.snapshot()
-        heard = map(world.resources.get, world.alive(time.monotonic_ns()))
-        if any(each is not None and not each.message.release for each in heard):
+        world, peers = self._world, self._world.liveness.peers.frozen()
+        old = {each for each in peers if (sent := world.resources(each)) and not sent.release}
+        if old and not old.isdisjoint(world.snapshot().alive(time.monotonic_ns())):
             return 1
-        return heartbeat_seconds(len(world.peers))
+        return heartbeat_seconds(len(peers))
 
     def _publish_heartbeat(self, now_ms: int) -> None:
         self._sequence += 1

@@ -74,7 +74,7 @@ class CautiousObject(msgspec.Struct, frozen=True, gc=False):
                 places.append(detected_place(member.track))
             if math.dist(predicted := _predicted(member, at_ns), best) > OWN_PLACE_M:
                 places.append(predicted)
-                is_backed |= math.dist(best, member.track.position) <= reach_m(member.track)
+                is_backed |= math.dist(best, member.track.position) <= reach_m(member.track)[1]
             else:
                 is_backed = True
             if (
@@ -111,15 +111,15 @@ def detected_place(track: Track) -> Point:
     return track.detected_at or (x - vx * seconds, y - vy * seconds)
 
 
-def reach_m(track: Track) -> float:
-    """Return a distance from a track's position that contains all its places, and the estimates that agree with it."""
+def reach_m(track: Track) -> tuple[float, float]:
+    """Return the distance from a track's position that contains its places, and one that also contains its fusions."""
     position, (xx, xy, yy, _) = track.position, track.variance
     own_m = math.hypot(*track.velocity) * PREDICTION_S_MAX
     if track.age_ms or track.detected_at:
         own_m += math.dist(position, detected_place(track))
     if track.expected_at:
         own_m += math.dist(position, track.expected_at)
-    return own_m + OWN_PLACE_M + math.sqrt(AGREEMENT_MAX * (max(xx, yy) + abs(xy)))
+    return own_m, own_m + OWN_PLACE_M + math.sqrt(AGREEMENT_MAX * (max(xx, yy) + abs(xy)))
 
 
 def gap_m(earlier: Member, later: Member) -> float:

@@ -33,6 +33,7 @@ from flockmq_agent.world.floor.cautious import (
 )
 from flockmq_agent.world.floor.fusion import Member
 from flockmq_agent.world.floor.geometry import covers_point, depth_in
+from flockmq_agent.world.floor.index import Circle
 from flockmq_agent.world.floor.raster import bounds_of
 
 if TYPE_CHECKING:
@@ -116,6 +117,13 @@ class _Scan:
             x, y = detected_place(each.track)
             cells.setdefault((x // 1, y // 1), []).append(each)
         return cells
+
+    @cached_property
+    def ground(self) -> Circle:
+        """A circle beyond which the scan neither has nor misses an object."""
+        covers = self.observer.report.covers
+        places = [detected_place(each.track) for each in self.members]
+        return Circle.around([*places, *(covers.outline if covers else ())], SAME_ID_M)
 
     def at_place_of(self, other: Member) -> Iterator[Member]:
         """Yield the tracks of the same kind that were detected within `SAME_PLACE_M` of another."""
@@ -381,7 +389,7 @@ def _stored(followed: _Followed) -> LostTrack:
     own, seen_by, missed_by = followed.scans[last.observer], set(), set()
     for name, scan in followed.scans.items():
         report, same = scan.observer.report, scan.by_id.get(last.track.object)
-        if scan is own or report.frame != frame:
+        if scan is own or report.frame != frame or not (same or scan.ground.touches(place, 0)):
             continue
         # A track that the own observer has under another id is a companion.
         if (same is not None and _agree(last, same, scan.observer)) or any(
