@@ -7,17 +7,16 @@ by hand on zenoh and on three bridged Mosquittos, with the same tracker and the 
 The systems take turns, so that each meets the same machine. The first probes of a round are left out, while the
 observers agree on their ids. A probe whose command never comes is a problem.
 
-The target is missed by what the hand-written programs leave out. In a trace of release 0.5.0, 5.6 ms went to:
+The target is missed by what the hand-written programs leave out. In a trace, 6.1 ms went to:
 
-    0.3 ms    checking and placing the sightings
+    0.4 ms    checking and placing the sightings
     1.3 ms    tracking, which all systems share
-    0.4 ms    publishing the report, until the first device has sent it
-    0.5 ms    the relay
-    0.3 ms    waiting for one of two cores, while the first two devices update their worlds and make obstacle events
-    0.8 ms    receiving and validating the report on the robot, until the model's task runs
-    0.6 ms    the model's input, most of it fusion, which all systems share
-    0.8 ms    the worker process that isolates the model's runtime
-    0.4 ms    the command and its lease, until the client has it
+    0.8 ms    publishing the report, until the first device has sent it
+    0.7 ms    the relay
+    1.1 ms    receiving, validating and indexing the report on the robot, until the model's task runs
+    0.8 ms    the model's input and its evidence; half of it is fusion, which all systems share
+    0.5 ms    the worker process that isolates the model's runtime
+    0.5 ms    the command and its lease
 
 No single function has more than a few per cent. Each step follows a pause, and takes about twice as long as in a loop.
 The compiled message path does not help at this rate: it receives a single message in 0.35 ms instead of 0.28 ms.

@@ -26,7 +26,7 @@ from flockmq_agent.sensors.obstacle_events import OBSTACLES_MAX, ObstacleTracker
 from flockmq_agent.sensors.runner import SensorRunner
 from flockmq_broker.api.errors import Refused
 from flockmq_broker.api.node import POSTPONE_S, with_expiry
-from flockmq_broker.api.runtime import reason_of
+from flockmq_broker.api.runtime import report_defect
 from flockmq_broker.api.topics import topic_names
 
 if TYPE_CHECKING:
@@ -92,6 +92,7 @@ class PublishingSensor:
         """Created at the first scan that belongs on a floor."""
         self._postponed: tuple[asyncio.TimerHandle, Callable[[], object]] | None = None
         """The follow-up of the last scan, while it waits."""
+        self._has_defect = False
 
     async def run(self) -> None:
         """Publish the sensor's observations until it ends."""
@@ -146,8 +147,10 @@ class PublishingSensor:
             timer.cancel()
             try:
                 follow_up()
-            except Exception as error:  # noqa: BLE001 - a user's sightings may hold anything
-                self.runner.reject("obstacle", reason_of(error))
+            except Exception as error:  # noqa: BLE001 - track reports go on
+                if not self._has_defect:  # or each scan would log it
+                    report_defect(f"{self._context.here.device} following up a scan", error)
+                self._has_defect = True
 
     def _follow_up(
         self, observation: Observation, scan: TrackedScan | None, refused: int
@@ -187,6 +190,7 @@ class PublishingSensor:
             self._observer = FloorObserver(
                 self._context, self._name, self.sensor.ttl_ms, self._floor.poses, self.runner.reject
             )
+        self._context.node.deliver_postponed()  # the tracker adopts ids from the newest reports
         scan = self._observer.see(
             observation.sightings or (), observation.floor, observation.captured_ns
         )
@@ -249,7 +253,7 @@ class ObservationPublisher:
             observation.floor,
         )
         if sightings is not None:
-            sightings = tuple(self._with_topic_ids(sightings))
+            sightings = tuple(self._with_topic_ids(map(_without_lists, sightings)))
         if sensor and scan is not None and scan.detections:
             named = (each._replace(id=_prefixed(sensor, each.id)) for each in scan.detections)
             scan = scan._replace(detections=tuple(named))
@@ -338,6 +342,15 @@ class ObservationPublisher:
             return True
         self._reject(kind, f"its {what} {text!r} is not text of 1 to 32 of a-z, 0-9 and -")
         return False
+
+
+def _without_lists(sighting: Sighting) -> Sighting:
+    """Return a sighting with copies of its lists, which the sensor may reuse before the scan's follow-up."""
+    for name in ("zones", "velocity_mps"):
+        if isinstance(value := getattr(sighting, name, None), list):
+            copy: dict[str, Any] = {name: tuple(value)}
+            sighting = sighting._replace(**copy)
+    return sighting
 
 
 def _not_finite(event: Obstacle) -> str:

@@ -622,6 +622,11 @@ class Node:
         """End this turn with a flush."""
         self._schedule.request()
 
+    def deliver_postponed(self) -> None:
+        """Deliver the latest values that have arrived for readers with `can_wait`. Not for a subscriber's callback."""
+        if self._schedule.is_postponed and not self._schedule.closed:
+            self._turn.flush()
+
     def send_now(self) -> None:
         """Send a latest value that was just published, ahead of the turn's end. Not for a subscriber's callback."""
         self._fast_path.run()

@@ -82,11 +82,11 @@ class TurnSchedule:
                 self.due = loop.call_soon(self.end_turn)
 
     def request_after_others(self) -> None:
-        """End this turn without a pause, but after the tasks that are ready now. A turn yields to them only once."""
-        if not (self.closed or self._has_yielded):
+        """End this turn soon, but after the tasks that are ready now. A turn yields to them only once."""
+        if self.ends_at_once() and not self._has_yielded:
             self.cancel()
-            self.due = asyncio.get_running_loop().call_soon(self.end_turn)
-            self._due_has_pause, self._has_yielded = False, True
+        self._has_yielded = True
+        self.request()
 
     def postpone(self, delay_s: float) -> None:
         """End this turn after a delay, unless it is requested or postponed already. A later request ends it sooner."""

@@ -91,3 +91,13 @@ async def test_sensors_that_take_turns_cannot_put_the_commit_off(row):
 
     await asyncio.gather(scan("front"), scan("rear"))
     assert row.steps.count("commit") >= 5
+
+
+async def test_busy_device_delivers_at_once_and_still_batches_its_commits(row):
+    Listener(row.b)
+    row.b._schedule.pauses = True
+    for _ in range(3):
+        row.b.publish_nowait(own := REPORT.replace("/a/", "/b/"), SCAN)
+        row.b.send_now()
+        await asyncio.sleep(0)
+    assert row.steps == [own, "woken"] * 3

@@ -121,9 +121,9 @@ class Links:
         self.refused = ""
         """Why the last rejected link was rejected."""
         self.request_flush = request_flush
+        """Called when a pipe has room again."""
         self.on_received = request_flush
         """Called instead of `request_flush` when the mesh has received a frame."""
-        """Called when a pipe has room again."""
         self._telemetry = TelemetryFrames(self._receive, request_flush)
         self.name_check = NameCheck(mesh, self)
 

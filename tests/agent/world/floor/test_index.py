@@ -2,6 +2,7 @@
 
 import math
 import random
+from itertools import islice
 
 import pytest
 from hypothesis import given
@@ -69,9 +70,13 @@ def test_local_answers_equal_those_from_the_whole_map(number):
             for each in objects
             for place in each.places(moment.now_ns)
         )
-        for range_m in (2, 6, math.inf):
+        # Queries share a search, however far the earlier ones have read it.
+        begun = moment.places(kinds, begun_m := rng.choice((4, math.inf)))
+        first = list(islice(begun, rng.randrange(3)))
+        for range_m in rng.sample((2, 6, math.inf), 3):
             found = [(e.source.object.id, e.place) for e in moment.places(kinds, range_m)]
             assert found == [each[1:] for each in places if each[0] <= range_m]
+        assert [*first, *begun] == list(moment.places(kinds, begun_m))
         nearest = [each.nearest_to(*here) for each in objects]
         nearest.sort(key=lambda each: (math.dist(here, (each.x_m, each.y_m)), each.id))
         assert floor.nearest(*here, 3, kinds) == nearest[:3]
