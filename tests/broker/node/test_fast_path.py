@@ -9,7 +9,7 @@ from flockmq_broker.node import fast_path
 from tests.broker.node.fleet import Listener, chain
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.virtual_time
+pytestmark = [pytest.mark.virtual_time, pytest.mark.interpreted]
 
 REPORT = "flock/v1/home/tracks/a/camera"
 SCAN = b'{"frame":"map","ttl_ms":2500,"period_ms":100}'
