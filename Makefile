@@ -27,7 +27,7 @@ help:
 	@echo "make demo      three robots and two cameras on this machine; Ctrl-C ends them"
 	@echo "make bench     all benchmarks, beside Mosquitto, zenoh and NATS; half an hour"
 	@echo "make fuzz      100,000 malformed MQTT packets, then coverage-guided bytes into the mesh, for FUZZ_SECONDS (300)"
-	@echo "make test      lint, types and the tests that are quick; three to four minutes on two cores"
+	@echo "make test      lint, types and the tests that are quick; about six minutes on two cores"
 	@echo "make test-slow the slow tests"
 	@echo "make test-all  both"
 	@echo "make test-long the remaining seeds, rounds and cases, and others' tools; before a release"

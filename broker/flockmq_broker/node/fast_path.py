@@ -1,4 +1,4 @@
-"""The fast path of latest values, such as track reports and commands: send first, and keep the books afterwards.
+"""The fast path of latest values, such as track reports and commands: they are sent before the turn's commit.
 
 A latest value is never stored, so nothing about it depends on the end of its turn (`turn.py`). A turn that begins with
 one is therefore split. First its frames are sent, without a batching pause. What follows depends on the readers:
@@ -43,7 +43,7 @@ class FastPath:
         self._device, self._events = device, events
         self._schedule, self._turn = schedule, turn
         self.readers: list[Callable[[str], bool]] = []
-        """Each returns whether somebody waits for the messages on a topic."""
+        """Each predicate returns whether a client or a part needs a topic's messages without delay."""
         self._is_scheduled = False
         self._postponed = 0
         """The number of events that wait, while the turn is postponed."""

@@ -623,12 +623,12 @@ class Node:
         self._schedule.request()
 
     def deliver_postponed(self) -> None:
-        """Deliver the latest values that have arrived for readers with `can_wait`. Not for a subscriber's callback."""
+        """Deliver the postponed latest values now. A subscriber's callback must not call this."""
         if self._schedule.is_postponed and not self._schedule.closed:
             self._turn.flush()
 
     def send_now(self) -> None:
-        """Send a latest value that was just published, ahead of the turn's end. Not for a subscriber's callback."""
+        """Send published latest values before the turn ends. A subscriber's callback must not call this."""
         self._fast_path.run()
 
     def retained_matching(self, topic_filter: str) -> Iterable[tuple[str, bytes, int]]:

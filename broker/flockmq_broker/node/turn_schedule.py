@@ -60,6 +60,7 @@ class TurnSchedule:
         """Whether `due` includes a pause. uvloop's handles do not reveal this."""
         self._postponed: asyncio.TimerHandle | None = None
         self._has_yielded = False
+        """Whether this turn has let other tasks go first. Without this limit, two sensors could starve the flush."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ns = 0
         self._backoff_turns = TURNS_MIN

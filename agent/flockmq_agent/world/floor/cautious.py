@@ -112,7 +112,7 @@ def detected_place(track: Track) -> Point:
 
 
 def reach_m(track: Track) -> tuple[float, float]:
-    """Return the distance from a track's position that contains its places, and one that also contains its fusions."""
+    """Return two bounding radii around a track: for its own places, and for any estimate that is fused from it."""
     position, (xx, xy, yy, _) = track.position, track.variance
     own_m = math.hypot(*track.velocity) * PREDICTION_S_MAX
     if track.age_ms or track.detected_at:

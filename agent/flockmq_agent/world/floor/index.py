@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     PatchKey = tuple[str | float, ...]
     _Spot = tuple[Point, float, float, str]
-    """Of a track or a landmark: its position, its radius alone, its radius if others share its id, and its kind."""
+    """The position of a track or a landmark, its two bounding radii (see `reach_m`), and its kind."""
 
 __all__ = ["Circle", "Patch", "SpatialIndex"]
 

@@ -120,7 +120,7 @@ class _Scan:
 
     @cached_property
     def ground(self) -> Circle:
-        """A circle beyond which the scan neither has nor misses an object."""
+        """A bounding circle of the scan's detections and coverage, with a margin for matching."""
         covers = self.observer.report.covers
         places = [detected_place(each.track) for each in self.members]
         return Circle.around([*places, *(covers.outline if covers else ())], SAME_ID_M)
