@@ -169,3 +169,7 @@ class FloorLayout(Payload, frozen=True, omit_defaults=True):
     )
     pose: Pose | None = None
     """Where the device stands, if it never moves."""
+    unconfirmed: Annotated[tuple[Id, ...], Meta(max_length=ZONES_MAX)] = ()
+    """The zones that a revoked operator has saved. They count as unwatched."""
+    hall: Annotated[str, Meta(max_length=16)] = ""
+    """A digest of the walls and shelves that are in force on the device; empty if there are none."""

@@ -29,6 +29,7 @@ from flockmq_agent.sensors.floor.pose_reports import PoseReporter
 from flockmq_agent.sensors.floor.poses import PoseHistory
 from flockmq_agent.sensors.floor.unused_kinds import UnusedKinds
 from flockmq_agent.world.floor.ground import EVERYWHERE, REACH_M, Need, Sector
+from flockmq_agent.world.floor.hall import Hall, Shelf
 from flockmq_agent.world.floor.observing import POSE_REPORT
 from flockmq_agent.world.floor.summary import (
     around_summary,
@@ -74,6 +75,9 @@ class FloorPart(Part, AnswersFloorQueries):
         self._unused_kinds = UnusedKinds(config, self._world)
         if config.body is not None:
             self._world.floor_state.set_own_body(config.body.kind, config.body.radius_m)
+        if config.walls or config.solid:
+            hall = Hall(config.walls, map(Shelf, config.solid))
+            self._world.floor_state.set_hall(config.frame, hall)
         self._changed = asyncio.Event()
         self._answers: dict[str, bytes] = {}
         """By topic: the last answer, so that an unchanged one is not repeated."""

@@ -21,6 +21,7 @@ from flockmq_agent.world.floor.frame import FrameState
 from flockmq_agent.world.floor.fusion import Member
 from flockmq_agent.world.floor.geometry import contains
 from flockmq_agent.world.floor.ground import REACH_M, Required
+from flockmq_agent.world.floor.hall import NO_HALL
 from flockmq_agent.world.floor.index import Circle, Patch
 from flockmq_agent.world.floor.layouts import Layouts
 from flockmq_agent.world.floor.lost import LostObjects
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from flockmq_agent.contract.messages import Obstacle
     from flockmq_agent.contract.payloads.floor import FloorLayout, Landmark, TrackReport
     from flockmq_agent.world.floor.ground import Need, Sector
+    from flockmq_agent.world.floor.hall import Hall
     from flockmq_agent.world.floor.lost import LostTrack
     from flockmq_agent.world.floor.own_pose import OwnPose
 
@@ -97,6 +99,7 @@ class FloorState:
         """By (device, obstacle): the frame and stand-in track of an obstacle whose observer sends no reports."""
         self._landmarks: dict[str, Landmark] = {}
         self._layouts = layouts
+        self._halls: dict[str, Hall] = {}
         self._floors: Mapping[str, Floor] | None = None
         self._layouts_by_frame: dict[str, Layouts] | None = None
         self._frames: defaultdict[str, FrameState] = defaultdict(FrameState)
@@ -236,11 +239,7 @@ class FloorState:
             if kinds and track.kind not in kinds:
                 continue
             if isinstance(where, str):
-                outlines = [
-                    each.zones[where]
-                    for each in self._layouts_of(frame).by_device.values()
-                    if where in each.zones
-                ]
+                outlines = self._layouts_of(frame).all_outlines(where)
                 # After a start, the zone or the pose may not be known yet.
                 if not outlines or any(contains(outline, *place) for outline in outlines):
                     return True
@@ -264,7 +263,10 @@ class FloorState:
             frames: dict[str, dict[str, FloorLayout]] = {}
             for (device, _), layout in sorted(self._layouts.frozen().items()):
                 frames.setdefault(layout.frame, {})[device] = layout
-            self._layouts_by_frame = {name: Layouts(each) for name, each in frames.items()}
+            self._layouts_by_frame = {
+                name: Layouts(frames.get(name, {}), self._halls.get(name, NO_HALL))
+                for name in frames | self._halls
+            }
         return self._layouts_by_frame
 
     def show_moves(self) -> None:
@@ -341,6 +343,14 @@ class FloorState:
         self._layouts.set(key, layout)
         self._layouts_by_frame = None
         self._change()
+
+    def set_hall(self, frame: str, hall: Hall) -> None:
+        """Replace the hall of a frame; `NO_HALL` removes it. Watchers hear of it."""
+        if hall is not self._halls.get(frame, NO_HALL):
+            halls = (self._halls | {frame: hall}).items()
+            self._halls = {name: each for name, each in halls if each is not NO_HALL}
+            self._layouts_by_frame = None
+            self._change()
 
     def remove_devices(self, devices: Container[str]) -> None:
         """Remove all that these devices have said under their own names."""

@@ -132,12 +132,14 @@ class Floor:
 
     Attributes:
         frame: The frame's name.
+        hall: The walls and shelves that are in force on this device.
     """
 
     def __init__(self, frame: str, inputs: FloorInputs | None = None) -> None:
         self.frame = frame
         self._inputs = inputs = inputs or FloorInputs()
         self.own_pose, self.dark, self.layouts = inputs.own, inputs.dark, inputs.layouts
+        self.hall = inputs.layouts.hall
         self.track_index, self.landmark_index = inputs.tracks, inputs.remembered
         self._by_id: dict[str, list[CautiousObject]] = {}
         self._zones: dict[tuple[str, bool], Zone] = {}
@@ -313,7 +315,7 @@ class Floor:
             candidates = found if counts_body else self.without_body(found)
             inside = tuple([each.object for each in candidates if each.may_be_in(outline)])
             near = self.coverages_near(Circle(circle.centre, circle.radius_m + GAP_M))
-            coverages = ((), ()) if name in self.disputed_zones else (self.coverages, near)
+            coverages = ((), ()) if name in self.layouts.doubts else (self.coverages, near)
             self._zones[name, counts_body] = Zone(name, outline, inside, *coverages)
         return self._zones[name, counts_body]
 

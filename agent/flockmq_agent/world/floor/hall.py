@@ -1,0 +1,144 @@
+"""`Hall`: the walls, shelves and zones of one frame. It is immutable, and does no I/O.
+
+`Floor.hall` is the hall in force on a device. A changed hall is a new object, so caches may key on its identity.
+"""
+
+from __future__ import annotations
+
+import math
+from functools import lru_cache
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.world.floor.geometry import sides_of
+from flockmq_agent.world.floor.raster import bounds_of, filled
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from flockmq_agent.contract.payloads.floor import Point, Polygon
+    from flockmq_agent.world.floor.raster import Bounds, Window
+
+__all__ = ["NO_HALL", "Hall", "Shelf"]
+
+TILE_M: Final = 8.0
+"""The side of a tile of the spatial index. A robot's window touches about nine."""
+TILES_MAX: Final = 256
+"""A shelf that touches more tiles is not indexed, and each query checks its bounds."""
+WINDOWS_MAX: Final = 16
+"""Cached masks of open cells: a few windows for each command of a device, and 0.6 MB at most."""
+
+
+class Shelf(NamedTuple):
+    """Something on which nobody can stand and through which nobody sees or walks: a shelf, a pillar, a partition."""
+
+    outline: Polygon
+    height_m: float = math.inf
+    """A camera that is higher sees the ground behind it."""
+
+
+class Hall:
+    """The walls, shelves and zones of one frame.
+
+    Attributes:
+        walls: The outline of the hall; None if it has none.
+        shelves: They may touch, overlap, and be arbitrarily thin.
+        zones: The site's zones by name. `Floor.outlines` adds those that single devices define.
+        is_confirmed: False if the operator who saved the hall is revoked. No ground of the frame is watched then.
+    """
+
+    def __init__(
+        self,
+        walls: Polygon | None = None,
+        shelves: Iterable[Shelf] = (),
+        zones: Mapping[str, Polygon] = MappingProxyType({}),
+        *,
+        is_confirmed: bool = True,
+    ) -> None:
+        self.walls: Final = walls
+        self.shelves: Final = tuple(shelves)
+        self.zones: Final[Mapping[str, Polygon]] = MappingProxyType(dict(zones))
+        self.is_confirmed: Final = is_confirmed
+        self._bounds = [bounds_of(each.outline) for each in self.shelves]
+        self._tiles: dict[tuple[int, int], list[int]] = {}
+        self._large: list[int] = []
+        for number, bounds in enumerate(self._bounds):
+            if (tiles := _tiles_of(bounds, TILES_MAX)) is None:
+                self._large.append(number)
+            for tile in tiles or ():
+                self._tiles.setdefault(tile, []).append(number)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether there are neither walls nor shelves."""
+        return self.walls is None and not self.shelves
+
+    def shelves_in(self, bounds: Bounds) -> list[Shelf]:
+        """Return the shelves whose bounding boxes touch a box. Distant shelves cost no time."""
+        numbers: Iterable[int] = range(len(self.shelves))
+        if (tiles := _tiles_of(bounds, len(self._tiles))) is not None:
+            numbers = sorted({*self._large}.union(*(self._tiles.get(each, ()) for each in tiles)))
+        return [self.shelves[each] for each in numbers if _touch(self._bounds[each], bounds)]
+
+    def open_cells(self, window: Window) -> int:
+        """Return the cells of a window on which somebody can stand.
+
+        Each cell that an outline touches is closed. So even the thinnest partition leaves no gap, also for diagonal
+        steps, and a shelf grows by at most half a cell.
+        """
+        return _open_cells(self, window)
+
+
+def _tiles_of(bounds: Bounds, most: int) -> list[tuple[int, int]] | None:
+    """Return the tiles that a box touches; None if there are more than `most`."""
+    west, south, east, north = (each // TILE_M for each in bounds)
+    if not (east - west + 1) * (north - south + 1) <= most:  # an infinite box gives NaN
+        return None
+    rows = range(int(south), int(north) + 1)
+    return [(column, row) for column in range(int(west), int(east) + 1) for row in rows]
+
+
+def _touch(a: Bounds, b: Bounds) -> bool:
+    return a[0] <= b[2] and a[1] <= b[3] and a[2] >= b[0] and a[3] >= b[1]
+
+
+@lru_cache(maxsize=WINDOWS_MAX)
+def _open_cells(hall: Hall, window: Window) -> int:
+    column, row, side, cell_m = window
+    west, south = (column - 1) * cell_m, (row - 1) * cell_m
+    bounds = west, south, west + (side + 1) * cell_m, south + (side + 1) * cell_m
+    cells, edges = window.everything, [0] * side
+    if hall.walls is not None:
+        cells = window.mask(hall.walls)
+        _trace([(y / cell_m - row, x / cell_m - column) for x, y in hall.walls], edges)
+    for shelf in hall.shelves_in(bounds):
+        points = [(y / cell_m - row, x / cell_m - column) for x, y in shelf.outline]
+        first, last = max(math.ceil(min(points)[0]), 0), min(math.ceil(max(points)[0]), side)
+        if first < last:
+            cells &= ~(
+                filled([(y - first, x) for y, x in points], last - first, side) << first * side
+            )
+        _trace(points, edges)
+    touched = 0
+    for line in reversed(edges):
+        touched = touched << side | line
+    return cells & ~touched
+
+
+def _trace(points: Sequence[Point], lines: list[int]) -> None:
+    """Add the cells that an outline of (row, column) touches to the rows of a square mask (supercover)."""
+    last = len(lines) - 1
+    for (row1, column1), (row2, column2) in map(sorted, sides_of(points)):
+        slope = (column2 - column1) / (row2 - row1) if row1 != row2 else 0.0
+        for row in range(max(round(row1), 0), min(round(row2), last) + 1):
+            enters = column1 + max(row - 0.5 - row1, 0) * slope
+            leaves = column2 - max(row2 - row - 0.5, 0) * slope
+            # Both rows at a border must round its crossing alike, whatever the error of floating point.
+            low = max(round(min(enters, leaves) - 1e-6), 0)
+            high = min(round(max(enters, leaves) + 1e-6), last)
+            if low <= high:
+                lines[row] |= (2 << high) - (1 << low)
+
+
+NO_HALL: Final = Hall()
+"""The hall of a frame that has none."""
