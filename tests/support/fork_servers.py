@@ -20,6 +20,7 @@ import traceback
 from importlib import import_module
 from pathlib import Path
 
+from flockmq_broker.base.runtime.descriptors import kill_process, open_process
 from tests.support.paths import ROOT
 
 FORK_SERVER = "flockmq_agent.inference.engine.worker.fork_server.main"
@@ -40,7 +41,7 @@ class ForkedProcess:
     def kill(self):
         if self._pidfd is None:
             raise ProcessLookupError
-        signal.pidfd_send_signal(self._pidfd, signal.SIGKILL)
+        kill_process(self._pidfd)
 
     async def wait(self):
         """Wait for its end, of which only its parent learns the status."""
@@ -175,7 +176,7 @@ def fork_program(clients, number, request, descriptors):
             traceback.print_exc()
             os._exit(1)
         os._exit(0)
-    pidfd = os.pidfd_open(pid)
+    pidfd = open_process(pid)
     socket.send_fds(clients[number], [b"%d" % pid], [pidfd])
     theirs.close()
     for descriptor in (pidfd, *descriptors):

@@ -25,6 +25,12 @@ if TYPE_CHECKING:
     from flockmq_broker.base.logs import get_logger
     from flockmq_broker.base.multipart import BODY_BYTES_MAX
     from flockmq_broker.base.runtime.completion import run_to_completion, run_while_progressing
+    from flockmq_broker.base.runtime.descriptors import (
+        kill_process,
+        open_memory_file,
+        open_process,
+        reap_process,
+    )
     from flockmq_broker.base.runtime.event_loop import loop_factory
     from flockmq_broker.base.runtime.garbage_collector import tune_gc
     from flockmq_broker.base.runtime.host_lookup import HostLookup

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq_broker.base.errors import TextFileError
 from flockmq_broker.base.files.text_file import decode_text
+from flockmq_broker.base.runtime.descriptors import open_memory_file
 from flockmq_broker.security.identity.member import InvalidCertificateError
 
 if TYPE_CHECKING:
@@ -139,7 +140,7 @@ def load_certificate(context: ssl.SSLContext, pem: bytes) -> None:
     Raises:
         ssl.SSLError: The key does not match the certificate.
     """
-    with os.fdopen(os.memfd_create("certificate"), "wb") as file:
+    with os.fdopen(open_memory_file("certificate"), "wb") as file:
         file.write(pem)
         file.flush()
         context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")

@@ -19,7 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq_broker.base.errors import StoreFailed
-from flockmq_broker.base.runtime.libc import libc
+from flockmq_broker.base.runtime.libc import checked, libc
 from flockmq_broker.base.runtime.tasks import start_task
 from flockmq_broker.storage.threads import in_thread
 
@@ -83,7 +83,7 @@ class KernelSync:
         addresses = (ctypes.addressof(self._requests) + _REQUEST.size * n for n in range(FILES_MAX))
         self._request_pointers = (ctypes.c_void_p * FILES_MAX)(*addresses)
         queue = ctypes.c_ulong(0)
-        _checked(libc().syscall(calls.setup, FILES_MAX, ctypes.byref(queue)))
+        checked(libc().syscall(calls.setup, FILES_MAX, ctypes.byref(queue)))
         self._submit, self._take_results, self._destroy = (
             partial(libc().syscall, ctypes.c_long(number), queue)
             for number in (calls.submit, calls.results, calls.destroy)
@@ -103,7 +103,7 @@ class KernelSync:
                 fields = 0, 0, 0, _FDSYNC, 0, file, 0, 0, 0, 0, _NOTIFY, self._event
                 _REQUEST.pack_into(self._requests, number * _REQUEST.size, *fields)
         self._left, self._failure = len(files), 0
-        if _checked(self._submit(len(files), self._request_pointers)) < len(files):
+        if checked(self._submit(len(files), self._request_pointers)) < len(files):
             raise OSError("io_submit accepted only some of the files")
 
     def close(self) -> None:
@@ -114,7 +114,7 @@ class KernelSync:
 
     def _on_event(self) -> None:
         os.eventfd_read(self._event)
-        ended = _checked(self._take_results(0, FILES_MAX, self._results, None))
+        ended = checked(self._take_results(0, FILES_MAX, self._results, None))
         for number in range(ended):
             result = _RESULT.unpack_from(self._results, number * _RESULT.size)[2]
             self._failure = -result or self._failure
@@ -122,18 +122,6 @@ class KernelSync:
         if ended and not self._left:  # a notification may arrive after its result was collected
             failure = self._failure
             self._on_end(OSError(failure, os.strerror(failure)) if failure else None)
-
-
-def _checked(result: int) -> int:
-    """Return the result of a system call.
-
-    Raises:
-        OSError: The call has failed.
-    """
-    if result < 0:
-        failure = ctypes.get_errno()
-        raise OSError(failure, os.strerror(failure))
-    return result
 
 
 class BackgroundSync:

@@ -6,13 +6,14 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+from flockmq_broker.base.runtime.descriptors import open_process
 from tests.support.waiting import DEADLINE_S
 
 
 def wait_for_end(pid):
     """Wait until a process has ended, which need not be a child of this one."""
     try:
-        watched = os.pidfd_open(pid)
+        watched = open_process(pid)
     except ProcessLookupError:
         return
     try:

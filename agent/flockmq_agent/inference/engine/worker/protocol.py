@@ -37,7 +37,6 @@ Both the device and the worker import this module, so it imports little.
 from __future__ import annotations
 
 import enum
-import fcntl
 import json
 import mmap
 import os
@@ -48,6 +47,7 @@ import numpy as np
 import numpy.typing as npt
 
 from flockmq_agent.core.interfaces.backend import FloatArray, TensorInfo
+from flockmq_broker.api.runtime import open_memory_file
 
 __all__ = [
     "MESSAGE_BYTES_MAX",
@@ -181,9 +181,7 @@ def nameless_file() -> BinaryIO:
 
     /dev/shm is not used, because it has 64 MiB in most containers: two versions of 32 MiB each would not fit.
     """
-    descriptor = os.memfd_create("flockmq", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
-    fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_SEAL)
-    return os.fdopen(descriptor, "w+b", buffering=0)
+    return os.fdopen(open_memory_file("flockmq"), "w+b", buffering=0)
 
 
 def reserve(descriptor: int, model_input: TensorInfo, model_output: TensorInfo) -> None:

@@ -39,6 +39,7 @@ from flockmq_agent.inference.engine.worker import main as worker
 from flockmq_agent.inference.engine.worker import protocol as wire
 from flockmq_agent.inference.engine.worker.protocol import Verb, WorkerMessage
 from flockmq_agent.inference.engine.worker.settings import WorkerSettings
+from flockmq_broker.api.runtime import open_process
 
 __all__ = ["ForkServer", "main", "serve"]
 
@@ -100,7 +101,7 @@ class ForkServer:
         if pid == 0:
             self._become_worker(settings, channel, memory, errors)
         try:
-            return pid, os.pidfd_open(pid)
+            return pid, open_process(pid)
         except OSError:
             os.kill(pid, signal.SIGKILL)
             os.waitpid(pid, 0)

@@ -10,9 +10,7 @@ worker get WorkerLost, with the reason.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
-import signal
 import site
 import socket
 import sys
@@ -26,7 +24,7 @@ from flockmq_agent.inference.engine.worker import protocol as wire
 from flockmq_agent.inference.engine.worker.fork_server.bootstrap import take_early_fork_server
 from flockmq_agent.inference.engine.worker.process_exit import StderrTail, wait_or_kill
 from flockmq_agent.inference.engine.worker.protocol import Verb, WorkerMessage
-from flockmq_broker.api.runtime import get_logger
+from flockmq_broker.api.runtime import get_logger, kill_process, open_process, reap_process
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -63,7 +61,7 @@ class ForkedProcess:
     def kill(self) -> None:
         """Kill the process, unless it has ended."""
         if not self._ended.is_set():
-            signal.pidfd_send_signal(self._pidfd, signal.SIGKILL)
+            kill_process(self._pidfd)
 
     async def wait(self) -> int | None:
         """Wait for the process to end. Return its exit status; None if the fork server does not report it."""
@@ -79,11 +77,8 @@ class ForkedProcess:
     def _on_end(self) -> None:
         self._loop.remove_reader(self._pidfd)
         # An orphan is reparented to process 1, which is the device itself in a container.
-        with contextlib.suppress(ChildProcessError):
-            ended = os.waitid(os.P_PIDFD, self._pidfd, os.WEXITED | os.WNOHANG)
-            if ended is not None:
-                by_itself = ended.si_code == os.CLD_EXITED
-                self.set_status(ended.si_status if by_itself else -ended.si_status)
+        if (status := reap_process(self._pidfd)) is not None:
+            self.set_status(status)
         os.close(self._pidfd)
         self._ended.set()
 
@@ -126,7 +121,7 @@ class ForkServerProcess:
         if forked is None:
             fork_server = await cls._start_program(limits)
         else:
-            process = ForkedProcess(forked.pid, os.pidfd_open(forked.pid), limits)
+            process = ForkedProcess(forked.pid, open_process(forked.pid), limits)
             forked.device.settimeout(0)
             stderr_tail = StderrTail(limits.stderr_bytes_max, forked.errors)
             fork_server = cls(process, forked.device, stderr_tail, limits)
