@@ -11,6 +11,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from flockmq_agent.cli.commands.doctor.system_programs import ADMIN_FOLDERS
 from flockmq_broker.security.users import passwords
 from tests.support.event_loops import loop_factories
 from tests.support.fork_servers import Preloader
@@ -40,9 +41,11 @@ MEMORY_BYTES_MIN = 4 << 30
 
 
 def pytest_configure():
-    """Keep temporary files in memory if there is room, since devices wait for the disk at every step."""
+    """Set the environment. Temporary files are in memory if there is room, since devices wait for the disk often."""
     os.environ["XDG_CONFIG_HOME"] = os.devnull  # the developer's flockmq.toml names a real device
     os.environ["OPENBLAS_NUM_THREADS"] = "1"  # as in a device; idle threads would spin
+    # Debian installs mosquitto, haproxy and others there, which is only in root's path.
+    os.environ["PATH"] = os.pathsep.join([*os.get_exec_path(), *ADMIN_FOLDERS])
     if "TMPDIR" in os.environ or not MEMORY.is_dir():
         return
     found = os.statvfs(MEMORY)

@@ -10,6 +10,10 @@ from cryptography.x509.oid import NameOID
 
 NOW = dt.datetime.now(dt.UTC)
 DAY = dt.timedelta(days=1)
+SIGNS_CERTIFICATES = x509.KeyUsage(
+    digital_signature=False, content_commitment=False, key_encipherment=False, data_encipherment=False,
+    key_agreement=False, key_cert_sign=True, crl_sign=True, encipher_only=False, decipher_only=False,
+)  # fmt: skip
 
 
 class Authority:
@@ -21,7 +25,7 @@ class Authority:
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"{name} authority")])
         basic = x509.BasicConstraints(ca=True, path_length=None)
-        pem = (issuer or self)._sign(self._name, self._key, [basic], DAY)
+        pem = (issuer or self)._sign(self._name, self._key, [basic, SIGNS_CERTIFICATES], DAY)
         self.path = self._write(f"{name}-ca", pem)
 
     def issue(self, name, *hosts, lasts=DAY):
@@ -49,8 +53,14 @@ class Authority:
             .not_valid_before(NOW - 10 * DAY)
             .not_valid_after(NOW + lasts)
         )
-        for extension in extensions:
-            builder = builder.add_extension(extension, critical=False)
+        # Python 3.13 verifies strictly by RFC 5280, which asks for key identifiers and critical constraints.
+        identifiers = [
+            x509.SubjectKeyIdentifier.from_public_key(key.public_key()),
+            x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()),
+        ]
+        for extension in [*extensions, *identifiers]:
+            is_critical = isinstance(extension, x509.BasicConstraints | x509.KeyUsage)
+            builder = builder.add_extension(extension, critical=is_critical)
         return builder.sign(self._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
     def _write(self, name, pem):

@@ -1,10 +1,9 @@
 """A log in the first version of the format opens whole. Its files must never be written again."""
 
-import shutil
-
 import pytest
 from msgspec.structs import astuple
 
+from bench.common.archives import unpack
 from flockmq_broker.bridge.outbound.gaps import GapFiller
 from flockmq_broker.storage.delivery_log.entry import decode_entries
 from flockmq_broker.storage.delivery_log.losses import LossCause
@@ -18,7 +17,7 @@ AT_MS = 1_800_000_000_000
 
 
 async def test_first_format_is_read(tmp_path):
-    shutil.unpack_archive(STORED / "state.tar.gz", tmp_path)
+    unpack((STORED / "state.tar.gz").read_bytes(), tmp_path)
     with Stored(tmp_path) as stored:
         assert [each.is_complete for each in stored.segments.all] == [True, False]
         ((name, lost, cause),) = [(x.name, x.messages, x.cause) for x in stored.log.losses]
