@@ -34,6 +34,7 @@ __all__ = [
     "Track",
     "TrackReport",
     "TrackState",
+    "Unplaced",
     "is_object_id",
 ]
 
@@ -98,6 +99,9 @@ class Track(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     expected_at: Point | None = None
     """Where else the object may be: the other place of an ambiguous box, or where it was expected, if this scan's
     detection is so far from there that it may be of a neighbour."""
+    is_held: bool = False
+    """Whether its source reports changes by id, and has not said that this id is gone. If such a track ends, its id has
+    merely fallen silent: the object is lost, and only a stated coverage can show that its place is empty."""
 
     def __post_init__(self) -> None:
         """Reject a covariance that cannot be inverted."""
@@ -124,6 +128,15 @@ class Coverage(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
             raise ValueError(f"blind has more than {BLIND_POINTS_MAX} points in all")
 
 
+class Unplaced(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """Detections without a usable position. Their ground is unwatched for their kinds, whoever else covers it."""
+
+    ground: Polygon | None = None
+    """Where they may be. None: anywhere in the frame, since the observer states neither its view nor its place."""
+    kinds: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
+    """Empty: any kind."""
+
+
 class TrackReport(Payload, frozen=True, omit_defaults=True):
     """Everything that one observer knows after one scan. It replaces the observer's previous report."""
 
@@ -143,6 +156,8 @@ class TrackReport(Payload, frozen=True, omit_defaults=True):
     """Whether something that the sensor saw is missing, because it was refused or has no position."""
     kinds: Annotated[tuple[Kind, ...], Meta(max_length=KINDS_MAX)] = ()
     """The kinds that an observer without `covers` detects; empty: all."""
+    unplaced: Unplaced | None = None
+    """What the observer has detected and could not place. It holds from the publish on, whatever `delay_ms` is."""
 
     def __post_init__(self) -> None:
         """Reject an observer that would be its own witness, and whose tracks would take readers long to split."""

@@ -124,12 +124,18 @@ class FloorScan(NamedTuple):
     detections: tuple[FloorDetection, ...] | None = None
     """A camera's raw detections, which the floor tracks in place of its sightings."""
     is_whole: bool = True
-    """False if something was detected and left out, so that the scan does not show its view to be empty."""
+    """False if the scan does not show the rest of its view to be empty. It covers nothing; its detections count."""
     held_ms: float = 0.0
     """For a scan that repeats earlier measurements: how long before `captured_ns` the oldest was made. Its objects stay
     on the floor, but it is evidence of that age."""
     moves_with_device: bool = False
     """Whether a camera's coordinates are relative to its mount if the device is a robot."""
+    unplaced: tuple[str, ...] = ()
+    """The kind of each detection without a usable position; an empty text if that is unknown too. The sensor's view is
+    then unwatched, whoever else covers it."""
+    gone: tuple[str, ...] | None = None
+    """For a sensor that says when an id has left: those that have since the last scan. Any other id that is no longer
+    listed is lost. None: whatever is not listed has gone."""
 
 
 class Observation(NamedTuple):
