@@ -106,6 +106,7 @@ PARTS: Final = (
         lambda context: context.config.keeps_lost_objects,
     ),
     _PartSpec("commands", "actions.commands:CommandsPart", lambda context: context.config.command),
+    _PartSpec("release", "actions.release:ReleasePart"),
     _PartSpec("learning", "inference.learning:LearningPart"),
     _PartSpec("sites", "fleet.sites:SitesPart"),
     _PartSpec("rules", "actions.rules:RulesPart", lambda context: context.config.rule),

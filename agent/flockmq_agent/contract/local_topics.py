@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from flockmq_broker.api.topics import SCAN_TOPIC
+from flockmq_broker.api.topics import RELEASE_TOPIC, SCAN_TOPIC
 
 __all__ = [
     "COUNT_TOPIC",
@@ -12,6 +12,7 @@ __all__ = [
     "LABELS_TOPIC",
     "LABEL_TOPIC",
     "NODE_TOPIC",
+    "RELEASED_TOPIC",
     "RELEASE_TOPIC",
     "REMOVED_TOPIC",
     "REMOVE_TOPIC",
@@ -33,8 +34,8 @@ WORLD_TOPIC: Final = "local/flockmq/world"
 """The device's view of the fleet. Built only for a client that subscribes to exactly this topic."""
 FLOOR_TOPIC: Final = "local/flockmq/floor/"
 """Prefix of the topics with each frame's objects and zones. They are built only while a client subscribes."""
-RELEASE_TOPIC: Final = "local/flockmq/release"
-"""Request topic: any message makes the device forget its lost objects, and ends the hold of its commands."""
+RELEASED_TOPIC: Final = "local/flockmq/released"
+"""The answer to each request that names a robot to release."""
 VERSIONS_TOPIC: Final = "local/flockmq/versions"
 """The model versions that the device has accepted. Built only for a client that subscribes to exactly this topic."""
 SETTINGS_TOPIC: Final = "local/flockmq/settings"

@@ -22,6 +22,8 @@ class HttpClient(NamedTuple):
     """The device that the client is connected to."""
     secured: bool
     """Whether that device belongs to a fleet with identities."""
+    has_operator_key: bool = False
+    """Whether the device has `operator` in `[http]`, and no users who could be told apart."""
 
     @property
     def name(self) -> str:
@@ -46,6 +48,17 @@ class HttpClient(NamedTuple):
         return not self.is_confined and all(
             may(identity, right, self.device, secured=self.secured)
             for identity in self.admitted.identities(self.device)
+        )
+
+    @property
+    def is_operator(self) -> bool:
+        """Whether the client may act as an operator, for example with the operator's key on this device.
+
+        Without users, that key is for whoever opens the page on the device's own machine without a login.
+        """
+        is_anonymous = self.admitted.holder is None and self.admitted.plugin_user is None
+        return self.may_subscribe and (
+            self.has(Right.OPERATE) or (self.has_operator_key and is_anonymous)
         )
 
     @property

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from flockmq_agent.actions.release.part import ReleasePart
 from flockmq_agent.core.interfaces.images import images_of
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.fleet.history.part import HistoryPart
@@ -18,6 +19,7 @@ from flockmq_agent.http.health import HealthCheck
 from flockmq_agent.http.metrics.endpoint import MetricsCollector
 from flockmq_agent.http.page.images import ImageRoutes
 from flockmq_agent.http.page.plan import FloorPlan
+from flockmq_agent.http.page.releasing import ReleaseRoute
 from flockmq_agent.http.page.routes import LivePage
 from flockmq_agent.http.page.saving import SaveRoute
 from flockmq_agent.http.page.stops import StopsRoute
@@ -70,6 +72,7 @@ class HttpPart(Part):
             ImageRoutes(
                 node, context.calls, config.site, _images(context), config.http.names
             ).add_to,
+            ReleaseRoute(context.parts.require(ReleasePart), config.site).add_to,
             SaveRoute(context, operator, history.journal).add_to,
             SiteRoutes(sites.summaries, context.here.now_ms).add_to,
             StopsRoute(context.calls).add_to,

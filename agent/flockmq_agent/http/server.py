@@ -212,7 +212,8 @@ class HttpServer:
             raise self._refusal(refusal) from None
         connection.credentials = credentials
         secured = self._admission.trust is not None
-        connection.client = HttpClient(admitted, self._node.device, secured)
+        has_key = bool(self._config.operator) and self._admission.users is None
+        connection.client = HttpClient(admitted, self._node.device, secured, has_key)
         return connection.client
 
     def _refusal(self, refusal: ClientRefusedError) -> web.HTTPException:

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
     from flockmq_broker.mqtt.topic_filters import first_level, levels_overlap
     from flockmq_broker.mqtt.user_properties.alert import AlertMark, read_mark
+    from flockmq_broker.mqtt.user_properties.sender import read_sender, with_sender
     from flockmq_broker.mqtt.user_properties.timestamp import TIME_NAME
 else:
     __getattr__ = lazy_exports(__file__)

@@ -22,7 +22,13 @@ if TYPE_CHECKING:
         place,
     )
     from flockmq_broker.topics.delivered import Delivered
-    from flockmq_broker.topics.device_topics import SCAN_TOPIC, observer_of
+    from flockmq_broker.topics.device_topics import (
+        RELEASE_SERVICE,
+        RELEASE_TOPIC,
+        SCAN_TOPIC,
+        observer_of,
+        robot_to_release,
+    )
     from flockmq_broker.topics.slugs import (
         ID_CHARACTERS_MAX,
         as_id,

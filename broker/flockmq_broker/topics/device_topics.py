@@ -4,15 +4,27 @@ import re
 from typing import Final
 
 from flockmq_broker.topics.slugs import as_id
+from flockmq_broker.topics.topic_names import is_id
 
-__all__ = ["SCAN_TOPIC", "is_answer_topic", "observer_of"]
+__all__ = [
+    "RELEASE_SERVICE",
+    "RELEASE_TOPIC",
+    "SCAN_TOPIC",
+    "is_answer_topic",
+    "observer_of",
+    "robot_to_release",
+]
 
+RELEASE_TOPIC: Final = "local/flockmq/release"
+"""Request topic: releases this device from what it no longer knows. Its subtopics name any robot of the site."""
+RELEASE_SERVICE: Final = "flockmq-release"
+"""The service through which a device passes an operator's request on to that robot."""
 SCAN_TOPIC: Final = "local/flockmq/scan/"
 """Prefix of the topics on which programs publish their scans, each under its own name."""
 OBSERVER_CHARACTERS_MAX: Final = 15
 """Maximum length of an observer's name. Like a sensor's name, it must leave room for the ids of its obstacles."""
 _ANSWERS: Final = re.compile(
-    r"local/flockmq/(device|node|status|world|versions|settings|labels|removed|taught|explained"
+    r"local/flockmq/(device|node|status|world|versions|settings|labels|released|removed|taught|explained"
     r"|(floor|setting|label)/.*|count/[^/]*)"
 )
 
@@ -22,6 +34,12 @@ def observer_of(topic: str) -> str:
     if not f"{topic}/".startswith(SCAN_TOPIC):
         return ""
     return as_id(topic[len(SCAN_TOPIC) :], OBSERVER_CHARACTERS_MAX) or "scan"
+
+
+def robot_to_release(topic: str) -> str:
+    """Return the robot that a topic below RELEASE_TOPIC names; empty for any other topic."""
+    parent, _, robot = topic.rpartition("/")
+    return robot if parent == RELEASE_TOPIC and is_id(robot) else ""
 
 
 def is_answer_topic(topic: str) -> bool:

@@ -21,7 +21,6 @@ import msgspec
 from flockmq_agent.actions.commands.command import Command
 from flockmq_agent.actions.commands.outputs import OutputMismatchError, find_output
 from flockmq_agent.actions.commands.requirements import Requirements
-from flockmq_agent.contract.local_topics import RELEASE_TOPIC
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import (
     BatchEvent,
@@ -135,7 +134,7 @@ class CommandsPart(Part):
             yield from pauser.problems()
         for command in self._commands:
             topic = command.config.topic
-            if finding := _chatter_of(command) or _fallback_of(command):
+            if finding := _chatter_of(command) or _fallback_of(command, self._node.device):
                 yield finding
             if writers := self._node.other_writers(topic):
                 do = "stop them, or give each command a topic of its own, as in robots/{device}/speed"
@@ -227,7 +226,7 @@ def _pauser_for(command: Command, context: PartContext) -> Pauser:
     return pauser
 
 
-def _fallback_of(command: Command) -> ProblemFinding | None:
+def _fallback_of(command: Command, device: str) -> ProblemFinding | None:
     status = command.status
     if not status.why:
         return None
@@ -239,7 +238,7 @@ def _fallback_of(command: Command) -> ProblemFinding | None:
             "check the observers, the pose and the network, and requires and watched in [[command]]"
         )
     if status.value != command.config.fallback:
-        do += f"; if the way is free, `flockmq pub {RELEASE_TOPIC} now` allows {command.config.fallback:g}"
+        do += f"; if the way is free, `flockmq release {device}` allows {command.config.fallback:g}"
     return ProblemFinding(
         "command", f"{status.topic} has its fallback, {status.value:g}", status.why, do,
         about=status.topic, for_s=(time.monotonic_ns() - command.fallback_since_ns) / 1e9,

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq_agent.contract.local_topics import RELEASE_TOPIC
 from flockmq_agent.core.parts.base import Part
 from flockmq_agent.core.parts.events import ReleasedEvent
 from flockmq_agent.core.problems.finding import ProblemFinding
@@ -31,7 +30,6 @@ if TYPE_CHECKING:
 
     from flockmq_agent.core.parts.base import Listeners, PartTasks
     from flockmq_agent.core.parts.context import PartContext
-    from flockmq_broker.api.topics import Delivered
 
 __all__ = ["LostObjectsPart"]
 
@@ -51,14 +49,14 @@ class LostObjectsPart(Part):
     """The lost objects of a device that has a command with `safe`, or a rule about the floor."""
 
     def __init__(self, context: PartContext) -> None:
-        self._floor, self._emit = context.world.floor_state, context.parts.emit
+        self._floor, self._device = context.world.floor_state, context.here.device
         self._file = StateFile(Path(context.config.state) / FILE, "lost objects are forgotten")
         self._saved = self._read()
         self._write_error = ""
         self._lost = self._floor.remember_lost(self._saved, time.monotonic_ns())
 
     def listens(self) -> Listeners:
-        return {"local": self._on_local}
+        return {ReleasedEvent: self._on_release}
 
     def runs(self) -> PartTasks:
         return {"lost objects": self._keep_saving}
@@ -72,15 +70,12 @@ class LostObjectsPart(Part):
             yield ProblemFinding(
                 "lost_object", f"a {last.track.kind} is assumed at {place}",
                 f"{last.observer} saw it there last, and no longer sees that place",
-                f"restore {last.observer}; or check the place and run `flockmq pub {RELEASE_TOPIC} now` on this device",
+                f"restore {last.observer}; or check the place and run `flockmq release {self._device}`",
                 about=f"{last.track.object} at {place}", after_s=LASTS_S,
             )  # fmt: skip
 
-    def _on_local(self, message: Delivered, _: object) -> None:
-        if message.topic == RELEASE_TOPIC and not message.rebuild:
-            logger.info("released on request; lost objects: %d", len(self._lost.tracks))
-            self._floor.release_lost()
-            self._emit(ReleasedEvent())
+    def _on_release(self, _: ReleasedEvent) -> None:
+        self._floor.release_lost()
 
     def _read(self) -> list[LostTrack]:
         try:

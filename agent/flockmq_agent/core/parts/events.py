@@ -128,6 +128,9 @@ class CommandPublishedEvent(PartEvent, frozen=True):
 class ReleasedEvent(PartEvent, frozen=True):
     """An operator has checked the device's surroundings, and released it from what it no longer knows."""
 
+    by: str
+    """Who has asked, and at which device if the request named the robot."""
+
 
 class NoResultEvent(PartEvent, frozen=True):
     """The device's own model should have produced a result, and has not."""

@@ -10,7 +10,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq_agent.core.parts.base import Part
-from flockmq_agent.core.parts.events import CommandPublishedEvent, NoteEvent, ReportEvent
+from flockmq_agent.core.parts.events import (
+    CommandPublishedEvent,
+    NoteEvent,
+    ReleasedEvent,
+    ReportEvent,
+)
 from flockmq_agent.fleet.history.recent_events import EventJournal
 from flockmq_agent.world.outcomes import Outcome
 from flockmq_broker.api.runtime import get_logger
@@ -62,7 +67,13 @@ class HistoryPart(Part):
         kinds = _RECORDED if self._takes_readings else ()
         values = {kind: partial(self._on_value, kind) for kind in kinds}
         stops = {CommandPublishedEvent: self._stops.on_command} if self._stops else {}
-        return {**values, **stops, NoteEvent: self._on_note, ReportEvent: self._on_report}
+        return {
+            **values,
+            **stops,
+            NoteEvent: self._on_note,
+            ReleasedEvent: self._on_release,
+            ReportEvent: self._on_report,
+        }
 
     def reads(self, topic: str) -> bool:
         return self._takes_readings and contract.classify(topic).name in _RECORDED
@@ -117,6 +128,11 @@ class HistoryPart(Part):
 
     def _on_note(self, note: NoteEvent) -> None:
         self.journal.add("act", "note", note.text)
+
+    def _on_release(self, release: ReleasedEvent) -> None:
+        self.journal.add("act", "note", f"{self._world.device} was released by {release.by}")
+        if self._stops is not None:
+            self._stops.on_release(release)
 
     def _on_event(self, event: JournalEvent) -> None:
         assert self.recorder is not None, "only called with one"

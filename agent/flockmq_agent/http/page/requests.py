@@ -29,7 +29,8 @@ from flockmq_agent.http.page.limits import PUBLISH_BYTES_MAX
 from flockmq_agent.http.page.queries import TopicsQuery, ValueQuery
 from flockmq_agent.http.page.readings import ReadingsQuery
 from flockmq_broker.api.errors import NotBelieved, Refused, StoreFailed
-from flockmq_broker.api.topics import TopicError, check_topic_name
+from flockmq_broker.api.mqtt import with_sender
+from flockmq_broker.api.topics import RELEASE_TOPIC, TopicError, check_topic_name
 
 if TYPE_CHECKING:
     from flockmq_agent.core.interfaces.http_routes import HttpRoutes
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
     from flockmq_agent.http.page.rollbacks import RollbackRunner
     from flockmq_broker.api.node import Node
 
-__all__ = ["PageRequests", "check_reader", "read_query"]
+__all__ = ["PageRequests", "check_operator", "check_reader", "read_query"]
 
 QueryT = TypeVar("QueryT")
 
@@ -181,7 +182,13 @@ class PageRequests:
             check_topic_name(ask.topic, deletes=ask.retained and not ask.payload)
             if not client.may_publish(ask.topic):
                 raise web.HTTPForbidden(text=f"{client.name} may not publish on {ask.topic}\n")
-            await self._node.publish(ask.topic, ask.payload, qos=ask.qos, retained=ask.retained)
+            if ask.topic.startswith(RELEASE_TOPIC):
+                named = with_sender(b"", _described(client))
+                self._node.publish_nowait(
+                    ask.topic, ask.payload, qos=ask.qos, retained=ask.retained, properties=named
+                )
+            else:
+                await self._node.publish(ask.topic, ask.payload, qos=ask.qos, retained=ask.retained)
         except NotBelieved as error:
             raise web.HTTPForbidden(text=f"{error}\n") from None
         except ValueError as error:
@@ -196,6 +203,7 @@ class PageRequests:
         check_reader(client)
         if self._rollbacks is None:
             raise web.HTTPNotFound(text="no operator's key is here; use `flockmq model rollback`\n")
+        check_operator(client)
         outcome = await self._rollbacks.run(_described(client), ask.model, ask.version)
         if not outcome.succeeded:
             raise web.HTTPConflict(text=f"{outcome.text}\n")
@@ -227,6 +235,19 @@ def check_reader(client: HttpClient) -> None:
     if not client.may_subscribe:
         raise web.HTTPForbidden(
             text="plugins of this device decide who may read which topic, and the page shows all; use MQTT\n"
+        )
+
+
+def check_operator(client: HttpClient) -> None:
+    """Check that a client may act as an operator.
+
+    Raises:
+        web.HTTPForbidden: It may not.
+    """
+    check_reader(client)
+    if not client.is_operator:
+        raise web.HTTPForbidden(
+            text=f"{client.name} is no operator; log in as a user with that role\n"
         )
 
 

@@ -157,7 +157,8 @@ class LivePage:
                 "learns": self._learns and other is None,
                 "plan": await self._plan.placement() if self._plan and other is None else None,
                 "drills": self._drills if may_act else (),
-                "signs": may_act and self._rollbacks is not None,
+                "operates": may_act and client.is_operator,
+                "signs": may_act and client.is_operator and self._rollbacks is not None,
             }
         )
 

@@ -21,7 +21,7 @@ from flockmq_agent.core.interfaces.commissioning import ZONES_SETTING, camera_se
 from flockmq_agent.core.interfaces.http_routes import RouteAccess
 from flockmq_agent.fleet.settings.part import SettingsPart
 from flockmq_agent.http.client import client_of
-from flockmq_agent.http.page.requests import check_reader, read_query
+from flockmq_agent.http.page.requests import check_operator, check_reader, read_query
 from flockmq_broker.api.errors import FlockmqError
 from flockmq_broker.api.topics import Id  # noqa: TC001 - msgspec reads the annotations
 
@@ -88,6 +88,7 @@ class SaveRoute:
                 text="no operator's key is here; set operator in [http], or run: "
                 f"flockmq setting set {name} {shlex.quote(value)} --device {ask.device} --identity FOLDER\n"
             )
+        check_operator(client)
         try:
             async with self._turn:
                 if self._operator is not None:

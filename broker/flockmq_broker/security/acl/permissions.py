@@ -33,7 +33,7 @@ from flockmq_broker.topics.contract import (
     parse,
     status_rank,
 )
-from flockmq_broker.topics.device_topics import is_answer_topic
+from flockmq_broker.topics.device_topics import RELEASE_SERVICE, is_answer_topic, robot_to_release
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -77,9 +77,11 @@ def _writer(written_by: str) -> _Writer:
 KNOWN_TOPICS_MAX: Final = 20_000
 """Size of the cache of permitted topics, over all origins, at about 100 bytes each. The cache is cleared when full: a
 check costs 3 us."""
-OWN_SERVICES: Final = frozenset({"elsewhere", "elsewhere-readings", "kept-readings", "live-view"})
+OWN_SERVICES: Final = frozenset(
+    {"elsewhere", "elsewhere-readings", "kept-readings", "live-view", RELEASE_SERVICE}
+)
 """Services that only devices may call, not their programs. Gateways use them to forward messages from remote sites
-(`elsewhere`) and to fetch readings, and the page to fetch the frames of cameras."""
+(`elsewhere`) and to fetch readings, the page to fetch the frames of cameras, and any device to release a robot."""
 _NONE: Final[frozenset[str]] = frozenset()
 _WRITERS: Final = {row.name: _writer(row.written_by) for row in TABLE}
 _RIGHTS: Final = {
@@ -97,6 +99,8 @@ def right_for(topic: str, device: str) -> Right | None:
     """Return the right that a client of a device needs to publish on a valid topic; None if no client may."""
     if topic == CLIENTS_TOPIC or topic[:1] == "$" or is_answer_topic(topic):
         return None
+    if robot_to_release(topic):
+        return Right.OPERATE
     writer = _WRITERS[classify(topic).name]
     if writer is _Writer.DEVICE and parse(topic)["device"] != device:
         return None

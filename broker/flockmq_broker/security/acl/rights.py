@@ -44,13 +44,14 @@ class Right(StrEnum):
     ALERTS = "publish on `alert/` and `outdone/`, and messages with an alert's mark"
     SIGNED = "publish on `model/`, `setting/`, `certificate/`, `revocation/`, `fleet-key/`"
     INFER = "use models over HTTP and gRPC"
-    MANAGE = "teach labels and roll back models on the page"
+    MANAGE = "teach labels and start calibrations on the page"
+    OPERATE = "release any robot of the site; save and roll back on the page"
     SITE = "at the broker between sites: publish its own site's topics, except those of operators"
     SITES = "there: publish all topics of all sites"
 
 
 RIGHTS: Final[Mapping[ClientKind, frozenset[Right]]] = {
-    ClientKind.PROGRAM: frozenset(Right) - {Right.SIGNED, Right.SITES},
+    ClientKind.PROGRAM: frozenset(Right) - {Right.SIGNED, Right.OPERATE, Right.SITES},
     ClientKind.ALONE: frozenset(Right),
     ClientKind.OPERATOR: frozenset(Right) - {Right.OWN},
     ClientKind.DEVICE: frozenset({Right.READ, Right.OTHER, Right.INFER, Right.SITE}),

@@ -8,7 +8,8 @@
 
 A client's `topic` lines decide first, and the patterns only if none of those lines allows or denies the access. Within
 each of the two groups `deny` wins. What no line allows is forbidden. Rules only narrow what a role may do
-(`rights.py`). A line that denies the topic of an observer's scans also denies writing its other spellings.
+(`rights.py`). A line that denies the topic of an observer's scans also denies writing its other spellings, and one
+that denies the release of this device also denies that of named robots.
 
 Source: the manual page mosquitto.conf(5), `acl_file`.
 """
@@ -21,7 +22,12 @@ from typing import Final, NamedTuple
 
 from flockmq_broker.base.errors import UsersUnusable
 from flockmq_broker.mqtt.topic_filters import covers, is_well_formed, levels_overlap
-from flockmq_broker.topics.device_topics import SCAN_TOPIC, observer_of
+from flockmq_broker.topics.device_topics import (
+    RELEASE_TOPIC,
+    SCAN_TOPIC,
+    observer_of,
+    robot_to_release,
+)
 
 __all__ = ["Access", "Acl", "TopicRules"]
 
@@ -51,6 +57,10 @@ class _Rule(NamedTuple):
         is_named = "+" not in named and observer_of("/".join(named)) == observer
         return is_named or levels_overlap(self.levels, f"{SCAN_TOPIC}{observer}".split("/"))
 
+    def denies_release(self) -> bool:
+        """Return whether this rule denies the topic that releases this device."""
+        return self.access is Access.DENY and levels_overlap(self.levels, RELEASE_TOPIC.split("/"))
+
 
 _LINK_RULE: Final = _Rule(Access.READWRITE, ("mesh", "v1", "#"))
 
@@ -65,7 +75,10 @@ class TopicRules(NamedTuple):
         levels = topic.split("/")
         is_reserved = topic.startswith("$")  # no wildcard matches such a first level (4.7.2-1)
         observer = observer_of(topic) if access is Access.WRITE else ""
+        names_robot = access is Access.WRITE and bool(robot_to_release(topic))
         for rule in self.rules:
+            if names_robot and rule.denies_release():
+                return False
             if observer and rule.denies_observer(observer):
                 return False
             decides = rule.access is Access.DENY or rule.access & access

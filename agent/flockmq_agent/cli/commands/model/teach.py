@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import getpass
 import time
 import uuid
 from contextlib import suppress
@@ -13,6 +12,7 @@ import msgspec
 from rich.table import Table
 
 from flockmq_agent.cli.connection.connect import connect
+from flockmq_agent.cli.connection.os_user import os_user_name
 from flockmq_agent.cli.output.progress import waiting
 from flockmq_agent.cli.output.tables import console_for_tables, escaped
 from flockmq_agent.cli.output.text import count_of, print_json, print_line
@@ -38,7 +38,7 @@ async def teach(target: Target, label: str, seconds: float, *, as_json: bool) ->
         NotTaught: The device cannot learn the label at present.
         NoDevice: No device answers.
     """
-    by = target.login.name if target.login is not None else _os_user_name()
+    by = target.login.name if target.login is not None else os_user_name()
     answer = await _ask(target, {"label": label, "seconds": seconds, "by": by})
     if as_json:
         print_json(answer)
@@ -136,11 +136,3 @@ async def _ask(target: Target, request: dict[str, Any]) -> dict[str, Any]:
     raise NoDevice(
         f"the broker on {target} does not answer; choose a device started by `flockmq run` with --host and --port"
     )
-
-
-def _os_user_name() -> str:
-    """Return the operating system's name for the current user; empty if there is none."""
-    try:
-        return getpass.getuser()
-    except (KeyError, OSError):
-        return ""

@@ -105,7 +105,12 @@ def _lines(record: StopRecord) -> Iterator[str]:
         yield f"({count_of(record.skipped, 'change')} of {record.topic} not recorded, to spare the disk)"
     at = datetime.fromtimestamp(record.at_ms / 1e3).isoformat(" ", "milliseconds")  # noqa: DTZ006 - as above
     why = record.why and f": {record.why}"
-    yield f"{at}  {record.topic} {_WORDS[record.state]} with {record.value:g}{why}"
+    what = (
+        f"was released by {record.released_by}, while it had"
+        if record.released_by
+        else f"{_WORDS[record.state]} with"
+    )
+    yield f"{at}  {record.topic} {what} {record.value:g}{why}"
     if record.model and record.state != "go":
         yield f"  model {record.model}"
     earlier = f", {record.inputs_age_ms} ms earlier" if record.inputs_age_ms else ""

@@ -25,7 +25,7 @@ from flockmq_agent.world.values.floor_values import FloorMoment
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq_agent.core.parts.events import CommandPublishedEvent
+    from flockmq_agent.core.parts.events import CommandPublishedEvent, ReleasedEvent
     from flockmq_agent.fleet.history.recorder import HistoryRecorder
     from flockmq_agent.fleet.history.stops.records import State
     from flockmq_agent.world.reducer import World
@@ -37,6 +37,8 @@ MINUTE_BYTES_MAX: Final = 48_000
 """The budget of a minute. With SQLite's overhead it is 320 MB a day (measured), which an SD card bears for years."""
 DETAILED_BYTES_MAX: Final = 32_000
 """The part of the budget for records with inputs and scene: a stop every five seconds in a busy aisle."""
+RELEASES_BYTES_MAX: Final = 8_000
+"""By how much releases may exceed the budget, so that a command's chatter does not displace them: about thirty."""
 PAUSE_S: Final = 0.02
 """The pause before each record is made, in which the node sends the command to other devices."""
 WAITING_MAX: Final = 64
@@ -68,6 +70,7 @@ class StopLog:
         self._recorder, self._wall_ms = recorder, wall_ms
         self._states: dict[str, tuple[bool, str]] = {}
         """By topic: whether the command stops, and the reason for its fallback."""
+        self._newest: dict[str, CommandPublishedEvent] = {}
         self._waiting: deque[_Change] = deque()
         self._changed = asyncio.Event()
         self._held: dict[str, StopRecord] = {}
@@ -77,13 +80,30 @@ class StopLog:
 
     def on_command(self, event: CommandPublishedEvent) -> None:
         """Note a command's message, if it is a change."""
+        self._newest[event.topic] = event
         situation = event.is_stop, event.why and _NUMBERS.sub("#", event.why)
         if situation == self._states.get(event.topic):
             return
         self._states[event.topic] = situation
+        self._note(event)
+
+    def on_release(self, release: ReleasedEvent) -> None:
+        """Note who has released the robot, with the state of each command. Call this before it takes effect."""
+        for event in self._newest.values():
+            self._note(event, release.by)
+
+    def _note(self, event: CommandPublishedEvent, released_by: str = "") -> None:
         state: State = "fallback" if event.why else "stop" if event.is_stop else "go"
         model = event.result.model if event.result else ""
-        record = StopRecord(self._wall_ms(), event.topic, state, event.value, event.why, model)
+        record = StopRecord(
+            self._wall_ms(),
+            event.topic,
+            state,
+            event.value,
+            event.why,
+            model,
+            released_by=released_by,
+        )
         if len(self._waiting) >= WAITING_MAX:
             self._hold(self._waiting.popleft().record)
         self._waiting.append(_Change(record, event, self._moment_of(event)))
@@ -135,7 +155,8 @@ class StopLog:
         has_details = record.state != "go" and self._used_bytes < DETAILED_BYTES_MAX
         if has_details and self._store(_detailed(record, change), DETAILED_BYTES_MAX):
             return
-        if not self._store(_brief(record), MINUTE_BYTES_MAX):
+        bytes_max = MINUTE_BYTES_MAX + (RELEASES_BYTES_MAX if record.released_by else 0)
+        if not self._store(_brief(record), bytes_max):
             self._hold(record)
 
     def _counted(self, record: StopRecord) -> StopRecord:

@@ -63,7 +63,7 @@ class Scene(msgspec.Struct, frozen=True):
 
 
 class StopRecord(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A command has entered a state, or its fallback has another reason."""
+    """A command has entered a state, its fallback has another reason, or somebody has released it."""
 
     at_ms: _Time
     topic: str
@@ -80,6 +80,8 @@ class StopRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether inputs and scene were left out, to limit disk writes."""
     skipped: int = 0
     """How many changes of the command before this one were left out for the same reason."""
+    released_by: str = ""
+    """Who has released the robot. Such a record is no change: it has the state in which the command was."""
 
 
 class StopsQuery(msgspec.Struct, frozen=True):

@@ -90,7 +90,7 @@ export class Sheet {
   }
 
   deviceActions({ name, state }) {
-    const { acts, drills, other } = this.fleet.reader;
+    const { acts, operates, drills, other } = this.fleet.reader;
     const kill = drills.includes("kill") && state === "up" && this.killButton(name, "it");
     const goTo = (text, find) => h("button", { text, onclick: () => {
       this.dialog.close();
@@ -99,8 +99,30 @@ export class Sheet {
     const readings = goTo("Its readings", () => this.page.findReadings(name));
     const topics = goTo("Its topics", () => this.page.findTopics(`/${name}`));
     const zones = acts && h("button", { text: "Set a zone", onclick: () => this.open(() => [h("h2", { text: `A zone on the floor of ${name}` }), zoneForm(name)]) });
+    const canBeHeld = this.fleet.commandsOf(name).length > 0 || this.fleet.figures.problems.some(({ device, kind }) => kind === "lost_object" && (device || this.fleet.reader.device) === name);
+    const release = operates && canBeHeld && state === "up" && h("button", { text: "Release…", onclick: () => this.offerRelease(name) });
     const remove = !other && (state === "lost" || state === "stopped");
-    return h("div", { class: "buttons" }, readings, topics, zones, kill, remove && h("p", { class: "soft" }, "If it is gone for good: ", h("code", { text: `flockmq fleet remove ${name}` })));
+    return h("div", { class: "buttons" }, readings, topics, zones, release, kill, remove && h("p", { class: "soft" }, "If it is gone for good: ", h("code", { text: `flockmq fleet remove ${name}` })));
+  }
+
+  /** Offer to release a held robot. */
+  offerRelease(name) {
+    const result = h("output", { role: "status" });
+    const run = async () => {
+      [result.className, result.textContent] = ["", `Asking ${name}…`];
+      try {
+        await ask("release", { device: name });
+        [result.className, result.textContent] = ["good", `${name} is released.`];
+      } catch (error) {
+        [result.className, result.textContent] = ["bad", error.message];
+      }
+    };
+    this.open(() => [
+      h("h2", { text: `Release ${name}` }),
+      h("p", { text: `Check its way first. ${name} forgets its lost objects and failed cameras, and may start at once. It still stops for whatever is detected.` }),
+      h("div", { class: "buttons" }, h("button", { class: "danger", text: `The way of ${name} is free`, onclick: run })),
+      result,
+    ]);
   }
 
   /** Offer to kill one of a demo's devices. */
@@ -151,7 +173,7 @@ export class Sheet {
       }
       const command = secured ? `flockmq model rollback ${model} --identity FOLDER` : `flockmq model publish PACKAGE`;
       const why = secured
-        ? "Devices accept only versions that an operator has signed, and this device has no operator's key. Run this where your identity folder is, on a machine that reaches a device:"
+        ? "Devices accept only versions that an operator has signed, and this page has no operator's key for you. Run this where your identity folder is, on a machine that reaches a device:"
         : "No device keeps old packages to publish. Run this where the previous version's folder is:";
       return [title, h("p", { text: why }), h("pre", { text: command, tabindex: "0" })];
     });

@@ -36,7 +36,8 @@ export class Stops {
   }
 
   row(device, record) {
-    const title = `${moment(record.at_ms)}: ${device} ${WORDS[record.state]}, ${record.topic} ${record.value}`;
+    const what = record.released_by ? `was released by ${record.released_by}` : WORDS[record.state];
+    const title = `${moment(record.at_ms)}: ${device} ${what}, ${record.topic} ${record.value}`;
     const onclick = () => {
       write(this.banner.firstElementChild, `Not live. ${title}. The map shows only what it knew of its surroundings.`);
       this.showOnMap(pastFleet(this.fleet, device, record), record.scene.frame);

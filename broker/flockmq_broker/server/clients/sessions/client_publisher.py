@@ -10,6 +10,7 @@ from flockmq_broker.base.logs import get_logger
 from flockmq_broker.mqtt.reason_codes import NOT_AUTHORIZED, SUCCESS, TOPIC_NAME_INVALID
 from flockmq_broker.mqtt.topic_filters import first_level, topic_problem
 from flockmq_broker.mqtt.user_properties.alert import read_mark
+from flockmq_broker.mqtt.user_properties.sender import with_sender
 from flockmq_broker.security.acl.permissions import client_may_publish
 from flockmq_broker.security.acl.rights import Right, may
 from flockmq_broker.security.identity.member import Identity
@@ -21,6 +22,7 @@ from flockmq_broker.server.ingress import Ingress
 from flockmq_broker.server.limits import Limits
 from flockmq_broker.server.statistics import Counters
 from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
+from flockmq_broker.topics.device_topics import RELEASE_TOPIC
 
 logger = get_logger(__name__)
 
@@ -88,6 +90,8 @@ class ClientPublisher:
             deletes = retained and not payload
             if not self.may_publish(session, topic, properties, deletes=deletes):
                 return TOPIC_NAME_INVALID if topic_problem(topic) else NOT_AUTHORIZED
+        if topic.startswith(RELEASE_TOPIC):
+            properties = with_sender(properties, _publisher(session))
         self._publishing = session if session is not None and session.skips_own else None
         try:
             clock = self._ingress.client_publish(

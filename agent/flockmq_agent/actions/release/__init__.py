@@ -1,0 +1,1 @@
+"""Releases of held robots by the people who have checked their way."""

@@ -1,0 +1,137 @@
+"""The part that takes requests to release a robot, and emits a `ReleasedEvent` on that robot.
+
+A program asks its own device on `local/flockmq/release`. An operator asks any device on `local/flockmq/release/{robot}`
+or on the page, and that device calls the robot. The broker has checked the client's right by then, and has named the
+client in the message. Only devices may call the robot's service, not their clients (`acl/permissions.py`).
+"""
+
+# ruff: noqa: D102 - `Part` documents the overridden methods
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Annotated, Final
+
+import msgspec
+
+from flockmq_agent.actions.release.payloads import asks_for_release
+from flockmq_agent.contract.local_topics import RELEASE_TOPIC, RELEASED_TOPIC
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.core.parts.events import ReleasedEvent
+from flockmq_broker.api.errors import CallError, CallFailed, CallTimeout, Refused
+from flockmq_broker.api.mqtt import read_sender
+from flockmq_broker.api.runtime import get_logger
+from flockmq_broker.api.topics import RELEASE_SERVICE, robot_to_release
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.parts.base import Listeners, PartTasks
+    from flockmq_agent.core.parts.context import PartContext
+    from flockmq_broker.api.node import Request
+    from flockmq_broker.api.topics import Delivered
+
+__all__ = ["ReleasePart"]
+
+logger = get_logger(__name__)
+
+CALL_S: Final = 3.0
+"""A request that has not reached the robot by then is dropped, since the operator's check of its way is outdated."""
+WAITING_MAX: Final = 256
+"""Requests that arrive within one turn, such as a script's for all robots of a hall. Further ones are dropped."""
+
+
+class _Call(msgspec.Struct):
+    by: Annotated[str, msgspec.Meta(max_length=1_000)]
+
+
+class _Reply(msgspec.Struct):
+    problem: str = ""
+
+
+class ReleasePart(Part):
+    """Releases this device, and passes on the requests of its clients for other devices."""
+
+    def __init__(self, context: PartContext) -> None:
+        config = context.config
+        self._node, self._calls, self._emit = context.node, context.calls, context.parts.emit
+        self._can_be_held = bool(config.command) or config.keeps_lost_objects
+        self._waiting: asyncio.Queue[tuple[str, str]] = asyncio.Queue(WAITING_MAX)
+        self._last_ignored: tuple[str, bytes] | None = None
+
+    def listens(self) -> Listeners:
+        return {"local": self._on_local}
+
+    async def start(self) -> None:
+        self._calls.serve(RELEASE_SERVICE, self._serve)
+
+    def runs(self) -> PartTasks:
+        return {"releases": self._pass_on}
+
+    async def request(self, robot: str, by: str) -> str:
+        """Release a device of the site for a client whose right was checked. Return why that failed, or nothing."""
+        call = msgspec.json.encode(_Call(by))
+        try:
+            reply = await self._calls.call(robot, RELEASE_SERVICE, call, timeout=CALL_S)
+            return msgspec.json.decode(reply, type=_Reply).problem
+        except CallTimeout:
+            return f"{robot} does not answer, and may or may not be released; check it in `flockmq status`"
+        except (CallError, Refused, ValueError) as error:
+            if isinstance(error, CallFailed) and error.kind == "no-service":
+                return f"{robot} runs release 0.6.0 or earlier; run `flockmq pub {RELEASE_TOPIC} now` on that device"
+            return f"{robot} was not released ({error}); check its name in `flockmq status`"
+
+    def _on_local(self, message: Delivered, _: object) -> None:
+        if message.rebuild or not message.topic.startswith(RELEASE_TOPIC):
+            return
+        robot = robot_to_release(message.topic)
+        if not robot and message.topic != RELEASE_TOPIC:
+            return
+        by = _sender_of(message)
+        if not _is_request(message, robot):
+            self._ignore(message, by)
+        elif not robot:
+            self._release(by)
+        elif not self._waiting.full():
+            self._waiting.put_nowait((robot, by))
+
+    def _ignore(self, message: Delivered, by: str) -> None:
+        """Log a message that releases nothing, unless it repeats the last one."""
+        ignored = message.topic, message.payload[:40]
+        if ignored != self._last_ignored:
+            logger.warning(
+                "%s: %r by %s releases nothing; a request is a new message `now`", *ignored, by
+            )
+        self._last_ignored = ignored
+
+    async def _pass_on(self) -> None:
+        """Handle each request at once, so that an unreachable robot delays no other. `Calls` limits their number."""
+        async with asyncio.TaskGroup() as requests:
+            while True:
+                requests.create_task(self._answer(*await self._waiting.get()))
+
+    async def _answer(self, robot: str, by: str) -> None:
+        answer = {"device": robot, "problem": await self.request(robot, by)}
+        self._node.publish_nowait(RELEASED_TOPIC, msgspec.json.encode(answer))
+
+    def _serve(self, request: Request) -> bytes:
+        by = msgspec.json.decode(request.payload, type=_Call).by
+        return msgspec.json.encode(_Reply(self._release(f"{by} at {request.sender}")))
+
+    def _release(self, by: str) -> str:
+        """Release this device. Return why there is nothing to release, or nothing."""
+        if not self._can_be_held:
+            return f"{self._node.device} has no command and no rule about the floor; name the robot"
+        logger.info("%s: released by %s", self._node.device, by)
+        self._emit(ReleasedEvent(by))
+        return ""
+
+
+def _is_request(message: Delivered, robot: str) -> bool:
+    if message.via and message.retained:  # a bridge fetches it again at each connection
+        return False
+    return message.payload.strip() == b"now" if robot else asks_for_release(message.payload)
+
+
+def _sender_of(message: Delivered) -> str:
+    if message.via:
+        return "a client of a bridged broker"
+    return read_sender(message.properties) or "a program of the device"

@@ -1,0 +1,31 @@
+"""The options of `flockmq release`."""
+
+from typing import Annotated
+
+import typer
+
+from flockmq_agent.cli.connection.options import (
+    ConnectionOptions,
+    connects_to_device,
+    run_async,
+)
+
+__all__ = ["app"]
+
+app = typer.Typer(rich_markup_mode=None)
+
+
+@app.command()
+@connects_to_device
+def release(
+    name: Annotated[str, typer.Argument(metavar="NAME", help="Id of the robot's device.")],
+    connection: ConnectionOptions,
+) -> None:
+    """Release a held robot, once you have checked its way.
+
+    The robot forgets its lost objects and failed cameras, and still stops for whatever is detected. Ask any device of
+    its site, as an operator.
+    """
+    from flockmq_agent.cli.commands.release.release import release_robot
+
+    run_async(release_robot(connection.target(), name))

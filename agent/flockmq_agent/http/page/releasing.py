@@ -1,0 +1,46 @@
+"""Serves `POST /page/release`, with which an operator releases a robot of the site."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+from aiohttp import web
+
+from flockmq_agent.http.client import client_of
+from flockmq_agent.http.page.requests import check_operator, read_query
+from flockmq_broker.api.topics import Id  # noqa: TC001 - msgspec reads the annotations
+
+if TYPE_CHECKING:
+    from flockmq_agent.actions.release.part import ReleasePart
+    from flockmq_agent.core.interfaces.http_routes import HttpRoutes
+
+__all__ = ["ReleaseRoute"]
+
+
+class _ReleaseRequest(msgspec.Struct, forbid_unknown_fields=True):
+    device: Id
+
+
+class ReleaseRoute:
+    """Passes the page's requests on to the robot that they name."""
+
+    def __init__(self, releases: ReleasePart, site: str) -> None:
+        self._releases, self._site = releases, site
+
+    def add_to(self, routes: HttpRoutes) -> None:
+        """Add the route."""
+        routes.add("POST", "/page/release", self._release)
+
+    async def _release(self, request: web.Request) -> web.Response:
+        client, ask = client_of(request), read_query(request, _ReleaseRequest)
+        check_operator(client)
+        if request.query.get("site", "") not in {"", self._site}:
+            raise web.HTTPNotFound(
+                text="only the page of a device in that site releases its robots\n"
+            )
+        if problem := await self._releases.request(
+            ask.device, client.admitted.described("somebody on the page")
+        ):
+            raise web.HTTPConflict(text=f"{problem}\n")
+        return web.Response(status=204)
