@@ -49,6 +49,7 @@ class BrokerStatistics:
     """The broker's current gauges, and its counters."""
 
     connections: int
+    clients: int  # connected ones; links are not among them
     sessions: int
     subscriptions: int
     counters: Counters

@@ -1,34 +1,74 @@
-"""Holds a live demo back until somebody watches, since its main event comes within the first four seconds."""
+"""Who watches a live demo: a person at its terminal, a browser, or an MQTT client.
+
+At a terminal, the demo waits for its audience, since the main event comes within the first four seconds.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import select
 import sys
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
+from flockmq_agent.apps.demo.device_messages import GetStatus
+from flockmq_agent.apps.demo.fleet.device_process import DeviceCommandError
 from flockmq_agent.apps.demo.process import write_line
+from flockmq_agent.apps.hall.layout import DEVICES
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from flockmq_agent.apps.hall.fleet import HallFleet
 
-__all__ = ["wait_for_audience"]
+__all__ = ["Audience"]
 
-UNATTENDED_S: Final = 30.0
-"""How long to wait without a terminal, where nobody can press Enter. A browser starts within this time."""
 POLL_S: Final = 0.5
+ABSENT_S: Final = 10.0
+"""The audience has left if nobody watches for this long. Reloading the page or retyping a command takes less."""
 
 
-async def wait_for_audience(page: str, has_visitor: Callable[[], Awaitable[bool]]) -> None:
-    """Print the page's address, and wait until it has a visitor or the user presses Enter."""
-    has_terminal = sys.stdin is not None and sys.stdin.isatty()
-    otherwise = "when you press Enter" if has_terminal else f"in {UNATTENDED_S:g} s"
-    write_line(f"Open {page} to see the map. The story begins then, or {otherwise}.")
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(None if has_terminal else UNATTENDED_S):
-            while not await has_visitor():
-                # The line is not read, because the terminal would stop a demo that runs in the background.
-                if has_terminal and select.select([sys.stdin], [], [], 0)[0]:
-                    return
-                await asyncio.sleep(POLL_S)
+class Audience:
+    """The people who watch a fleet."""
+
+    def __init__(self, fleet: HallFleet) -> None:
+        self._fleet = fleet
+        self.has_terminal = all(each and each.isatty() for each in (sys.stdin, sys.stdout))
+        """Whether somebody can read the captions and press Enter."""
+
+    async def wait_for_arrival(self, page: str) -> None:
+        """Print the page's address at the terminal, and wait until it has a visitor or the user presses Enter."""
+        write_line(f"Open {page} to see the map. The story begins then, or when you press Enter.")
+        # The line is not read, because the terminal would stop a demo that runs in the background.
+        while not await self._has_browser() and not select.select([sys.stdin], [], [], 0)[0]:  # noqa: ASYNC110 - the devices are other processes
+            await asyncio.sleep(POLL_S)
+
+    async def is_present(self) -> bool:
+        """Return whether anybody watches now."""
+        return self.has_terminal or await self._has_browser() or await self._has_mqtt_client()
+
+    async def wait_for_departure(self) -> None:
+        """Wait until nobody has watched for ABSENT_S, which is for ever at a terminal."""
+        clock = asyncio.get_running_loop().time
+        seen_s = clock()
+        while clock() - seen_s < ABSENT_S:
+            await asyncio.sleep(POLL_S)
+            if await self.is_present():
+                seen_s = clock()
+
+    async def _has_browser(self) -> bool:
+        status = await self._status_of(DEVICES[0])
+        return bool(status and status["http"]["is_page_open"])
+
+    async def _has_mqtt_client(self) -> bool:
+        for device in self._fleet.ports:
+            own = 2 if device == DEVICES[0] else 1  # the device's hardware, and the narrator
+            if (status := await self._status_of(device)) and status["clients"] > own:
+                return True
+        return False
+
+    async def _status_of(self, device: str) -> dict[str, Any] | None:
+        if device not in self._fleet.ready:
+            return None
+        try:
+            status = await self._fleet.processes.running[device].ask(GetStatus)
+        except DeviceCommandError:  # the user has just killed it
+            return None
+        return cast("dict[str, Any]", status.value)

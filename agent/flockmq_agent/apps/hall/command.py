@@ -1,9 +1,9 @@
 """Implements `flockmq demo hall`.
 
-A live demo waits for a browser, plays the story, and then runs until Ctrl-C. A headless one ends after the story, and
-repeats the opening with robots that are on their own, to compare the close calls. Its exit status is 0 only if every
-step has happened, and no command has violated an invariant. Signals end it as they end the city
-(`apps/demo/command.py`).
+After the story, a live demo prints its summary, and runs on while somebody watches (`audience.py`). A headless demo, or
+one that nobody watches, repeats the opening with robots that are on their own, to compare the close calls. The exit
+status is 0 only if every step has happened, and no command has violated an invariant. Ctrl-C ends a live demo with 0;
+other signals end it as they end the city (`apps/demo/command.py`).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from flockmq_agent.apps.demo.process import (
     run_until_one_ends,
     write_line,
 )
-from flockmq_agent.apps.hall.audience import wait_for_audience
+from flockmq_agent.apps.hall.audience import Audience
 from flockmq_agent.apps.hall.fleet import FILES, HallFleet
 from flockmq_agent.apps.hall.hardware import Hardware
 from flockmq_agent.apps.hall.layout import DEVICES, ROBOTS
@@ -74,6 +74,8 @@ class _Demo:
     """The close calls and the metres driven in the opening, with and without sharing."""
     referees: list[Referee] = field(default_factory=list)
     """One for each fleet that has run."""
+    is_watched: bool = False
+    """Whether somebody watched when the story ended."""
 
     @property
     def violations(self) -> list[Violation]:
@@ -92,7 +94,8 @@ class _Demo:
         stopped_by = SignalHandler()
         try:
             await self._with_fleet(self._play, shares=True)
-            await self._with_fleet(self._drive_alone, shares=False)
+            if not self.is_watched:
+                await self._with_fleet(self._drive_alone, shares=False)
         except asyncio.CancelledError:
             if stopped_by.signal is None:
                 raise
@@ -103,9 +106,9 @@ class _Demo:
         )
         if self.options.json_output:
             write_line(orjson.dumps(self._result(passed=passed)).decode())
-        elif self.options.headless:
+        elif stopped_by.signal is None:
             write_line(self._summary())
-        return 0 if passed or not self.options.headless else 1
+        return 0 if passed or stopped_by.signal is not None else 1
 
     async def _with_fleet(
         self,
@@ -126,24 +129,26 @@ class _Demo:
                 await fleet.processes.stop()
 
     async def _play(self, fleet: HallFleet, hall: Hall, hardware: Hardware) -> None:
-        narrator = Narrator(self.port)
+        narrator, audience = Narrator(self.port), Audience(fleet)
         story = Story(fleet, hall, narrator, self.referees[-1], self.steps)
 
         async def tell() -> None:
             write_line(f"Starting two cameras and three robots, with the settings in {FILES}")
             await get_ready(fleet, hall, ROBOTS[:1])
             page = f"http://{HOST}:{self.port + HTTP_PORT_OFFSET}"
-            if self.options.headless:
+            if self.options.headless or not audience.has_terminal:
                 write_line(f"Open {page} to see the map.")
             else:
-                await wait_for_audience(page, fleet.has_visitor)
+                await audience.wait_for_arrival(page)
                 await story.introduce()
             hardware.start()
             await asyncio.gather(story.open(self.opening_s), self._measure("with_sharing", hall))
             if not self.options.calm:
                 await story.play_faults()
-            if not self.options.headless:
-                await story.go_on()
+            self.is_watched = not self.options.headless and await audience.is_present()
+            if self.is_watched:
+                write_line(self._summary())
+                await run_until_one_ends(story.go_on(), audience.wait_for_departure())
 
         await run_until_one_ends(tell(), narrator.run())
 

@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from flockmq_agent.apps.demo.device_messages import DeviceReady, GetStatus, ModelActive
+from flockmq_agent.apps.demo.device_messages import DeviceReady, ModelActive
 from flockmq_agent.apps.demo.fleet.device_process import DeviceCommandError
 from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of, make_fleet
 from flockmq_agent.apps.demo.fleet.process_group import POLL_S, ProcessGroup
@@ -88,16 +88,6 @@ class HallFleet:
             ]:
                 self.restart(name)
             await asyncio.sleep(POLL_S)
-
-    async def has_visitor(self) -> bool:
-        """Return whether a browser shows the page."""
-        if DEVICES[0] not in self.ready:
-            return False
-        try:
-            status = await self.processes.running[DEVICES[0]].ask(GetStatus)
-        except DeviceCommandError:  # the user has just killed it
-            return False
-        return bool(status.value["http"]["is_page_open"])
 
     def kill(self, name: str) -> None:
         """Kill a device with SIGKILL. It stays down until `restart` is called."""

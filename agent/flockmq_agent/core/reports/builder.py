@@ -62,6 +62,7 @@ def node_report(statistics: NodeStatistics, uptime_s: float) -> dict[str, Any]:
         incarnation=mesh.incarnation,
         uptime_s=round(uptime_s, 1),
         links=[_link(peer) for peer in mesh.peers],
+        clients=statistics.broker.clients,
         store_problem=statistics.store_problem,
         damaged_files=statistics.damaged_files,
         last_problem=statistics.last_problem,

@@ -357,6 +357,8 @@ class NodeReport(msgspec.Struct, frozen=True):
     incarnation: int
     uptime_s: float
     links: list[LinkStatus] = []
+    clients: int = 0
+    """The number of connected MQTT clients."""
     store_problem: str = ""
     """Why the device cannot store anything; empty if it can."""
     damaged_files: tuple[str, ...] = ()

@@ -320,6 +320,7 @@ class EmbeddedBroker:
         sessions = self._router.sessions
         return BrokerStatistics(
             connections=len(self._connections.open),
+            clients=self._router.connected,
             sessions=len(sessions),
             subscriptions=self.filters.count - self._router.reader_filters,
             log=self._router.backlogs.statistics(sessions.values(), self._router.migration),

@@ -72,7 +72,7 @@ def test_summary_has_the_close_calls_and_names_failed_steps(happened, verdict):
 @pytest.mark.parametrize("violations", [0, 1])
 async def test_violation_fails_the_check_although_every_step_has_happened(monkeypatch, violations):
     monkeypatch.setattr(_Demo, "_with_fleet", AsyncMock())
-    monkeypatch.setattr("flockmq_agent.apps.hall.command.SignalHandler", Mock())
+    monkeypatch.setattr("flockmq_agent.apps.hall.command.SignalHandler", lambda: Mock(signal=None))
     referee = Referee(Hall(1))
     referee.violations += [Violation("watched-ground", "robot-1", 3.0, 1.5, 0.25)] * violations
     steps = [Step("robots-crawl", True, 1.0)]
